@@ -1,4 +1,4 @@
-"""Cross-compiles for the platforms that have wheels, on any of them. zig is the C compiler and the linker.
+"""Cross-compiles from any platform that has wheels to any other. zig is the C compiler and the linker.
 
 .ci/cross.py check macos-arm64 macos-x86_64      # types only: make check-macos
 .ci/cross.py wheels dist linux-arm64             # make wheels
@@ -60,7 +60,7 @@ def cargo_settings(target: str) -> tuple[dict[str, str], list[str]]:
 
 
 def run(target: str, *command: str) -> None:
-    """Run a command that compiles for `target`, without an interpreter of that system: the stable ABI needs none."""
+    """Run a command that compiles for `target`, without a Python for that system: the stable ABI needs none."""
     variables, options = cargo_settings(target)
     environment = os.environ | variables | {"PYO3_CROSS_PYTHON_VERSION": "3.11"}
     environment["CARGO_TARGET_DIR"] = str(ROOT / "target" / "cross")  # or `make test` would wait for cargo's lock

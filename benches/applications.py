@@ -29,7 +29,7 @@ WORKERS = 4
 
 
 def contenders(keys: int) -> list[Contender]:
-    """Return all systems. aioraft has two clusters under each name: one for plain proposals, and one with objects."""
+    """Return all systems. Each aioraft system is listed twice: for plain proposals, and with replicated objects."""
     aioraft_systems = [
         contender
         for key_count in (0, keys)
@@ -43,7 +43,7 @@ def contenders(keys: int) -> list[Contender]:
 
 
 def plan(systems: Sequence[Contender], options: argparse.Namespace) -> Plan:
-    """Return the loads of each system. A lock has one holder, so it is measured only with one in flight."""
+    """Return the loads of each system. A lock has one holder, so it is measured only with one call in flight."""
 
     def loads(system: Contender) -> list[Load]:
         return [

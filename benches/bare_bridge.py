@@ -1,6 +1,6 @@
 """Measures the queues between Python and Rust without Raft: Rust echoes each proposal. No node can be faster.
 
-`python bare_bridge.py FOLDER`. It reads and writes the same messages as bench_node.py.
+`python bare_bridge.py FOLDER`. Its commands (standard input) and reports (standard output) are as in bench_node.py.
 
 The queues pass 430,000 calls a second. pyo3-async-runtimes passes 3,000 to 15,000, because each call takes the GIL on a
 worker thread, and its tokio runtime does not stop before the interpreter exits. So aioraft does not use it.

@@ -2,7 +2,7 @@
 
 It reads commands from standard input, each a line of JSON:
 
-- `{"load": {...}}`: measure calls (load.py). bench_calls.py has the names for `what`.
+- `{"load": {...}}`: measure calls. The value is a `Load` of load.py; bench_calls.py lists the calls for `Load.what`.
 - `{"fill": true}`: put a value under each key of the `Dict`.
 - `{"repeat": {"calls": ..., "in_flight": ...}}`: propose without measuring.
 - `{"steady": in_flight}`: propose until the process ends.

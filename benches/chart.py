@@ -107,10 +107,10 @@ def side_by_side(cells: Sequence[dict[str, Any]], pauses_s: dict[str, list[list[
     in_flight = sorted({cell["load"]["in_flight"] for cell in shown})
     rates: dict[tuple[str, int], float] = {}
     for cell in shown:
-        # "etcd, 8 connections" is etcd. Of several such settings, the fastest counts.
+        # A name such as "etcd, 8 connections" is a system and a setting. Each system is shown with its fastest setting.
         measured = (cell["who"].partition(",")[0], cell["load"]["in_flight"])
         rates[measured] = max(rates.get(measured, 0), cell["found"].get("rate", 0))
-    # This leaves out the plain file, which is measured only with one writer.
+    # This leaves out the baseline "append + fdatasync", which is measured only with one writer.
     names = [
         who for who in dict.fromkeys(who for who, _ in rates) if all((who, number) in rates for number in in_flight)
     ]

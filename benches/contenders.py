@@ -87,7 +87,7 @@ def from_command(text: str) -> Contender:
 
 
 def aioraft(*, on_follower: bool = False, keys: int = 0) -> Contender:
-    """Three nodes, one of which makes the calls. With `keys` they have objects, and a `Dict` of that size."""
+    """Three nodes, one of which makes the calls. With `keys` they run `aioraft.objects`, with a `Dict` of that size."""
 
     @contextlib.asynccontextmanager
     async def start(folder: pathlib.Path) -> AsyncIterator[Cluster]:

@@ -1,7 +1,7 @@
 """Measures the disk alone, with append + fdatasync: `python disk.py FOLDER`.
 
-For each call in flight there is a writer with its own file and thread. It reads and writes the same messages as
-bench_node.py.
+For each call in flight there is a writer with its own file and thread. The program takes commands on standard input and
+reports on standard output, in the same format as bench_node.py.
 """
 
 from __future__ import annotations

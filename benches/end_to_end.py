@@ -1,4 +1,4 @@
-"""Measures calls from `await` to result: bridge, one node, three nodes; then failover and idle nodes (`make bench`).
+"""Measures calls from `await` to result: without Raft, on one node, on three; then failover and idle nodes.
 
 make bench ARGS="--rounds 3 --seconds 3 --failovers 5"
 """

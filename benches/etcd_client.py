@@ -1,6 +1,7 @@
 """A client of etcd, through aetcd: `python etcd_client.py CONNECTIONS KEYS HOST:PORT HOST:PORT HOST:PORT`.
 
-All its connections go to the leader, which answers fastest. It reads and writes the same messages as bench_node.py.
+All its connections go to the leader, which answers fastest. Like bench_node.py, it reads `load` commands from
+standard input, and writes their results to standard output.
 """
 
 from __future__ import annotations

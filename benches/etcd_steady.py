@@ -1,7 +1,7 @@
 """Puts one value after the other through one member of etcd: `python etcd_steady.py HOST:PORT`.
 
-After each interruption, it writes `{"first": {"done_at": monotonic}}` for the first answer, and `{"leader": number}`
-for the leader `n<number>`.
+After each interruption of the answers, such as by an election, it writes two lines. `{"first": {"done_at": monotonic}}`
+is the time of the first new answer. `{"leader": number}` says that the member with the name `n<number>` leads.
 """
 
 from __future__ import annotations
@@ -24,7 +24,8 @@ CALL_TIMEOUT_S = 0.1
 async def main(address: str) -> None:
     answered_at = 0.0
     while True:
-        # Connect again after each error: a connection whose server has ended would pause before it reconnects.
+        # Make a new client after each error. If its server has ended, the old client would pause before it reconnects,
+        # and so lengthen the interruption.
         with contextlib.suppress(aetcd.ClientError, TimeoutError):
             async with connect(address) as client:
                 while True:

@@ -2,7 +2,7 @@
 
 Three processes run on one machine with default settings, and each proposes one value after the other. The leader is
 killed with SIGKILL and started again, many times. The result is the time from the signal to the next answer, on the
-first and on the last of the other nodes. Pending calls are not cancelled by the failover.
+surviving node that gets one first, and on the one that gets one last. Pending calls are not cancelled by the failover.
 """
 
 from __future__ import annotations

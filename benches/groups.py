@@ -95,7 +95,7 @@ async def back_up(node: aioraft.Node[int], folder: pathlib.Path) -> tuple[list[f
 
 
 def has_moved(groups: aioraft.Groups[SnapshottingCounter], name: str) -> bool:
-    """Return whether this node has a copy of the group, and the group's members are nodes 1 to 3, without node 4."""
+    """Return whether this node has a replica of the group, and the group's members are nodes 1 to 3, without node 4."""
     try:
         return set(groups[name].members()) == {1, 2, 3}
     except KeyError:
@@ -103,7 +103,7 @@ def has_moved(groups: aioraft.Groups[SnapshottingCounter], name: str) -> bool:
 
 
 async def repair(folder: str, count: int) -> float:
-    """Return the seconds until `count` groups have their three copies again after the loss of one of four nodes."""
+    """Return the seconds until `count` groups have three replicas again after the loss of one of four nodes."""
     config = aioraft.Config(absence_timeout=1)
     async with Cluster(4, SnapshottingCounter, config=config, data_dir=folder) as cluster:
         await cluster.leader()
@@ -131,7 +131,7 @@ async def main(options: argparse.Namespace) -> None:
             idle_before, memory_before = await idle_percent(5), resident_kib()
             groups = [node.groups("counted", SnapshottingCounter) for node in cluster.nodes]
             created_s = await create(groups, options.groups)
-            await asyncio.sleep(15)  # until the leaders are spread, and the groups rest
+            await asyncio.sleep(15)  # until the leaders are spread, and the idle groups stop their heartbeats
             idle, memory = await idle_percent(10), (resident_kib() - memory_before) / 3 / options.groups
             backups, restored_s, backup_bytes = await back_up(cluster.nodes[0], pathlib.Path(folder))
             rates: dict[tuple[int, int], list[float]] = {load: [] for load in LOADS if load[0] <= options.groups}

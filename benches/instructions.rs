@@ -4,7 +4,7 @@
 //! up, and then single-stepped (ptrace) for one batch. This needs neither the processor's counters, which many virtual
 //! machines hide, nor a tool such as valgrind.
 //!
-//! Only the process' first thread is counted. `--write` replaces the committed counts.
+//! Only the process' first thread is counted. `--write` replaces the committed counts, those in `instructions.txt`.
 
 #![allow(clippy::expect_used, clippy::panic)] // an error ends the measurement
 
@@ -26,7 +26,7 @@ use hot::queues::Queues;
 const ENTRIES: u64 = 32;
 /// Batches before the counted one.
 const WARM_UP: usize = 50;
-/// A count that is higher than the committed one by more than this is an error. Counts vary by up to 5 % with the
+/// A count that exceeds the one in `instructions.txt` by more than this is an error. Counts vary by up to 5 % with the
 /// compiler's inlining, which unrelated code can change.
 const TOLERANCE_PERCENT: f64 = 10.0;
 
@@ -89,7 +89,8 @@ fn main() -> ExitCode {
     compare(&counted)
 }
 
-/// In the child: warms up, and runs the counted batch between two signals. Under a profiler, it raises no signals.
+/// In the child: warms up, and runs the counted batch between two signals, which show the tracing parent where to
+/// count. Without the argument `--counted`, as when a profiler runs it, it raises no signals.
 fn count<T>(mut run: impl FnMut() -> T) {
     let is_counted = std::env::args().any(|argument| argument == COUNTED);
     let signal = |number| {

@@ -81,7 +81,7 @@ async def main(journal: str, use_batch: bool, keys: int, own: str, others: list[
     call = Awaitables().call
 
     async def put_and_take(value: bytes) -> None:
-        """Two commands: this queue has no leases."""
+        """Only two commands: unlike aioraft's queue, this one needs no third to confirm that an item is done."""
         await call(queue.put, value)
         await call(queue.get)
 

@@ -1,6 +1,6 @@
-"""Compares three nodes of `aioraft.raw` in one Python thread with the same in Rust, in turns (`make bench-raw`).
+"""Compares three `aioraft.raw` nodes in one Python thread with three in Rust, in alternating runs (`make bench-raw`).
 
-It measures batches of proposals until all three nodes have applied them, with logs in memory and without a network.
+It times each batch of proposals until all three nodes have applied it, with logs in memory and without a network.
 """
 
 from __future__ import annotations

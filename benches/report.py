@@ -68,7 +68,10 @@ def _median(all_results: Sequence[dict[str, Any]]) -> dict[str, Any]:
 
 
 def load_tables(cells: Iterable[Cell], ours: str) -> str:
-    """Return a table for each kind of load and size of values. The last column compares `ours` with the row."""
+    """Return a table for each kind of load and size of values.
+
+    The last column is the rate of the system `ours` divided by the rate of the row.
+    """
     parts: dict[str, list[Cell]] = {}
     for cell in cells:
         kind = TITLES[cell.load.what].format(size=cell.load.value_bytes)

@@ -1,6 +1,7 @@
 """Clients that each propose one value after the other: `python steady_clients.py COUNT ADDRESS...`.
 
-It writes the messages `ready` and `first` of bench_node.py; `first` when every client has had an answer in a new term.
+It writes two of the JSON messages that bench_node.py describes: `ready` when all clients are connected, and `first`
+when every client has had an answer in a new term.
 """
 
 from __future__ import annotations

@@ -1,9 +1,10 @@
-"""Compares `aioraft.sync` with the asynchronous client that it uses, in turns: one call at a time, and sixteen.
+"""Compares `aioraft.sync` with the asynchronous client that it uses, with one call in flight and with sixteen.
 
     .venv/bin/python benches/threads.py --rounds 20 --seconds 0.5
 
-The three nodes are separate processes with their logs on the disk. With `--memory` the logs are in memory, so that the
-cost of switching threads dominates. "run_coroutine_threadsafe" is the standard library's function for the same purpose.
+The variants take turns. The three nodes are separate processes with their logs on the disk. With `--memory` the logs
+are in memory, so that the cost of switching threads dominates. The variant "run_coroutine_threadsafe" calls the
+asynchronous client from threads with that function of the standard library.
 """
 
 from __future__ import annotations
@@ -143,7 +144,8 @@ def measure(addresses: list[str], rounds: int, seconds: float) -> None:
         loop.run_until_complete(client.aclose())
     rows = []
     for in_flight, name in results:
-        # Means over the whole run: on a busy machine, medians of short turns are unreliable.
+        # The mean rate and the median latency cover all turns: on a busy machine, medians of short turns are
+        # unreliable.
         (rate, p50_ms), (base_rate, base_p50_ms) = (
             (
                 statistics.mean(rate for rate, _ in turns),

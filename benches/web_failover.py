@@ -2,7 +2,7 @@
 
     python benches/web_failover.py --kills 20
 
-Three processes on one machine each serve HTTP with a node of aioraft in it, with default settings (`web_node.py`).
+Three processes run on one machine. Each serves HTTP, and runs a node of aioraft with default settings (`web_node.py`).
 Writes and linearizable reads arrive at a steady rate, whether or not earlier ones are answered.
 Kills alternate between two ways to route the requests:
 

@@ -22,7 +22,7 @@ use aioraft::port::{CallEnd, Completion, Port, Proposal, Wake};
 use tokio::sync::{mpsc, oneshot, Notify};
 use tokio::task::{spawn_local, LocalSet};
 
-/// Number of different values, so that a log gains nothing from compression.
+/// The most different random values that are proposed. They are many, so that compressing the log gains nothing.
 const VALUES: usize = 1024;
 
 fn main() {
@@ -106,10 +106,10 @@ impl Wake for Waker {
     }
 }
 
-/// The pending proposals. In a node with Python, the bridge keeps them.
+/// The pending proposals, and the queues to and from the node (`port`). With Python, `src/bridge` has this role.
 struct Application {
     port: Port,
-    /// By token, which is the number of the client.
+    /// For each client task, the channel that ends its pending proposal. The index is also the proposal's token.
     waiting: RefCell<Vec<Option<oneshot::Sender<()>>>>,
 }
 

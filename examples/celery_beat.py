@@ -14,7 +14,7 @@ from aioraft.coordination import Grant
 
 
 class ElectedScheduler(Scheduler):  # type: ignore[misc]  # Celery has no types
-    """Sends tasks while it is elected. It skips tasks that were due before: another process had to send those."""
+    """Sends tasks while it is elected. It skips those due before its election: another process had to send them."""
 
     def __init__(self, app: Any, *args: Any, **kwargs: Any) -> None:
         self._election = aioraft.sync.connect(app.conf.cluster_nodes).election("celery beat")

@@ -1,8 +1,8 @@
 """Counts words in three processes, and kills one of them half-way: no word is lost. `make demo` runs it.
 
 Every line of the input becomes a command. This program distributes the lines to three processes (`demo_node.py`), each
-of which keeps many in flight. Half-way it kills the leader with SIGKILL, and starts it again after the failover.
-At the end all three replicas must have counted the words of the input. Otherwise the exit status is 1.
+of which has many proposals in flight. Half-way the demo kills the leader with SIGKILL, and restarts it after the
+failover. At the end all three replicas must have counted the words of the input. Otherwise the exit status is 1.
 """
 
 from __future__ import annotations
@@ -47,7 +47,7 @@ class Process:
         self.note = "starting"
         self.in_flight: dict[int, str] = {}
         self.status: dict[str, Any] = {}
-        self.reproposals_before = 0  # by killed processes of this replica
+        self.reproposals_before = 0  # reproposals that earlier, killed processes of this replica had reported
         self.newest_term = (0, 0.0)
         self.finished: dict[str, Any] | None = None
         self.done_total = 0
@@ -269,7 +269,7 @@ class Table:
     def _draw(self, progress: str) -> None:
         now = time.monotonic()
         elapsed = now - self._drawn_at
-        if elapsed >= self._interval_s / 2:  # the last table can follow at once, and then keeps the rates
+        if elapsed >= self._interval_s / 2:  # a shorter time, as before the final table, gives no useful rates
             totals = [process.done_total for process in self._processes]
             self._rates = [
                 (total - before) / elapsed for total, before in zip(totals, self._totals_before, strict=True)

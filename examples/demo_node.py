@@ -69,7 +69,8 @@ class Replica:
         self._tally = tally
         self._waiting: asyncio.Queue[list[Any]] = asyncio.Queue()
         self._done: list[int] = []
-        # The highest term of a result, and when the first result of that term came. All processes share this clock.
+        # The highest term of a result, and when the first result of that term came. `demo.py` can use that time,
+        # because `time.monotonic` is the same in all processes.
         self._newest_term = (0, 0.0)
 
     async def serve(self, messages: asyncio.StreamReader) -> None:

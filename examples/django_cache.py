@@ -1,4 +1,4 @@
-"""Django's cache in the cluster, shared by all workers on all machines. If several `add` a key, one of them succeeds.
+"""Django's cache in the cluster, shared by all workers on all machines. `add` is atomic across all workers.
 
 CACHES = {"default": {"BACKEND": "django_cache.ClusterCache", "LOCATION": "node-1:7400,node-2:7400,node-3:7400"}}
 

@@ -63,7 +63,8 @@ class Accounts(aioraft.StateMachine[int]):
                 self.db.rollback()
                 raise
         except sqlite3.Error as error:
-            # Only this replica's disk has failed, so this must not become the command's result: OSError stops the node.
+            # Only this replica's disk has failed, so the error must not become the command's result. Raise OSError,
+            # which stops the node instead.
             raise OSError(f"{self.path}: {error}") from error
         return int(balance)
 

@@ -37,7 +37,7 @@ class Dictionary(aioraft.StateMachine[str | None]):
         return json.dumps(self.items).encode()
 
     def restore(self, data: bytes) -> None:
-        """Replace the state: at a start, or when the other nodes have removed entries that this one lacks."""
+        """Replace the state: when the node starts, or when the other nodes have removed entries that this one lacks."""
         self.items = json.loads(data)
 
 

@@ -42,7 +42,7 @@ async def main(number: int, new_jobs: list[str]) -> None:
                 print(f"has done {job.item}: {await results.note(job.item, number)} in all", flush=True)
 
 
-# SIGTERM ends it like Ctrl-C. Without a handler, process 1 of a container would ignore it.
+# SIGTERM ends the program like Ctrl-C. Without a handler, a container's first process (PID 1) would ignore SIGTERM.
 signal.signal(signal.SIGTERM, lambda *_: signal.raise_signal(signal.SIGINT))
 with contextlib.suppress(KeyboardInterrupt):
     asyncio.run(main(int(sys.argv[1]), sys.argv[2:]))

@@ -37,7 +37,7 @@ class Leases(aioraft.StateMachine[bool]):
 
 
 class Tokens(aioraft.StateMachine[int]):
-    """Draws another random number on each replica. Draw it before `propose`, and put it into the command."""
+    """Draws a different random number on each replica. Draw it before `propose`, and put it into the command."""
 
     def apply(self, entry: aioraft.Entry) -> int:
         return random.getrandbits(64)

@@ -3,7 +3,7 @@
 python examples/operated.py 1 1=127.0.0.1:7401 2=127.0.0.1:7402 3=127.0.0.1:7403    # and 2 and 3, in other terminals
 python examples/operated.py 4 1=127.0.0.1:7401 4=127.0.0.1:7404                     # later: waits until it is added
 
-The examples in docs/operations.md use it. Its next version is `upgraded.py`.
+The examples in docs/operations.md use it. `upgraded.py` is a newer version of this program, for a rolling upgrade.
 """
 
 from __future__ import annotations
@@ -50,7 +50,7 @@ async def add_lines(node: aioraft.Node[int], counter: Counter) -> None:
 
 
 async def run(number: int, members: dict[int, str], counter: Counter) -> None:
-    """Run node `number` until Ctrl-C or SIGTERM, or until the cluster continues without it."""
+    """Run node `number` until Ctrl-C or SIGTERM, or until it is removed, or the cluster is recovered without it."""
     node = aioraft.Node(id=number, members=members, cluster="demo", data_dir=f"data/{number}", state_machine=counter)
     async with node:
         adding = asyncio.create_task(add_lines(node, counter))

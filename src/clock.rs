@@ -70,8 +70,8 @@ mod suspension {
     }
 }
 
-/// Nanoseconds since the Unix epoch. This clock can jump, so no lease depends on it. It is displayed, and a restore
-/// derives its first index and term from it.
+/// Nanoseconds since the Unix epoch. This clock can jump, so no lease depends on it. It is displayed, and `aioraft
+/// restore` derives the new log's first index and term from it.
 pub fn wall_ns() -> u64 {
     SystemTime::now().duration_since(UNIX_EPOCH).map_or(0, |since| since.as_nanos() as u64)
 }

@@ -9,18 +9,20 @@ pub type GroupId = u64;
 /// The group of which every node has a replica. Its state contains the cluster's members and the clients' sessions.
 pub const FIRST_GROUP: GroupId = 1;
 
-/// A pseudo group id for Durable frames, in which a node reports to its peers what its disk holds. With this id, the
-/// frame reports how much of the log of all groups is durable. No group has this id.
+/// A pseudo group id for Durable frames. In such a frame, a node reports to its peers up to which index its disk holds
+/// a group's committed entries. With this id, the frame carries instead the number of the last durable write to the log
+/// that all groups share. No group has this id.
 pub const WHOLE_LOG: GroupId = 0;
 
-/// Marks a Durable frame that carries no index, but the load of the groups that its sender leads. Older releases ignore
-/// it, as they ignore all Durable frames that are not about the first group. No group has this id.
+/// Marks a Durable frame that carries no index, but the load of the groups that its sender leads. Nodes use it to
+/// balance the leaders. Older releases ignore it, as they ignore all Durable frames that are not about [`FIRST_GROUP`].
+/// No group has this id.
 pub const LED_GROUPS: GroupId = GroupId::MAX;
 
 /// Identifies a pending call. The application chooses it, and does not reuse it while the call is pending.
 pub type Token = u64;
 
-/// Marks the tokens of calls that the driver makes itself.
+/// Marks the tokens of calls that the driver, the node's main loop, makes itself.
 pub const DRIVER_TOKEN: Token = 1 << 63;
 
 /// A token with both of these bits belongs to a call that a node makes for a client, unless it is [`OWN_TOKEN`].
@@ -29,8 +31,8 @@ pub const CLIENT_TOKEN: Token = DRIVER_TOKEN | 1 << 62;
 /// The token of internal calls, which a node makes without a request of an application, client or tool.
 pub const OWN_TOKEN: Token = Token::MAX;
 
-/// Whether the caller is the application or a client. Both are answered only once the application has applied the
-/// entry.
+/// Whether the call with this token was made by the application or by a client. Such calls are answered only once the
+/// application has applied the entry.
 pub fn waits_for_application(token: Token) -> bool {
     token & DRIVER_TOKEN == 0 || token & CLIENT_TOKEN == CLIENT_TOKEN && token != OWN_TOKEN
 }

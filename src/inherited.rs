@@ -42,7 +42,7 @@ pub fn release_files(files: impl IntoIterator<Item = PathBuf>) -> io::Result<()>
     let numbers = fs::read_dir(DESCRIPTORS_DIR)?.filter_map(|entry| entry.ok()?.file_name().to_str()?.parse().ok());
     for number in numbers.collect::<Vec<RawFd>>() {
         // SAFETY: the descriptor was just listed as open, and a forked child has no other thread that could close it.
-        // Only the descriptor with which the directory was listed is closed by now: the calls below then fail.
+        // The one exception is the descriptor that `read_dir` used. It is closed by now, so the calls below fail on it.
         let descriptor = unsafe { BorrowedFd::borrow_raw(number) };
         let is_marked = SockRef::from(&descriptor).write_timeout().is_ok_and(|timeout| timeout == Some(MARKER_TIMEOUT));
         // SAFETY: as above. `file` is never dropped, so the descriptor stays open.

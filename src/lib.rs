@@ -1,4 +1,4 @@
-//! Makes a Python asyncio application its own Raft cluster.
+//! Lets the processes of a Python asyncio application form a Raft cluster themselves.
 //!
 //! Comments name rules, such as P1: docs/internals.md lists them.
 //!
@@ -10,11 +10,11 @@
 //! | [`node`] | one node: its engine, and all other decisions, such as who may connect. It does no I/O either |
 //! | [`driver`] | runs a node on real clocks, sockets and disks: a tokio thread, and the thread that writes the log |
 //! | `sim` | runs the same nodes in a simulation (feature `sim`), which must find the bugs in `mutants` |
-//! | [`port`] | the queues between the application and the driver's thread |
+//! | [`port`] | a *port* is the set of queues between the application and the driver's thread |
 //! | [`client`] | the driver of a client, which is a process without a replica |
 //! | [`clock`] | reads boottime and the wall clock for the engine. Code that only times its own waits uses `Instant` |
 //! | [`ids`] | ids that all of these share |
-//! | `inherited`, `holders` | closes a node's files in forked children; finds the processes that use a port or file |
+//! | `inherited`, `holders` | closes a node's files in forked children; finds the processes using a TCP port or file |
 //! | [`measures`] | counters, histograms, and the list of all limits |
 //! | [`bridge`] | the Python classes |
 //! | [`raw`] | raft-rs for Python |

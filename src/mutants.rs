@@ -3,6 +3,10 @@
 //! Each bug is in the code where the real mistake would be made, as `mutants::on(Mutant::...)`. Without the feature
 //! `mutants`, that is the constant `false`, and no bug is compiled in. docs/internals.md explains the rules, and what a
 //! *Ready* of raft-rs is.
+//!
+//! A *start* of a node is one run of its process, and its *boot number* counts these runs. A *claim* is a request for a
+//! lock, granted or still waiting. *Replicated time* is the timestamp that the leader writes into each entry. The
+//! *first group* is the Raft group of the node itself, which lists the other groups.
 
 /// A deliberate bug. Each variant says what the code does wrong while the bug is on.
 #[cfg_attr(not(feature = "driver"), allow(dead_code, reason = "some are in the driver"))]
@@ -22,7 +26,7 @@ pub enum Mutant {
     ForgetHardState,
     /// Cached entries are dropped although the Ready that wrote them is not durable yet (rule P3).
     CutCacheByIndex,
-    /// Every copy of a command is applied (rule S1).
+    /// A command that is in the log several times, because it was retried, is applied each time (rule S1).
     SkipSessionTable,
     /// A command is applied although its number is below the lowest one that its sender still waits for (rule S1).
     IgnoreFloor,
@@ -37,11 +41,12 @@ pub enum Mutant {
     /// If a snapshot replaces the entry of a call, the call does not end at its deadline, but only when the application
     /// has caught up.
     OvertakenOutlivesDeadline,
-    /// A node changes the members on its own initiative only once.
+    /// A node requests only one automatic membership change, and never another.
     ChangeOnlyOnce,
     /// A client gets its answer before the application of the node that serves it has applied the command.
     AnswerClientsEarly,
-    /// The node record is written only from time to time, even if a peer's handshake waits for it.
+    /// A node writes its record (what it knows of itself and its peers) to disk only from time to time, even if a
+    /// peer's handshake waits for that write.
     RecordOnlyWhenLate,
     /// Each retry of a command gets a new sequence number (rule S1).
     NewNumberForEachAttempt,
@@ -113,7 +118,7 @@ pub enum Mutant {
     InstallBeginsNoTerm,
     /// A snapshot is restored without its sessions.
     SnapshotWithoutSessions,
-    /// A snapshot does not say which entries of the remaining log were skipped (rule C5).
+    /// A snapshot does not list the repeated commands that were skipped and are still in the log (rule C5).
     SnapshotWithoutSkipped,
     /// A log is compacted, but does not name the snapshot that replaces the removed entries (rule D1).
     NamelessSnapshot,
@@ -151,7 +156,8 @@ pub enum Mutant {
     KeepStaleSuffix,
     /// A node that joins by name removes every disconnected member, not only the one with the same name.
     DisplaceAnybody,
-    /// A recovery does not count as a new incarnation of the cluster (rule M3).
+    /// A recovery from a lost quorum does not increase `incarnation`, the count by which former members detect that
+    /// they must stop (rule M3).
     RecoverKeepsIncarnation,
     /// A recovery drops entries that are in the log but not known to be committed.
     RecoverDropsTail,
@@ -163,13 +169,13 @@ pub enum Mutant {
     ClientsNeverLapse,
     /// Commands of clients whose sessions have ended are applied.
     ApplyForEndedClients,
-    /// All commands with the same key are applied, not only the first.
+    /// All commands with the same idempotency key are applied, not only the first.
     ForgetKeys,
     /// The keys of commands are lost when a snapshot is restored (rule C2).
     SnapshotWithoutKeys,
     /// A connection on which nothing arrives is kept open.
     KeepSilentConnections,
-    /// A node that starts dials its peers only at the addresses in its log, though its list of members is newer.
+    /// After a restart, a node dials its peers only at the addresses in its log, though its options have newer ones.
     DialLoggedOnly,
     /// The result of a lock command is not reported again if the command is repeated through another node, or if an
     /// installed snapshot contains it.
@@ -191,7 +197,7 @@ pub enum Mutant {
     GroupsStartAnew,
     /// The leader removes a member from the cluster while other groups still count its vote.
     RemoveFromClusterFirst,
-    /// A replica that rests (rule G3) handles events, but gets no ticks again.
+    /// A replica of an idle group, which gets no ticks (rule G3), still gets none after an event should have woken it.
     RestThroughEvents,
 }
 

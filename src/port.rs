@@ -1,9 +1,9 @@
-//! The port: the queues between the application and the driver's thread of its node or client.
+//! The port: the queues between the application and the driver, the thread that runs its node or client.
 //!
 //! There is one queue in each direction. The application adds its calls to the [`Inbox`], which the driver takes as one
-//! batch. The driver adds results to the [`Completions`], which the application processes in slices. The sender wakes
-//! the receiver once, and not again until the receiver has begun to read. Each queue is locked only briefly, so neither
-//! side waits for the other. The driver never takes the GIL.
+//! batch. The driver adds results to the [`Completions`], which the application processes in short time slices. The
+//! sender wakes the receiver once, and not again until the receiver has begun to read. Each queue is locked only
+//! briefly, so neither side waits for the other. The driver never takes the GIL.
 
 pub mod capture;
 pub mod results;
@@ -56,7 +56,7 @@ pub struct InboxBatch {
     pub proposals: Vec<Proposal>,
     /// Other calls, in order.
     pub requests: Vec<Request>,
-    /// Calls for the list of groups. Only nodes have groups.
+    /// Requests to list the cluster's Raft groups. Only nodes get them, not clients.
     pub listings: Vec<GroupListing>,
 }
 
@@ -81,12 +81,12 @@ impl Inbox {
         self.push(|batch| batch.requests.push(request));
     }
 
-    /// Adds a call for the list of groups.
+    /// Adds a request to list the groups.
     pub fn list_groups(&self, listing: GroupListing) {
         self.push(|batch| batch.listings.push(listing));
     }
 
-    /// Wakes the driver without a request, after the application has applied commands or moved its cursor.
+    /// Wakes the driver without a request, after the application has applied commands or moved its [`Cursor`].
     pub fn wake_driver(&self) {
         self.push(|_| ());
     }
@@ -123,7 +123,8 @@ pub struct Completions {
     queue: Mutex<VecDeque<Completion>>,
     is_woken: AtomicBool,
     unapplied_bytes: AtomicUsize,
-    /// The sum of `unapplied_bytes` over all groups but the first one. All queues of a node share this counter.
+    /// The sum of `unapplied_bytes` over all groups but the first group (the cluster's own log). All queues of a node
+    /// share this counter.
     unapplied_bytes_of_groups: Arc<AtomicUsize>,
     is_of_first_group: bool,
     /// Whether the driver holds entries back until the application has applied all earlier ones.
@@ -217,7 +218,7 @@ impl Completions {
     }
 
     /// Called by the application after it has applied `bytes` of a [`Completion::Apply`]. Returns the bytes that are
-    /// not applied yet. When these fall below the driver's low-water mark, the application must call
+    /// not applied yet. When these fall to half of `max_unapplied_bytes`, the application must call
     /// [`Inbox::wake_driver`].
     pub fn mark_applied(&self, bytes: usize) -> usize {
         if !self.is_of_first_group {
@@ -382,11 +383,11 @@ mod tests {
     #[test]
     fn a_cursor_that_has_passed_the_awaited_index_unnoticed_is_reported_once() {
         let cursor = Cursor::at(5);
-        assert!(!cursor.set_awaited(7), "the application will see it");
+        assert!(!cursor.set_awaited(7), "the application has not reached 7 yet");
         cursor.set_applied(8);
         assert!(cursor.is_awaited());
-        assert!(!cursor.set_awaited(9), "it has compared with 7, and reports by itself");
-        assert!(cursor.set_awaited(8), "it may have compared with 9");
+        assert!(!cursor.set_awaited(9), "the application saw 7, so it wakes the driver");
+        assert!(cursor.set_awaited(8), "the application may have seen 9, and not woken the driver");
         assert!(!cursor.set_awaited(8));
     }
 

@@ -1,6 +1,7 @@
-//! A cluster of engines in one thread. Messages arrive at once, and writes are durable at once.
+//! A cluster of engines (Raft logic without I/O) in one thread. Messages arrive at once, and writes are durable at
+//! once.
 //!
-//! The engines have no log, so that only they are measured. All entries are read from their cache.
+//! The engines store no log, so that storage is not measured. Each engine reads all entries from its entry cache.
 
 use std::collections::VecDeque;
 use std::sync::Arc;

@@ -1,6 +1,7 @@
-//! The hot paths in isolation. `hot_paths` measures their time, and `instructions` counts their instructions.
+//! The hot paths in isolation, for two programs: `hot_paths` measures their time, and `instructions` counts their
+//! instructions.
 //!
-//! Each runs in batches, as in a node: all calls since the last round are one batch.
+//! Each path runs in batches, as in a node: there, each iteration of the loop handles all new calls as one batch.
 
 #![allow(dead_code)] // each of the two programs uses only a part
 

@@ -1,4 +1,4 @@
-//! The two queues between application and driver, without Python and without other threads.
+//! The two queues between the application and the node's thread (the driver), without Python and without other threads.
 //!
 //! `bare_bridge.py` measures the same with Python.
 

@@ -21,7 +21,7 @@ import aioraft
 import aioraft.aiohttp
 
 READY_TIMEOUT_S = 1.0
-"""Shorter than the probe's timeout, so that the probe gets an answer with the reason."""
+"""Shorter than the timeout of the readiness probe, so that the probe gets an answer that says why it has failed."""
 DRAIN_S = 5.0
 """How long pending requests may take after SIGTERM. Then the node has `close_timeout` to close."""
 

@@ -17,7 +17,7 @@ pub fn read_anything(bytes: &[u8]) {
     let _ = torn_batch::find_first_torn_in(Cursor::new(bytes), bytes.len() as u64, 0);
     let _ = records::unseal(path, 1, bytes);
     let _ = records::read_number(path, 1, bytes);
-    // Keys and values, each after a length of one byte.
+    // Keys and values, each with a one-byte length prefix.
     let (mut rest, mut pairs) = (bytes, Vec::new());
     while let Some((key, tail)) = split_prefixed(rest) {
         let Some((value, tail)) = split_prefixed(tail) else { break };

@@ -1,4 +1,5 @@
-//! Fuzzes the first frames of an unauthenticated dialer: refusals, and offers with their report on cluster formation.
+//! Fuzzes the first frames of an unauthenticated dialer: refusals and offers. An offer introduces its sender, and has
+//! a report on how far the sender's cluster is formed.
 
 #![no_main]
 

@@ -1,4 +1,5 @@
-//! Fuzzes the parsers of data on the disk: log records, the guard file, the newest file's batches, the node's record.
+//! Fuzzes the parsers of data on the disk: log records, the guard file (which says how much of the log is durable), the
+//! write batches in the newest log file, and the node record (the node's id and identity).
 
 #![no_main]
 

@@ -76,7 +76,8 @@ fn changes(fields: &[(u8, u8)]) -> Vec<Change> {
     fields.iter().map(change).collect()
 }
 
-/// Encodes a membership change. The `ConfChangeV2` that raft-rs applies may differ from the command in its context.
+/// Encodes a membership change as a `ConfChangeV2`. raft-rs applies its field `changes`, and the engine reads the
+/// command in its field `context`. Here the two may disagree.
 fn conf_change(fields: &[(u8, u8)], term: u64, is_explicit: bool) -> Vec<u8> {
     if fields.is_empty() {
         return Vec::new();

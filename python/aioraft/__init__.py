@@ -11,7 +11,7 @@
 | `aioraft.prometheus` | the metrics of nodes and clients, for Prometheus |
 | `aioraft.raw` | raft-rs alone, for programs with their own loop, storage and network |
 | `aioraft._cli` | the command `aioraft`, also `python -m aioraft` |
-| `aioraft._web`, `aioraft._patroni` | the dashboard and other HTTP pages; Patroni's store |
+| `aioraft._web`, `aioraft._patroni` | the dashboard and other HTTP pages; a store for Patroni (PostgreSQL failover) |
 
 Start reading at `_node`. `Node` passes most of its work to the core: the class `Core` of the extension module `_core`.
 
@@ -41,5 +41,5 @@ TYPE_CHECKING = False  # type checkers treat it as True, and `typing` need not b
 if TYPE_CHECKING:
     from ._public import *  # noqa: F403
     from ._public import __all__ as __all__
-else:  # hidden from type checkers, which would accept any name after `__getattr__`
+else:  # hidden from type checkers, which accept any name in a module that has `__getattr__`
     __getattr__, __dir__ = _lazy_exports(__name__, "._public")

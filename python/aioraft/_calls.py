@@ -65,10 +65,11 @@ class CoordinationCalls(abc.ABC):
       queues. So does a node whose event loop is blocked, since the loop renews them. Choose a `ttl` longer than a
       change of leader, which takes about twice `Config.election_timeout`. Locks of a process that has died are free
       after `ttl`, or as soon as its node has started again. A client's `session_ttl` replaces `ttl` if it is shorter.
-    - If a lock is lost while its body runs, the body is cancelled before another node can get the lock. A body cannot
-      be cancelled if its process or machine is stopped, or if it does not await. It then runs beside the next holder:
-      let the protected resource check the fencing token. If the machine's clock had stopped as well, the body is
-      cancelled within a third of `ttl` after the node has caught up with the log.
+    - If a lock is lost while the body of its `async with` runs, the body is cancelled before another node can get the
+      lock. A body cannot be cancelled while its process or machine is suspended, or if it does not await. It can then
+      run at the same time as the next holder's: let the protected resource check the fencing token. If a suspended
+      machine's clock had stopped as well, the node learns of the loss only from the log. It then cancels the body
+      within a third of `ttl` after it has caught up.
     - Clocks may differ in speed by 0.2 %, and in time by any amount.
     - A node keeps its locks even if it needs longer than `ttl` to apply what is committed.
     - `note`: who wants the lock and why, for `locks()`, errors and operators, such as "import of 2026-12-20". By
@@ -164,8 +165,9 @@ class CoordinationCalls(abc.ABC):
                 await clean_up()
         ```
 
-        The first tick comes at once, the others at multiples of `interval` after it. They follow replicated time, which
-        continues after restarts, and stops while no majority runs. Give the same arguments on all nodes.
+        The first tick comes at once, the others at multiples of `interval` after it. They follow replicated time, the
+        clock by which the leader timestamps log entries. It continues after restarts, and stops while no majority runs.
+        Give the same arguments on all nodes.
 
         Each tick is claimed by one node, once. A tick is missed if no node can take it when it is due, because a node
         has just died, or still works on the tick before. `missed` says what happens then:
@@ -204,8 +206,9 @@ class CoordinationCalls(abc.ABC):
         sixth field, in front, for seconds.
 
         If the wall clock was ahead and is set back, the next tick follows the corrected time. After a correction of up
-        to a minute, the timer instead waits until the clock has passed the last tick again. Ticks that ran too early
-        run again only if their node ended before the correction. A client uses its own wall clock.
+        to a minute, the timer instead waits until the clock has passed the last tick again. Ticks that ran while the
+        clock was ahead do not run a second time, unless the node that ran them ended before the correction. A client
+        uses its own wall clock.
 
         Needs the extra `cron`: `ConfigError` without it. All else is as with `every`.
         """
@@ -634,15 +637,16 @@ async def wait_uninterrupted(future: asyncio.Future[None]) -> None:
 
 @paced_calls
 class ReplicaCalls(Calls[R]):
-    """`Calls`, and the methods that need a local copy of the log: for a `Node`, or a `Group` of which it has a copy."""
+    """`Calls`, and the methods that need a local copy of the log: for a `Node`, or a `Group` with a replica here."""
 
     _state_machine: StateMachine[R]
     _is_group: ClassVar = False
 
     def _unreachable_nodes(self) -> Container[int]:
-        """Return the unreachable nodes, for which commands of replicated objects need not wait: see `Caller._voters`.
+        """Return the nodes that are not connected, if this is a group; otherwise none.
 
-        Only groups have such nodes.
+        A replicated object sends a command only when the voters have confirmed that their code has that command. In a
+        group, it need not wait for these nodes: see `Caller._voters`.
         """
         return ()
 

@@ -56,9 +56,9 @@ def connect(
     - `session_ttl`: seconds without contact after which the cluster ends the session of this client, 5 or more.
     - `cluster`: the name of the cluster, as on its nodes.
     - `config`: the deadlines, limits, `tls` and `release_locks_on_exit`. Other fields have no effect on a client.
-    - `timeout`: seconds to connect, for which the cluster needs a leader. After that, `async with` raises
-      `ReadTimeoutError`. None waits for ever, so scripts and tools should give a timeout. The client logs what it
-      waits for.
+    - `timeout`: seconds after which `async with` raises `ReadTimeoutError` if the client is not connected. Connecting
+      needs a leader. None waits for ever, so scripts and tools should give a timeout. The client logs what it waits
+      for.
 
     Raises `ConfigError`, and ImportError without msgspec.
     """
@@ -203,7 +203,7 @@ class Client(Calls[Any]):
 
     def metrics(self) -> Metrics:
         """Return counters and measurements of this client's calls. Otherwise as `Node.metrics`."""
-        # Only nodes have peers; `status` names the node that the client uses.
+        # Metrics of peers are for nodes only. A client's `status` has peers just to show which node the client uses.
         return dataclasses.replace(super().metrics(), peers=())
 
     def __repr__(self) -> str:

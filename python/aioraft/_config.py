@@ -67,8 +67,8 @@ class Config:
     """The default deadline of `add_learner`, `promote` and the other membership changes; None waits for ever. It is
     longer than for proposals, because a learner must first catch up, and may need a snapshot for that."""
     absence_timeout: float = 300.0
-    """When a node has been unreachable for this long, its copies of groups move to other nodes. Applies only to groups
-    that were made with `replicas`."""
+    """When a node has been unreachable for this long, its replicas of groups (see `Node.groups`) move to other nodes.
+    Applies only to groups that were made with `replicas`."""
     key_lifetime: float = 3600.0
     """How long the cluster remembers the `key` of a proposal. It remembers a million keys at most."""
     close_timeout: float = 5.0
@@ -125,8 +125,8 @@ class Config:
     """Allows listening without TLS on an address that other machines can reach. Anyone there can then read and change
     the data."""
     admin_from: Literal["localhost", "anywhere"] = "localhost"
-    """Where commands (`aioraft status` and so on) may come from: the node's own machine, or any that reaches its
-    port."""
+    """Where operators may run `aioraft status` and the other commands: on the node's own machine, or on any machine
+    that reaches its port."""
 
     def __post_init__(self) -> None:
         _check_seconds_field(self, "election_timeout", least=0.01, most=3600, usual_max=60)

@@ -47,7 +47,7 @@ APPLICATION: Final = 1
 OBJECT: Final = 4
 """The kind of an entry that holds a command of a replicated object."""
 TIME: Final = 5
-"""The kind of an entry that advances replicated time."""
+"""The kind of an entry that advances replicated time, the clock that the leader's timestamps in the log define."""
 NOTE: Final = TIME
 """The kind of a *note*: a `TIME` entry with data, in which a node sends all others its state digests, or the commands
 that its replicated objects have."""
@@ -58,10 +58,10 @@ _SLICE_BYTES = 1024 * 1024
 
 
 def encode_key(key: str, lifetime: float) -> bytes:
-    """Return the bytes that precede a command in its entry: a digest of `key`, and how long the cluster remembers it.
+    """Encode an idempotency key: a digest of `key`, and how long the cluster remembers it.
 
-    Raises TypeError. If two keys had the same digest, the second command would be lost. With 128 bits, that is
-    practically impossible.
+    These bytes precede the command in its entry. Raises TypeError. If two keys had the same digest, the second command
+    would be dropped as a duplicate. With 128 bits, that is practically impossible.
     """
     if not isinstance(key, str):
         raise TypeError(f"key = {safe_repr(key)}: it must be a string, such as an order's number; nothing was proposed")
@@ -135,7 +135,8 @@ async def propose_slices(core: Core, items: list[Data], timeout: float | None, m
 def _split_into_slices(items: list[Data], max_entry_bytes: int) -> list[list[Data]]:
     if len(items) <= _SLICE_ITEMS and sum(map(len, items)) <= _SLICE_BYTES:
         return [items] if items else []
-    # The core refuses a slice as a whole. All items are checked first, so that the whole call can be refused.
+    # The core would refuse only the slice with an item that is too large, after earlier slices were proposed. So all
+    # items are checked first, and the whole call is refused.
     sizes = [memoryview(item).nbytes for item in items]
     if max(sizes) > max_entry_bytes:
         raise ProposalTooLargeError(

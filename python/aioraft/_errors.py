@@ -127,8 +127,8 @@ class ConfigError(RaftError, ValueError):
 
 
 class FatalError(RaftError):
-    """This node has stopped: its disk failed, `apply` raised an error that other replicas may not have, or an internal
-    check of the data's safety failed. The message says which. What `apply` raised is the `__cause__`.
+    """This node has stopped: its disk failed, `apply` raised an error that other replicas may not raise, or an
+    internal check of the data's safety failed. The message says which. What `apply` raised is the `__cause__`.
 
     All pending and later calls raise it. The files stay as they were, and the other nodes continue. `outcome` is
     `Outcome.UNKNOWN` for a proposal that was under way, because the other nodes may apply it; None for a start, a read

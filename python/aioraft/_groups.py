@@ -1,5 +1,6 @@
-"""`Groups`: many logs on the nodes of one cluster, each with its own leader, state and locks. A process that has no
-copy of a group uses it as a `RemoteGroup`: other nodes propose its commands and answer its queries.
+"""`Groups`: many Raft logs on the nodes of one cluster, each with its own leader, state and locks. A node's replica of
+a group is called its copy. A process that has no copy uses the group as a `RemoteGroup`: nodes that have one propose
+the process's commands and answer its queries.
 """
 
 from __future__ import annotations
@@ -61,7 +62,7 @@ __all__ = [
 S = TypeVar("S")
 
 STATE: Final = "state"
-"""The name of a group's only replicated object."""
+"""If a group's state is a replicated object, that object has this name in the group."""
 
 _REPLICAS_MAX: Final = 64
 
@@ -257,7 +258,7 @@ class Groups(Generic[S]):
             self._connections = Connections(node, _SESSION_TTL_S, self._kind, self._make)
         addresses = [peer.address for peer in node.status().peers]
         if name in self._leaving_ids and (own := node.members().get(node.id)) is not None:
-            addresses.insert(0, own.address)  # the new copies may not have caught up yet
+            addresses.insert(0, own.address)  # this node first: the group's new copies may still lag
         return await self._connections.get(name, group_id, [address for address in addresses if address])
 
     def _record(self, group_id: int, row: _TableRow) -> list[Callable[[], None]]:
@@ -344,8 +345,8 @@ class NodeGroups:
         return self._core
 
     async def catch_up(self) -> None:
-        """Wait, once after a start, until this node's table of groups is current. Otherwise `open` could return a copy
-        that has moved to another node meanwhile, and calls to that copy would fail.
+        """Wait until this node's table of groups is current; only the first call waits. Otherwise `open` could return a
+        copy that moved to another node while this one was down, and calls to that copy would fail.
         """
         if not self._has_caught_up:
             await self.node._core.read_barrier(None)
@@ -645,7 +646,7 @@ class Connections(Generic[S]):
             return group
 
     def _sweep(self) -> None:
-        """Forget the connections of removed groups. Does nothing until the number of connections has doubled."""
+        """Forget ended connections, such as to removed groups, each time the number of connections has doubled."""
         if len(self._open) >= self._sweep_at:
             self._open = {group.name: group for group in self.all_open()}
             self._sweep_at = max(2 * len(self._open), _SWEEP_THRESHOLD_MIN)
@@ -698,7 +699,7 @@ class ClientGroups(Generic[S]):
             former = self._connections.get_open(name)
             with contextlib.suppress(AppliedWithoutResultError):
                 await _core.Groups(self._client._running_core()).remove(self._kind, name)
-            if former is not None:  # the node that serves it may not have reported the removal yet
+            if former is not None:  # it can still look open, because its node may report the removal later
                 self._connections.forget(former)
 
     def __repr__(self) -> str:

@@ -11,8 +11,8 @@ if TYPE_CHECKING:
 
 __all__ = ["lazy_exports"]
 
-# Let Ctrl-C end the command `aioraft` without a traceback even while its modules are imported. At this time, only
-# `sys.orig_argv` shows that the process is `python -m aioraft`.
+# Let Ctrl-C end the command `aioraft` without a traceback even while its modules are imported. With `python -m
+# aioraft`, `sys.argv[0]` is still "-m" during these imports, so only `sys.orig_argv` identifies the command.
 if os.path.basename((getattr(sys, "argv", None) or [""])[0]) == "aioraft" or sys.orig_argv[1:3] == ["-m", "aioraft"]:
     import contextlib
     import signal

@@ -101,7 +101,8 @@ class Term:
     continues. Other cancellations are not caught. A node that is closed or has stopped does not lead.
 
     A term is a hint, not a lock: another node may lead a moment before the body is cancelled, and a body that does not
-    await cannot be cancelled. Proposals of the body are safe nevertheless.
+    await cannot be cancelled. The body's proposals cannot make replicas differ: if this node no longer leads, it
+    forwards them to the new leader, as any follower does.
     """
 
     def __init__(self, core: Core, number: int) -> None:

@@ -96,7 +96,7 @@ class QueueMetrics:
     """The present lengths of the node's queues. They stay near 0 while the node keeps up."""
 
     inbox: int = 0
-    """Calls that the driver thread has not taken yet."""
+    """Calls that the node's background thread (the driver) has not taken yet."""
     completions: int = 0
     """Results and entries that the event loop has not taken yet."""
     unapplied_entries: int = 0
@@ -184,7 +184,7 @@ class GroupMetrics:
     kind: str
     """The kind, as given to `Node.groups`."""
     known: int = 0
-    """Groups that this node knows, also those without a copy here."""
+    """Groups that this node knows, also those of which it has no replica."""
     led: int = 0
     """Groups that this node leads. The sum over all nodes is lower than `known` while groups have no leader."""
 
@@ -219,7 +219,7 @@ class Metrics:
     clients: ClientMetrics = ClientMetrics()
     """Processes that use this node."""
     groups: tuple[GroupMetrics, ...] = ()
-    """Groups beside the node's own log, by their kind."""
+    """The Raft groups of `Node.groups`, by their kind."""
     disk_bytes: int | None = None
     """The size of the volume of the data directory; None without a data directory."""
     disk_free_bytes: int | None = None

@@ -267,7 +267,8 @@ class Node(ReplicaCalls[R], ChangesMembers):
         place = await self._discover_place(seeds)
         try:
             await self._start_core(bound, place)
-            # A founder that has lost its disk may find its cluster only now. It then joins as a new member.
+            # A node that has lost its disk may have started as a founder (an initial member) again, and find only now
+            # that its cluster exists. It then joins as a new member.
             new_place = await seeds.wait_for_leader_or_new_place(self._core, place)
             if new_place is not None:
                 await self._core.close(0)
@@ -327,7 +328,9 @@ class Node(ReplicaCalls[R], ChangesMembers):
             batch=has_batch(self._state_machine),
             snapshots=has_snapshot(self._state_machine),
             durable_applied=read_durable_applied(self._state_machine),
-            objects=True,  # even without objects, so that the core delivers entries with other nodes' state digests
+            # True even without objects: nodes compare their states through digests in special log entries (notes),
+            # and the core delivers such entries only with this flag.
+            objects=True,
             faults=self._faults,
             client_socket=self._client_socket,
             metadata=self._metadata,
@@ -397,7 +400,7 @@ class Node(ReplicaCalls[R], ChangesMembers):
         `make` returns the initial state of a group, and is called on each node that has a copy. It is the class of a
         replicated object, or of a state machine with snapshots. Call `groups` once for each kind, on every node, before
         or after its start. Until a running node has called it, that node has no state for the groups of this kind. If
-        it is a connected voter, commands of these groups' replicated objects wait on all nodes meanwhile.
+        that node is a connected voter, commands of these groups' replicated objects wait on all nodes until it does.
 
         `replicas`: how many nodes have a copy of each new group; None means all. The cluster chooses the nodes,
         and moves the copies when nodes come, go, or are out of reach for `Config.absence_timeout`. Give the same number

@@ -123,7 +123,7 @@ def _awaited_in_wait_for(task: asyncio.Task[Any]) -> asyncio.Future[Any] | None:
     while inspect.iscoroutine(coroutine):
         if coroutine.cr_code is asyncio.wait_for.__code__ and coroutine.cr_frame is not None:
             awaited = coroutine.cr_frame.f_locals["fut"]
-            if asyncio.isfuture(awaited):  # without a timeout, it awaits a coroutine as it is
+            if asyncio.isfuture(awaited):  # without a timeout, `wait_for` does not wrap a coroutine in a task
                 return awaited
         coroutine = coroutine.cr_await
     return None
@@ -148,7 +148,8 @@ _SYNC_FAILURES_PER_TURN_MAX: Final = 100
 async def pause_after_failures() -> None:
     """Pause before a call raises, if calls of this task have failed too often within this turn of the event loop.
 
-    A single error, or one after an await, is raised without a pause: pending calls must fail before `aclose` returns.
+    A single error is raised without a pause, and so is one that comes after the task has waited. A pause would delay
+    the calls that are pending when a node closes, and they must fail before its `aclose` returns.
     """
     if _count_failure() > _FAILURES_PER_TURN_MAX:
         await asyncio.sleep(_PAUSE_S)
@@ -228,8 +229,8 @@ def _count_failure() -> int:
     except RuntimeError:
         return 0
     if task is None:
-        # `apply` runs outside of any task. Its exceptions must not depend on how many entries share a turn, because
-        # that differs between nodes.
+        # A state machine's `apply` runs outside of any task, and its failed calls are not counted. The exceptions that
+        # it gets must not depend on how many entries share a turn, because that differs between nodes.
         return 0
     last = _failures.get(loop)
     if last is None:

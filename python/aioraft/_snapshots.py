@@ -1,9 +1,11 @@
 """Passes snapshots between the state machine and the core: `take` writes one to a `Capture`, and `restore` reads one.
 
-The core calls both on the event loop, in order with the calls of `apply`. `take` returns before a long snapshot is
-complete: it writes a single value at once, but reads an iterable in slices on the loop, and calls a callable in a
-thread. None of this is an asyncio task. So a program that cancels all tasks does not cancel a snapshot, and asyncio
-does not report one as pending when the loop ends.
+A `Capture` is a snapshot that is being written: a bounded queue of chunks, which a thread writes to the file.
+
+The core calls both functions on the event loop, in order with the calls of `apply`. `take` returns before a long
+snapshot is complete. If `snapshot()` returns bytes, `take` writes them at once. It reads an iterable on the loop, a
+short slice of time in each turn, and calls a callable in a thread. None of this is an asyncio task. So a program that
+cancels all tasks does not cancel a snapshot, and asyncio does not report one as pending when the loop ends.
 """
 
 from __future__ import annotations
@@ -80,7 +82,7 @@ class _ChunkPump:
         self._context = contextvars.copy_context()  # all slices run in this context, as if one task read the chunks
 
     def start(self) -> None:
-        """Read the first chunk at once: a generator captures the state before its first `yield`."""
+        """Read the first chunk before the next `apply`: a generator must capture the state before its first `yield`."""
         self._capture.open(chunked=True)
         self._context.run(self._read_slice, until=0.0)
 

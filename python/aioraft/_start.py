@@ -98,7 +98,7 @@ async def bind(listen: str | socket.socket, *, insecure: bool) -> socket.socket:
                 return bound
         except OSError as error:
             bind_error = error
-            if error.errno == errno.EADDRINUSE:  # try no other address: peers could dial the other process
+            if error.errno == errno.EADDRINUSE:  # stop: peers that resolve the name could reach the port's owner
                 break
     if bind_error is not None and bind_error.errno == errno.EADDRINUSE:
         holders = await asyncio.to_thread(listeners, port)
@@ -199,7 +199,7 @@ class Place:
     members: dict[int, str]
     """Addresses of the members known at first, this node included."""
     identity: int
-    """The identity of its data directory."""
+    """A random number that identifies the node's data directory."""
     is_new: bool
     """Whether the data directory does not record this id yet: it is empty, or its cluster was never formed."""
     is_final: bool
@@ -227,8 +227,8 @@ class Seeds:
         stored = None if data_dir is None else await asyncio.to_thread(self._recorded_place, data_dir)
         if stored is not None and stored.is_final:
             return stored
-        # A node whose cluster was never formed has not voted, so its id may change. The directory keeps its identity,
-        # because a cluster may have recorded it.
+        # A node whose cluster was never formed has not voted, so its id may change. The directory keeps its `identity`,
+        # because a cluster may have recorded that number when the node asked to join.
         identity = secrets.randbits(128) if stored is None else stored.identity
         place = await self._ask_all(identity)
         if place is None and not self._cluster_exists:
@@ -342,7 +342,7 @@ class Seeds:
 
 
 class _DetachedThreadPool(concurrent.futures.ThreadPoolExecutor):
-    """A thread pool whose `with` does not wait for running calls: they return by themselves within a moment."""
+    """A thread pool whose `with` does not wait for running calls: once given up, they return within a moment."""
 
     def __exit__(self, *_: object) -> None:
         self.shutdown(wait=False, cancel_futures=True)

@@ -268,8 +268,8 @@ def _is_async(method: object) -> bool:
 
 Digests: TypeAlias = Mapping[str, tuple[int, ...]]
 """For each part of the state, a digest of its declared type and one of its content. A part is compared only if both
-nodes have it, with the same type. Tables have a third number: if only one row differs, the second and third numbers
-together identify that row."""
+nodes have it, with the same type. A `Table` of a replicated object has a third number: if only one row differs, the
+second and third numbers together identify that row."""
 
 FindKey: TypeAlias = Callable[[str, int], "str | int | None"]
 """Returns the key of a table's row, given the part's name and the row's number in `Table._digest`."""
@@ -323,7 +323,9 @@ class StateComparison:
 
         Called inside `apply`. It raises nothing, because the result of an entry must not depend on the comparison.
         """
-        is_first = self.due_ns == 0  # other nodes may have started earlier, and compare at another entry
+        # The first entry after a start or a restore may be in the middle of a period. Other nodes have then compared at
+        # an earlier entry, so this one is skipped.
+        is_first = self.due_ns == 0
         self.due_ns = (entry.timestamp_ns // PERIOD_NS + 1) * PERIOD_NS
         if is_first:
             return
@@ -467,7 +469,7 @@ class ObjectsMissing(BaseException):
 
 
 class ComparedMachine:
-    """Wraps the application's state machine for the core, and compares its state with that of the other nodes.
+    """Wraps the application's state machine for the Rust core, and compares its state with that of the other nodes.
 
     The state machine sees only the entries of `Node.propose`. The state is compared after the first of them in each
     period of 20 seconds.

@@ -32,8 +32,8 @@ Role: TypeAlias = Literal[
     "leader", "follower", "candidate", "pre-candidate", "learner", "forming", "client", "closed", "stopped"
 ]
 """The role of a node in its cluster. It is "forming" until all founding members have been connected once. A "learner"
-does not vote. The role "client" means that the values are those of the node that a client uses. A node that has ended
-is "closed", or "stopped" if it stopped by itself. Its status then shows no leader and no connection."""
+does not vote. A client has the role "client", and its status has values of the node that serves it. A node that has
+ended is "closed", or "stopped" if it stopped by itself. Its status then shows no leader and no connection."""
 
 PeerState: TypeAlias = Literal["probe", "replicate", "snapshot"]
 """How a leader sends its log to a follower. "probe": it looks for the last entry that both have. "replicate": it sends
@@ -69,13 +69,13 @@ class GroupCounts:
     known: int
     """Groups of the cluster."""
     copies: int
-    """Groups of which this node has a copy."""
+    """Groups of which this node has a copy (a replica)."""
     led: int
     """Groups that this node leads."""
     leaderless: int
     """Groups of which this node has a copy, and knows no leader."""
     failed: int
-    """Groups whose state has failed on this node. The node applies no more commands to them until it restarts."""
+    """Groups whose state machine has failed on this node, which applies no more commands to them until it restarts."""
 
 
 @dataclasses.dataclass(frozen=True, slots=True, kw_only=True)
@@ -105,7 +105,7 @@ class Status:
     snapshot_bytes: int
     """Bytes of that snapshot's file."""
     timestamp_ns: int
-    """Replicated time of the last applied entry."""
+    """The timestamp that the leader wrote into the last applied entry (replicated time)."""
     identity: str
     """The random identity of this node's data directory, 32 hexadecimal digits."""
     address: str
@@ -117,7 +117,7 @@ class Status:
     incarnation: int
     """Counts recoveries of the cluster in its upper 32 bits, and removals of members in the lower."""
     boot: int
-    """How many times this data directory has been started."""
+    """How many times a node was started with this data directory."""
     pending_proposals: int
     """Proposals of this node that are not resolved."""
     reproposals: int
@@ -227,14 +227,14 @@ class GroupInfo:
     """The id of the node that leads the group; None also if there is no leader."""
     log_bytes: int | None
     """About how many bytes the commands in the group's log have, not counting those that the node had applied before
-    its start."""
+    it was last started."""
     snapshot_bytes: int | None
     """Bytes of its snapshot on that node's disk."""
     commands_per_s: float | None
     """Commands that the node has applied to it per second: an average in which the last ten seconds count most."""
     has_failed: bool | None
-    """Whether its state has failed on that node, as `FatalError` says there. Until the node starts again, it applies no
-    more commands to its copy."""
+    """Whether its state machine has failed on that node, where its calls raise `FatalError`. Until the node starts
+    again, it applies no more commands to its copy."""
 
     @property
     def size_bytes(self) -> int | None:

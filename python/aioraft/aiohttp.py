@@ -125,10 +125,11 @@ def admin(node: Calls[Any], *, token: str | None = None, origins: Iterable[str] 
     | `/metrics` | for Prometheus; needs the extra `aioraft[prometheus]` |
     | `/leader`, `/members`, `/snapshot` | POST, with `token` as bearer token; disabled if `token` is None |
 
-    The dashboard also reads the events of the other members. It finds them by their metadata: at the same path below
-    the URL `http`, as in `Node(metadata={"http": ...})`, or at the URL `admin` if there is one. In a browser, only
-    pages of the members and of `origins`, such as "https://raft.example.org", can read the answers. `node` may be a
-    client, and need not be started yet. Raises `ConfigError`.
+    The dashboard also reads the events of the other members. It finds a member's dashboard at the URL under the key
+    `admin` in that member's metadata. Without that key, it appends its own path to the URL under the key `http`, as in
+    `Node(metadata={"http": ...})`. In a browser, only pages of the members and of `origins`, such as
+    "https://raft.example.org", can read the answers. `node` may be a client, and need not be started yet. Raises
+    `ConfigError`.
     """
     endpoints = Admin(node, token, origins)
     app = web.Application()
@@ -222,7 +223,7 @@ def on_leader(
     async def order(request: web.Request) -> web.Response: ...
     ```
 
-    The redirect (307) leads to the same path at the leader's HTTP address, which the leader has as
+    The redirect (307) leads to the same path at the leader's HTTP address, which the leader sets with
     `Node(metadata={"http": "http://10.0.0.1:8080"})`. With `proxy` the node forwards the request, and streams the
     bodies in both directions; websockets are redirected anyway. The answer to a forwarded request is 502 if the leader
     has ended or hangs: it may have carried out the request. Without a leader, or without its address, the answer is
@@ -338,7 +339,7 @@ def answer_errors(app: web.Application) -> None:
             return await handler(request)
         except RaftError as error:
             outer = itertools.takewhile(lambda other: other is not app, request.match_info.apps)
-            # A client would read a second answer as the rest of the first one.
+            # If the handler has begun to send its answer, the client would read an error answer as the rest of it.
             has_begun = request.writer.output_size > 0
             if has_begun or any(other.middlewares for other in outer):
                 raise

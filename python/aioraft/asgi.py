@@ -1,4 +1,4 @@
-"""Starts and closes a node with an ASGI application, such as one of FastAPI or Starlette. Needs no extra.
+"""Starts and closes a node with an ASGI application, such as FastAPI's or Starlette's. Needs no other package.
 
 ```python
 node = aioraft.Node(id=1, ...)
@@ -49,11 +49,11 @@ def lifespan(
     client as well.
 
     Under uvicorn, SIGTERM and Ctrl-C end the service in three steps, and a failed or full disk of the node ends the
-    process: see `aioraft.aiohttp.setup`, also for `linger`. If the event loop handles the signals instead, the node
-    transfers its leadership when it closes.
+    process. `aioraft.aiohttp.setup` describes the steps and `linger`. If the server handles the signals with
+    `loop.add_signal_handler` instead, the node transfers its leadership when it closes.
 
-    If nothing in a FastAPI or Starlette application handles an error of aioraft, the answer is one sentence, with 503
-    and Retry-After if there is no majority, 504 if it is unknown whether a change was made, and so on
+    If a FastAPI or Starlette application does not handle an error of aioraft, the HTTP response is one sentence. Its
+    status is 503 with Retry-After if there is no majority, 504 if it is unknown whether a change was made, and so on
     (`docs/errors.md`). This does not apply with `answers_errors=False`, or if the application has a handler for every
     `Exception`.
     """

@@ -107,7 +107,7 @@ impl AdminClient {
     /// Write a backup to `file`. It contains everything that was committed before this call or, with `stale`, only what
     /// nodes have applied. Without `groups`, it contains only the cluster's own state and that of `group`. Once the
     /// backup is complete and durable, return its index, size, CRC-32, number of groups, and the kind and name of each
-    /// group that it lacks. `timeout` limits each snapshot, and then the transfer of each piece.
+    /// group that it lacks. `timeout` applies separately to taking each snapshot, and to transferring each piece of it.
     #[pyo3(signature = (
         file: "str", stale: "bool", groups: "bool", timeout: "float", group: "tuple[str, str] | None" = None
     ))]
@@ -173,9 +173,9 @@ impl AdminClient {
     }
 
     /// Return all groups of this kind whose names contain `name`; empty strings match all. Each group is (id, kind,
-    /// name, ids of the members, this node's copy or None). The copy is (id of the leader or None, bytes of its log,
-    /// bytes of its snapshot, recent rate of applied commands per second, whether its state machine has failed on this
-    /// node).
+    /// name, ids of the members, this node's replica or None). The replica is (id of the leader or None, bytes of its
+    /// log, bytes of its snapshot, recent rate of applied commands per second, whether its state machine has failed on
+    /// this node).
     #[pyo3(signature = (kind: "str", name: "str", timeout: "float"))]
     fn groups(&self, py: Python<'_>, kind: String, name: String, timeout: f64) -> PyResult<Vec<GroupRow>> {
         let call = self.prepare_call(AdminOperation::Groups(ListGroups::default()), timeout)?;
@@ -225,8 +225,8 @@ impl AdminClient {
         }
     }
 
-    /// Ask the cluster to admit the node with this name, whose new data directory has this identity. Return the node's
-    /// id, and the addresses of the members by id. Repeated requests return the same id.
+    /// Ask the cluster to admit the node with this name, whose new data directory has this identity (a random number).
+    /// Return the node's id, and the addresses of the members by id. Repeated requests return the same id.
     #[pyo3(signature = (name: "str", identity: "int", address: "str", metadata: "dict[str, str]", timeout: "float"))]
     fn join(
         &self,
@@ -363,7 +363,7 @@ fn status_to_dict(py: Python<'_>, status: Status) -> PyResult<Bound<'_, PyDict>>
     let leader = optional_id(status.leader);
     let dict = status.into_pyobject(py)?;
     dict.set_item("leader", leader)?;
-    dict.del_item("lists_locks")?; // for clients only
+    dict.del_item("lists_locks")?; // only clients need this field
     Ok(dict)
 }
 

@@ -1,4 +1,4 @@
-//! Counts and times calls, on the loop's thread.
+//! Counts and times the application's calls, on the thread of Python's event loop.
 
 use super::calls::{Call, Waiter};
 use crate::engine::Failure;
@@ -56,7 +56,8 @@ pub struct CallStats {
     pub unanswered: u64,
     /// From the call to the answer, for answered reads.
     pub read_latency: Histogram,
-    /// How long each slice of [`super::drain`] blocked the event loop.
+    /// How long each slice blocked the event loop. A slice is one run of [`super::drain`], which applies entries and
+    /// resolves futures.
     pub drain: Histogram,
     /// The longest of these slices.
     pub longest_drain_ns: u64,

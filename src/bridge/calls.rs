@@ -1,4 +1,5 @@
-//! Calls that wait for a completion of the driver.
+//! Calls that wait for a *completion*: a message from the driver, the thread that runs the node or client. A call's
+//! *token* is the number by which its completion names it.
 
 use pyo3::prelude::*;
 
@@ -36,13 +37,14 @@ pub enum Call {
     /// One proposal.
     Proposal(SentProposal),
     /// A read barrier, with its deadline and the time at which it began. After the driver's answer it may have to wait
-    /// for the application.
+    /// until the state machine has applied the log up to the answer's index.
     Barrier(Option<u64>, u64),
     /// A read of applied entries, of the holders of locks, or of the list of groups.
     Read,
     /// A client's query to the application of the node that serves it, with the time at which it began.
     Query(u64),
-    /// A call about locks, timers or groups. After the driver's answer it may have to wait for the application.
+    /// A call about locks, timers or groups. After the driver's answer it may have to wait for the state machine, as a
+    /// barrier does.
     ClaimAnswer,
     /// A request for a snapshot.
     Snapshot,

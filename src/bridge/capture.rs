@@ -12,9 +12,9 @@ use crate::port::capture;
 use crate::python::hints::Chunk;
 use crate::storage::snapshot::SnapshotForm;
 
-/// Chunks up to this size are copied. Larger ones remain Python objects. That must be rare: a thread that releases
-/// such an object without the GIL briefly takes a lock of PyO3, and after a fork at that moment the lock would stay
-/// locked in the child for ever.
+/// Chunks up to this size are copied. Larger ones reach the writing thread as Python objects. That must be rare: the
+/// thread releases such an object without the GIL, and for that it briefly takes a lock inside PyO3. If the process
+/// forked at that moment, the lock would stay locked in the child for ever.
 const COPIED_BYTES_MAX: usize = 1 << 20;
 
 /// A snapshot that the application is writing. Private: see `aioraft._snapshots`.

@@ -43,8 +43,9 @@ impl Claims {
 
     /// Claim `name`, which may have `permits` holders. The future resolves with the fencing token, or with 0 if the
     /// claim has to wait. The claim expires when this node has called neither `acquire` nor `renew` for `ttl` seconds
-    /// of replicated time. Raises ValueError if `name` is empty or longer than 1,024 bytes, or `permits` or `ttl` is 0.
-    /// `note` says who holds the lock and why; it has at most 1,024 bytes.
+    /// of replicated time (the clock that the leaders' timestamps in the log define). Raises ValueError if `name` is
+    /// empty or longer than 1,024 bytes, or `permits` or `ttl` is 0. `note` says who holds the lock and why; it has at
+    /// most 1,024 bytes.
     #[pyo3(signature = (name: "str", claim: "int", permits: "int", ttl: "float", note: "str" = String::new()))]
     fn acquire<'py>(
         &self,
@@ -99,8 +100,9 @@ impl Claims {
         self.propose_with_urgency(py, &CoordinationAction::Renew, URGENT_TOKEN)
     }
 
-    /// Keep a client's locks after it has closed, as if it were killed, because work under them goes on. Without this
-    /// call, closing frees them at once. On a node this does nothing: closing keeps its remaining locks anyway.
+    /// Keep a client's locks after it has closed, as if it were killed. Call this if work under the locks goes on.
+    /// Without this call, closing frees them at once. On a node this does nothing: closing keeps its remaining locks
+    /// anyway.
     fn keep_session(&self, py: Python<'_>) -> PyResult<()> {
         self.core.get().port_for_call(py)?.inbox.request(Request::KeepSession);
         Ok(())
@@ -122,11 +124,11 @@ impl Claims {
     }
 
     /// Claim a tick, one run of a timer, which is due at `at` (nanoseconds). `claim` must hold the timer's name. This
-    /// succeeds if `at` is later than the last claimed tick and, with `replicated`, replicated time has reached it. The
-    /// future resolves with the last claimed tick: (at, fencing token, done, replicated time in nanoseconds, whether
-    /// this call has claimed it). It fails with `LockLostError` if the claim does not hold the name. With `done`, the
-    /// tick is also marked as done. The cluster remembers the last tick for `keep` nanoseconds of replicated time after
-    /// the name's last claim has ended; 0 means for ever.
+    /// succeeds if `at` is later than the last claimed tick. If `replicated` is true, replicated time must also have
+    /// reached `at`. The future resolves with the last claimed tick: (at, fencing token, done, replicated time in
+    /// nanoseconds, whether this call has claimed it). It fails with `LockLostError` if the claim does not hold the
+    /// name. With `done`, the tick is also marked as done. The cluster remembers the last tick for `keep` nanoseconds
+    /// of replicated time after the name's last claim has ended; 0 means for ever.
     #[pyo3(signature = (claim: "int", at: "int", replicated: "bool", done: "bool" = false, keep: "int" = 0))]
     fn tick<'py>(
         &self,

@@ -76,6 +76,7 @@ pub struct Core {
     pub(super) machine: Machine,
     pub(super) waker: Arc<LoopWaker>,
     pub(super) logs: Logs,
+    /// The port: the queues to and from the driver's thread. Set by `start`.
     pub(super) port: OnceLock<Port>,
     /// The context in which `apply` runs: a copy of the one in which the node was started.
     pub(super) context: OnceLock<Py<PyAny>>,
@@ -83,7 +84,7 @@ pub struct Core {
     pub(super) state: Mutex<State>,
 }
 
-/// Identifies a `Core`: a node or a client, in the first group or in another one.
+/// Identifies a `Core`: a node or a client, in the first group (the cluster's own log) or in another Raft group.
 pub(super) struct CoreIdentity {
     pub node_id: u64,
     takes_snapshots: bool,
@@ -248,9 +249,10 @@ impl Core {
         Ok(core)
     }
 
-    /// Start the driver. The future resolves with the bound "host:port" once the node listens. It fails with
-    /// `FatalError`, for example if the log cannot be opened, or `ConfigError`, for example if the directory belongs to
-    /// another node. Raises RaftError if the node was started before. Cancelling does not stop the start; `close` does.
+    /// Start the driver, the thread that runs the node. The future resolves with the bound "host:port" once the node
+    /// listens. It fails with `FatalError`, for example if the log cannot be opened, or `ConfigError`, for example if
+    /// the directory belongs to another node. Raises RaftError if the node was started before. Cancelling does not stop
+    /// the start; `close` does.
     fn start<'py>(slf: &Bound<'py, Self>) -> PyResult<FutureOf<'py, String>> {
         let (py, this) = (slf.py(), slf.get());
         this.check_loop(py)?;
@@ -496,8 +498,9 @@ impl Core {
         })
     }
 
-    /// Make the leader append an entry when replicated time reaches `at` (nanoseconds), even if nothing is proposed.
-    /// None cancels this. All nodes must set the same alarm, so compute the time in `apply`, which may call this.
+    /// Make the leader append an entry when replicated time (the timestamps that leaders write into entries) reaches
+    /// `at` nanoseconds, even if nothing is proposed. None cancels this. All nodes must set the same alarm, so compute
+    /// the time in `apply`, which may call this.
     #[pyo3(signature = (at: "int | None"))]
     fn set_alarm(&self, py: Python<'_>, at: Option<u64>) -> PyResult<()> {
         self.check_loop(py)?;
@@ -517,7 +520,8 @@ impl Core {
         Ok(())
     }
 
-    /// Wait until `capture` has room for a chunk, or has ended. The future never fails.
+    /// Wait until `capture`, a snapshot that is being written, has room for a chunk, or has ended. The future never
+    /// fails.
     fn wait_capture_room<'py>(&self, py: Python<'py>, capture: Py<Capture>) -> PyResult<FutureOf<'py, Nothing>> {
         self.check_owner()?;
         let future = self.futures.create(py)?;
@@ -594,9 +598,9 @@ impl Core {
         self.wait_until(py, version, |state| &mut state.leadership_waiters)
     }
 
-    /// Return the fields of `aioraft.Status`, as of the driver's last round. Never waits. The role of a node is
-    /// "stopped" after it has stopped by itself, and "closed" after it was closed; then it reports no leader and no
-    /// connections.
+    /// Return the fields of `aioraft.Status`, as of the last iteration of the driver's loop. Never waits. The role of a
+    /// node is "stopped" after it has stopped by itself, and "closed" after it was closed; then it reports no leader
+    /// and no connections.
     fn status<'py>(&self, py: Python<'py>) -> PyResult<AnyDict<'py>> {
         self.check_process()?;
         if self.owner.check().is_ok() {
@@ -708,7 +712,7 @@ impl Core {
         Ok(is_closed.then(|| refusal_error(Refusal::Closed).into_value(py)))
     }
 
-    /// Makes `start` run the echo driver instead of a node.
+    /// Makes `start` run the echo driver instead of a node. It has no Raft, and is for tests and benchmarks.
     #[cfg(feature = "echo")]
     fn _use_echo(&self) {
         let mut state = self.state.lock();
@@ -718,7 +722,7 @@ impl Core {
         });
     }
 
-    /// Handle the driver's completions. Called by the event loop.
+    /// Handle the driver's completions: committed entries and the results of calls. Called by the event loop.
     fn _drain(slf: &Bound<'_, Self>) -> PyResult<()> {
         let Some(_call) = PythonCall::begin_unless_exit_waits() else { return Ok(()) };
         slf.get().check_owner()?;
@@ -835,7 +839,7 @@ impl Core {
         }
     }
 
-    /// Checks that the node was created in this process, and not before a fork.
+    /// Checks that this process has created the node, and has not inherited it through a fork.
     fn check_process(&self) -> PyResult<()> {
         match self.owner.check() {
             Err(ForeignThread::Process) => self.check_owner(),

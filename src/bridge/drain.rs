@@ -1,7 +1,9 @@
-//! Handles the driver's messages, called completions, on the event loop's thread: applies entries and resolves futures.
+//! Handles completions on the event loop's thread: applies entries and resolves futures. Completions are the messages
+//! of the driver, the node's main loop on another thread. They arrive through the queues of a `Port`.
 //!
-//! Each call of [`run`] is a slice. It ends after about [`SLICE`], so that the loop's other tasks run in between. If
-//! completions are left, the waker stays set, and the loop calls [`run`] again.
+//! Each call of [`run`] is a slice. It ends after about [`SLICE`], so that the loop's other tasks run in between. The
+//! loop calls [`run`] when the waker is set, which usually means that a file descriptor is readable. If completions are
+//! left, the waker stays set.
 
 use std::sync::atomic::Ordering;
 use std::sync::Arc;
@@ -37,7 +39,8 @@ pub(super) const SLICE: Duration = Duration::from_micros(500);
 /// A slice reads the clock once in this many steps.
 const STEPS_PER_CLOCK_READ: u32 = 4;
 
-/// The maximum number of calls of `Core.wait_room` that one slice resolves.
+/// The maximum number of calls of `Core.wait_room` that one slice resolves. They wait until more proposals may be
+/// pending.
 const ROOM_WAITERS_PER_SLICE: usize = 256;
 
 /// The maximum number of calls that one slice resolves because their index is applied. Thousands can wait for the same
@@ -200,8 +203,8 @@ impl Drain<'_> {
             let Some(completion) = backlog.completions.pop_front() else { return Ok(()) };
             self.slice.step();
             if !matches!(completion, Completion::Apply { .. }) {
-                // Tasks must resume in the order in which their calls have ended, so later proposals need a new
-                // resolver.
+                // Tasks must resume in the order in which their calls have ended. A `Resolver` resumes its tasks
+                // together, so later proposals need a new one: otherwise they would overtake this completion.
                 self.resolver = Resolver::default();
             }
             match completion {
@@ -438,7 +441,7 @@ impl Drain<'_> {
         self.core.futures.resolve(py, future.bind(py), index);
     }
 
-    /// Handles urgent completions, before others can delay them.
+    /// Handles the completions of calls whose token has `URGENT_TOKEN`, before other completions can delay them.
     fn handle_urgent(&self, py: Python<'_>) {
         while let Some(completion) = self.port.completions.pop_urgent() {
             match completion {

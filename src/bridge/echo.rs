@@ -1,8 +1,9 @@
 //! The echo: a driver without Raft, which "commits" every proposal immediately.
 //!
-//! It uses the same bridge as the real driver. Benchmarks use it to measure the cost of passing a call from asyncio to
-//! a thread and back. Tests use it to run the Python classes alone. A single member leads from the start. With more
-//! members there is never a majority: calls wait for their deadlines.
+//! A driver is the thread that runs a node. The echo talks to Python through the same queues as the real driver.
+//! Benchmarks use the echo to measure the cost of passing a call from asyncio to a thread and back. Tests use it to run
+//! the Python classes alone. A single member leads from the start. With more members there is never a majority: calls
+//! wait for their deadlines.
 
 use std::collections::VecDeque;
 use std::net::{SocketAddr, TcpListener};
@@ -111,7 +112,7 @@ struct PendingCall {
     deadline_ns: Option<u64>,
 }
 
-/// The last entries, for `ReadApplied`.
+/// The last entries, kept to answer `Request::ReadApplied`.
 struct History {
     entries: VecDeque<AppliedCommand>,
     bytes: usize,

@@ -49,12 +49,12 @@ impl Futures {
     /// Whether a caller on the loop's thread may use these futures: no other loop runs there.
     pub fn is_loop_current(&self, py: Python<'_>) -> PyResult<bool> {
         let _call = PythonCall::begin();
-        // Only one loop runs in a thread at a time.
+        // A thread runs only one loop at a time. So if this loop runs, no other one does.
         if self.is_running.bind(py).call0()?.is_truthy()? {
             return Ok(true);
         }
         let running = self.running_loop.bind(py).call0()?;
-        // No loop runs now, for example between two runs of this one. The futures still belong to it.
+        // If no loop runs now, for example between two runs of this one, the futures may still be used.
         Ok(running.is_none() || running.is(self.event_loop(py)))
     }
 

@@ -1,5 +1,6 @@
-//! `Groups`: the groups of a node besides the first one. Each has a `Core` of its own, whose completions are handled
-//! when the event loop calls the node's `Core`.
+//! `Groups`: all Raft groups of a node except the first group, which is the cluster's own. Each group has its own
+//! `Core`, the Python object that takes its calls and handles its completions (committed entries and results of calls).
+//! The event loop calls only the node's `Core`, which then lets the groups' `Core`s handle their completions.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::ops::Bound::{Excluded, Unbounded};
@@ -60,7 +61,7 @@ impl GroupCores {
         self.cores.lock().insert(number, core);
     }
 
-    /// The set to which wakers add their groups.
+    /// The set of groups that have completions to handle. Each group's `LoopWaker` adds its group to it.
     pub fn woken(&self) -> Arc<WokenGroups> {
         Arc::clone(&self.woken)
     }
@@ -100,7 +101,7 @@ pub fn next_number() -> u64 {
 pub fn drain(this: &Bound<'_, Core>) -> PyResult<()> {
     let (py, core) = (this.py(), this.get());
     let (groups, started) = (&core.groups, Instant::now());
-    // Once the node has stopped, the event loop does not call this function again.
+    // Once the node has stopped, the event loop does not call this function again, so this call must end all groups.
     let has_node_stopped = core.state.lock().lifecycle.phase == Phase::Stopped;
     let mut outcome = Ok(());
     while let Some(group) = groups.pop_woken() {
@@ -151,8 +152,8 @@ impl Groups {
     }
 
     /// Call `follower` for each group that exists or is created, with its id, kind and name, whether this node has a
-    /// copy, and whether that is moving away. It is called again when these change. For a removed group, kind and name
-    /// are None. Call this once.
+    /// copy (a replica), and whether that copy is moving to another node. `follower` is called again when these change.
+    /// For a removed group, kind and name are None. Call `follow` only once.
     fn follow(&self, py: Python<'_>, follower: Py<PyAny>) -> PyResult<()> {
         let core = self.core.get();
         core.check_loop(py)?;
@@ -187,7 +188,7 @@ impl Groups {
     }
 
     /// List the groups of this kind whose names contain `name`; empty strings match all. The future resolves with at
-    /// most `most` rows, as `AdminClient.groups` has them, and the number of all that were found. `order` is "name",
+    /// most `most` rows, like those of `AdminClient.groups`, and the total number of matches. `order` is "name",
     /// "size" or "rate": the largest or busiest groups come first.
     #[pyo3(signature = (kind: "str", name: "str", order: "str", most: "int"))]
     fn table<'py>(

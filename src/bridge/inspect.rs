@@ -17,8 +17,8 @@ use crate::python::hints::{dict, AnyDict};
 use crate::storage::snapshot::{FileState, FileView};
 
 /// Return what a data directory contains, under the keys of `aioraft._cli._data_dir.Report`. Private: use `aioraft
-/// inspect`. `group` is a group's kind and name. If the directory has that group, the report describes its log instead
-/// of the cluster's own log.
+/// inspect`. `group` selects a group (a further Raft log) by its kind and name. If the directory has that group, the
+/// report describes its log instead of the cluster's own log.
 ///
 /// Changes nothing, keeps no lock, and releases the GIL while it reads the whole directory. Raises RaftError if it is
 /// not a data directory or cannot be read; damage is part of the report.

@@ -3,7 +3,8 @@
 use crate::engine::NodeId;
 use crate::port::Leadership;
 
-/// (version, term, leader, leading term). The leading term is `None` unless this node counts as leading.
+/// (version, term, leader, leading term). The version counts the changes of the other three. The leading term is the
+/// term if this node counts as leading, and `None` otherwise.
 pub type LeadershipView = (u64, u64, Option<NodeId>, Option<u64>);
 
 /// The last known leadership. A new leader counts as leading only after its application has applied everything that was
@@ -88,7 +89,7 @@ mod tests {
         assert!(leadership.resign(11));
         assert_eq!(leadership.view(), (3, 3, Some(1), None));
         assert!(leadership.set(Leadership { term: 4, leader: Some(1), leading_from: Some(11) }, 12));
-        assert_eq!(leadership.view(), (4, 4, Some(1), None), "for good");
+        assert_eq!(leadership.view(), (4, 4, Some(1), None), "a node that has resigned never leads again");
         leadership.clear();
         assert_eq!(leadership.view(), (5, 4, None, None));
     }

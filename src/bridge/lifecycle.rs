@@ -90,13 +90,14 @@ impl Lifecycle {
 }
 
 impl Core {
-    /// Makes the event loop call `_drain` while the waker is set.
+    /// Makes the event loop call `_drain`, which handles the driver's messages (completions), while the waker is set.
+    /// The driver's thread sets the waker when it has sent a completion.
     pub(super) fn watch(&self, this: &Bound<'_, Self>) -> PyResult<()> {
         let _call = PythonCall::begin();
         let py = this.py();
         let event_loop = self.futures.event_loop(py);
-        // The loop runs a reader in a copy of the context in which `add_reader` was called. If the waker uses a thread
-        // instead, its calls of `_drain` need their own copy of that context.
+        // The loop runs the callback of `add_reader` with a copy of the current context variables. On a loop without
+        // `add_reader`, a thread of the waker schedules `_drain` instead. Save a copy of the context for those calls.
         let context = py.import("contextvars")?.call_method0("copy_context")?;
         self.context.get_or_init(|| context.unbind());
         let Some(fd) = self.waker.fd() else { return Ok(()) };

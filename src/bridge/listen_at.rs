@@ -1,4 +1,4 @@
-//! The `listen` argument.
+//! The `listen` argument of `Node`: the address or socket on which a node accepts connections.
 
 use std::os::fd::BorrowedFd;
 
@@ -25,8 +25,8 @@ pub enum ListenAt {
 }
 
 impl ListenAt {
-    /// Converts the argument for the driver, and duplicates a descriptor. `is_own` says that aioraft itself has bound
-    /// the socket.
+    /// Converts the argument for the driver (the thread that runs the node). A descriptor is duplicated. `is_own` says
+    /// that aioraft has bound the socket only for this node; a socket of the application may have other users.
     pub fn resolve(self, is_own: bool) -> PyResult<Listen> {
         match self {
             Self::Address(address) => Ok(Listen::Address(address)),

@@ -82,7 +82,8 @@ impl LogQueue {
         }
     }
 
-    /// Acknowledges the wake-up. Call this before the last check of the queue.
+    /// Lets the next record wake the event loop again. Call this before the loop's last check of the queue: a record
+    /// that arrives between that check and this call would not wake it.
     pub fn acknowledge(&self) {
         self.is_wake_pending.store(false, Ordering::Release);
     }

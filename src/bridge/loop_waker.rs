@@ -13,10 +13,10 @@ use super::groups::WokenGroups;
 use crate::port::Wake;
 use crate::python::exit::attach;
 
-/// Makes the event loop call `_drain`.
+/// Makes the event loop call `Core._drain`, which handles the node's completions: committed entries and call results.
 ///
-/// Loops without `add_reader` get a thread that calls `call_soon_threadsafe`. That thread takes the GIL, so the
-/// threads that wake the loop do not need the GIL.
+/// Loops without `add_reader` get a thread that calls `call_soon_threadsafe`. Only that thread takes the GIL, so
+/// the callers of [`Self::wake`] do not need it.
 pub struct LoopWaker {
     target: Target,
     thread: OnceLock<Arc<WakerThread>>,

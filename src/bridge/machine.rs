@@ -56,7 +56,7 @@ struct FastPath {
 /// The result of `apply` for one entry: its return value, or the exception that it raised.
 pub type ApplyOutcome<'py> = Result<Bound<'py, PyAny>, PyErr>;
 
-/// The state machine has failed. The current entry is not applied, and this node, or its copy of the group, must stop.
+/// The state machine has failed. The current entry is not applied, and this node or its group replica must stop.
 pub struct ApplyFailed {
     /// The message for `FatalError`.
     pub message: String,
@@ -90,7 +90,7 @@ impl Machine {
         match outcome.as_ref().map(|value| self.encode_directly(value)) {
             Ok(Ok(encoded)) if encoded.len() <= ANSWER_BYTES_MAX => return Ok(encoded),
             Ok(Err(error)) if !error.is_instance_of::<PyException>(py) => return Err(error),
-            // The Python functions turn a failure into an error for the client.
+            // In all other cases use `aioraft._outcomes` below, which turns a failure into an error for the client.
             _ => {}
         }
         let (method, value) = match outcome {

@@ -2,7 +2,7 @@
 //!
 //! | module | what it is |
 //! |---|---|
-//! | [`core`] | `Core`, the class behind `aioraft.Node`: checks a call, creates its future, and sends it to the driver |
+//! | [`core`] | `Core`, the class behind `aioraft.Node`: checks a call, creates its future, sends it to the driver |
 //! | `lifecycle` | the phases of a `Core`: connects it to its event loop, and stops it |
 //! | [`drain`] | handles the driver's messages (completions) on the loop's thread, in bounded slices |
 //! | [`machine`] | calls the user's state machine, and decides which exceptions stop the node |
@@ -26,7 +26,7 @@
 //! | [`restore`] | starts a new cluster from a backup, or reads a backup |
 //! | [`logging`] | passes tracing and slog events to Python's `logging` |
 //! | [`start`] | starts a driver |
-//! | [`groups`] | `Groups`: the groups of a node besides the first one |
+//! | [`groups`] | `Groups`: the Raft groups that a node runs in addition to its own log |
 //! | [`world`] | a simulated cluster with Python state machines |
 //! | `echo` | a driver without Raft, to test and measure the Python classes alone (feature `echo`) |
 //!

@@ -1,9 +1,9 @@
-//! Collects proposals that are made together, so that the driver gets them as one batch.
+//! Collects proposals that are made together, so that the driver (the node's main loop) gets them as one batch.
 //!
-//! A proposal that is sent by itself wakes the driver, which costs more than the rest of `propose`, and needs its own
-//! append, fsync and message to each peer. So after a call of `Core._drain` has resolved several futures, the outbox
-//! keeps the proposals of their tasks until the event loop has run all these tasks and calls `Core._flush`. A single
-//! proposal is sent immediately.
+//! A proposal that is sent by itself wakes the driver, which costs more than the rest of `propose`. It also needs its
+//! own append, fsync and message to each peer. `Core._drain` resolves the futures of finished calls. If it has resolved
+//! several, their tasks are likely to propose next. So the outbox keeps their proposals until the event loop has run
+//! all these tasks and calls `Core._flush`. A single proposal is sent immediately.
 
 use crate::port::Proposal;
 

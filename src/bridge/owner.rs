@@ -13,8 +13,8 @@ use pyo3::types::{PyCFunction, PyDict, PyTuple};
 
 use crate::inherited;
 
-/// The number of forks between the first process and this one. It distinguishes a child from its parent without a
-/// system call.
+/// The number of forks between the process that imported this module and this process. It distinguishes a child from
+/// its parent without a system call.
 static FORKS: AtomicU32 = AtomicU32::new(0);
 
 /// The interpreter that imported this module first, or [`NO_INTERPRETER`].
@@ -41,8 +41,8 @@ pub fn close_in_children(data_dir: &Path) {
     }
 }
 
-/// Registers a fork handler. It marks the child as another process ([`Owner::check`]), and closes the files that it has
-/// inherited from nodes.
+/// Registers a fork handler. It marks the child as another process ([`Owner::check`]), and closes the files that the
+/// child has inherited from the parent's nodes.
 pub fn watch_forks(py: Python<'_>) -> PyResult<()> {
     let os = py.import("os")?;
     if !os.hasattr("register_at_fork")? {

@@ -1,4 +1,4 @@
-//! `recover`: continues a cluster from one data directory.
+//! `recover`: continues a cluster that has lost its majority for good, from the data directory of one node.
 
 use std::path::PathBuf;
 

@@ -44,8 +44,11 @@ pub fn restore<'py>(
     Ok(AnyDict(dict))
 }
 
-/// Check every byte of a backup, and return the chunks of the application's state in the first group. With `other`,
-/// return those of the next group in the backup instead. Private: use `aioraft export`.
+/// Check every byte of a backup, and return the chunks of the application's state in one group. Private: use
+/// `aioraft export`.
+///
+/// By default this is the first group, which every cluster has. With `other`, it is the group that follows it in the
+/// file: for `--group`, `aioraft export` takes a backup of only these two groups.
 ///
 /// Releases the GIL. Raises RaftError if the backup is incomplete or damaged, or has no other group.
 #[pyfunction]

@@ -52,8 +52,8 @@ impl RowDigest {
     }
 }
 
-/// A row's number: a hash of its key, which nearly always differs between two rows. `Table._key_of` computes the same
-/// hash.
+/// A row's number: a hash of its key, which nearly always differs between two rows. Python's `_row_number` computes the
+/// same hash.
 fn row_number(key: &Bound<'_, PyAny>) -> PyResult<u32> {
     let text = key.str()?;
     if let Ok(text) = text.to_str() {

@@ -10,11 +10,11 @@ use super::start::{AdminFrom, Rights, TlsFiles, Tuning};
 
 /// The fields of `Config` that Rust code needs.
 pub struct Settings {
-    /// For the driver.
+    /// The settings for the driver, the thread that runs the node.
     pub tuning: Tuning,
-    /// `Core.full` is true with this many pending proposals.
+    /// The limit on pending proposals. Once it is reached, `Core.full` is true.
     pub max_pending_proposals: usize,
-    /// `Core.full` is true with this many bytes of pending proposals.
+    /// The same limit for the bytes of pending proposals.
     pub max_pending_bytes: usize,
 }
 

@@ -1,4 +1,4 @@
-//! Starts the driver behind a `Core`.
+//! Starts the driver behind a `Core`: the thread that runs the node or client for that Python object.
 
 use std::sync::Arc;
 
@@ -15,11 +15,12 @@ pub use crate::port::thread::{SpawnError, Spawned};
 pub use crate::transport::tls::certificate::Rights;
 pub use crate::transport::tls::TlsFiles;
 
-/// The driver that a `Core` runs. The options are boxed so that each group's `Core`, which has none, stays small.
+/// The driver that a `Core` runs. The options are boxed to keep `Core` small: each further Raft group has a `Core` too,
+/// which starts no driver and needs no options.
 pub enum Start {
     /// A node of a cluster.
     Node(Box<NodeOptions>),
-    /// The echo driver, which has no Raft.
+    /// The echo driver for tests and benchmarks, which answers proposals without Raft.
     #[cfg(feature = "echo")]
     Echo(Box<NodeOptions>),
     /// A client of a cluster.

@@ -44,12 +44,12 @@ pub enum CursorResult {
     ClaimAnswer(ClaimAnswer),
 }
 
-/// Completions that were taken from the driver and are not handled yet.
+/// Completions, the messages of the driver's thread to the event loop, that were received and are not handled yet.
 #[derive(Default)]
 pub struct Backlog {
     /// The completions, in order.
     pub completions: VecDeque<Completion>,
-    /// The rest of a `Completion::Apply` that the last slice of [`super::drain`] did not finish.
+    /// The rest of a `Completion::Apply`, if [`super::drain`] used up its time slice before it had applied all entries.
     pub batch: Option<UnappliedEntries>,
 }
 
@@ -85,11 +85,12 @@ pub struct State {
     pub cursor_waiters: CursorWaiters<CursorWaiter>,
     /// The last known leadership.
     pub leadership: ObservedLeadership,
-    /// Calls that wait for a change of the leadership, by the version of `Core.leadership` that they have seen.
+    /// Calls that wait for a change of the leadership. Each change gives `Core.leadership` a new version number, and
+    /// each call waits for a later version than the one that it has seen.
     pub leadership_waiters: CursorWaiters<CursorWaiter>,
     /// Calls that wait until a snapshot that is being written has room for another chunk.
     pub capture_room_waiters: Vec<(Py<Capture>, Future)>,
-    /// Completions that are left for the next slice.
+    /// Completions that are left for the next time slice of [`super::drain`].
     pub backlog: Backlog,
     /// Counters for `Node.metrics`.
     pub stats: CallStats,

@@ -1,4 +1,4 @@
-//! `Core.status()`.
+//! Builds the result of `Core.status()`. `Core` is Python's handle to the driver, the thread that runs the node.
 
 use pyo3::prelude::*;
 use pyo3::types::PyDict;
@@ -14,7 +14,7 @@ pub struct ApplicationStatus {
     pub python_applied: u64,
     /// Pending proposals.
     pub pending_proposals: usize,
-    /// The longest time for which handling the driver's completions has blocked the event loop.
+    /// The longest time for which handling the driver's messages has blocked the event loop.
     pub longest_drain_ns: u64,
 }
 

@@ -3,8 +3,8 @@
 //! Creating an `asyncio.Future`, scheduling its callback and running that callback take eight calls of the loop's
 //! Python functions. Under load, these calls limit the rate of proposals. A task can await any object with the
 //! attribute `_asyncio_future_blocking` (`asyncio.isfuture`), so `TaskFuture` has only the methods that a task uses.
-//! Code that inspects what a task awaits can notice the difference. anyio does not cancel a task whose `asyncio.Future`
-//! is done, but it does cancel one whose `TaskFuture` is done.
+//! Code that inspects what a task awaits can notice the difference. For example, anyio does not cancel a task whose
+//! `asyncio.Future` is done, but it does cancel one whose `TaskFuture` is done.
 
 use parking_lot::Mutex;
 use pyo3::exceptions::asyncio::{CancelledError, InvalidStateError};
@@ -54,7 +54,7 @@ impl TaskFuture {
     fn settle(&self, end: FutureEnd) -> bool {
         let mut state = self.state.lock();
         if state.end.is_some() {
-            drop(state); // before `end`, whose release can run Python code
+            drop(state); // unlock first, because dropping `end` can run Python code
             return false;
         }
         state.end = Some(end);

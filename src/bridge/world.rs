@@ -21,7 +21,7 @@ const EVENTS_PER_SIGNAL_CHECK: u32 = 512;
 
 const NODE_COUNTS: std::ops::RangeInclusive<usize> = 2..=9;
 
-/// A simulated minute of a cluster. Private: use `aioraft.testing.Simulation`.
+/// A simulation of a cluster, for about a minute of virtual time. Private: use `aioraft.testing.Simulation`.
 ///
 /// Raises ValueError unless there are 2 to 9 nodes.
 #[pyclass(frozen, module = "aioraft._core")]
@@ -51,14 +51,15 @@ impl World {
     /// Run the simulation, and return figures about it.
     ///
     /// `guest` provides the commands and the state machines. `guest.command(now)` returns the next command, as bytes;
-    /// `now` is virtual time in nanoseconds. `guest.start(now, node)` returns the state machine of a node that starts,
-    /// the `replica`. Before the simulation applies entries, it sets `replica.now`. Like a node, it calls
-    /// `replica.apply(entry)`, or `replica.apply_batch(entries)` if `replica.is_batch`. `replica.settle(value, error)`
-    /// gets the result of each entry, in order. `replica.refuse(message, error)` is called if the node stops because it
-    /// could not apply the next entry.
+    /// `now` is virtual time in nanoseconds. `guest.start(now, node)` is called when a node starts, and returns its
+    /// state machine, called `replica` below. Before the simulation applies entries, it sets `replica.now`. Like a
+    /// node, it calls `replica.apply(entry)`, or `replica.apply_batch(entries)` if `replica.is_batch`.
+    /// `replica.settle(value, error)` gets the result of each entry, in order. `replica.refuse(message, error)` is
+    /// called if the node stops because it could not apply the next entry.
     ///
-    /// Exceptions of `guest`, `settle`, `refuse` and signal handlers end the simulation and are raised here. So does a
-    /// BaseException of `apply` that is not an Exception. Raises RaftError for a fault of aioraft itself.
+    /// Exceptions of `guest`, `settle`, `refuse` and signal handlers end the simulation and are raised here. The same
+    /// holds if `apply` raises a BaseException that is not an Exception, such as KeyboardInterrupt. Raises RaftError
+    /// for a fault of aioraft itself.
     #[pyo3(signature = (guest, record: "bool" = false))]
     fn run<'py>(&self, guest: &Bound<'py, PyAny>, record: bool) -> PyResult<AnyDict<'py>> {
         let py = guest.py();

@@ -103,7 +103,7 @@ impl Client {
                 }
             }
             Reply::Failed { call: HEARTBEAT, .. } => {}
-            // The call is sent to the next host.
+            // This host cannot answer. The call stays pending, and is sent again to the next host.
             Reply::Failed { problem: ReadFailure::Elsewhere, .. } => host.health.cannot_serve = true,
             Reply::Failed { call, problem, reason } => {
                 if let Some(PendingCall { token, .. }) = self.calls.take(call) {
@@ -181,7 +181,8 @@ impl Client {
         }
     }
 
-    /// Passes a result to the application, as the payload of an [`AppliedCommand`] entry.
+    /// Passes the result of a call to the application. A client has no log, but uses the same path as a node: so the
+    /// result is wrapped in an [`AppliedCommand`], as its payload.
     fn deliver_result(&mut self, token: Token, index: u64, kind: CommandKind, outcome: &[u8]) {
         let command = Command::of(kind, outcome);
         self.deliveries.push_result(AppliedCommand { index, term: self.leadership.term, command, token: Some(token) });

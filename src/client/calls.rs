@@ -52,8 +52,8 @@ pub struct Calls {
     pending: BTreeMap<u64, PendingCall>,
     /// Number of the first call that was not sent on this connection.
     first_unsent: u64,
-    /// Calls before `first_unsent` that list the holders of locks. They are sent once the host reports that it supports
-    /// them.
+    /// Calls before `first_unsent` that were skipped, because they ask for a list of locks. Older hosts do not support
+    /// that, so these calls are sent only once the host reports that it does.
     held_back: Vec<u64>,
     /// No deadline is earlier than this.
     next_deadline_ns: u64,

@@ -16,7 +16,7 @@ const BACKOFF_MAX: Duration = Duration::from_secs(1);
 const LEADER_BACKOFF_MIN: Duration = Duration::from_secs(1);
 const LEADER_BACKOFF_MAX: Duration = Duration::from_secs(60);
 
-/// How long a node is avoided after its application hung, even if it leads.
+/// How long the client avoids a node whose application has hung, even if that node is the leader.
 const AVOID_DURATION: Duration = Duration::from_secs(60);
 
 /// After a connection that has lasted this long, the next host is dialled without a pause.
@@ -25,8 +25,8 @@ const STABLE_CONNECTION_MIN: Duration = Duration::from_secs(1);
 /// The most addresses that a client keeps, including those that nodes have sent.
 const ADDRESSES_MAX: usize = 64;
 
-/// After this many rounds in which all addresses have failed, the members that the last host has reported are tried
-/// too.
+/// A *round* is one attempt at each known address. After this many failed rounds, the client also tries the addresses
+/// of the cluster's members, as its last host has reported them.
 const ROUNDS_BEFORE_MEMBERS: usize = 10;
 
 /// The nodes that a client knows.
@@ -94,7 +94,7 @@ impl Hosts {
 
     /// Whether the members that the last host has reported should be tried, since all known addresses have failed. The
     /// members' addresses may be unreachable, for example from outside a private network. So the client waits for
-    /// [`ROUNDS_BEFORE_MEMBERS`] rounds, or for one if it has already learned an address.
+    /// [`ROUNDS_BEFORE_MEMBERS`] rounds. It waits for only one if `addresses` already has an address that a node sent.
     pub fn needs_members(&self) -> bool {
         let rounds = if self.addresses.len() > self.given_count { 1 } else { ROUNDS_BEFORE_MEMBERS };
         self.failed_attempts >= rounds * self.addresses.len()
@@ -134,7 +134,7 @@ impl Hosts {
         }
     }
 
-    /// Avoids a node because its application hangs, even if it leads.
+    /// Records that the application of a node hangs. For a while, the client does not switch to it as the leader.
     pub fn avoid(&mut self, host: NodeId, now: Instant) {
         self.avoided = Some((host, now + AVOID_DURATION));
     }
@@ -218,7 +218,7 @@ mod tests {
         assert_eq!(hosts.leader_to_dial(now), tcp("7"));
         assert_eq!(hosts.leader_to_dial(now), None);
         hosts.set_leader(leader(7), now);
-        assert!(hosts.next_leader_dial_at() > Some(now), "it is the same one");
+        assert!(hosts.next_leader_dial_at() > Some(now), "the same leader again does not reset the backoff");
         let now = now + LEADER_BACKOFF_MIN;
         hosts.set_leader(leader(8), now);
         assert_eq!(hosts.leader_to_dial(now), tcp("8"));

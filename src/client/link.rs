@@ -19,7 +19,7 @@ type DialFuture = Pin<Box<dyn Future<Output = Result<HostConnection, ConnectErro
 
 /// An event that ends a wait.
 pub enum LinkEvent {
-    /// A call of the application, or a timer.
+    /// The application has woken the client, or a timer is due.
     Woken,
     /// Data or an error on the connection to the host.
     Host(Result<(), String>),
@@ -71,10 +71,11 @@ pub struct Host {
     pub id: NodeId,
     /// The address that was dialled.
     pub address: Address,
-    /// Its resolved socket address; a placeholder for a local socket.
+    /// Its resolved socket address; a placeholder for a Unix socket.
     pub endpoint: SocketAddr,
     /// When the connection was established, or a session was last requested.
     pub since: Instant,
+    /// Whether the host has opened the session on this connection.
     pub is_open: bool,
     pub health: HostHealth,
     /// The requested session, or 0 for a new one.

@@ -1,9 +1,9 @@
 //! A client: a process that is not a node, but uses the cluster as a node does.
 //!
-//! The application talks to a client through the same [`Port`] as to a node's driver. One node of
-//! the cluster, the client's *host*, proposes the client's commands, and the host's application computes the results.
-//! The client keeps each call until it has an outcome. If the host changes, the client sends all pending calls to the
-//! new one, in order. Replicas know the client's session and skip repeated commands.
+//! The application talks to a client through the same kind of queues ([`Port`]) as to a node. One node of the cluster,
+//! the client's *host*, proposes the client's commands, and the host's application computes the results. The client
+//! keeps each call until it has an outcome. If the host changes, the client sends all pending calls to the new one, in
+//! order. Replicas know the client's session and skip repeated commands.
 //!
 //! | file | content |
 //! |---|---|
@@ -32,7 +32,7 @@ use crate::port::{Port, Status, Wake};
 
 /// Starts a client on a new thread. When the client has a session, the application gets
 /// [`Listening`](crate::port::Completion::Listening). Until then the client continues to try. It stops by itself only
-/// if all nodes refuse its first session because of its options, or if its group was removed
+/// if all nodes refuse its first session because the client is misconfigured, or if its group was removed
 /// ([`Stopped`](crate::port::Completion::Stopped)).
 ///
 /// # Errors

@@ -8,14 +8,14 @@ pub use crate::transport::client::dialer::{Address, ClientDialer};
 /// The options of a client.
 #[derive(Clone, Debug)]
 pub struct ClientOptions {
-    /// The addresses of nodes, at least one. The first node that answers becomes the host.
+    /// The addresses of nodes, at least one. The first node that answers becomes the *host*: it serves the client.
     pub addresses: Vec<Address>,
     /// How to connect to them.
     pub dialling: ClientDialer,
     /// After this time without a connection, the client's session expires: the outcome of its pending calls is unknown,
     /// and its locks are lost.
     pub session_ttl: Duration,
-    /// The group to use; `None` for the first group.
+    /// The group to use; `None` for the first group, the cluster's own log.
     pub group: Option<GroupId>,
     /// While the application has more bytes of results than this to process, the client reads nothing from its host.
     pub max_unapplied_bytes: usize,

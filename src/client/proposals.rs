@@ -1,4 +1,4 @@
-//! Pending proposals, in order.
+//! A client's pending proposals, in order.
 
 use std::collections::VecDeque;
 
@@ -9,9 +9,9 @@ use crate::port::Token;
 /// A proposal without an outcome.
 #[derive(Debug)]
 pub struct PendingProposal {
-    /// The application's token.
+    /// The number by which the application identifies the call.
     pub token: Token,
-    /// The command. Its header stays empty, because the host creates one.
+    /// The command. Its header stays empty, because the node that serves this client creates one.
     pub command: Command,
     pub deadline_ns: u64,
     /// How often it was sent: once on each connection.
@@ -89,8 +89,9 @@ impl Proposals {
         None
     }
 
-    /// Whether [`Self::send_next`] has slots left to check. Their proposals may all have ended. Replicas remember only
-    /// [`WINDOW`] proposal numbers, starting at the oldest pending one, so later proposals must wait.
+    /// Whether [`Self::send_next`] may have a proposal to send. It can still return `None`, if the unsent proposals all
+    /// have an outcome already. Only the first [`WINDOW`] numbers from the oldest pending proposal count: replicas
+    /// remember no more, so later proposals must wait.
     pub fn has_unsent(&self) -> bool {
         self.first_unsent < self.first + (self.pending.len() as u64).min(WINDOW)
     }

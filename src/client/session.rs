@@ -231,7 +231,7 @@ impl Client {
         }
     }
 
-    /// Why a call that times out now has no answer.
+    /// Explains why there is no answer, for the error of a call that times out now.
     fn obstacle(&self) -> String {
         match (&self.links.host, &self.failures.last_error) {
             (Some(link), _) if link.host.is_open => format!("node {} did not answer", link.host.id),
@@ -430,8 +430,8 @@ impl Client {
         let request_bytes_max = request_bytes_max(link.host.payload_bytes_max);
         if link.host.is_open {
             let floor = self.proposals.floor();
-            // All proposals below the floor have an outcome. To save a frame, the floor is sent only together with
-            // other requests.
+            // All proposals with a number below `floor` have an outcome. To save a frame, the floor is sent only
+            // together with other requests.
             if floor > link.host.floor && (self.proposals.has_unsent() || link.duplex.unsent_bytes() > 0) {
                 link.host.floor = floor;
                 link.put(&ClientRequest::AnsweredBelow(floor));
@@ -478,7 +478,7 @@ impl Client {
     pub(super) fn fail_refused_proposal(&mut self, number: u64, is_unsent: bool, refused: Failure) {
         let Some(PendingProposal { token, attempts, .. }) = self.proposals.take(number) else { return };
         let failure = match (is_unsent && attempts <= 1, refused) {
-            // An earlier host may have proposed it.
+            // The outcome is unknown: this host or an earlier one may have proposed the command already.
             (false, Failure::Refused { reason } | Failure::TooLong { reason }) => Failure::Unknown { reason },
             (_, refused) => refused,
         };
@@ -489,7 +489,7 @@ impl Client {
         self.complete(Completion::Ended(token, CallEnd::Failed(failure)));
     }
 
-    /// Adds a completion after all results.
+    /// Queues a completion for the application, behind all results that are queued already.
     pub(super) fn complete(&mut self, completion: Completion) {
         self.deliveries.push_completion(completion);
     }

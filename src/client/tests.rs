@@ -1,4 +1,5 @@
-//! Tests of clients with hosts in the same process. No test sleeps: each waits for an event, with a deadline.
+//! Tests of clients. Their hosts, the nodes that they connect to, are fakes in the same process. No test sleeps: each
+//! waits for an event, with a deadline.
 
 mod host;
 mod hostile;
@@ -194,7 +195,7 @@ fn commands_are_applied_in_order_and_their_results_come_back() {
             app.propose([token], None);
             app.wait_for_results(token as usize).await;
         }
-        assert_eq!(host.floor_only_frames.get(), 0, "a frame with only the floor costs as much as a command");
+        assert_eq!(host.floor_only_frames.get(), 0, "`AnsweredBelow` needs no frame of its own");
         assert_eq!(app.close(DEADLINE).await, []);
         with_deadline(
             "the end of the session",
@@ -394,7 +395,8 @@ fn sent_commands_of_an_expired_session_have_an_unknown_outcome_and_the_client_co
             _ => None,
         };
         assert_eq!(app.until("the lost claim", lapsed).await, ClaimAnswer::NotHeld);
-        // The command for a claim is proposed again, because the new session does not have the claim.
+        // The request for a lock is proposed again. That is safe: any claim that the first copy made has ended with the
+        // old session.
         let done = |it: &Completion| match it {
             Completion::Ended(3, CallEnd::Answered { answer, .. }) => Some(answer.clone()),
             _ => None,
@@ -485,7 +487,7 @@ fn a_query_that_is_too_long_fails_without_affecting_other_calls() {
         assert!(reason.contains("max_entry_bytes"), "{reason}");
         app.wait_for_results(92).await;
         assert_eq!(cluster.sessions.get(), 1);
-        assert_eq!(host.proposed.borrow().as_slice(), [1], "the connection went on");
+        assert_eq!(host.proposed.borrow().as_slice(), [1], "the client did not reconnect and propose again");
     });
 }
 

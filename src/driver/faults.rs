@@ -124,7 +124,7 @@ pub struct FaultFilter {
 }
 
 impl FaultFilter {
-    /// Creates a queue without events, for the node `me`.
+    /// Creates the filter of the node `me`, without delayed events.
     pub fn new(faults: InjectedFaults, me: NodeId) -> Self {
         Self { faults, me, delayed: BTreeMap::new() }
     }
@@ -144,8 +144,8 @@ impl FaultFilter {
             let delayed = self.delayed.entry(peer).or_default();
             let last_due = delayed.back().map_or(now, |(due, _)| *due);
             match (delivery, &event) {
-                // Nodes rely on TCP to deliver a report about the cluster's formation, and do not always send it again.
-                // So it is delayed instead of dropped.
+                // The first members of a new cluster exchange `Formation` messages to form it. They rely on TCP to
+                // deliver these, and do not always send them again. So such a message is delayed instead of dropped.
                 (Delivery::Lost, NetworkEvent::Formation { .. }) => {
                     delayed.push_back((last_due.max(now + RESEND_DELAY), event))
                 }

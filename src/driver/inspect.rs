@@ -71,8 +71,8 @@ impl From<StorageError> for InspectError {
 }
 
 /// Reports on a data directory. If a running node uses it, the report shows the state at some recent moment. This
-/// function writes nothing and keeps no lock. The report shows the first group in full, or the group `selected` if the
-/// directory has a group of that name.
+/// function writes nothing and keeps no lock. The report shows the first group (the cluster's own) in full, or the
+/// group `selected` if the directory has a group of that name.
 ///
 /// # Errors
 ///
@@ -178,7 +178,7 @@ impl Report {
         let snapshot = snapshots.remove(&FIRST_GROUP);
         self.snapshot_members = snapshot.as_ref().map(|(name, meta)| (name.index, meta.conf_state.clone()));
         let former_table = snapshot.as_ref().map(|(_, meta)| meta.groups.clone());
-        // Applies the committed entries as a start does, unless the log is damaged.
+        // Applies the committed entries as a starting node does, unless the log is damaged.
         if self.damage.is_empty() {
             // A group's id is the index of the entry that created it (rule G1). If the group has a log, that entry is
             // committed, even if the stored commit index is lower.
@@ -249,7 +249,8 @@ pub(crate) fn replay_committed(
 ) -> Result<ReplicatedState, String> {
     let settings = EngineSettings {
         id: record.id,
-        // The number of the next start, as the node would use it: the log must not contain commands of that start yet.
+        // The boot number that the node would use when it next starts. The engine fails if the log already has commands
+        // with that number or a higher one: the directory was then copied or rolled back.
         boot: record.boot.saturating_add(1),
         nonce: 0,
         voters: founders.keys().copied().collect(),

@@ -1,5 +1,5 @@
-//! The real environment of a node: a tokio thread that passes events to the node and carries out its outputs, and a
-//! thread that writes the log.
+//! Runs a node on real clocks, sockets and disks, unlike the simulator. It has a tokio thread that passes events to the
+//! node and carries out its outputs, and a thread that writes the log.
 //!
 //! | file | what it is |
 //! |---|---|
@@ -23,7 +23,7 @@ pub(crate) mod start;
 #[cfg(test)]
 mod tests;
 
-/// Decodes a node record, for fuzzing.
+/// Decodes a `NodeRecord`, in which a node stores its identity, for fuzzing.
 #[cfg(fuzzing)]
 pub fn read_node_record(bytes: &[u8]) {
     let _ = crate::node::identity::NodeRecord::for_this_start(
@@ -41,7 +41,7 @@ use crate::clock;
 use crate::port::thread::{self, SpawnError, SpawnOptions, Spawned};
 use crate::port::{self, capture, Status, Wake};
 
-/// Starts a node on its own thread. A completion reports whether it has started:
+/// Starts a node on its own thread. The node reports to the application whether it has started, with
 /// [`Listening`](port::Completion::Listening) or [`Stopped`](port::Completion::Stopped).
 ///
 /// # Errors

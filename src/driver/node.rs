@@ -1,4 +1,7 @@
 //! The driver: one thread that passes events to a node, and carries out its outputs.
+//!
+//! One iteration of its loop is a *round*. A [`Port`] is not a TCP port: it has the queues and the shared state between
+//! the driver and the application, for one Raft group. The *first group* is the one that every cluster has.
 
 mod admin;
 mod data_dir;
@@ -150,7 +153,7 @@ struct Driver {
     admin_calls: AdminCalls,
 }
 
-/// The port of the first group: the queues and the shared state between the driver and the application.
+/// The port of the first group, with the driver's buffers for it.
 struct FirstPort {
     port: Port,
     /// The proposals and requests that the application has sent. Kept from round to round, to reuse the memory.
@@ -205,13 +208,13 @@ impl Driver {
         }
         let completions = vec![Completion::Listening { address: network.local_address() }];
         if let Some(faults) = &options.faults {
-            // Clears a request to crash that was meant for an earlier start of this node.
+            // Clears a request to crash that was meant for an earlier run of this node.
             faults.take_crash_request(options.id);
         }
         let NodeRecord { boot, identity, .. } = members.borrow().record.clone();
         let mut settings = options.node_settings();
-        // If this process has run the node before, the application may still be doing work that the locks of that
-        // earlier start protect. So this start does not free them.
+        // A restarted node normally frees the locks that it held before. But if this same process ran it before, the
+        // application may still be working under those locks, so they are not freed.
         settings.frees_earlier_locks &= OPENED_DIRECTORIES.lock().insert(identity);
         let captures =
             Captures::new(options.id, snapshots.clone(), Box::new(DriverWaker(wake.clone())), options.dispatch.clone());
@@ -428,8 +431,8 @@ impl Driver {
     }
 
     /// Warns of a slow disk. If an fsync takes a large part of the election timeout, a cluster can lose its leader
-    /// (rule P4). An fsync that hangs is reported before it ends. `verb` is the phrase before the duration in the
-    /// warning.
+    /// (rule P4). An fsync that hangs is reported before it ends. `verb` precedes the duration in the warning: "took",
+    /// or "has been under way for".
     fn warn_if_disk_is_slow(&mut self, took: Duration, verb: &str) {
         let slow = took > self.options.tuning.election_timeout / 2;
         if slow && self.may_log("slow disk") {

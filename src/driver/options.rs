@@ -17,7 +17,8 @@ pub struct NodeOptions {
     pub members: BTreeMap<NodeId, String>,
     /// The cluster's name. Nodes of other clusters are refused.
     pub cluster: String,
-    /// The directory of the log and the node record; `None` keeps them in memory, so they are lost when the node ends.
+    /// The directory of the log and of the node's own record (`NodeRecord`); `None` keeps them in memory, so they are
+    /// lost when the node ends.
     pub data_dir: Option<PathBuf>,
     /// The address or socket to listen on.
     pub listen: Listen,
@@ -38,8 +39,8 @@ pub struct NodeOptions {
     pub logger: slog::Logger,
     /// The destination of all other log messages, for the node's threads.
     pub dispatch: tracing::Dispatch,
-    /// The metadata that the application sets for this node, which all members see; `None` keeps the metadata that the
-    /// log has.
+    /// The metadata that the application sets for this node, which all members see; `None` leaves the node's metadata
+    /// in the cluster's membership unchanged.
     pub metadata: Option<Metadata>,
     /// Set for a node that joins by name; `None` if an operator adds and promotes it.
     pub joins: Option<JoinOptions>,

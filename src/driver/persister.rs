@@ -16,7 +16,7 @@ use crate::storage::{GroupWrite, LogStats, LogWriter, StorageError, WriteBatch};
 /// What has become durable since the last report.
 #[derive(Default)]
 pub struct PersistReport {
-    /// The Readies and the node records.
+    /// The Readies of raft-rs, and the node records (what a data directory stores about its node), that are durable.
     pub durable: DurableWrites,
     /// The error with which the log failed. After it, nothing is reported as durable any more.
     pub failure: Option<StorageError>,
@@ -365,7 +365,7 @@ mod tests {
         rig.wait_until_stopped();
         let report = rig.persister.take_report();
         assert_eq!(numbers(&report), (None, None));
-        assert!(rig.batches.try_recv().is_err(), "nothing is written behind a failure");
+        assert!(rig.batches.try_recv().is_err(), "nothing may be written after a failure");
     }
 
     #[test]
@@ -389,6 +389,6 @@ mod tests {
         rig.outcomes.send(Ok(())).unwrap();
         rig.wait_until_stopped();
         assert!(rig.batches.try_recv().is_err());
-        assert_eq!(numbers(&rig.persister.take_report()).0, Some(1), "the batch in hand was finished");
+        assert_eq!(numbers(&rig.persister.take_report()).0, Some(1), "the write in progress must be finished");
     }
 }

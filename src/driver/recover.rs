@@ -2,9 +2,11 @@
 //!
 //! All entries in the log count as committed, and two new ones are appended. The first enters a joint configuration in
 //! which this node is the only voter that stays, and the second leaves it. They are ordinary entries, so every node
-//! that applies them later gets the same members. They also increase the cluster's incarnation. A former member that
-//! returns learns from this number that it no longer belongs to the cluster. All other groups are continued in the same
-//! way, in the same atomic write.
+//! that applies them later gets the same members. They also increase the cluster's incarnation, a counter of removals
+//! and recoveries. A former member that returns learns from this number that it no longer belongs to the cluster.
+//!
+//! This describes the log of the first group, the cluster's own. All other Raft groups are recovered in the same way,
+//! in the same atomic write.
 
 use std::fs::{self, File};
 use std::io;
@@ -84,7 +86,7 @@ pub struct Recovery {
     pub copy: Option<PathBuf>,
 }
 
-/// Returns what [`recover`] would do. The directory is opened as for a start, and locked meanwhile.
+/// Returns what [`recover`] would do. The directory is opened as by a starting node, and locked meanwhile.
 ///
 /// # Errors
 /// The directory cannot be recovered.
@@ -172,7 +174,8 @@ pub(crate) fn plan_recovery(
     if mutants::on(Mutant::RecoverDropsTail) {
         state.last_index = commit;
     }
-    // No node runs with this boot number, so it needs no nonce to distinguish it from another start.
+    // The recovery takes the next boot number (which counts the node's runs) for its commands. Its nonce can be 0: a
+    // nonce distinguishes two runs with the same boot number, and no node runs with this one.
     let next = record.clone().for_next_start(0, opened.writer.stats().found_batch);
     let mut groups = vec![recovery_write(&next, FIRST_GROUP, &state, &replicated, wall_ns)?];
     let mut groups_without_copy = Vec::new();
@@ -224,8 +227,9 @@ fn recovery_write(
         let member = Member { identity: record.identity, ..Member::default() };
         Change::AddLearner { id: record.id, member }
     });
-    // Replicas skip commands of nodes that are not members (rule S3). If this node is not a member of the group, the
-    // command's origin is therefore a member that the command removes, with a boot number above all real ones.
+    // Replicas skip commands of nodes that are not members (rule S3). So if this node is not a member of the group, the
+    // command names as its origin one of the members that it removes. It also names a boot number above all real ones,
+    // so that it is not skipped as a command of an earlier run.
     let is_non_member = add_self.is_some() && !known.contains_key(&record.id);
     let substitute_origin = known.keys().next().filter(|_| is_non_member);
     let (origin, boot) = substitute_origin.map_or((record.id, record.boot), |member| (*member, u64::MAX >> 8));
@@ -273,9 +277,9 @@ fn membership_command(
     command
 }
 
-/// Appends `times` more recoveries to a group that begins with an empty log. A fencing token contains the number of
-/// recoveries, and the group's lost replicas had seen at most as many as the first group. So the new tokens are higher
-/// than all tokens that those replicas have issued (rule M4).
+/// Appends `times` more recoveries to a group that begins with an empty log. `times` is the first group's number of
+/// earlier recoveries, and the group's lost replicas had seen at most as many. A fencing token contains the number of
+/// recoveries, so the new tokens are higher than all tokens that those replicas have issued (rule M4).
 fn repeat_recovery(
     write: &mut GroupWrite,
     record: &NodeRecord,
@@ -410,7 +414,7 @@ mod tests {
         let (_, recovery) = plan_recovery(Path::new("here"), &opened, 0).unwrap();
         assert_eq!((recovery.commit, recovery.last_index), (8, 8));
         // After a power failure, the log may refer to this snapshot again.
-        assert!(opened.snapshots.open(&former).is_ok(), "it is looked at only");
+        assert!(opened.snapshots.open(&former).is_ok(), "planning a recovery removes no snapshot");
     }
 
     #[test]
@@ -434,6 +438,6 @@ mod tests {
         let state = GroupState { truncated: (1, 1), last_index: 5, ..Default::default() };
         let write = |id| recovery_write(&record(id), FIRST_GROUP, &state, &replicated, 0);
         assert!(matches!(write(3), Err(RecoverError::Removed(3))));
-        assert_eq!(write(1).unwrap().entries.len(), 3, "it is left first");
+        assert_eq!(write(1).unwrap().entries.len(), 3, "an extra entry first ends the joint configuration");
     }
 }

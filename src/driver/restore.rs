@@ -1,9 +1,9 @@
 //! `aioraft restore`: starts a new cluster with the state in a backup (rules M1, M4).
 //!
 //! For each group, the directory gets one snapshot, with the application's state from the backup and a new state of the
-//! engine, and an empty log after it ([`initial_state`]). The new cluster has one founder, with a new identity. So it
-//! refuses nodes of the former cluster, which have other founders, and does not know the sessions of that cluster's
-//! clients.
+//! engine, and an empty log after it ([`initial_state`]). The new cluster has one founder (initial member), whose data
+//! directory has a new random identity. The founders' identities identify a cluster, so the new cluster refuses nodes
+//! of the former one. It also does not know the sessions of the former cluster's clients.
 
 mod groups;
 mod initial_state;
@@ -71,7 +71,7 @@ pub enum RestoreError {
         /// The backup's term.
         term: u64,
     },
-    /// The backup has groups that are not in the first group's table of groups.
+    /// The backup has groups that are not in the cluster's table of groups, which is also in the backup.
     #[error("{}: it has groups that its cluster did not have: take another backup", file.display())]
     Groups {
         /// The backup.
@@ -104,7 +104,7 @@ pub struct Restored {
     pub begin: u64,
     /// The members of the former cluster.
     pub former: Vec<NodeId>,
-    /// How many groups there are besides the first one.
+    /// How many Raft groups there are besides the first group (the one that every cluster has).
     pub groups: usize,
     /// Kind and name of the groups that the backup lacks. The new cluster does not have them.
     pub groups_without_copy: Vec<(String, String)>,

@@ -1,4 +1,4 @@
-//! Starts a node: opens the log, makes the next boot number durable, and listens.
+//! Starts a node: opens the log, makes the next boot number (which counts the node's runs) durable, and listens.
 
 use std::cell::RefCell;
 use std::collections::BTreeMap;
@@ -31,7 +31,7 @@ pub enum StartError {
     /// The data directory cannot be opened, read or written.
     #[error(transparent)]
     Storage(#[from] StorageError),
-    /// The node record is damaged, or belongs to another node.
+    /// The node record, in which the data directory stores its node's id and identity, is damaged or another node's.
     #[error("data_dir = {dir:?}: {source}")]
     Record {
         /// The directory; empty for a log in memory.
@@ -143,7 +143,7 @@ pub fn start(options: &mut NodeOptions) -> Result<Started, StartError> {
 
 /// A node's state from its data directory. No other node can connect yet.
 pub struct Resumed {
-    /// The first group's engine, which continues from the log.
+    /// The Raft engine of the first group (the cluster's own), which continues from the log.
     pub engine: Engine,
     /// All other groups.
     pub groups: GroupReplicas,
@@ -159,8 +159,8 @@ pub struct Resumed {
 pub fn resume(options: &NodeOptions, opened: OpenLog, nonces: &StartNonces) -> Result<Resumed, StartError> {
     let OpenLog { mut writer, reader, mut groups, node_records, snapshots } = opened;
     let stored = node_records.get(identity::KEY).map(Vec::as_slice);
-    // A joining node must use the identity that the cluster knows. So it replaces the record of an earlier start, if
-    // that start has neither joined a cluster nor agreed to form one.
+    // A joining node must give its data directory the identity (a random number) that the cluster knows for it. So it
+    // replaces the record of an earlier run, if that run has neither joined a cluster nor agreed to form one.
     let has_new_identity = options.joins.as_ref().is_some_and(|joins| joins.identity.is_some());
     let former = stored.filter(|record| has_new_identity && identity::is_unformed(record));
     let stored = stored.filter(|_| former.is_none());
@@ -200,7 +200,7 @@ pub fn resume(options: &NodeOptions, opened: OpenLog, nonces: &StartNonces) -> R
     }
     let hard_state = &state.hard_state;
     let held = DurableState { term: hard_state.term, vote: hard_state.vote, last_index: state.last_index };
-    // If the cluster is formed during this start, it elects its first leader at once.
+    // If the cluster has yet to be formed, it elects its first leader as soon as it is.
     let is_new_cluster = !matches!(record.stage, FormationStage::Formed(_));
     let settings = engine_settings(options, &record, nonces);
     let opening =
@@ -221,7 +221,7 @@ pub fn resume(options: &NodeOptions, opened: OpenLog, nonces: &StartNonces) -> R
 }
 
 /// Checks the configured members. They only matter until the cluster is formed; then the log contains the members. Once
-/// a node has stored the founders, the configured ids must match them.
+/// a node has stored the founders (the cluster's first members), the configured ids must match them.
 fn check_members(options: &NodeOptions, stage: &FormationStage) -> Result<(), StartError> {
     let FormationStage::Prepared(identities) = stage else { return Ok(()) };
     if identities.keys().eq(options.members.keys()) {

@@ -365,7 +365,7 @@ fn a_member_restarted_with_a_shorter_list_of_members_does_not_lead_alone() {
     split.propose(5, b"y");
     split.until("taken by the others", |host| host.resolved.contains_key(&5));
     let peers = split.spawned.port.status.lock().peers.iter().map(|peer| peer.id).collect::<Vec<_>>();
-    assert_eq!(peers, [1, 2], "the log knows better");
+    assert_eq!(peers, [1, 2], "the members come from the log, not from the shorter list");
     split.close();
     // The addresses in the list may change.
     let mut moved = members.clone();
@@ -437,7 +437,7 @@ fn join(members: &BTreeMap<u64, String>, name: &str, identity: u128, address: &s
             }
         }
     }
-    panic!("{name} got no place");
+    panic!("no node has added {name} to the cluster");
 }
 
 fn joining_by_name(id: u64, name: &str, identity: Option<u128>, options: NodeOptions) -> NodeOptions {
@@ -455,7 +455,7 @@ fn a_node_that_joins_by_name_becomes_a_voter_and_replaces_the_stopped_member_of_
         let address = socket.local_addr().unwrap().to_string();
         let joined = join(&members, "app-3", identity, &address);
         assert_eq!(joined.id, id);
-        assert_eq!(join(&members, "app-3", identity, &address).id, id, "asked again");
+        assert_eq!(join(&members, "app-3", identity, &address).id, id, "a repeated request gets the same id");
         let mut listed = joined.members.clone();
         listed.insert(id, address.clone());
         let start = options(id, &listed, Listen::Socket(socket), Some(dir.path()));
@@ -539,8 +539,8 @@ fn m3_a_cluster_without_a_quorum_is_recovered_from_one_directory_and_former_memb
     assert!(locked.contains("is used by another node"), "{locked}");
     let ids = hosts.keys().copied().collect::<Vec<_>>();
     ids.into_iter().for_each(|id| drop(hosts.remove(&id).unwrap().close()));
-    // Node 1's log is behind a link, as if on another disk. The directory also has a socket left by a crash, a link to
-    // itself, and a broken link.
+    // Node 1's log directory is a symbolic link, as if the log were on another disk. The data directory also has a
+    // socket left by a crash, a link to itself, and a broken link.
     let elsewhere = dir.path().join("elsewhere");
     fs::rename(path.join("log"), &elsewhere).unwrap();
     for (to, link) in [(elsewhere.as_path(), "log"), (Path::new("."), "again"), (Path::new("gone"), "old")] {
@@ -552,8 +552,9 @@ fn m3_a_cluster_without_a_quorum_is_recovered_from_one_directory_and_former_memb
     let done = recover::recover(&path, None).unwrap();
     assert_eq!((done.lost.as_slice(), done.last_index), (&[2, 3][..], previewed.last_index));
     assert!(done.last_wall_ns > 0);
+    // The recovery has first made a copy of the directory.
     let copy = done.copy.unwrap();
-    assert_eq!(inspect::inspect(&copy, None).unwrap().replicated.unwrap().conf_state.voters, [1, 2, 3], "as it was");
+    assert_eq!(inspect::inspect(&copy, None).unwrap().replicated.unwrap().conf_state.voters, [1, 2, 3], "unchanged");
     let report = inspect::inspect(&path, None).unwrap();
     assert_eq!(report.damage, Vec::<String>::new());
     assert_eq!(report.replicated.unwrap().conf_state.voters, [1]);
@@ -591,7 +592,7 @@ fn m3_a_directory_that_cannot_be_recovered_is_refused() {
     let dir = tempfile::tempdir().unwrap();
     let nothing = recover::recover(dir.path(), None).unwrap_err().to_string();
     assert!(nothing.contains("not a node's data directory"), "{nothing}");
-    assert_eq!(std::fs::read_dir(dir.path()).unwrap().count(), 0, "none was made");
+    assert_eq!(std::fs::read_dir(dir.path()).unwrap().count(), 0, "the refused recovery has created no files");
     let (mut hosts, _) = cluster(1, Some(dir.path()));
     hosts.get_mut(&1).unwrap().until("leads", |host| host.leadership.leading_from.is_some());
     hosts.remove(&1).unwrap().close();
@@ -653,7 +654,8 @@ fn the_limits_of_a_connection_allow_for_all_messages_in_flight() {
             Tuning { max_entry_bytes: entry, max_message_bytes: message, max_inflight_messages: inflight, ..tuning() };
         let network = tuning.network_options();
         assert!(network.backlog_bytes_max > message as usize * inflight + crate::engine::FORWARDED_BYTES_MAX);
-        // Another node with higher limits may lead.
+        // The frame limit is high even with low settings: a follower must accept the frames of a leader whose settings
+        // are higher.
         assert!(network.frame_bytes_max > 3 * (64 << 20));
     }
 }

@@ -27,7 +27,8 @@ pub enum DropReason {
     /// Its sender is not a member.
     #[error("its sender is not a member of the cluster")]
     NotAMember,
-    /// raft-rs uses this type only inside a node, or nodes send it in other frames.
+    /// raft-rs uses this type only inside a node, or nodes send its content in a frame of its own, as for proposals and
+    /// snapshots.
     #[error("a message of this type never comes from the network")]
     Type,
     /// A field has a value that this type of message cannot have.
@@ -39,14 +40,14 @@ pub enum DropReason {
     /// A follower acknowledges entries that the leader does not have.
     #[error("it acknowledges entries that are not in this node's log: a data directory was wiped or rolled back")]
     UnknownEntries,
-    /// A vote that this node has not requested yet: it sends the request once its whole log is durable (Raft thesis
-    /// 3.8).
+    /// A vote that this node has not requested yet. A candidate requests votes only once its whole log is durable (Raft
+    /// thesis 3.8).
     #[error("it grants a vote that this node has not asked for yet")]
     UnrequestedVote,
     /// More ReadIndex requests are pending than correct members would send.
     #[error("more reads are pending than all members can have requested")]
     ReadFlood,
-    /// A rejection that came after a later acknowledgement (raft-rs #555).
+    /// A delayed rejection of an append: the same follower has since acknowledged that index (raft-rs #555).
     #[error("it is older than an acknowledgement of the same peer")]
     Stale,
     /// A request to campaign (`MsgTimeoutNow`) while raft-rs cannot campaign. Its sender gives up after an election
@@ -157,7 +158,7 @@ pub fn admit<S: Storage>(raw: &RawNode<S>, from: NodeId, message: &Message) -> R
         }
         MessageType::MsgAppendResponse => {
             let matched = raft.prs().get(from).map_or(0, |progress| progress.matched);
-            // No node requests snapshots by this field.
+            // raft-rs lets a follower request a snapshot with this field, but aioraft never does that.
             if message.request_snapshot != 0 {
                 return Err(DropReason::Field);
             }
@@ -181,8 +182,9 @@ pub fn admit<S: Storage>(raw: &RawNode<S>, from: NodeId, message: &Message) -> R
             if read_origin(message) != Some(from) {
                 return Err(DropReason::Field);
             }
-            // raft-rs would forward it to the leader with `from` as its sender, and the leader would refuse it. A
-            // leader that is no longer a voter may have been replaced without knowing it (rule M2).
+            // On a follower, raft-rs would forward the request with `from` as its sender, and the leader would refuse
+            // it. A leader that is no longer a voter serves no reads either: it may have been replaced without knowing
+            // it (rule M2).
             if raft.state != StateRole::Leader || !raft.prs().conf().voters().contains(raft.id) {
                 return Err(DropReason::NotLeader);
             }
@@ -206,7 +208,7 @@ pub fn admit<S: Storage>(raw: &RawNode<S>, from: NodeId, message: &Message) -> R
         | MessageType::MsgPropose
         | MessageType::MsgSnapshot
         | MessageType::MsgUnreachable
-        // Only the leader starts a transfer. A follower panics when it forwards this.
+        // Only the leader starts a transfer. On a follower, raft-rs would panic while forwarding this message.
         | MessageType::MsgTransferLeader
         | MessageType::MsgSnapStatus
         | MessageType::MsgCheckQuorum => return Err(DropReason::Type),

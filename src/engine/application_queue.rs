@@ -1,5 +1,8 @@
 //! Entries that the engine has applied and the application has not (rules C1, C5).
 //!
+//! Each committed entry is applied twice: first by the engine, to its own replicated state (such as sessions and
+//! members), and later by the application, to its state machine.
+//!
 //! The next commands for the application are kept in memory (`buffer`), up to a number of bytes. Later ones are read
 //! again from the log.
 
@@ -51,8 +54,8 @@ pub struct AppliedBatch {
 /// How far the application is in the log, and the entries that it has yet to apply.
 #[derive(Default)]
 pub struct ApplicationQueue {
-    /// The application has replicated objects, so it also gets their commands, and entries that advance replicated
-    /// time.
+    /// The application has replicated objects, so it also gets their commands, and the empty entries that only
+    /// advance replicated time (the timestamps in the log).
     pub has_objects: bool,
     /// The application has applied everything through this index.
     pub applied: u64,
@@ -107,13 +110,14 @@ impl ApplicationQueue {
         self.restore = PendingRestore::Ready(name);
     }
 
-    /// A new application replaces the last one, whose calls have ended. It begins with `snapshot`, or else at the start
-    /// of the log, after `index`. If a snapshot is due, the new application takes it.
+    /// A new application replaces the previous one, whose calls have ended. It begins by restoring `snapshot`, or else
+    /// at the start of the log, after `index`. `marker` stays: if a new snapshot is due, the new application takes it.
     pub fn restart(&mut self, index: u64, snapshot: Option<SnapshotName>) {
         self.buffer.clear();
         self.tokens.clear();
         (self.applied, self.buffered_bytes, self.alarm_ns) = (index, 0, u64::MAX);
-        // A snapshot of another node has replaced the log, although it is not durable yet.
+        // A snapshot of another node has replaced the log, but is not durable yet. The new application must wait for
+        // that snapshot, and begin with it.
         if let PendingRestore::WhenDurable(name) = self.restore {
             self.buffered_through = name.index;
             return;

@@ -1,4 +1,4 @@
-//! The engine's state machine. It applies entries to the [`ReplicatedState`] state as soon as they are committed. The
+//! The engine's state machine. It applies entries to the [`ReplicatedState`] as soon as they are committed. The
 //! application's state machine may lag behind: the entries that it has yet to apply are in its [`ApplicationQueue`]
 //! (rule C1).
 
@@ -19,14 +19,14 @@ use super::{AppliedCommand, Fault, GroupId, NodeId, Token, BOOTSTRAP};
 use crate::mutants::{self, Mutant};
 use crate::storage::snapshot::SnapshotName;
 
-/// One start of a node, as in the headers of its commands.
+/// Identifies one run of a node, from its start to its end. The headers of its commands carry these fields.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub struct Origin {
     /// The node.
     pub id: NodeId,
-    /// The number of the start (rule S2).
+    /// The boot number, which grows each time the node starts (rule S2).
     pub boot: u64,
-    /// Random number of the start: two copies of one data directory differ in it.
+    /// A random number for this run. It tells apart two processes that were started from copies of one data directory.
     pub nonce: u64,
 }
 
@@ -47,7 +47,7 @@ pub struct Applier {
 }
 
 impl Applier {
-    /// Begins after entry `index`, as the log does. `own` is this start of this node.
+    /// Begins after entry `index`, as the log does. `own` identifies the current run of this node.
     pub fn new(own: Origin, index: u64, buffered_bytes_max: usize, initial_members: Membership) -> Self {
         Self {
             own,
@@ -57,8 +57,9 @@ impl Applier {
         }
     }
 
-    /// Continues from a snapshot on this node's disk. An application whose own durable state is newer, through index
-    /// `durable`, keeps that state, and gets only later entries (rule D2).
+    /// Continues from a snapshot on this node's disk. The application may have stored its own state, through index
+    /// `durable`. Unless that state is older than the snapshot, the application keeps it, and gets only later entries
+    /// (rule D2).
     pub fn resume(
         &mut self,
         snapshot: Option<(SnapshotName, ReplicatedState)>,
@@ -137,7 +138,7 @@ impl Applier {
         let undecodable = Fault::Unknown { what: "a command about locks", index };
         let action = CoordinationAction::decode(command.payload()).ok_or(undecodable)?;
         let header = command.header();
-        // A client owns its claims, whichever node has proposed them.
+        // A client owns its claims (its requests for locks), whichever node has proposed them.
         let owner = header.client_header.map_or(header, |it| Header { origin: it.client, boot: 0, ..header });
         Ok(self.state.coordination.apply(self.position(index), &owner, action))
     }
@@ -171,7 +172,8 @@ impl Applier {
 
     /// Carries out an accepted command about groups. Returns the id of the group that the command creates, finds or
     /// removes, and the changed groups. The id is 0 for other commands, for the removal of an unknown name, and if
-    /// there are too many groups. `voters` are those of the first group.
+    /// there are too many groups. `voters` are those of the first group, which every cluster has, and which stores the
+    /// table of groups.
     pub fn apply_group(
         &mut self,
         index: u64,
@@ -208,7 +210,8 @@ impl Applier {
         })
     }
 
-    /// Ends the claims and sessions that expire at the replicated time of the entry at `index`.
+    /// Ends the claims and sessions that have expired at the entry at `index`. They expire by replicated time: the
+    /// timestamps that leaders write into entries.
     pub fn expire(&mut self, index: u64) -> Vec<CoordinationEvent> {
         let mut events = match self.state.timestamp_ns < self.state.coordination.earliest_expiry_ns() {
             true => Vec::new(),
@@ -272,7 +275,8 @@ impl Applier {
         if verdict != Verdict::Apply {
             self.state.skipped.push(index);
         } else if header.kind == CommandKind::Object {
-            // Without the object, this replica would differ from the others.
+            // The command is for a replicated object, but the application has none. Skipping it would make this replica
+            // differ from the others.
             return Err(Fault::NoObjects { index });
         }
         Ok((header, verdict))
@@ -298,7 +302,7 @@ impl Applier {
         let key = command.key().filter(|_| verdict == Verdict::Apply);
         let is_used = key.is_some_and(|key| self.state.keys.contains(&key, self.state.timestamp_ns))
             && !mutants::on(Mutant::ForgetKeys);
-        // Checked before the client's session counts the command as applied.
+        // This check comes first, because `clients.admit` below records the command as applied.
         if key.is_some() && !is_used && self.state.keys.is_full() {
             verdict = Verdict::TooManyKeys;
         }
@@ -484,7 +488,8 @@ mod tests {
         assert_eq!(first.skipped_commands, 1);
     }
 
-    /// Otherwise a caller that repeats an applied command would get the error that it was not applied.
+    /// If the full table were checked first, a caller that repeats an applied command would get the error that it was
+    /// not applied.
     #[test]
     fn a_used_key_is_known_also_when_there_is_no_room_for_others() {
         let keyed_entry = |index, digest: u128| {

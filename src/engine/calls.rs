@@ -16,7 +16,7 @@ use super::{Failure, NodeId, Token};
 pub struct Waiter {
     /// Identifies the call.
     pub token: Token,
-    /// Nanoseconds of boottime; `u64::MAX` for none.
+    /// The deadline in nanoseconds of boottime (a monotonic clock that includes suspension); `u64::MAX` for none.
     pub deadline_ns: u64,
 }
 
@@ -108,7 +108,7 @@ pub struct JointChange {
     pub ids: Vec<NodeId>,
 }
 
-/// Why calls wait, for the errors of those whose deadlines pass.
+/// Why calls wait. A call that times out gets these reasons in its error.
 #[derive(Debug, Default)]
 pub struct WaitReasons {
     /// Why there is no leader, or no connection to it.

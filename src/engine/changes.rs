@@ -87,7 +87,8 @@ impl HeldChanges {
 
     /// Records whether a majority would be unreachable after the held change at position `at`. If so, returns the
     /// reason, and whether this has lasted for an election timeout. raft-rs forgets at each quorum check which peers
-    /// were active, so the reason describes the moment at which the leader reached the most voters.
+    /// were active, so the count of reached voters is too low just after one. The reason therefore describes the moment
+    /// at which the leader reached the most voters.
     pub fn record_lost_majority(
         &mut self,
         at: usize,
@@ -121,8 +122,8 @@ impl HeldChanges {
         self.joint_ticks > self.election_ticks
     }
 
-    /// Takes out the changes of other nodes that have waited for two election timeouts, so that the leader can send
-    /// their origins the reason.
+    /// Takes out the changes that came from other nodes and have waited for two election timeouts. The leader rejects
+    /// them with the reason for the wait, and their origins try again later.
     pub fn take_long_held(&mut self, me: NodeId) -> Vec<Header> {
         let max_ticks = 2 * self.election_ticks;
         self.take(|ticks, header| header.origin != me && ticks > max_ticks)

@@ -1,11 +1,13 @@
 //! Sessions of clients, which are processes without a replica (Raft thesis 6.3).
 //!
 //! A client numbers its commands and keeps each until it has an outcome. The member that it is connected to proposes
-//! them. If that member fails, the client connects to another one and sends commands without an outcome again. Replicas
-//! find the number of a second copy in the client's session, and skip it.
+//! them. If that member fails, the client connects to another one and sends commands without an outcome again. A
+//! command can therefore be in the log twice. The client's session records the applied numbers, so replicas skip the
+//! second copy.
 //!
-//! A session ends when its time to live has passed in replicated time without a command or a renewal by a member: at
-//! the same entry on every replica. Its client's locks end with it.
+//! A session ends when its time to live passes without a command, or a renewal by a member. That time is measured in
+//! replicated time (the timestamps of log entries), so the session ends at the same entry on every replica. Its
+//! client's locks end with it.
 
 use std::collections::BTreeMap;
 
@@ -16,7 +18,8 @@ use super::session::{Session, Verdict};
 use super::NodeId;
 use crate::mutants::{self, Mutant};
 
-/// Distinguishes ids of sessions from those of nodes: both can own claims ([`super::coordination`]).
+/// Distinguishes ids of sessions from those of nodes: both can own claims, which are requests for locks
+/// ([`super::coordination`]).
 pub const CLIENT_BIT: NodeId = 1 << 63;
 
 /// The maximum number of sessions. All replicas must use the same limit.

@@ -10,10 +10,10 @@
 //! | 2 | 2 | flags, zero in version 1 |
 //! | 4 | 4 | length of the extension block between header and payload: 0, or 24 for a client's command |
 //! | 8 | 8 | origin: the node that proposed it |
-//! | 16 | 8 | boot number: counts the origin's starts |
+//! | 16 | 8 | boot number: counts the origin's *starts*, the runs of its process |
 //! | 24 | 8 | number: unique per (origin, boot) |
 //! | 32 | 8 | floor: the lowest number among the origin's pending commands |
-//! | 40 | 8 | timestamp: replicated time in nanoseconds ([`super::time`]) |
+//! | 40 | 8 | timestamp in nanoseconds: *replicated time*, which the leader sets ([`super::time`]) |
 //! | 48 | 8 | wall clock of the leader in nanoseconds since the Unix epoch, for display only |
 //! | 56 | 8 | nonce: random at each start of the origin, to distinguish copies of a data directory (rule S2) |
 //!
@@ -58,8 +58,9 @@ pub enum CommandKind {
     Coordination = 3,
     /// A call of one of the application's replicated objects.
     Object = 4,
-    /// A message between replicated objects; nodes without objects ignore it. The leader appends an empty note, without
-    /// a number, to advance replicated time: otherwise nothing would expire in an idle cluster.
+    /// A message between replicated objects; nodes without objects ignore it. The leader also appends empty notes,
+    /// which have no command number, to advance replicated time. Only new entries advance it, so nothing would expire
+    /// in an idle cluster otherwise.
     Note = 5,
     /// Sessions of clients ([`super::clients`]).
     Client = 6,
@@ -109,7 +110,7 @@ pub struct Header {
     pub kind: CommandKind,
     /// The node that proposed the command.
     pub origin: NodeId,
-    /// The boot number of the origin's start.
+    /// The origin's boot number when it proposed the command.
     pub boot: u64,
     /// Unique per (origin, boot), counted up from one.
     pub number: u64,
@@ -119,7 +120,7 @@ pub struct Header {
     pub timestamp_ns: u64,
     /// The leader's wall clock, nanoseconds since the Unix epoch.
     pub wall_ns: u64,
-    /// The nonce of the origin's start.
+    /// The random number that the origin drew when it started.
     pub nonce: u64,
     /// Set if the origin proposed it for a client.
     pub client_header: Option<ClientHeader>,
@@ -283,7 +284,7 @@ impl Command {
         self.write_u64(24, number);
     }
 
-    /// Sets the nonce of the origin's start (rule S2).
+    /// Sets the random number that the origin drew when it started (rule S2).
     pub fn set_nonce(&mut self, nonce: u64) {
         self.write_u64(56, nonce);
     }

@@ -2,8 +2,9 @@
 //!
 //! raft-rs would send it at once, in a separate message to each peer. The next entries carry it as well, and without
 //! the extra message the latency of a single proposal falls by a fifth. So the leader waits a little for the next
-//! entries, unless a command of another node is committed: that node's call ends only when it applies the command.
-//! Answers to reads carry the index, too. A late commit index only delays followers.
+//! entries, unless it has committed a command that another node forwarded. That node's call ends only when the node
+//! applies the command, and for that it needs the commit index. Answers to reads carry the index, too. A late commit
+//! index only delays followers.
 
 use std::ops::RangeInclusive;
 

@@ -3,8 +3,10 @@
 //!
 //! A *claim* is a request to hold a name. A claim *holds* once it is granted, and *waits* until then. Claims wait in
 //! the order of the log, and the first one holds the name as soon as there is room for another holder. A claim belongs
-//! to one start of a node, or to a client. It expires if its owner does not renew it for its time to live, in
-//! replicated time: at the same entry on every replica.
+//! to its *owner*: a client, or one run of a node (from its start to its exit), which the *boot number* identifies.
+//!
+//! A claim expires if its owner does not renew it within its time to live. That is measured in *replicated time*, the
+//! timestamps that the leader writes into the entries. So a claim expires at the same entry on every replica.
 //!
 //! Each holder has a fencing token, which is higher than those of all earlier holders. Holders that get a name at the
 //! same entry share a token. The protected resource should refuse lower ones: the process of a former holder may be
@@ -26,8 +28,8 @@ use crate::mutants::{self, Mutant};
 pub type ClaimId = u64;
 
 /// The number of low bits of a fencing token that contain an entry's index. The higher bits count the recoveries of the
-/// cluster (rule M4). So a token also grows if an index is used again after a recovery, and it fits a signed 64-bit
-/// column.
+/// cluster from a lost majority (rule M4). So a token also grows if an index is used again after a recovery. A token
+/// fits a signed 64-bit column of a database.
 const INDEX_BITS: u32 = 48;
 
 /// How long an idle cluster may keep a timer's last tick after the tick has expired. With this delay, the leader
@@ -47,7 +49,7 @@ pub enum CoordinationAction {
         permits: u32,
         /// Time to live without a renewal.
         ttl_ns: u64,
-        /// Description for display. Older builds do not store it.
+        /// Description for display. Older builds (versions of aioraft) do not store it.
         note: String,
     },
     /// End a claim, whether it holds or waits.
@@ -63,11 +65,11 @@ pub enum CoordinationAction {
         claim: ClaimId,
         /// When the tick is due. It must be later than the last tick.
         at_ns: u64,
-        /// `at_ns` is replicated time, so the tick cannot be claimed earlier.
+        /// Whether `at_ns` is replicated time. If so, the tick cannot be claimed before that time.
         is_replicated: bool,
         /// The tick counts as done at once.
         is_done: bool,
-        /// How long the last tick is remembered after the name's last claim. 0 means for ever, as in older builds.
+        /// How long the last tick is kept once the name has no claims. 0 means for ever, as in older builds.
         keep_ns: u64,
     },
     /// The work of a tick is done.
@@ -107,7 +109,7 @@ pub enum ClaimAnswer {
     Session(NodeId),
     /// A group ([`super::group_table`]); 0 if there are too many, or if the command concerns no single group.
     Group(GroupId),
-    /// The last tick, after this action.
+    /// The name's last claimed tick, once this action is applied.
     Tick {
         /// The tick.
         tick: Tick,
@@ -190,8 +192,9 @@ struct NameState {
     /// Claims that wait, by the index of their entry.
     wait_queue: BTreeMap<u64, WaitingClaim>,
     tick: Option<Tick>,
-    /// How long its tick is remembered after the last claim. 0 means for ever. Replicas of an older build keep it for
-    /// ever, but the next tick of the name is later than any before, so all replicas agree again from there on.
+    /// How long `tick` is kept once the name has no claims. 0 means for ever. Replicas of an older build never drop it,
+    /// so replicas can differ. But the name's next tick is later than any before, so all of them accept it, and agree
+    /// again.
     keep_ns: u64,
     /// Replicated time at which the name is dropped; 0 while it has claims, or if it is kept for ever.
     expires_at_ns: u64,
@@ -204,7 +207,7 @@ struct WaitingClaim {
     permits: u32,
 }
 
-/// A start of a node, or a client, with its claims.
+/// A client, or one run of a node, with its claims.
 #[derive(Clone, Debug, PartialEq, Eq)]
 struct Owner {
     boot: u64,
@@ -274,7 +277,8 @@ impl Coordination {
         let mut changes = EntryChanges::default();
         self.expire(position, &mut changes);
         let owner = header.origin;
-        // The node's former start has ended: otherwise this one could not have locked the data directory.
+        // A higher boot number ends the claims of the node's earlier run. That run is over: otherwise the new one could
+        // not have locked the data directory.
         if self.owners.get(&owner).is_some_and(|known| known.boot < header.boot) {
             self.remove_all(owner, u64::MAX, &mut changes);
         }
@@ -339,8 +343,8 @@ impl Coordination {
                 let ClaimAnswer::Holds(token) = self.claim_state(owner, claim) else { return ClaimAnswer::NotHeld };
                 let name = self.owners.get(&owner).and_then(|owner| owner.claims.get(&claim)).map(|claim| &claim.name);
                 let tick = name.and_then(|name| self.names.get(name)?.tick).unwrap_or_default();
-                // Only the holder claims ticks. So if the tick's token is higher than the holder's, this holder has
-                // claimed the tick.
+                // A tick with a higher token than the holder's was claimed after this holder got the name. Only the
+                // holder claims ticks, so this holder has claimed it.
                 ClaimAnswer::Tick { tick, now_ns, is_claimed: tick.at_ns == at_ns && tick.token > token }
             }
             CoordinationAction::Release { .. } | CoordinationAction::Renew | CoordinationAction::FinishTick { .. } => {
@@ -520,8 +524,8 @@ impl Coordination {
     }
 
     /// Grants the first waiting claims of each touched name, as far as the name has free permits. This runs after
-    /// expired and released claims have ended, so that none of them gets the token of the holder that follows it (rule
-    /// M4).
+    /// expired and released claims have ended. Otherwise a claim could be granted and ended at one entry, and would
+    /// have the same token as the next holder (rule M4).
     fn grant_waiting(&mut self, position: LogPosition, changes: &mut EntryChanges) {
         for key in std::mem::take(&mut changes.touched) {
             let Some(name) = self.names.get_mut(&key) else { continue };

@@ -46,8 +46,8 @@ pub use self::opening::{preferred_leader, EngineSettings, InitialState};
 pub use self::rest::lets_leader_rest;
 pub use self::status::{EngineStatus, PeerProgress, ReplicaUsage};
 
-/// The most bytes of committed entries in one Ready, and in one poll. A starting node replays its log in such steps, so
-/// that the application works on one while the engine applies the next.
+/// The most bytes of committed entries in one Ready (raft-rs's batch of work), and in one poll. A starting node replays
+/// its log in steps of this size, so that the application works on one step while the engine applies the next.
 const APPLIED_BYTES_PER_POLL: u64 = 512 << 10;
 
 /// The most Readies in one poll. The node handles new events before the next poll.
@@ -66,7 +66,7 @@ struct Writes {
     pub snapshot_ready: Option<u64>,
     /// The commit index on disk is outdated. raft-rs allows that, but it makes a restart slower.
     pub is_commit_unsaved: bool,
-    /// The commit index on disk at the start, until the engine has applied the log that far.
+    /// The commit index with which the engine started. `None` once the engine has replayed the log that far.
     pub replays_until: Option<u64>,
 }
 
@@ -79,9 +79,10 @@ struct Peers {
     pub entry_limits: BTreeMap<NodeId, u64>,
     /// Commands that peers have forwarded since the last poll.
     pub forwarded: Vec<Command>,
-    /// Members that have left all other groups.
+    /// Members that have left all other Raft groups, and so may be removed from the cluster (rule G2).
     pub departed: BTreeSet<NodeId>,
-    /// The latest start of each peer whose process is known to have exited (rule L3).
+    /// For each peer, the latest of its processes that is known to have exited. A leader releases the locks of that
+    /// process (rule L3).
     pub exited: Vec<Origin>,
 }
 
@@ -176,7 +177,8 @@ impl Engine {
         let read_states = ready.take_read_states();
         // The commit index of a change of the members is fsynced before its outcome is published. After a crash that
         // lost this index, the node would again need the votes of removed members, and might never be elected.
-        // Likewise for the table of groups, before the node deletes a group's log (rule G5).
+        // The commit index of a change to the table of groups is fsynced too: a group's removal must be durably
+        // committed before the node deletes the group's log (rule G5).
         let needs_durable_commit =
             |entry: &Entry| members::is_membership_entry(entry) || CommandKind::Group.is_kind_of(&entry.data);
         let must_sync = ready.must_sync() || committed.iter().any(needs_durable_commit);
@@ -229,7 +231,8 @@ impl Engine {
             let persist = PersistRequest { number, entries, hard_state, truncated, snapshot, sync: true };
             self.effects.push(Effect::Persist(persist));
         }
-        // Groups that an installed snapshot changes are reported after the effect that writes the snapshot (rule G5).
+        // An installed snapshot may add or remove groups. Report them after the effect that writes the snapshot, so
+        // that no group's log is deleted before its removal is durable (rule G5).
         changed_groups.into_iter().for_each(|groups| self.report_changed_groups(groups));
         for state in read_states {
             let readers = self.calls.reads.finish_round(&state.request_ctx);
@@ -255,7 +258,8 @@ impl Engine {
                     if self.raw.raft.state == StateRole::Leader && entry.term == self.raw.raft.term {
                         self.elections.leadership.leading_from.get_or_insert(index);
                         self.effects.push(Effect::Leadership(self.elections.leadership));
-                        // Followers answer read barriers only after the first commit of the term.
+                        // Followers answer read barriers only after the first commit of the term, so send them the
+                        // commit index without delay.
                         if let Some(leading) = &mut self.leader_state {
                             leading.broadcast.expedite();
                         }
@@ -280,7 +284,7 @@ impl Engine {
                     })?;
                     self.end_skipped_call(index, &header, verdict);
                 }
-                // An empty conf change must be applied too: it leaves a joint configuration.
+                // An empty conf change must be applied too: it ends a joint configuration.
                 Some(EntryType::EntryConfChangeV2) => self.apply_conf_change(&entry)?,
                 Some(EntryType::EntryConfChange) => {
                     return Err(Fault::Unknown { what: "a membership change in raft-rs's older format", index });
@@ -378,7 +382,7 @@ impl Engine {
             return Ok(Err(begin));
         }
         let after = after.max(begin);
-        // After a restart, a durable state machine may be ahead of the engine.
+        // After a restart, a state machine that stores its own state may be ahead of the engine.
         let end = self.applier.queue.applied.min(self.applier.state.index);
         if after >= end {
             return Ok(Ok((Vec::new(), after)));
@@ -420,8 +424,9 @@ impl Engine {
         self.next_deadline_ns().min(self.next_timer_ns())
     }
 
-    /// When the next timer of this replica is due (an early campaign, a time entry or a commit broadcast), in
-    /// nanoseconds of boottime, or `u64::MAX`.
+    /// When the next timer of this replica is due, in nanoseconds of boottime, or `u64::MAX`. There are timers for a
+    /// campaign before the election timeout, for a broadcast of the commit index, and for a time entry (an entry that
+    /// only brings the leader's time to the replicas, for example so that a lease expires).
     fn next_timer_ns(&self) -> u64 {
         let leading = self.leader_state.as_ref().filter(|_| self.raw.raft.state == StateRole::Leader);
         let leader_due_ns =

@@ -1,9 +1,10 @@
 //! Election timeouts, drawn from a seed so that a simulated run can be replayed.
 //!
-//! raft-rs itself draws them from the thread's random source. Here it is configured to draw from a huge range. So a
-//! value of at least twice the election timeout shows that raft-rs has drawn again, and [`ElectionTimeout`] replaces
-//! that value by a draw from the seed. raft-rs reads the timeout only in a tick. A draw that is in the right range by
-//! chance (once in 2^50) is as good as any other.
+//! raft-rs itself draws them from the thread's random source. To detect its draws, the engine configures it to draw
+//! from a huge range. A value of at least twice the election timeout then shows that raft-rs has drawn again, and
+//! [`ElectionTimeout`] replaces that value by a draw from the seed. It is enough to do so before each tick, because
+//! raft-rs reads the timeout only in a tick. If raft-rs draws a value below that limit by chance (once in 2^50), the
+//! value is a valid timeout, and stays.
 
 use fastrand::Rng;
 use raft::{Raft, Storage};

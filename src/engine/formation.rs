@@ -1,20 +1,20 @@
 //! Forming a cluster, which happens once (rule M1).
 //!
-//! A data directory gets a random identity when it is created. The founders agree on the identities of the cluster in
-//! two steps, so that a directory that is wiped in between cannot become part of two clusters with the same members:
+//! A data directory gets a random identity when it is created. The founders (the cluster's first members) agree on the
+//! set of their identities in two steps. So they cannot form two clusters, even if a directory is wiped meanwhile:
 //!
 //! 1. *Prepared*: this node has connected to all founders, which have the same list of members, and has stored all
 //!    identities. It never accepts another set.
 //! 2. *Formed*: this node knows that every founder has stored that set. Only now does it vote, acknowledge or campaign.
 //!
-//! So all founders have stored a node's identity before the node acts. For a quorum of a second cluster, one of them
-//! would have to store two sets. One step would not be enough. Of the nodes A, B and C, A and B could form a cluster
-//! and commit entries. If B's disk is then wiped, C, which had only connected to A before, could form a cluster with
-//! the new B, and outvote A.
+//! So all founders have stored a node's identity before the node acts. For a second cluster, a founder with an intact
+//! disk would have to store a second set, which it never does. One step would not be enough. Of the nodes A, B and C, A
+//! and B could form a cluster and commit entries. If B's disk is then wiped, C, which had only connected to A before,
+//! could form a cluster with the new B, and outvote A.
 //!
-//! Members that are added later are in the log ([`super::membership`]). Such a member is formed when a formed peer
-//! knows its identity as that of a member. From then on, the membership decides which nodes can connect. The founders'
-//! set still identifies the cluster.
+//! Members that are added later are in the log ([`super::membership`]). Such a member enters the stage *Formed* when a
+//! formed peer lists it as a member, with its identity. From then on, the membership decides which nodes can connect.
+//! The founders' set still identifies the cluster.
 
 use std::collections::BTreeMap;
 
@@ -189,7 +189,8 @@ pub enum ClusterMismatch {
 }
 
 impl ClusterMismatch {
-    /// The error to report: a removal counts only if a voter reports it ([`Formation::check`]).
+    /// The error to report. `Removed` stops the removed node, so it becomes `NotAMember` unless it comes from a voter
+    /// ([`Formation::check`]).
     fn reported_by(self, is_voter: bool) -> Self {
         match self {
             Self::Removed(id) if !is_voter => Self::NotAMember(id),
@@ -300,7 +301,8 @@ impl Formation {
             (FormationStage::Formed(_), _) => self
                 .check_peer(peer, report)
                 .map_err(|mismatch| mismatch.reported_by(self.is_voter || !is_formed(report))),
-            // A member that was added later, and knows this node, is of the same cluster.
+            // The peer is not a founder, so it was added later. `check_own` has found this node among the peer's
+            // members.
             (FormationStage::Prepared(stored), FormationStage::Formed(_)) if !stored.contains_key(&peer) => Ok(()),
             (FormationStage::Prepared(stored), _) => Self::check_identity(stored, peer, report.identity),
             (FormationStage::Unformed, FormationStage::Formed(_)) => Ok(()),
@@ -376,8 +378,8 @@ impl Formation {
     /// Checks a peer against the members of this formed node.
     fn check_peer(&self, peer: NodeId, report: &FormationReport) -> Result<(), ClusterMismatch> {
         let ours = &self.membership;
-        // A peer that knows of fewer recoveries is superseded only if it was a member. Otherwise it may be a new member
-        // that has yet to catch up.
+        // A peer is superseded if the cluster was recovered without it (`aioraft recover`). A peer that knows of fewer
+        // recoveries is superseded only if it was a member. Otherwise it may be a new member that has yet to catch up.
         let superseded = report.membership.as_ref().is_some_and(|theirs| {
             let was_member = theirs.members.contains_key(&peer) || ours.retired.contains(peer);
             theirs.recoveries() < ours.recoveries() && was_member

@@ -1,5 +1,6 @@
-//! The table of groups: which Raft groups there are besides the first one, and on which members. It is part of the
-//! first group's replicated state, so all nodes agree on it, and a group is created and removed exactly once.
+//! The table of groups: which Raft groups there are besides the cluster's own (the *first group*), and on which
+//! members. It is part of the first group's replicated state, so all nodes agree on it, and a group is created and
+//! removed exactly once.
 //!
 //! The *hosts* of a group are the members that, according to the table, should have a replica of it.
 
@@ -272,8 +273,9 @@ impl GroupTable {
         }
         if replicas > 0 {
             let mut eligible = eligible.difference(&self.absent).copied().collect::<BTreeSet<_>>();
-            // If every voter is absent or about to leave, choose among all voters. A group without founders could never
-            // start, and `from_stored` would refuse a snapshot that contains it.
+            // If every voter is absent or about to leave, choose among all voters, which the caller has passed as
+            // `founders`. Otherwise the group would have no initial voters: it could never start, and `from_stored`
+            // would refuse a snapshot that contains it.
             if eligible.is_empty() {
                 eligible.extend(&group.founders);
             }
@@ -453,7 +455,7 @@ mod tests {
         for group in moved {
             let placement = table.get(group).unwrap().placement.clone().unwrap();
             assert_eq!((placement.leaving.as_slice(), placement.version), ([5].as_slice(), 20));
-            assert!(table.get(group).unwrap().has_replica_on(5), "it still votes there");
+            assert!(table.get(group).unwrap().has_replica_on(5), "the former host still votes in the group");
             assert!(!table.finish_move(group, 19) && table.finish_move(group, 20) && !table.finish_move(group, 20));
             assert!(!table.get(group).unwrap().has_replica_on(5));
         }
@@ -478,7 +480,7 @@ mod tests {
         assert!(loads(&table).is_empty());
     }
 
-    /// A recovery can make a node the only voter while the table still marks it as absent.
+    /// A recovery from a lost majority can make a node the only voter while the table still marks it as absent.
     #[test]
     fn a_group_gets_hosts_even_if_every_voter_is_absent() {
         let mut table = GroupTable::default();
@@ -496,7 +498,7 @@ mod tests {
         assert_eq!(
             create_everywhere(&mut table, 10, Group { kind: "games".into(), ..room("lobby") }),
             Some(10),
-            "of another kind"
+            "the same name with another kind is a new group"
         );
         assert!(table.remove(7) && !table.remove(7));
         assert_eq!(create_everywhere(&mut table, 12, room("lobby")), Some(12));

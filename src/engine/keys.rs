@@ -4,7 +4,8 @@
 //! call, because the answer was lost or the process restarted, makes a new command, perhaps at another node. Only a key
 //! that the application gives to both commands shows that they are the same.
 //!
-//! Keys expire in replicated time, so every replica forgets a key at the same entry.
+//! Keys expire in *replicated time*, the clock that the leaders' timestamps in the log define. So every replica forgets
+//! a key at the same entry.
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
@@ -29,7 +30,8 @@ pub struct Keys {
 
 /// Keys that were added one after the other, with lifetimes that differ by less than a factor of two. A bucket is
 /// dropped as a whole, when its last key expires. Grouping by lifetime keeps a long-lived key from holding short-lived
-/// ones in memory. Expired keys still stay for as long as their bucket gets new keys, and one lifetime after that.
+/// ones in memory. But an expired key stays in memory until its bucket is dropped, about one lifetime after the bucket
+/// got its last key.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 struct Bucket {
     ttl_class: u32,
@@ -161,7 +163,7 @@ mod tests {
         keys.expire(160);
         assert!(keys.is_empty());
         keys.insert(&key(7, u64::MAX), 200);
-        assert!(keys.contains(&key(7, 1), u64::MAX - 1), "for good");
+        assert!(keys.contains(&key(7, 1), u64::MAX - 1), "a key with the longest lifetime never expires");
     }
 
     #[test]

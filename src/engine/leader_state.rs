@@ -8,12 +8,12 @@ use super::commit_broadcast::CommitBroadcast;
 use super::time::Timestamper;
 use super::{EngineSettings, NodeId};
 
-/// A leader's state, which begins empty in each term. When the leader changes, each node sends the next leader its
-/// commands that were not appended.
+/// A leader's state, which begins empty in each term. The commands that wait here are not lost with it: when the leader
+/// changes, each node sends the next leader its commands that were not appended.
 #[derive(Debug)]
 pub struct LeaderState {
     pub stamper: Timestamper,
-    /// The last entry that was appended only to let replicated time pass.
+    /// The last entry that was appended only to advance replicated time, the timestamps in the log.
     pub time_entry: Option<TimeEntry>,
     /// Bytes of the commands that were refused for lack of room, by the follower that forwarded them.
     pub waiting_for_room: BTreeMap<NodeId, u64>,
@@ -23,8 +23,8 @@ pub struct LeaderState {
     pub broadcast: CommitBroadcast,
     /// The last index of the newest appended batch that contains a command about groups.
     pub last_group_index: u64,
-    /// Starts of peers whose processes have exited. For each, this leader has appended the command that ends its claims
-    /// (rule L3).
+    /// Processes of peers that have exited. For each, this leader has appended the command that ends its claims: the
+    /// locks that it held or waited for (rule L3).
     pub released: Vec<Origin>,
 }
 

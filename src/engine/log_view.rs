@@ -1,7 +1,8 @@
 //! The log as raft-rs reads it, from memory where possible.
 //!
-//! Entries can be read as soon as their Ready is taken, before they are durable (Raft thesis 10.2.1). Terms, hard state
-//! and conf state are in memory. Entries come from a bounded cache, or else from the disk.
+//! Entries can be read as soon as the engine has taken them from raft-rs in a `Ready`, before they are durable (Raft
+//! thesis 10.2.1). Terms, hard state and conf state are in memory. Entries come from a bounded cache, or else from the
+//! disk.
 
 use std::cell::Cell;
 use std::sync::Arc;
@@ -156,7 +157,8 @@ impl Storage for LogView {
         max_size: impl Into<Option<u64>>,
         context: GetEntriesContext,
     ) -> raft::Result<Vec<Entry>> {
-        // Only new members need the first entry.
+        // Only a new member needs the log from its very first entry. `Compacted` makes raft-rs send it the snapshot
+        // instead.
         let is_in_snapshot = low <= BOOTSTRAP.0 + 1 && self.snapshot.as_ref().is_some_and(|(it, _)| it.index >= low);
         if low <= self.terms.truncated.0 || self.new_members_get_snapshot && is_in_snapshot {
             return Err(raft::Error::Store(StorageError::Compacted));
@@ -174,10 +176,10 @@ impl Storage for LogView {
                 false => StorageError::Other(text.into()),
             })
         })?;
-        // raft-rs reads without a limit in one case only: all committed entries that are not applied, to find changes
-        // of the members, because it must not campaign before they are applied (`hup`, `maybe_commit_by_vote`). That
-        // can be the whole log. If these entries exceed `CONF_CHANGE_SCAN_BYTES_MAX`, raft-rs gets a dummy conf change
-        // instead, and does not campaign yet.
+        // raft-rs reads without a limit in one case only (its `hup` and `maybe_commit_by_vote`). It must not campaign
+        // while a committed change of the members is not applied, so it searches all committed entries that are not
+        // applied. That can be the whole log. If these entries exceed `CONF_CHANGE_SCAN_BYTES_MAX`, raft-rs gets a
+        // dummy conf change instead, and does not campaign yet.
         if max_bytes.is_none() && (entries.len() as u64) < high - low {
             let change = Entry { entry_type: EntryType::EntryConfChangeV2 as i32, index: low, ..Default::default() };
             return Ok(vec![change]);

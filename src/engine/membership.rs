@@ -27,7 +27,8 @@ pub const MEMBERS_MAX: usize = 64;
 /// The maximum number of changes in one call.
 pub const CHANGES_MAX: usize = 32;
 
-/// The upper half of a cluster's incarnation counts recoveries, the lower half removals (rule M3).
+/// The upper 32 bits of [`Membership::incarnation`] count recoveries from the loss of a quorum, and the lower 32 bits
+/// count removals of members (rule M3).
 pub const RECOVERY_SHIFT: u32 = 32;
 
 /// Names and values that describe a member.
@@ -46,7 +47,8 @@ pub struct Member {
     pub auto_promote: bool,
     /// Index of the entry at which the member began to leave all other groups, before its removal; 0 if it stays.
     pub leaving_since: u64,
-    /// The member had a replica of this group, has none now, and may get one again. So its session stays.
+    /// The member had a replica of this group, has none now, and may get one again. So the group keeps the member's
+    /// session, the record of which of its commands were applied.
     pub is_former: bool,
 }
 
@@ -84,8 +86,9 @@ pub enum Change {
     /// A member has no replica of this group any more, and may get one again. Only for groups with a
     /// [`Placement`](super::group_table::Placement).
     Withdraw(NodeId),
-    /// The other changes of this call are for a group other than the first one, and implement this version of its
-    /// placement. They are invalid once the group has applied changes for a newer version.
+    /// The other changes of this call implement this version of a group's placement, the choice of the members that
+    /// have its replicas. The first group, which is the cluster's own log, has no placement. The changes are invalid
+    /// once the group has applied changes for a newer version.
     PlacementVersion(u64),
 }
 
@@ -105,7 +108,7 @@ struct WireChange {
 struct WireChanges {
     #[prost(message, repeated, tag = "1")]
     changes: Vec<WireChange>,
-    /// Leaders of older builds ignore it, and append the changes in any case.
+    /// See [`encode_changes`]. Leaders of older builds ignore this field, and append the changes in any case.
     #[prost(bool, tag = "2")]
     is_guarded: bool,
 }
@@ -319,8 +322,9 @@ impl ChangePlan {
         removed.map(|single| single.node_id)
     }
 
-    /// The change for raft-rs. Several at once go through a joint configuration. The leader leaves it explicitly: the
-    /// entry that raft-rs would append for that is not sent to peers, and is not appended if the leader changes.
+    /// The change for raft-rs. Several at once go through a joint configuration. The leader's engine appends the entry
+    /// that ends the joint configuration. raft-rs could append that entry automatically, but would not send it to
+    /// peers, and would not append it if the leader changes.
     pub fn conf_change(&self, context: Vec<u8>) -> ConfChangeV2 {
         let mut change = ConfChangeV2 { changes: self.conf_changes.clone(), context, ..Default::default() };
         if self.conf_changes.len() > 1 || self.is_recovery {
@@ -557,7 +561,7 @@ impl Membership {
             return Vec::new();
         }
         if plan.is_recovery && !plan.is_of_other_group {
-            // The cluster chooses only higher ids from now on.
+            // Retires the last of the skipped ids. This skips them all, because `next_id` is above every retired id.
             self.retired.insert(self.next_id().saturating_add(IDS_SKIPPED_AFTER_RECOVERY - 1));
         }
         (self.members, self.placement) = (plan.members, plan.placement);

@@ -10,8 +10,8 @@
 //! | `core` | the engine's loop, and its parts: elections, proposals, snapshots, members, waiting calls |
 //! | `persist`, `log_view` | the order in which Readies become durable, and the log as raft-rs reads it |
 //! | `applier`, `application_queue` | applies committed entries, and queues the commands for the application |
-//! | `replicated`, `session`, `time` | the replicated state, with the sessions of nodes and the replicated time |
-//! | [`membership`], [`coordination`], [`clients`], [`keys`], [`group_table`] | its other parts |
+//! | `replicated`, `session`, `time` | the replicated state, with the sessions of nodes and the timestamps of entries |
+//! | [`membership`], [`coordination`], [`clients`], [`keys`], [`group_table`] | the rest of the replicated state |
 //! | [`command`] | the header of every command in the log |
 //! | `proposals`, `reads`, `calls`, `watches` | pending commands, ReadIndex rounds, and other calls that wait |
 //! | `leader_state`, `changes`, `commit_broadcast`, `snapshot_catch_up` | the state of a leader |
@@ -124,7 +124,7 @@ pub enum Effect {
         token: Token,
         /// The proposal was applied at this index or before.
         index: u64,
-        /// Deadline of the call, in nanoseconds of boottime.
+        /// Deadline of the call, in nanoseconds on the monotonic clock ([`Now::boottime_ns`]).
         deadline_ns: u64,
     },
     /// The members have changed. [`Engine::membership`] returns them.
@@ -196,7 +196,7 @@ pub enum CallEnd {
 /// Forwarded commands that a node did not append.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct Rejection {
-    /// Boot number of the node that forwarded the commands.
+    /// Boot number of the node that forwarded the commands. It grows each time that node starts (rule S2).
     pub boot: u64,
     /// Numbers of the commands.
     pub numbers: Vec<u64>,
@@ -329,7 +329,7 @@ pub enum Fault {
         /// What is wrong with it.
         source: CommandError,
     },
-    /// The log contains a command of a later start of this node.
+    /// The log contains a command that this node proposed under a higher boot number than its present one (rule S2).
     #[error(
         "entry {index} of the log was proposed by start {found} of this node, and this is start {boot}: its data \
          directory was rolled back or copied; remove it and start this node as a new member"
@@ -337,12 +337,12 @@ pub enum Fault {
     RolledBack {
         /// Index of the entry.
         index: u64,
-        /// The start that proposed it.
+        /// The boot number in the entry.
         found: u64,
-        /// This start.
+        /// This node's present boot number.
         boot: u64,
     },
-    /// The log contains a command of another start of this node with the same number.
+    /// The log contains a command with this node's id and present boot number, but another run of the node proposed it.
     #[error(
         "entry {index} of the log was proposed by another start of this node with the same number: its data directory \
          is an earlier copy that was put back, or another process runs as this node, from a copy; stop them, and let a \

@@ -1,4 +1,5 @@
-//! The order in which Readies become durable (rule P1).
+//! The order in which Readies become durable (rule P1). A Ready is raft-rs' batch of state to write and messages to
+//! send.
 //!
 //! Every Ready goes through this queue, even if it writes nothing: `on_persist_ready(n)` means that *every* Ready up to
 //! `n` is durable, so confirming an empty one at once would confirm entries whose fsync is still running. Messages that
@@ -25,14 +26,14 @@ pub struct PersistRequest {
     pub hard_state: Option<HardState>,
     /// Makes the log begin after this (index, term), in the same batch.
     pub truncated: Option<(u64, u64)>,
-    /// The snapshot that the log names from this batch on (rule D1).
+    /// The name of a snapshot file, which this batch records in the log as the group's current snapshot (rule D1).
     pub snapshot: Option<SnapshotName>,
     /// Whether the write needs an fsync before it is confirmed.
     pub sync: bool,
 }
 
 impl PersistRequest {
-    /// The first write of a group whose log is [`GroupState::bootstrap`].
+    /// The first write of a new group: it stores the empty log [`GroupState::bootstrap`].
     pub fn bootstrap() -> Self {
         let GroupState { truncated, hard_state, .. } = GroupState::bootstrap();
         Self { truncated: Some(truncated), hard_state: Some(hard_state), sync: true, ..Self::default() }
@@ -126,7 +127,7 @@ mod tests {
         let (number, messages) = queue.pop_durable().unwrap();
         assert_eq!((number, messages.len()), (2, 2));
         queue.push(3, false, message(3));
-        assert_eq!(queue.pop_durable().unwrap().0, 3, "with nothing before it, at once");
+        assert_eq!(queue.pop_durable().unwrap().0, 3, "an empty Ready with none before it is confirmed at once");
     }
 
     #[test]

@@ -1,8 +1,9 @@
 //! Tracks the commands that this node proposes, until it has applied them (rules S1, S4).
 //!
-//! A command keeps its number through every attempt, so replicas skip a second copy of it in the log: that makes it
-//! safe to try again. This module decides when another attempt is due, and what is known about a command that is given
-//! up.
+//! Each command gets a sequence number, and keeps it through every attempt. So replicas skip a second copy of it in the
+//! log: that makes it safe to try again. The *window* is the range of numbers from the oldest pending proposal on, and
+//! is at most `WINDOW` wide. This module decides when another attempt is due, and whether a command that is given up
+//! may still be committed.
 
 use std::collections::VecDeque;
 
@@ -17,7 +18,8 @@ mod window;
 
 use window::{Attempt, NumberedProposal, Window};
 
-/// The most bytes that are forwarded to the leader and not applied. Further commands wait here, not in the connection.
+/// The most bytes that are forwarded to the leader and not applied. Further commands wait in `Proposals`, not in the
+/// connection's send buffer.
 pub const FORWARDED_BYTES_MAX: usize = 16 << 20;
 
 /// A leader without room for more commands.
@@ -332,8 +334,8 @@ impl Proposals {
         self.raise_floor();
     }
 
-    /// A command is applied here. If this start of the node proposed it, ends the proposal and returns its token and
-    /// deadline.
+    /// A command is applied here. If this node has proposed it since it last started, ends the proposal and returns its
+    /// token and deadline.
     pub fn take_applied(&mut self, header: &Header) -> Option<(Token, u64)> {
         let origin = Origin { id: header.origin, boot: header.boot, nonce: header.nonce };
         if origin != self.own {
@@ -344,9 +346,9 @@ impl Proposals {
         Some((pending.token, pending.deadline_ns))
     }
 
-    /// A snapshot was installed. Calls `ended` for proposals that it contains: they are never applied here (rule S5).
-    /// The leader refuses the proposals of a follower that waits for a snapshot, so refused proposals get another
-    /// attempt.
+    /// A snapshot was installed. Calls `ended` for proposals whose commands it contains, because this node will never
+    /// apply their entries (rule S5). The leader refuses the proposals of a follower that waits for a snapshot, so
+    /// refused proposals get another attempt.
     pub fn handle_snapshot_installed(&mut self, sessions: &Sessions, mut ended: impl FnMut(Token, u64, &Command)) {
         if sessions.start_of(self.own.id) != Some((self.own.boot, self.own.nonce)) {
             return;

@@ -45,8 +45,8 @@ impl Reads {
         self.waiting.push(reader);
     }
 
-    /// Starts a round for all waiting barriers. Returns its context, which is unique: raft-rs merges reads with the
-    /// same context.
+    /// Starts a round for all waiting barriers. Returns its *context*, the bytes that identify the round in raft-rs.
+    /// The context is unique, because raft-rs merges reads with the same context.
     pub fn start_round(&mut self) -> Option<Vec<u8>> {
         if self.waiting.is_empty() || self.rounds.len() >= ROUNDS_MAX {
             return None;

@@ -15,12 +15,12 @@ use super::session::{Sessions, StoredSession};
 use super::{AppliedCommand, Fault};
 use crate::mutants::{self, Mutant};
 
-/// The newest format, which adds placements of groups. An older one is written if it can hold the whole state, so that
-/// older builds can read it.
+/// The newest format, which adds placements: the members that have replicas of each group. An older one is written if
+/// it can hold the whole state, so that older builds can read it.
 const VERSION: u32 = 7;
 /// Adds groups.
 const VERSION_OF_GROUPS: u32 = 6;
-/// Adds keys.
+/// Adds idempotency keys.
 const VERSION_OF_KEYS: u32 = 5;
 /// Adds sessions of clients.
 const VERSION_OF_CLIENTS: u32 = 4;
@@ -28,7 +28,7 @@ const VERSION_OF_CLIENTS: u32 = 4;
 const VERSION_OF_LOCKS: u32 = 3;
 /// Adds the members.
 const VERSION_OF_MEMBERS: u32 = 2;
-/// The first format: the members are the founders of the cluster.
+/// The first format: it stores no members, so they are the cluster's initial members (its founders).
 const VERSION_OF_FOUNDERS: u32 = 1;
 
 /// The replicated state after one entry.
@@ -38,9 +38,9 @@ pub struct ReplicatedState {
     pub index: u64,
     /// Voters and learners. In a running node raft-rs holds them, and [`super::Engine::replicated`] fills them in.
     pub conf_state: ConfState,
-    /// The sessions of nodes.
+    /// The sessions of nodes: which commands of each node were applied, so that duplicates are skipped.
     pub sessions: Sessions,
-    /// Replicated time in nanoseconds.
+    /// Replicated time in nanoseconds: the highest timestamp that a leader has written into an applied entry.
     pub timestamp_ns: u64,
     /// Indexes of commands that were skipped, ascending, as far back as the log of this node goes: they are skipped
     /// again whenever the log is read again (rule C5).
@@ -53,7 +53,8 @@ pub struct ReplicatedState {
     pub clients: ClientSessions,
     /// Idempotency keys of commands that were applied.
     pub keys: Keys,
-    /// The groups besides the first one. This table is empty in the state of every other group.
+    /// The table of all other Raft groups. Only the first group, which every cluster has, stores it: in the state of
+    /// any other group it is empty.
     pub groups: GroupTable,
 }
 
@@ -194,8 +195,8 @@ impl ReplicatedState {
     }
 }
 
-/// Whether raft-rs can load this configuration. It panics if there are no voters, or if its sets of voters and learners
-/// contradict each other.
+/// Whether raft-rs can load this configuration. raft-rs panics if there are no voters, or if the sets of voters and
+/// learners contradict each other.
 pub(super) fn is_valid_conf_state(conf: &ConfState) -> bool {
     let unique = |ids: &[u64]| {
         let mut seen = ids.to_vec();

@@ -1,5 +1,5 @@
-//! Remembers which commands were applied, to skip second copies. Each origin, a node that proposes commands, has a
-//! session in the replicated state (rules S1 and S2).
+//! Remembers which commands were applied, so that a command that is in the log twice is applied once. Each origin, a
+//! node that proposes commands, has a session in the replicated state (rules S1 and S2).
 //!
 //! These are the client sessions of the Raft thesis, section 6.3, with two differences. A session is opened by its
 //! first command. And each command contains the lowest number that the origin still waits for (its *floor*), so a
@@ -36,11 +36,12 @@ pub enum Verdict {
     Apply,
     /// Skip it: it was applied before or given up by its origin, or is outside of the window.
     Skip,
-    /// Skip it, and report that: a client's command that was applied before, or one with a used key.
+    /// Skip it, and report that: a client's command that was applied before, or one whose idempotency key was used
+    /// before.
     Repeated,
     /// Skip it, and report that: the client's session has ended.
     SessionEnded,
-    /// Skip it, and report that: there is no room for its key.
+    /// Skip it, and report that: there is no room for its idempotency key.
     TooManyKeys,
 }
 
@@ -50,7 +51,7 @@ pub enum Verdict {
 pub struct SessionStatus {
     /// The node.
     pub origin: NodeId,
-    /// The start of that node whose commands are applied.
+    /// The boot number of the node's *start* (one run of its process) whose commands are applied.
     pub boot: u64,
     /// The lowest number that is not skipped.
     pub floor: u64,
@@ -303,7 +304,7 @@ mod tests {
         assert_eq!(sessions.admit(&Header { floor: 50, ..copy(2, 60) }), Verdict::Skip);
         assert_eq!(sessions.boot_and_floor(1), Some((2, 1)), "nor does it move the floor");
         assert_eq!(sessions.admit(&header(2, 2, 1)), Verdict::Apply);
-        assert_eq!(sessions.admit(&copy(3, 1)), Verdict::Apply, "a later start is another matter");
+        assert_eq!(sessions.admit(&copy(3, 1)), Verdict::Apply, "a higher boot number replaces the session");
         assert_eq!(sessions.admit(&header(3, 2, 1)), Verdict::Skip);
     }
 

@@ -1,8 +1,9 @@
 //! Followers that were sent a snapshot and have yet to catch up with the log.
 //!
 //! While a large snapshot is sent, the log can grow by more than its trail, the entries that a compaction keeps
-//! ([`super::snapshots`]). If the leader compacted it meanwhile, the follower would need the next snapshot, and so on
-//! without end. So the leader keeps the log from that snapshot on, as long as the follower answers and makes progress.
+//! ([`super::snapshots`]). If the leader compacted the log meanwhile, the follower would need the next snapshot, and so
+//! on without end. So the leader keeps the log from that snapshot on, as long as the follower answers and makes
+//! progress.
 
 use std::collections::BTreeMap;
 
@@ -42,7 +43,8 @@ impl SnapshotCatchUp {
     pub fn tick(&mut self, progress: &ProgressTracker, election_ticks: u64) {
         self.peers.retain(|peer, follower| {
             let Some(progress) = progress.get(*peer) else { return false };
-            // While the snapshot is sent, there is no progress to see. The transport ends transfers without progress.
+            // `matched` cannot grow while the snapshot is sent, so that time does not count. If the transfer itself
+            // stalls, the transport ends it.
             follower.stalled_ticks += u64::from(progress.state != ProgressState::Snapshot);
             follower.inactive_ticks += 1;
             if progress.matched > follower.index {

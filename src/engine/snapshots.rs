@@ -32,7 +32,8 @@ pub struct SnapshotPolicy {
 /// 16 times this value.
 const RETRY_PAUSE_TICKS: u64 = 40;
 
-/// If a wanted snapshot is still missing after this many election timeouts, new members get the log instead.
+/// A new member waits for a snapshot. If a wanted one is still missing after this many election timeouts, the member
+/// gets the log instead.
 const OVERDUE_TIMEOUTS: u64 = 60;
 
 #[derive(Default)]
@@ -308,7 +309,7 @@ mod tests {
         assert!(snapshots.is_due(15, 700));
         let snapshots = Snapshots::new(policy, 1, Some((long(50_000), ConfState::default())));
         assert!(!snapshots.is_due(1000, 8999));
-        assert!(snapshots.is_due(11, 9000), "what the log may have in all is the user's choice");
+        assert!(snapshots.is_due(11, 9000), "`SnapshotPolicy::bytes` applies however large the last snapshot is");
     }
 
     #[test]

@@ -27,13 +27,13 @@ const ELECTION_TIMEOUT_MAX_NS: u64 = 3_600_000_000_000;
 enum Stage {
     /// The election timeout decides.
     Idle,
-    /// The follower has yet to draw its next pause.
+    /// The length of the follower's next pause is not chosen yet.
     NeedsPause,
     /// The follower campaigns after a pause.
     Pausing { until_ns: u64 },
 }
 
-/// Decides when a follower campaigns before its election timeout. The pauses are drawn from a seed.
+/// Decides when a follower campaigns before its election timeout. The pauses vary at random, based on a seed.
 #[derive(Debug)]
 pub struct EarlyCampaign {
     rng: Rng,

@@ -23,7 +23,8 @@ impl Now {
     /// How far this machine's wall clock is ahead of the cluster's; negative if it is behind. `others` are the
     /// [`Self::epoch_ns`] of the peers. The cluster's wall-clock time is the median of all clocks, so that one wrong
     /// clock changes nothing. With an even number of clocks, it is the later of the two middle ones. So a clock that is
-    /// behind does not set the cluster's time back, which would make timers claim past ticks again.
+    /// behind does not set the cluster's time back. If it did, timers would try to fire again for times that have
+    /// passed.
     pub fn clock_skew_ns(&self, others: impl Iterator<Item = i64>) -> i64 {
         let Some(own) = self.epoch_ns() else { return 0 };
         let mut all: Vec<_> = others.chain([own]).collect();
@@ -92,11 +93,11 @@ mod tests {
     fn one_clock_that_is_wrong_does_not_change_the_clusters_date() {
         let ahead_ns =
             |own, others: &[i64]| Now { boottime_ns: 50, wall_ns: own }.clock_skew_ns(others.iter().copied());
-        assert_eq!(ahead_ns(1_050, &[]), 0, "alone, it is right");
+        assert_eq!(ahead_ns(1_050, &[]), 0, "without peers, the own clock is the median");
         assert_eq!((ahead_ns(9_050, &[1_000, 1_001]), ahead_ns(1_050, &[9_000, 1_001])), (7_999, -1));
         assert_eq!((ahead_ns(150, &[1_000, 1_001]), ahead_ns(1_050, &[100, 1_001])), (-900, 0));
         assert_eq!((ahead_ns(1_050, &[9_000]), ahead_ns(9_050, &[1_000])), (-8_000, 0), "the later of two");
-        assert_eq!(ahead_ns(0, &[1_000]), 0, "a machine without a date");
+        assert_eq!(ahead_ns(0, &[1_000]), 0, "a wall clock that reads 0 has no skew");
     }
 
     #[test]
@@ -109,7 +110,7 @@ mod tests {
         stamper.begin_term(4, 9_000, at(1_000_000));
         assert_eq!(stamper.stamp(at(1_000_000)), 9_000, "time spent as a follower does not count twice");
         assert_eq!(stamper.stamp(at(1_000_001)), 9_001);
-        assert_eq!(stamper.boottime_at_stamp_ns(2, 10_000), u64::MAX, "it leads in that term no more");
+        assert_eq!(stamper.boottime_at_stamp_ns(2, 10_000), u64::MAX, "the node no longer leads in term 2");
     }
 
     #[test]

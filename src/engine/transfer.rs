@@ -40,11 +40,11 @@ pub struct Transfers {
     /// The voters to which this node has transferred leadership while it closes. Each is a target only once: nodes that
     /// close together would otherwise pass it back and forth.
     past_targets: BTreeSet<NodeId>,
-    /// This node is losing its vote, and transfers leadership to one of these voters first.
+    /// This node is about to stop being a voter, and transfers leadership to one of these voters first.
     step_down_targets: BTreeSet<NodeId>,
     election_ticks: usize,
-    /// Ticks until this node may start another transfer to `step_down_targets`. Without this pause, two nodes that lose
-    /// their votes could pass leadership back and forth.
+    /// Ticks until this node may start another transfer to `step_down_targets`. Without this pause, two nodes that are
+    /// both about to stop being voters could pass leadership back and forth.
     step_down_pause_ticks: usize,
 }
 
@@ -203,7 +203,8 @@ impl Transfers {
         let raft = &raw.raft;
         if !is_leader_in(raw, term) {
             return match raft.leader_id {
-                // If the other voters are closing, too, this node does not wait for them.
+                // There is no leader, and no call waits. The transfer ends if no possible target is connected, as when
+                // the other voters are closing, too.
                 raft::INVALID_ID if calls.is_empty() => self.check_any_target(raw, connected).err().map(Err),
                 // An election is under way.
                 raft::INVALID_ID => None,
@@ -218,7 +219,7 @@ impl Transfers {
                 Some(Err(format!("node {to} {reason}")))
             }
             (Some(_), _) => None,
-            // The target may have lost its vote or its connection.
+            // The target may no longer be a voter, or no longer be connected.
             (None, Some(requested_target)) => check_voter(raw, requested_target)
                 .and_then(|()| check_connected(connected, requested_target))
                 .err()
@@ -262,8 +263,8 @@ impl Transfers {
         self.closing_until_ns.unwrap_or(u64::MAX)
     }
 
-    /// Ends calls whose deadline has passed. If no call is left, and this node neither closes nor loses its vote, the
-    /// transfer is aborted; its target may still win.
+    /// Ends calls whose deadline has passed. If no call is left, and this node is neither closing nor about to stop
+    /// being a voter, the transfer is aborted; its target may still win the election.
     pub fn expire(
         &mut self,
         raw: &mut RawNode<LogView>,

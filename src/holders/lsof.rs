@@ -1,4 +1,4 @@
-//! The implementation for macOS, with its program `lsof`.
+//! Finds the processes that have a file or a port open on macOS, by running `lsof`.
 
 use std::ffi::OsStr;
 use std::path::Path;

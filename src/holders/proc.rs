@@ -1,4 +1,4 @@
-//! The implementation for Linux, where each descriptor of a process is a link in `/proc`.
+//! Finds the processes that have a file or a port open, on Linux: each descriptor of a process is a link in `/proc`.
 
 use std::fs;
 use std::path::Path;

@@ -1,4 +1,5 @@
-//! Counters and histograms of a node. Each belongs to one thread, which copies it to the status once per round.
+//! Counters and histograms of a node. Each belongs to one thread, which copies it to the node's status once per
+//! iteration of its loop.
 
 mod histogram;
 mod limits;

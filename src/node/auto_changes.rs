@@ -1,6 +1,10 @@
-//! Changes of the members that a node requests by itself, one after the other. The leader binds a new member's id to
-//! its data directory (rule M1). A node that joined by name requests its promotion to a voter. A node whose address or
-//! metadata have changed corrects them in the log, because the other nodes dial it at the address that is there.
+//! Changes of the members that a node requests by itself, one after the other.
+//!
+//! - The leader *binds* a new member's id to its data directory: it records the directory's random *identity* in the
+//!   log, so that no other directory can use the id (rule M1).
+//! - A node that joined by name (`Node.join`) requests its promotion to a voter.
+//! - A node whose address or metadata have changed corrects them in the log, because the other nodes dial the address
+//!   in the log.
 
 use super::gate::Members;
 use crate::engine::formation::Identity;
@@ -15,7 +19,7 @@ pub const NAME_KEY: &str = "name";
 pub struct AutoChanges<'a> {
     /// The engine, with the members at its applied index.
     pub engine: &'a Engine,
-    /// This node's record, and what it knows about its peers.
+    /// What this node knows about itself and its peers.
     pub members: &'a Members,
     /// This node's name, if it joins by name.
     pub name: Option<&'a String>,
@@ -54,9 +58,9 @@ impl AutoChanges<'_> {
     }
 
     /// Requests that this node, which joined by name, becomes a voter. The leader promotes it once it has caught up.
-    /// The same change removes the former member of this name. That member's data directory is lost: otherwise this
-    /// node would have continued as that member. A former member without a name, such as a founder that was lost early,
-    /// is recognised by its address.
+    /// The same change removes a disconnected member of the same name, which this node replaces. That member's data
+    /// directory is lost: otherwise this node would have started from it, with that member's id. A member without a
+    /// name is recognised by its address: one of the cluster's first members may be lost before its name is in the log.
     fn request_promotion(&self) -> Option<Vec<Change>> {
         let (me, name, advertised) = (self.id(), self.name?, &self.members.advertise);
         let membership = self.engine.membership();
@@ -93,8 +97,8 @@ fn metadata_update(name: Option<&String>, own: Option<&Metadata>, known: &Metada
 }
 
 /// Returns the change that corrects a node's address, metadata and data directory in the log; `None` if they are right.
-/// Normally the leader binds the data directory. The node does so itself only if none is bound: the node was added
-/// without an identity, and the cluster was recovered from this node before a leader had bound its directory.
+/// Normally the leader binds the data directory. The node does so itself only if none is bound. That happens if the
+/// node was added without an identity, and `aioraft recover` ran on its directory before a leader had bound it.
 fn member_update(
     id: NodeId,
     identity: Identity,
@@ -143,7 +147,7 @@ mod tests {
         assert_eq!(found("there:1", "a", &known), update(0, "there:1", None));
         assert_eq!(found("here:1", "b", &known), update(0, "here:1", Some(named("b"))));
         let unbound = Member { identity: 0, ..known };
-        assert_eq!(found("here:1", "a", &unbound), update(7, "here:1", None), "no leader has bound it");
+        assert_eq!(found("here:1", "a", &unbound), update(7, "here:1", None), "the log has no identity yet");
     }
 
     #[test]

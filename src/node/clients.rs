@@ -41,7 +41,7 @@ const INCOMPLETE_REASON: &str = "the node could not complete the call";
 /// What a node knows about the clients of one group.
 #[derive(Default)]
 pub(super) struct HostedClients {
-    /// The number of the last token.
+    /// The number of the last token. A token is the id of a pending call.
     last_token: u64,
     /// Calls that the engine or the application is working on.
     calls: HashMap<Token, ClientCall>,
@@ -115,7 +115,8 @@ struct ConnectedClient {
     reported_applied: Option<u64>,
     /// The session could not be opened. The next tick tries again.
     must_reopen: bool,
-    /// Whether the client may close its session. A read-only client could have named the session of another client.
+    /// Whether the client may close its session. A read-only client that resumes a session may not, because it could
+    /// have given the id of another client's session.
     owns_session: bool,
     /// When the client connected, and when its last call arrived.
     connected_at: Duration,
@@ -393,7 +394,8 @@ impl HostedClients {
         }
     }
 
-    /// Ends the commands for which their clients no longer wait. Without a majority, they would fill the memory.
+    /// Ends the commands for which their clients no longer wait. While the cluster has no majority, such commands never
+    /// commit, and would fill the memory.
     fn end_abandoned(&mut self, context: &mut ClientContext<'_>) {
         let mut ended = BTreeMap::new();
         self.calls.retain(|token, call| {
@@ -410,7 +412,7 @@ impl HostedClients {
         }
         context.replica.engine.handle_abandoned(|token| ended.contains_key(&token));
         for (connection, number) in ended.into_values() {
-            // The connection counts unanswered commands, so each one needs an answer.
+            // The transport stops reading from a client with too many unanswered commands, so each one needs an answer.
             context
                 .send(connection, ToClient::Refused { number, is_unsent: false, reason: INCOMPLETE_REASON.to_owned() });
         }

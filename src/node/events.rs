@@ -14,8 +14,8 @@ use crate::storage::snapshot::{SnapshotFile, SnapshotName};
 use crate::transport::{NetworkEvent, RefusalCode, Rejected, Source};
 
 impl Node {
-    /// Handles an event of the network. The driver handles requests of operators' tools, because they need the node's
-    /// status.
+    /// Handles an event of the network. Requests of operators' tools are ignored here: the driver (the node's main
+    /// loop) handles them, because they need the node's status.
     pub fn handle(&mut self, event: NetworkEvent, routes: &dyn Routes) {
         self.reporting.is_status_changed |= !event.is_routine();
         let formed = self.members.borrow().formation.is_formed();
@@ -161,7 +161,8 @@ impl Node {
             }
             // The network has logged refusals.
             NetworkEvent::Refused { .. } | NetworkEvent::Raft { .. } => {}
-            // `Gate` refuses all snapshots before the cluster is formed.
+            // This does not occur: `Gate`, which admits connections, refuses all snapshots before the cluster is
+            // formed.
             NetworkEvent::SnapshotReceived { .. } => {}
             NetworkEvent::ClientRequests { connection, requests } => {
                 self.handle_client_requests(connection, &requests, routes)
@@ -297,7 +298,7 @@ impl Node {
         self.push_output(Output::LearnAddress { peer, source: Source::Advertised, address: advertised.to_owned() });
     }
 
-    /// Stores the address at which this node has reached the peer, so that the next start tries it too.
+    /// Stores the address at which this node has reached the peer, so that it also tries that address after a restart.
     fn remember_dialled_address(&self, peer: NodeId, routes: &dyn Routes) {
         if let Some(address) = routes.last_dialled_address(peer) {
             self.members.borrow_mut().record_reached_address(peer, &address);

@@ -1,4 +1,7 @@
 //! Decides which nodes and tools may connect (rules M1 and S2).
+//!
+//! A *start* is one run of a node, identified by a boot number and a nonce. A node stores the latest start of each peer
+//! in its record (`NodeRecord`), so that it can refuse a peer whose data directory was rolled back or copied.
 
 use std::cell::RefCell;
 use std::collections::{BTreeMap, BTreeSet};
@@ -26,8 +29,8 @@ pub struct Members {
     pub record: NodeRecord,
     /// The address at which peers are to dial this node.
     pub advertise: String,
-    /// The largest payload that this node accepts as the leader, which peers learn in the handshake; 0 if it is not
-    /// stated.
+    /// The largest payload that this node accepts as the leader, which peers learn in the handshake; 0 if the
+    /// handshake states no limit.
     pub max_entry_bytes: u64,
     /// The Raft groups of which this node has a replica.
     pub groups: BTreeSet<GroupId>,
@@ -261,8 +264,8 @@ impl Members {
     }
 }
 
-/// Returns a random number that distinguishes this cluster from another one of the same name: the identity of a
-/// founder. 0 if it is not known yet.
+/// Returns a random number that distinguishes this cluster from another one of the same name: the identity of the data
+/// directory of a founder (one of the cluster's first members). 0 if it is not known yet.
 fn lineage(identities: Option<&Identities>) -> u128 {
     identities.and_then(|identities| identities.values().next().copied()).unwrap_or_default()
 }
@@ -486,7 +489,7 @@ mod tests {
         assert_eq!(
             members.take_departed_peers(&before, &BTreeMap::new(), &[4, 5]),
             [1, 5].into(),
-            "5 has come and gone meanwhile"
+            "node 5 was added and removed meanwhile"
         );
         let dialled = members.peers_to_dial(&listed);
         let peers = dialled.keys().copied().collect::<Vec<_>>();
@@ -507,8 +510,8 @@ mod tests {
         let listed = [(1, "host:1"), (2, "listed:2"), (3, "listed:3"), (7, "listed:7")];
         let listed = listed.map(|(id, address)| (id, address.to_string())).into();
         let dialled = members.peers_to_dial(&listed);
-        assert_eq!(dialled[&2].all(), ["listed:2", "logged:2", "reached:2", "listed:7"], "7 may be 2 under a later id");
-        assert_eq!(dialled[&3].known().collect::<Vec<_>>(), ["listed:3"], "where node 3 was, node 1 is now");
+        assert_eq!(dialled[&2].all(), ["listed:2", "logged:2", "reached:2", "listed:7"], "listed:7 may lead to node 2");
+        assert_eq!(dialled[&3].known().collect::<Vec<_>>(), ["listed:3"], "its logged address is node 1's now");
         assert_eq!(dialled[&7].all(), ["listed:7"], "the members that the log knows may all be gone");
         assert_eq!(members.extra_peers(&listed), Some(vec![7]));
         assert!(members
@@ -530,13 +533,13 @@ mod tests {
             theirs.members.insert(id, Member { address: address.into(), ..Default::default() });
         }
         report.membership = Some(theirs.clone());
-        assert_eq!(members.learn_addresses(&report), [], "in a version that it knows itself");
+        assert_eq!(members.learn_addresses(&report), [], "the report's membership is not newer");
         theirs.version = 9;
         report.membership = Some(theirs.clone());
         assert_eq!(members.learn_addresses(&report), [(4, "host:4".into())], "not an empty address, nor its own");
-        assert_eq!(members.learn_addresses(&report), [], "once");
+        assert_eq!(members.learn_addresses(&report), [], "each address is returned once");
         let listed = BTreeMap::from([(4, "host:4".to_string()), (7, "host:7".to_string())]);
-        assert_eq!(members.extra_peers(&listed), Some(vec![7]), "4 is a member, as others know");
+        assert_eq!(members.extra_peers(&listed), Some(vec![7]), "a peer has reported node 4 as a member");
         theirs.members.insert(4, Member { address: "there:4".into(), ..Default::default() });
         report.membership = Some(theirs.clone());
         assert_eq!(members.learn_addresses(&report), [(4, "there:4".into())], "it has moved");
@@ -546,7 +549,7 @@ mod tests {
         assert_eq!(
             members.take_departed_peers(&before, &BTreeMap::new(), &[]),
             [4].into(),
-            "it has come and gone, and is dialled"
+            "node 4 is known only from a report, and was removed"
         );
         assert_eq!(members.take_departed_peers(&before, &BTreeMap::new(), &[]), [].into(), "once");
         assert_eq!(members.learn_addresses(&report), [], "the report is outdated");
@@ -602,10 +605,10 @@ mod tests {
         assert_eq!(refused(&gate, &hello(5, 2)).0, RefusalCode::Boot);
         assert_eq!(refused(&gate, &hello(6, 6)).0, RefusalCode::Forgotten);
         assert_eq!(gate.admit(&hello(5, 1)), Ok(()));
-        assert!(gate.members.borrow().is_start_durable(2), "it was durable before");
+        assert!(gate.members.borrow().is_start_durable(2), "start 5 was durable before the restart");
         let durable_state = DurableState { term: 9, vote: 3, last_index: 1 };
         assert_eq!(gate.admit(&Hello { durable_state, ..hello(6, 6) }), Ok(()));
-        assert!(!gate.members.borrow().is_start_durable(2), "this start was not");
+        assert!(!gate.members.borrow().is_start_durable(2), "start 6 is not durable yet");
     }
 
     #[test]
@@ -619,7 +622,7 @@ mod tests {
         let mut is_ready = || is_ready_now(&mut remembered);
         assert!(!is_ready());
         let (number, (_, bytes)) = gate.members.borrow_mut().next_record();
-        assert!(!gate.members.borrow().is_write_due() && !is_ready(), "handed over, and not durable yet");
+        assert!(!gate.members.borrow().is_write_due() && !is_ready(), "submitted, but not durable yet");
         let stored = NodeRecord::for_this_start(Some(&bytes), 1, "shop", &StartNonces::new().unwrap(), 0).unwrap();
         assert_eq!((stored.peers[&2].boot, stored.peers[&2].nonce), (5, 1));
         gate.members.borrow_mut().set_record_durable(number);
@@ -702,7 +705,7 @@ mod tests {
         assert_eq!(refused(&formed(), &other).0, RefusalCode::Lineage);
         let unformed = gate(2, 1, 1, FormationStage::Unformed).hello(1);
         assert_eq!(unformed.lineage, 0);
-        assert_eq!(formed().admit(&unformed), Ok(()), "not formed yet: this node informs it");
+        assert_eq!(formed().admit(&unformed), Ok(()), "a formed node admits an unformed one");
         assert_eq!(gate(1, 1, 1, FormationStage::Unformed).admit(&hello(1, 1)), Ok(()), "and the other way round");
     }
 

@@ -1,6 +1,6 @@
-//! Clients of groups besides the first one. A client names its group when it opens its session there, and waits until
-//! this node's application uses the group. In every group, this module also closes the session of a client whose
-//! process has exited (rule L3).
+//! Clients of Raft groups other than the first group (the cluster's own). A client names its group when it opens its
+//! session there, and waits until this node's application uses the group. In every group, this module also closes the
+//! session of a client whose process has exited (rule L3).
 
 use std::collections::{BTreeMap, VecDeque};
 use std::time::Duration;
@@ -167,7 +167,8 @@ impl Node {
         }
     }
 
-    /// Wakes a group, and calls `act` with its clients. Returns `None` if the group has no replica here.
+    /// Wakes a group if it rests (an idle group gets no ticks), and calls `act` with its clients. Returns `None` if the
+    /// group has no replica here.
     pub(super) fn with_clients<T>(
         &mut self,
         group: GroupId,

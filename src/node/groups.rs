@@ -1,10 +1,10 @@
-//! This node's replicas of groups besides the first one. The table in the first group's state says which groups there
-//! are, and on which members ([`crate::engine::group_table`]). The leader of each group adapts the group's members to
-//! the table.
+//! This node's replicas of Raft groups besides the first group, which every cluster has. A table in the first group's
+//! state says which other groups there are, and on which members ([`crate::engine::group_table`]). The leader of each
+//! group adapts the group's members to the table.
 //!
 //! | file | what it is |
 //! |---|---|
-//! | this one | which replicas are awake or due, and how a round polls them |
+//! | this one | which replicas get ticks or have work, and how a round of the node's loop polls them |
 //! | `store` | makes a replica from its log |
 //! | `table` | adds and removes replicas when the table changes |
 //! | `applications` | serves the application of each group |
@@ -88,7 +88,7 @@ pub struct GroupReplicas {
     /// Boxed, because a B-tree's nodes can be half empty.
     replicas: BTreeMap<GroupId, Box<GroupReplica>>,
     store: GroupStore,
-    /// The groups that do not rest. Only they get ticks: an idle group rests, without ticks or heartbeats (rule G3).
+    /// The groups that get ticks. All others are idle and rest, without ticks or heartbeats (rule G3).
     awake: BTreeSet<GroupId>,
     /// The groups for which something has happened since their last poll.
     due: BTreeSet<GroupId>,
@@ -266,7 +266,7 @@ impl GroupReplicas {
         self.replicas.values().any(|local| local.replica.engine.has_pending_calls_beyond(local.internal_calls))
     }
 
-    /// Divides the memory for entries among the groups, if their number has changed much.
+    /// Divides the memory for entries among the groups again, if [`memory_shares`] has changed.
     fn share_memory(&mut self) {
         let shares = memory_shares(self.replicas.len());
         if std::mem::replace(&mut self.shares, shares) != shares {
@@ -340,14 +340,14 @@ impl GroupReplica {
     }
 }
 
-/// Whether a call comes from an operator's tool. The tokens of clients' calls and of this node's own calls have both
-/// bits of [`CLIENT_TOKEN`].
+/// Whether a call comes from an operator's tool. [`CLIENT_TOKEN`] has two bits. A tool's token has only one of them,
+/// [`DRIVER_TOKEN`]. The tokens of clients' calls and of this node's own calls have both.
 fn is_tool_token(token: Token) -> bool {
     token & CLIENT_TOKEN == DRIVER_TOKEN
 }
 
-/// Into how many shares the memory is divided for this many groups. The result changes rarely, because each change
-/// updates all engines.
+/// Into how many shares the memory is divided for this many groups. It is rounded up to a power of two so that it
+/// changes rarely: each change must update all engines.
 fn memory_shares(groups: usize) -> usize {
     groups.next_power_of_two().max(MEMORY_SHARES_MIN)
 }

@@ -1,5 +1,5 @@
-//! The node record: the identity of the data directory, the number of this start, and the stage of forming the cluster
-//! (rules M1, S2).
+//! The node record: the identity of the data directory, the boot number (how often a node was started there), and the
+//! stage of forming the cluster (rules M1, S2).
 
 use std::collections::BTreeMap;
 
@@ -28,17 +28,18 @@ pub struct NodeRecord {
     pub cluster: String,
     /// A random number, drawn when the data directory was created.
     pub identity: Identity,
-    /// The number of this start. It is durable before the listener opens.
+    /// The boot number, which grows by one each time the node is started. It is durable before the listener opens.
     pub boot: u64,
     /// A random number, drawn at each start. It distinguishes two copies of a directory that are started at the same
     /// time.
     pub nonce: u64,
-    /// The nonces of earlier starts, latest first, at most [`EARLIER_STARTS_MAX`]. A peer remembers the nonce of the
-    /// last start that it has accepted. It refuses a copy of the directory that lacks that nonce, however often the
-    /// copy was started since.
+    /// The nonces of earlier starts, latest first, at most [`EARLIER_STARTS_MAX`]. A peer remembers the nonce from its
+    /// last accepted handshake with this node. An older copy of the directory lacks that nonce, so the peer refuses it,
+    /// however often the copy was started since.
     pub earlier_nonces: Vec<u64>,
-    /// The number of the last batch (one atomic write) in the log at this start, and at earlier ones, latest first.
-    /// Older releases did not record it, so their starts are missing.
+    /// For each time that the node was started, latest first: the number of the last batch (one atomic write) that it
+    /// found in its log. Peers use this to detect a log that was rolled back. Older releases did not record it, so
+    /// their starts are missing.
     pub found_batches: Vec<u64>,
     /// The stage of forming the cluster.
     pub stage: FormationStage,

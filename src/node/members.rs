@@ -93,13 +93,14 @@ impl Node {
             self.push_output(Output::StopDialling(gone));
             self.changes.disconnect_at.entry(gone).or_insert(self.now.uptime + REMOVED_GRACE);
         }
-        // A listed node that was about to be disconnected as a non-member may have joined since.
+        // A listed node (one in the configured `members=`) that was about to be disconnected as a non-member may have
+        // joined since.
         self.changes.disconnect_at.retain(|id, _| !after.members.contains_key(id));
         self.stop_dialling_non_members(routes);
     }
 
-    /// Once this node has a leader, stops dialling listed nodes that are not members, and addresses that are only
-    /// guesses.
+    /// Once this node has a leader, stops dialling listed nodes that are not members, and guesses: configured addresses
+    /// whose node is unknown.
     pub(super) fn stop_dialling_non_members(&mut self, routes: &dyn Routes) {
         if self.replica.engine.leader().0.is_none() {
             return;
@@ -213,8 +214,9 @@ impl Node {
         self.now.clock.boottime_ns.saturating_add(INTERNAL_CALL_TIMEOUT.as_nanos() as u64)
     }
 
-    /// Proposes a renewal, because any lock command of this start frees the locks of an earlier start. That start has
-    /// ended: otherwise this process could not open the data directory.
+    /// Frees the locks that this node held before it was restarted. Any lock command with the new boot number does
+    /// that, so this proposes a renewal. The earlier run has ended: otherwise this process could not have opened the
+    /// data directory.
     fn free_claims_of_earlier_start(&mut self) {
         self.changes.internal_calls += 1;
         let command = Command::of(CommandKind::Coordination, &CoordinationAction::Renew.encode());

@@ -1,6 +1,6 @@
-//! All decisions of a node outside of its engines. This module has no clock, files, sockets or threads: events and the
-//! time go in, and outputs come out, in the order in which they must be carried out. Comments name rules, such as P1:
-//! they are listed in docs/internals.md.
+//! All decisions of a node outside of its engines (an engine is the Raft logic of one group). This module has no clock,
+//! files, sockets or threads: events and the time go in, and outputs come out, in the order in which they must be
+//! carried out. Comments name rules, such as P1: they are listed in docs/internals.md.
 //!
 //! Two environments run it: [`crate::driver`] with tokio, TCP and files, and the simulator. Both carry out the outputs
 //! and decide nothing by themselves, so what the simulator tests also holds in production.
@@ -17,7 +17,7 @@
 //! | `records` | when the node record is written |
 //! | [`peer_record`] | what the node record contains about a peer, to detect data directories that were rolled back |
 //! | [`replica`] | one Raft group on this node: its engine, and the progress of its application |
-//! | [`groups`] | the replicas of all groups besides the first one |
+//! | [`groups`] | the replicas of all groups besides the first group, which holds the cluster's members |
 //! | `requests` | requests of the application |
 //! | `snapshot_files` | when the files of unused snapshots are removed |
 //! | `members` | changes of the members, and which peers to dial and to inform |
@@ -77,7 +77,7 @@ pub const SESSION_TTL_MIN: Duration = Duration::from_secs(5);
 /// high because the node has caught up with what it had missed.
 pub const LOAD_WARM_UP: Duration = Duration::from_secs(30);
 
-/// The interval at which the results of ended sessions are removed.
+/// The interval at which a node removes the command results that it has stored for client sessions that have ended.
 const SWEEP_INTERVAL: Duration = Duration::from_secs(5);
 
 /// The current time on several clocks, as the environment has read it.
@@ -85,7 +85,7 @@ const SWEEP_INTERVAL: Duration = Duration::from_secs(5);
 pub struct ClockReading {
     /// Time since some moment in this process, for ticks and timeouts.
     pub uptime: Duration,
-    /// Boottime and the wall clock.
+    /// Boottime (a monotonic clock that includes suspend) and the wall clock.
     pub clock: Now,
 }
 
@@ -99,7 +99,7 @@ pub struct NodeSettings {
     pub listed_members: BTreeMap<NodeId, String>,
     /// The node's name, if it joins by name.
     pub name: Option<String>,
-    /// The metadata that the application sets for this node; `None` leaves those in the log as they are.
+    /// The metadata that the application sets for this node; `None` keeps the metadata that is in the log.
     pub metadata: Option<Metadata>,
     /// Times and limits.
     pub tuning: Tuning,
@@ -107,7 +107,7 @@ pub struct NodeSettings {
     pub session_ttl_min: Duration,
     /// [`LOAD_WARM_UP`], or less in the simulator, in which few processes live that long.
     pub load_warm_up: Duration,
-    /// Whether the node assumes that all work under the locks of its earlier starts has ended, and frees these locks.
+    /// Whether the node assumes that all work under the locks of its earlier runs has ended, and frees these locks.
     pub frees_earlier_locks: bool,
 }
 
@@ -212,7 +212,7 @@ impl Node {
         self.outputs.push_back(output);
     }
 
-    /// Passes a completion to the application of the first group.
+    /// Passes a completion (a message such as a call's result) to the application of the first group.
     fn deliver(&mut self, completion: Completion) {
         self.push_output(Output::Deliver(self.replica.group, completion));
     }
@@ -263,11 +263,13 @@ impl Node {
         }
     }
 
-    /// Data has become durable. Readies and node records become durable in the order of their outputs (rule P1).
+    /// Data has become durable. Raft's writes (raft-rs's `Ready`s) and node records become durable in the order of
+    /// their outputs (rule P1).
     pub fn handle_durable(&mut self, DurableWrites { groups, node_record, removed }: DurableWrites) {
         let has_snapshot = !removed.is_empty() || groups.values().any(|readies| readies.snapshot.is_some());
         for (group, DurableReadies { through, snapshot }) in groups {
-            // A replica may rest while its last write is under way.
+            // An idle replica may begin to rest (rule G3) before its last write is durable. `poll_soon` does not wake
+            // it.
             let replica =
                 if group == self.replica.group { Some(&mut self.replica) } else { self.groups.poll_soon(group) };
             let Some(replica) = replica else { continue };

@@ -1,5 +1,5 @@
 //! The interface between a node and its environment (the driver or the simulator): the node's outputs, and its queries
-//! about connections.
+//! about connections. The *application* of a group is its state machine and the callers that use it.
 
 use std::collections::BTreeMap;
 
@@ -34,7 +34,7 @@ pub enum Output {
         /// The Raft message that belongs to it.
         message: Box<Message>,
     },
-    /// Pass this completion to the application of the group.
+    /// Pass this message to the application of the group.
     Deliver(GroupId, Completion),
     /// Ask the application for a snapshot of its state after all entries that were delivered to it so far.
     Capture {
@@ -45,8 +45,8 @@ pub enum Output {
     },
     /// Replace the state of the group's application by this snapshot.
     Restore(SnapshotName),
-    /// End the application of a group on this node: the group was removed, its copy has moved to another node, or its
-    /// application has asked for that.
+    /// End the application of a group on this node: the group was removed, this node's replica has moved to another
+    /// node, or the application has asked to be closed.
     CloseGroup {
         /// The group.
         group: GroupId,
@@ -114,7 +114,7 @@ pub enum Output {
 pub enum WriteTask {
     /// A Ready of this group's engine.
     Ready(GroupId, PersistRequest),
-    /// A node record.
+    /// The node record: what the data directory stores about this node and its peers.
     NodeRecord {
         /// The record's number, which comes back in [`DurableWrites::node_record`].
         number: u64,
@@ -122,7 +122,7 @@ pub enum WriteTask {
         record: (Vec<u8>, Vec<u8>),
     },
     /// Delete this group's log. Its snapshot files are deleted once that is durable. Nothing else needs to wait: if a
-    /// crash undoes the deletion, the next start repeats it.
+    /// crash undoes the deletion, the node repeats it after the restart.
     RemoveGroup(GroupId),
 }
 
@@ -188,7 +188,7 @@ pub enum Packet {
     Raft(GroupId, Box<Message>),
     /// A command for the leader.
     Forward(GroupId, Command),
-    /// Commands that the receiver has forwarded were not appended.
+    /// The sender has not appended these commands, which the receiver had forwarded to it.
     Reject(GroupId, Rejected),
     /// The sender's stage of forming the cluster, and the members that it knows.
     Formation(Vec<u8>),
@@ -197,7 +197,7 @@ pub enum Packet {
     Durable(GroupId, u64),
     /// The load of all groups that the sender leads.
     Load(u64),
-    /// The sender drops messages of the receiver for this reason.
+    /// The sender of this packet drops messages that it gets from the receiver, for this reason.
     Dropped(GroupId, String),
 }
 

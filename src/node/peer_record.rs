@@ -17,16 +17,16 @@ use crate::transport::{Hello, Refusal, RefusalCode};
 pub struct PeerRecord {
     /// The identity of the peer's data directory. All other fields are about this directory.
     pub identity: Identity,
-    /// The boot number of the peer's last start that this node has accepted.
+    /// The boot number of the peer's last run that this node has accepted. It grows each time that the peer is started.
     pub boot: u64,
-    /// The nonce of that start.
+    /// A random number that distinguishes that run from another one with the same boot number.
     pub nonce: u64,
     /// The highest term in the peer's messages. Its disk holds this term or a later one.
     pub term: u64,
     /// The last term in which the peer voted for this node.
     pub voted_term: u64,
-    /// The peer's disk holds everything committed up to this index. Committed entries are never removed from a log
-    /// again (Raft paper 5.4, leader completeness); later ones may be.
+    /// The peer's disk holds everything committed up to this index. Only committed entries count: a new leader never
+    /// overwrites them (Raft paper 5.4, leader completeness), but it may overwrite later ones.
     pub index: u64,
     /// The peer's disk holds the log up to this batch (one atomic write), with the entries and votes of all groups.
     pub batch: u64,
@@ -96,9 +96,8 @@ impl PeerRecord {
         Ok(())
     }
 
-    /// Checks that the peer's log, which all groups share, still had the remembered batch at the first start after the
-    /// remembered one. Later starts prove nothing: each writes to the log, so an older copy would soon reach that batch
-    /// number too.
+    /// Checks that the peer's log, which all groups share, still had `self.batch` when the run after `self.boot` began.
+    /// Later runs prove nothing: each writes to the log, so an older copy would soon reach that batch number too.
     fn check_log(&self, starts_since: usize, hello: &Hello) -> Result<(), String> {
         match hello.found_batches.get(starts_since - 1) {
             Some(found) if *found < self.batch => {
@@ -108,8 +107,8 @@ impl PeerRecord {
         }
     }
 
-    /// Remembers the start of a peer whose handshake is accepted. Returns whether the start is new. A new start must be
-    /// durable before the peer is answered.
+    /// Remembers the boot number and nonce of a peer whose handshake is accepted. Returns whether they are new. If so,
+    /// the record must be durable before the peer is answered.
     pub fn admit(&mut self, hello: &Hello) -> bool {
         if hello.identity != self.identity {
             *self = Self { identity: hello.identity, ..Self::default() };
@@ -232,7 +231,7 @@ mod tests {
         };
         assert_eq!(check(6, &[900]), Ok(()));
         assert_eq!(check(8, &[950, 940, 900, 7]), Ok(()));
-        assert_eq!(check(8, &[950, 940]), Ok(()), "a release that does not record this ran between");
+        assert_eq!(check(8, &[950, 940]), Ok(()), "one run was of a release that records no batch numbers");
         assert_eq!(check(6, &[]), Ok(()), "an earlier release");
         for (boot, found) in [(6, &[899][..]), (8, &[950, 940, 899])] {
             let reason = check(boot, found).unwrap_err();
@@ -258,7 +257,7 @@ mod tests {
 
     #[test]
     fn a_peer_that_reconnects_without_a_restart_may_report_less_than_it_has_acknowledged() {
-        assert_eq!(peer_record().check(ME, &hello(5, 50, held(1, 0, 1))), Ok(()), "it reports the state at its start");
+        assert_eq!(peer_record().check(ME, &hello(5, 50, held(1, 0, 1))), Ok(()), "it reports its disk at startup");
     }
 
     #[test]

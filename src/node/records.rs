@@ -1,5 +1,6 @@
-//! Decides when to write the node record. The record contains the stage of forming the cluster, the peers' starts that
-//! this node has accepted, and what the peers' disks hold.
+//! Decides when to write the node record, which the data directory stores about this node. It contains the stage of
+//! forming the cluster, and for each peer the last *start* (one run of its process) that this node has accepted and
+//! what the peer's disk holds.
 
 use std::collections::BTreeMap;
 use std::time::Duration;
@@ -30,7 +31,8 @@ pub(super) struct Records {
     warned_at: Duration,
     /// The index last reported to the peers: this node's disk holds everything committed up to it.
     reported_durable: u64,
-    /// The last durable batch of the log with data of a group, and the last batch that was reported to the peers.
+    /// The number of the last durable batch (one atomic write to the log) that has data of a group. `reported_batch` is
+    /// the last such number that was reported to the peers.
     durable_batch: u64,
     reported_batch: u64,
 }
@@ -44,9 +46,10 @@ impl Records {
 impl Node {
     /// Makes a stage of forming the cluster durable.
     pub(super) fn store_stage(&mut self, stage: Option<FormationStage>) {
-        // Only one stage is written at a time: while one set of the founders' identities is being written, no other set
-        // is considered (rule M1). A stage that is dropped here is not lost: once the write is durable,
-        // `Formation::handle_stage_stored` derives the next stage from the peers' reports.
+        // Only one stage is written at a time: a stage names the data directories of the founders (the first members),
+        // and while one such set is being written, no other may be accepted (rule M1). A stage that is dropped here is
+        // not lost: once the write is durable, `Formation::handle_stage_stored` derives the next stage from the peers'
+        // reports.
         let Some(stage) = stage.filter(|_| self.records.stages.is_empty()) else { return };
         let (number, record) = {
             let mut members = self.members.borrow_mut();
@@ -153,8 +156,9 @@ impl Node {
         }
     }
 
-    /// The log is durable up to this batch, which has data of a group. Node records do not count: two nodes would
-    /// otherwise write records about each other's records for ever.
+    /// Notes that the log is durable up to this batch, which has data of a group. A batch with only a node record does
+    /// not count. Peers store each reported batch in their own node records, so two nodes would otherwise make each
+    /// other write records for ever.
     pub fn handle_durable_batch(&mut self, batch: u64) {
         self.records.durable_batch = batch;
     }

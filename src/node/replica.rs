@@ -73,7 +73,7 @@ impl Replica {
         }
     }
 
-    /// The limits for an application that shares them with no other group.
+    /// The limits for this group's application if it need not share them with the applications of other groups.
     pub(super) fn delivery_limits(&self, tuning: &Tuning) -> DeliveryLimits {
         DeliveryLimits { queue_bytes_max: tuning.max_unapplied_bytes, batch_bytes: self.apply_bytes }
     }
@@ -225,7 +225,7 @@ impl Replica {
             Effect::AppliedWithoutResult { token, index, deadline_ns } => {
                 return self.overtaken.push(Overtaken { token, index, deadline_ns });
             }
-            // These effects matter only in the first group, where `Node` handles them.
+            // These effects matter only in the first group (the cluster's own log), where `Node` handles them.
             Effect::Membership | Effect::Groups(_) => return,
             Effect::Ended(token, end) => Completion::Ended(token, end),
             Effect::Leadership(leadership) => Completion::Leadership(leadership),
@@ -254,7 +254,8 @@ impl Replica {
         }));
     }
 
-    /// Returns when this replica must be polled at the latest, in nanoseconds of boottime; `u64::MAX` for never.
+    /// Returns when this replica must be polled at the latest, in nanoseconds of `Now::boottime_ns`; `u64::MAX` for
+    /// never.
     pub(super) fn wakes_at_ns(&self) -> u64 {
         let deadlines = self.overtaken.iter().map(|it| it.deadline_ns);
         deadlines.chain([self.engine.wakes_at_ns()]).min().unwrap_or(u64::MAX)

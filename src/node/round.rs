@@ -1,4 +1,5 @@
-//! One round of a node: the order in which it gets events, decides, and has its outputs carried out.
+//! A *round* is one iteration of a node's loop. This file fixes the order in which the node gets events, decides, and
+//! has its outputs carried out.
 
 use std::ops::ControlFlow;
 
@@ -37,7 +38,8 @@ pub trait Environment {
     /// The node's clock has ticked.
     fn on_tick(&mut self);
 
-    /// Carries out the node's outputs in order. Writes, packets and completions are only collected.
+    /// Carries out the node's outputs in order. Writes, packets and completions (messages to an application) are
+    /// only collected: later steps pass them on.
     fn run_outputs(&mut self) -> Result<(), Self::Stop>;
 
     /// Begins to write what was collected for the disk, as one batch.
@@ -49,11 +51,11 @@ pub trait Environment {
     /// The bytes of entries that wait for the application of a group; `None` if no entries can be delivered to it.
     fn unapplied_bytes(&self, group: GroupId) -> Option<usize>;
 
-    /// The sum of these bytes over all groups but the first one.
+    /// The sum of these bytes over all groups but the *first group*, which is the node's own.
     fn unapplied_bytes_of_groups(&self) -> usize;
 
-    /// Entries were delivered to the application of a group besides the first one. If `has_withheld`, more may be
-    /// waiting, so the application must wake the node when it has applied the delivered ones.
+    /// Entries were delivered to the application of a group besides the first one. If `has_withheld`, its queue is
+    /// full and more may be waiting, so the application must wake the node when it has applied the delivered ones.
     fn on_entries_delivered(&mut self, group: GroupId, has_withheld: bool);
 
     /// Sends the applications what was collected for them.

@@ -11,7 +11,7 @@ pub(super) struct Ticks {
     next: Duration,
     /// The number of ticks, from the next one on, that the node may sleep through if no event comes.
     idle: u32,
-    /// Whether this round has counted ticks that the node slept through.
+    /// Whether this round (one pass of the node's main loop) has counted ticks that the node slept through.
     has_slept: bool,
     /// Ticks since the start.
     count: u64,
@@ -28,7 +28,7 @@ impl Ticks {
 pub struct NextWakeup {
     /// A time on the clock of [`ClockReading::uptime`].
     pub up: Duration,
-    /// Nanoseconds of boottime; `u64::MAX` for never.
+    /// Nanoseconds of boottime, the clock that also runs while the machine is suspended; `u64::MAX` for never.
     pub boottime_ns: u64,
 }
 
@@ -98,8 +98,8 @@ impl Node {
         NextWakeup { up, boottime_ns: self.replica.wakes_at_ns().min(self.groups.wakes_at_ns()) }
     }
 
-    /// Returns how many ticks this node may sleep through: 0 while it closes, while its cluster is being formed, before
-    /// its peers know what its disk holds, or while it has unused snapshot files to remove.
+    /// Returns how many ticks this node may sleep through: 0 while it closes, while its cluster is being formed, until
+    /// it has reported its last durable index and batch to its peers, or while it has unused snapshot files to remove.
     pub fn idle_ticks(&self) -> u32 {
         let has_unused_files = self.snapshot_files.has_unused;
         let is_settled = !self.closing.has_begun() && self.has_reported_durable() && !has_unused_files;

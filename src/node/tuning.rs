@@ -40,7 +40,7 @@ pub struct Tuning {
     pub snapshot_entries: u64,
     /// A snapshot is taken after this many bytes of applied entries; `u64::MAX` for never.
     pub snapshot_bytes: u64,
-    /// Entries that stay in the log before a snapshot, for followers that lag a little.
+    /// How many entries before a snapshot's index stay in the log, for followers that lag a little.
     pub snapshot_trail: u64,
     /// The size of the log's files at which they are purged, in bytes.
     pub log_bytes: u64,
@@ -61,8 +61,8 @@ pub struct Tuning {
     /// After a member has been unreachable for this long, its replicas move to other members. This concerns only groups
     /// that are not on all members.
     pub absence_timeout: Duration,
-    /// Whether other nodes on this machine (rule L3), and this node's next start, release the locks of this process
-    /// when it has exited.
+    /// Whether the locks of this process are released once it has exited: by other nodes on this machine (rule L3), or
+    /// by this node when it restarts.
     pub release_locks_on_exit: bool,
 }
 
@@ -117,8 +117,8 @@ impl Tuning {
         self.max_uncommitted_bytes = self.max_uncommitted_bytes.min(share_bytes.max(self.max_entry_bytes));
     }
 
-    /// Whether the application must wake the node now that it has applied some entries: `before` bytes waited for it,
-    /// and `left` still do.
+    /// Whether the unapplied bytes, in falling from `before` to `left`, have just reached half of
+    /// `max_unapplied_bytes`. The application must then wake the node, so that it delivers more entries.
     pub fn has_room_again(&self, before: usize, left: usize) -> bool {
         (left..before).contains(&(self.max_unapplied_bytes / 2))
     }

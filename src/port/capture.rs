@@ -2,9 +2,9 @@
 //!
 //! The application passes its pieces from any thread, and a thread of the capture writes them to the file
 //! ([`Captures::begin`]). The queue between them is bounded, so that a slow disk or a large state does not fill the
-//! memory. Each capture ends with exactly one [`CaptureOutcome`], which the driver collects: a durable file, or the
-//! reason of a failure. A capture fails if the application or the disk fails, if it is dropped, or if the node ends.
-//! The node itself continues in all cases but the last.
+//! memory. Each capture ends with exactly one [`CaptureOutcome`], which the driver (the thread that runs the node)
+//! collects: a durable file, or the reason of a failure. A capture fails if the application or the disk fails, if it is
+//! dropped, or if the node ends. A failed capture does not stop the node.
 
 use std::collections::VecDeque;
 use std::fmt;
@@ -66,7 +66,8 @@ impl CaptureContext {
         self.store.lock().is_none()
     }
 
-    /// Drops the files of outcomes that are no longer collected, because they can keep the data directory locked.
+    /// Drops the outcomes that have a file. The node has ended, so the driver will not collect them, and their files
+    /// could keep the data directory locked.
     fn drop_files(&self) {
         self.outcomes.lock().retain(|outcome| outcome.result.is_err());
     }
@@ -91,7 +92,8 @@ impl Captures {
         }))
     }
 
-    /// Begins a capture of the state as of `index`. `meta` is the engine's state (rule C2).
+    /// Begins a capture of the state as of `index`. `meta` is the Raft engine's own part of that state: sessions,
+    /// members and the log's timestamp (rule C2).
     pub fn begin(&self, group: GroupId, index: u64, term: u64, meta: Vec<u8>) -> Arc<Capture> {
         let job = Arc::new(CaptureJob {
             shared: self.0.clone(),
@@ -166,7 +168,7 @@ enum CaptureStage {
     Open,
     /// The application has added the last piece, and the thread writes the rest.
     Complete,
-    /// The capture has failed for this reason, and the thread is to stop.
+    /// The capture has failed for this reason, and the thread must stop.
     Failed(String),
     /// There is an outcome.
     Ended,
@@ -212,7 +214,7 @@ impl Capture {
     }
 
     /// Adds a piece: a chunk, or any part of the value if the form is [`SnapshotForm::Bytes`]. Returns false if the
-    /// caller is to wait for room before the next piece.
+    /// caller must wait for room before the next piece.
     pub fn write(&self, piece: Piece) -> bool {
         let mut state = self.0.state.lock();
         if !state.takes_pieces() {

@@ -1,5 +1,5 @@
-//! The messages between the application and the driver. A *token* identifies a pending call. The application's *cursor*
-//! is the index up to which it has applied the log.
+//! The messages between the application and the driver, the loop that runs a node or client. A *token* identifies a
+//! pending call. The application's *cursor* is the index up to which it has applied the log.
 
 use std::net::SocketAddr;
 use std::sync::Arc;
@@ -137,7 +137,8 @@ pub enum Request {
     /// From now on, advance this client's cursor whenever the host's application applies entries. Without this request,
     /// the cursor advances only when the host answers a request of this client.
     Follow,
-    /// The application needs an entry at this replicated time. The leader appends one when the time has come.
+    /// The application needs an entry at this replicated time (the timestamps that the leader writes into entries). The
+    /// leader appends one when the time has come.
     Alarm {
         /// In nanoseconds; `u64::MAX` for none.
         at_ns: u64,
@@ -154,11 +155,12 @@ pub enum Request {
         /// How many members are to have a replica of each; 0 for all.
         replicas: u64,
     },
-    /// Let this node's replica of another group apply its entries, through this port ([`Port::of_group`]).
+    /// Let this node's replica of a group apply its entries. The group's application receives them through the queues
+    /// in `port` ([`Port::of_group`]).
     OpenGroup {
         /// The group, from a [`Completion::GroupAdded`].
         group: GroupId,
-        /// Its port.
+        /// The queues between the driver and the group's application.
         port: Port,
         /// Whether its application supports snapshots.
         takes_snapshots: bool,
@@ -213,7 +215,7 @@ pub struct ApplicationAnswer {
 /// A message of the driver to the application.
 #[derive(Debug)]
 pub enum Completion {
-    /// The node listens at this address. Its identity and start number are durable.
+    /// The node listens at this address. The identity of its data directory and its boot number are durable.
     Listening {
         /// The bound address.
         address: SocketAddr,

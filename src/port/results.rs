@@ -81,7 +81,8 @@ impl Results {
         StoredResults { outcomes }.encode_to_vec()
     }
 
-    /// Replaces the results with those of a restored snapshot. `meta` is the engine's state in it.
+    /// Replaces the results with those of a restored snapshot. `meta` is the snapshot's protobuf message that has the
+    /// engine's state and the results.
     pub fn restore(&self, meta: &[u8]) {
         // The engine has already decoded and checked its own fields of `meta`.
         let stored = StoredResults::decode(meta).unwrap_or_default();

@@ -7,7 +7,7 @@ use crate::measures::{Histogram, Refusals};
 use crate::transport::admin::groups::GroupCounts;
 use crate::transport::peer::traffic::PeerTraffic;
 
-/// The status of a node, as of the driver's last round.
+/// The status of a node, as of the last iteration of the driver's loop.
 #[derive(Clone, Debug, Default, PartialEq)]
 pub struct Status {
     /// This node's id.
@@ -21,7 +21,8 @@ pub struct Status {
     pub leader: Option<NodeId>,
     /// The commit index that this node knows.
     pub commit: u64,
-    /// The index up to which the engine has applied the log to sessions, members and time.
+    /// The index up to which the engine has applied the log to its own state: sessions, members and time. The
+    /// application may be behind.
     pub applied: u64,
     /// First index in the log.
     pub first_index: u64,
@@ -31,11 +32,11 @@ pub struct Status {
     pub snapshot_index: u64,
     /// Length of that snapshot's file.
     pub snapshot_bytes: u64,
-    /// Replicated time of the last applied entry, in nanoseconds.
+    /// The timestamp that the leader wrote into the last applied entry (replicated time), in nanoseconds.
     pub timestamp_ns: u64,
     /// The identity of the data directory.
     pub identity: Identity,
-    /// The number of this start of the node.
+    /// The boot number: how many times the node was started with this data directory.
     pub boot: u64,
     /// Proposals of this node that it has not applied yet.
     pub pending_proposals: u64,
@@ -69,7 +70,7 @@ pub struct Status {
     pub metadata: Metadata,
     /// The other members.
     pub peers: Vec<PeerStatus>,
-    /// Counts of the groups besides the first one; `None` in the status of a client or of such a group.
+    /// Counts of the Raft groups besides the cluster's own log; `None` in the status of a client or of such a group.
     pub groups: Option<GroupCounts>,
     /// Clients only: why the client has no session on any node; `None` while it has one.
     pub obstacle: Option<String>,

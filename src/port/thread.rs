@@ -1,4 +1,5 @@
-//! Starts the thread of a node or of a client, with its port.
+//! Starts the thread of a node or of a client. The thread runs the *driver*, the loop of that node or client. The
+//! application talks to the driver through the queues of a [`Port`].
 
 use std::fmt;
 use std::future::Future;
@@ -15,7 +16,7 @@ use super::{Completion, Completions, Cursor, Fatal, Inbox, Port, Status, Wake};
 
 /// A node or a client that is starting.
 pub struct Spawned {
-    /// The port to its driver.
+    /// The queues to and from its driver.
     pub port: Port,
     /// The driver's thread. It ends after [`Completion::Stopped`]. `None` for a client that runs on another driver's
     /// thread.

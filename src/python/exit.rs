@@ -66,8 +66,8 @@ pub fn reset_after_fork() {
 
 /// Makes the interpreter's exit wait for [`PythonCall`]s.
 ///
-/// The wait must come after all `atexit` handlers, since they may still use a node in another thread. `atexit` releases
-/// its handlers after it has called the last one, so the wait is in the destructor of a handler.
+/// The wait must come after all `atexit` handlers, since they may still use a node in another thread. `atexit` drops
+/// its references to the handlers after it has called the last one. So this registers a handler whose destructor waits.
 pub fn register(py: Python<'_>) -> PyResult<()> {
     let wait = WaitForCalls::default();
     let handler = move |_: &Bound<'_, PyTuple>, _: Option<&Bound<'_, PyDict>>| wait.arm();

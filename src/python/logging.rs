@@ -91,7 +91,7 @@ fn redact_data(text: &str) -> String {
 struct SlogFields(Vec<(Cow<'static, str>, Value)>);
 
 impl SlogFields {
-    // A feature of slog decides whether keys are static or owned; a copy works for both.
+    // A cargo feature of slog decides whether its keys are static or owned strings. Copying the key works for both.
     fn put(&mut self, key: slog::Key, value: Value) -> slog::Result {
         self.0.push((Cow::Owned(key.to_string()), value));
         Ok(())

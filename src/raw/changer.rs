@@ -1,4 +1,4 @@
-//! `Changer`: computes membership changes without applying them (section 4 of the thesis).
+//! `Changer`: computes membership changes without applying them (chapter 4 of the Raft thesis).
 
 use pyo3::prelude::*;
 use raft::eraftpb;
@@ -86,7 +86,7 @@ impl Changer {
         Self(tracker.0)
     }
 
-    /// Return a change of at most one voter and any learners.
+    /// Return a change that affects at most one voter, and any number of learners.
     fn simple(&self, changes: Many<ConfChangeSingle>) -> PyResult<ConfigChange> {
         ConfigChange::new(&self.0, Step::Simple(unwrap_changes(changes)))
     }
@@ -107,8 +107,9 @@ fn unwrap_changes(changes: Many<ConfChangeSingle>) -> Vec<eraftpb::ConfChangeSin
     changes.0.into_iter().map(|change| change.0).collect()
 }
 
-/// Return the tracker of a node that starts with the members in `conf_state`. A leader sends each member the entries
-/// from `next_idx` on. Raises `ConfChangeError` if no changes can lead to these members.
+/// Return the tracker of a node that starts with the members in `conf_state`. `next_idx` is the index of the first
+/// entry that this node, as the leader, would send to each member. Raises `ConfChangeError` if no changes can lead to
+/// these members.
 #[pyfunction]
 #[pyo3(signature = (conf_state, *, next_idx: "int" = 1, max_inflight: "int" = 256))]
 pub fn restore(conf_state: &Bound<'_, ConfState>, next_idx: u64, max_inflight: usize) -> PyResult<ProgressTracker> {

@@ -10,7 +10,7 @@ use crate::python::hints::RawConfig;
 /// The highest number of messages in flight to a follower. raft-rs allocates memory for all of them at once.
 pub const INFLIGHT_MAX: usize = 1 << 20;
 
-/// The highest election timeout in ticks. raft-rs doubles it.
+/// The highest election timeout in ticks. raft-rs doubles the timeout, and that must not overflow.
 const TICKS_MAX: usize = 1 << 30;
 
 /// Reads and checks the dataclass.

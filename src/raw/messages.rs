@@ -326,8 +326,8 @@ messages! {
         node_id (node_id): u64,
     }
 
-    /// A change of any number of members, with joint consensus if it needs that (section 6). Without changes, and with
-    /// `AUTO`, it leaves a joint configuration.
+    /// A change of any number of members, with joint consensus if it needs that (section 6). If `changes` is empty and
+    /// `transition` is `AUTO`, it makes the cluster leave its joint configuration.
     ConfChangeV2: eraftpb::ConfChangeV2 {
         /// Whether the change uses a joint configuration, and whether the leader leaves it by itself.
         transition (transition): Member<ConfChangeTransition>,

@@ -53,8 +53,8 @@ impl FromPyObject<'_, '_> for Change {
 ///
 /// The constructor raises `ConfigInvalidError`, exceptions of `storage`, and `PanickedError` if raft-rs cannot start
 /// from the stored state. All methods raise exceptions of `storage` unchanged, except the `StorageError`s that raft-rs
-/// handles, and `PanickedError` if raft-rs finds an invalid state. If a method that changes the node raises one of
-/// these, the node has stopped, and each further call raises `PanickedError`: create another node with the same
+/// handles. They raise `PanickedError` if raft-rs finds an invalid state. If a method that changes the node raises one
+/// of these, the node has stopped, and each further call raises `PanickedError`: create another node with the same
 /// storage, as after a crash. A node is not for use by several threads at the same time.
 #[pyclass(module = "aioraft.raw")]
 pub struct RawNode {
@@ -230,7 +230,7 @@ impl RawNode {
     /// snapshot.
     #[pyo3(signature = (change: "ConfChange | ConfChangeV2"))]
     fn apply_conf_change(&mut self, change: Change) -> PyResult<ConfState> {
-        // The node would otherwise become the only member, and commit alone.
+        // Without this check, a change that adds this node would make it the only voter, and it would commit alone.
         if self.read(|node| node.raft.prs().conf().to_conf_state().voters.is_empty())? {
             return Err(ConfChangeError::new_err(
                 "this node does not know who the members were before: start it with the members with which the log \

@@ -19,7 +19,7 @@ pub fn catch_panic<T>(work: impl FnOnce() -> T) -> Result<T, String> {
             false => previous(panic),
         }));
     });
-    // Calls can be nested: a storage in Python may call another node.
+    // Calls can be nested: raft-rs calls a storage that is written in Python, which may call another `RawNode`.
     let was_catching = IS_CATCHING.replace(true);
     let outcome = catch_unwind(AssertUnwindSafe(work));
     IS_CATCHING.set(was_catching);

@@ -14,7 +14,7 @@ use super::messages::{sorted_conf_state, ConfState};
 use super::panics::catch_panic;
 use crate::python::hints::Many;
 
-/// Converts a panic of raft-rs in a call that belongs to no node into `PanickedError`.
+/// Converts a caught panic of raft-rs into `PanickedError`. For calls on objects that are not part of a node.
 pub fn map_panic<T>(outcome: Result<T, String>) -> PyResult<T> {
     outcome.map_err(|panic| PanickedError::new_err(format!("raft-rs refuses this: {panic}")))
 }
@@ -394,7 +394,7 @@ impl ProgressTracker {
     }
 }
 
-/// Sets the progress of a member, also in a node's own tracker.
+/// Sets the progress of a member. `tracker` is that of a [`ProgressTracker`], or the one inside a node.
 pub fn set_progress(tracker: &mut raft::ProgressTracker, id: u64, progress: Progress) -> PyResult<()> {
     let current = tracker.get_mut(id).ok_or_else(|| PyKeyError::new_err(format!("{id} is not a member")))?;
     *current = progress.0;

@@ -43,8 +43,8 @@ impl MajorityConfig {
     }
 
     /// Return the highest index that a majority has. `acked` maps each voter to the highest index that it has, and
-    /// `groups` maps each voter to its commit group. If there are two groups or more, members of two groups must have
-    /// the index as well.
+    /// `groups` maps each voter to its commit group, such as its data centre. If there are two groups or more, the
+    /// index must also have reached voters in at least two of them.
     #[pyo3(signature = (acked: "dict[int, int]", groups: "dict[int, int] | None" = None))]
     fn committed_index(&self, acked: Acked, groups: Option<Acked>) -> u64 {
         compute_committed_index(&to_raft_config(&self.0), &acked, groups.as_ref()).0

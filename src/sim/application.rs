@@ -1,5 +1,5 @@
 //! The simulated application of a node. It does what Python code does in a real process: it applies entries in order,
-//! reports its applied index, and ends its calls. Its event loop can lag behind or be blocked.
+//! reports its applied index, and takes the results of its calls. Its event loop can lag behind or be blocked.
 
 use std::sync::Arc;
 
@@ -213,7 +213,7 @@ impl World {
     /// The application takes a snapshot of its state. The file is written while the application continues.
     fn capture(&mut self, machine: MachineId, process: &mut Process, group: GroupId, marker: SnapshotMarker) {
         let SnapshotMarker { index, term, meta } = marker;
-        let Some(results) = process.results_of(group) else { return }; // it was removed
+        let Some(results) = process.results_of(group) else { return }; // the group was removed
         let (applied, state) = match process.groups.applications.get(&group) {
             Some(application) => (application.final_state().0, application.to_bytes()),
             None => (process.application.applied, process.application.state.to_bytes()),

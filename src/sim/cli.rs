@@ -116,7 +116,7 @@ fn run_one_seed(seed: u64, edition: u32) -> ExitCode {
     }
 }
 
-/// Prints everything that happens in a run, and does not look for a shorter schedule.
+/// Prints everything that happens in a run. If the run fails, this does not look for a shorter schedule of faults.
 fn print_transcript(seed: u64, edition: u32) -> ExitCode {
     let outcome = run(&Plan::of_edition(seed, edition), true);
     outcome.transcript.iter().for_each(|line| println!("{line}"));
@@ -160,7 +160,7 @@ fn git_commit() -> String {
     text.ok().filter(|text| !text.is_empty()).unwrap_or_else(|| "unknown".into())
 }
 
-/// Checks histories that real clients have recorded.
+/// Checks that the histories of calls that real clients have recorded are linearizable.
 fn judge(files: &[String]) -> ExitCode {
     let begin = Instant::now();
     let mut histories = Histories::default();

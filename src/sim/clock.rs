@@ -1,4 +1,5 @@
-//! The clocks of one machine, which drift. Boottime jumps when the machine sleeps, and the wall clock can be set.
+//! The two clocks of a simulated machine, which drift. Boottime is a monotonic clock that includes suspend, so it jumps
+//! when the machine sleeps. The wall clock can be set.
 
 use fastrand::Rng;
 
@@ -41,7 +42,7 @@ impl Clock {
     /// The virtual time at which this machine's boottime reaches `boottime_ns`.
     pub fn time_of(&self, boottime_ns: u64) -> Time {
         let elapsed = boottime_ns.saturating_sub(self.boottime_base_ns);
-        // One more, because the division rounds down: the clock must have reached that time.
+        // Add 1 ns, because the division rounds down: the clock must have reached that time.
         scaled(elapsed, PER_MILLION, self.rate).saturating_add(1)
     }
 

@@ -215,8 +215,8 @@ impl FileDisk {
         Ok(opened)
     }
 
-    /// The log changes its files when it is dropped. So the next start gets a copy of the files as they were at the
-    /// crash.
+    /// Crashes the log. Dropping the log changes its files, which a real crash would not do. So the restarted node gets
+    /// a copy of the files as they were at the crash.
     fn crash(&mut self, writer: &mut dyn LogWriter, writing: Option<WriteBatch>, power_fails: bool, rng: &mut Rng) {
         // The power fails after a random number of further syncs. A batch takes one sync, and two more if the log
         // begins a new file.
@@ -389,7 +389,7 @@ mod tests {
             let Disk::Files(on_files) = &disk else { unreachable!() };
             let directory = on_files.directory.0.clone();
             let open = || std::fs::read_dir("/proc/self/fd").unwrap();
-            assert!(open().any(|entry| is_in_directory(entry, &directory)), "else this test shows nothing");
+            assert!(open().any(|entry| is_in_directory(entry, &directory)), "a file must be open before the crash");
             disk.crash(writer.as_mut(), Some(batch(2, true)), true, &mut Rng::with_seed(seed));
             drop(writer);
             assert!(!open().any(|entry| is_in_directory(entry, &directory)), "seed {seed}");

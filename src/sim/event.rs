@@ -86,8 +86,8 @@ pub enum MachineEvent<'a> {
     ChangeCalled { call: Token, deadline: Option<Time>, changes: &'a [Change] },
     /// A call for a membership change ends.
     ChangeCallEnded { call: Token, how: &'a ChangeOutcome },
-    /// A node that joined by name asks for the removal of this member. If the member `is_healthy`, it has not lost its
-    /// disk, and the removal is wrong.
+    /// A node that joins by name, without a configured id, asks for the removal of this member in order to replace it.
+    /// That is right only if the member has lost its disk, so it is wrong if the member `is_healthy`.
     RequestsRemoval { id: NodeId, is_healthy: bool },
     /// The term, role or indexes of a node in a formed cluster have changed. The event includes the node's members.
     Members(NodeView<'a>),
@@ -95,15 +95,15 @@ pub enum MachineEvent<'a> {
     Voted { term: u64, from: NodeId, to: NodeId },
     /// A node confirms to another one that its disk holds the leader's log up to `index`.
     Acknowledged { term: u64, from: NodeId, to: NodeId, index: u64 },
-    /// The node has a replica of this group, which is not the first group.
+    /// The node has a replica of this Raft group. Not reported for the first group, which is the cluster's own log.
     GroupAdded { group: GroupId, name: &'a str },
     /// A client asks for the removal of a group.
     GroupRemoval { group: GroupId },
-    /// A client proposes a number to a group.
+    /// A client proposes a command to a group. In the simulator, such a command is just a number.
     GroupCalled { group: GroupId, number: u64 },
     /// A call to a group ends.
     GroupCallEnded { number: u64, how: CallOutcome },
-    /// The application of a group applies a number.
+    /// The application of a group applies the command `number`.
     GroupApplied { group: GroupId, index: u64, number: u64 },
     /// A hash of the state of a group's application after all entries up to `through`.
     GroupAppliedThrough { group: GroupId, through: u64, digest: u64 },
@@ -196,7 +196,7 @@ pub struct FinalClusterState {
     pub must_recover: bool,
     /// Nodes that still run although they were removed and could have learned of it.
     pub removed_but_running: Vec<NodeId>,
-    /// Members that joined by name and have no vote.
+    /// Members that joined by name, and have not been promoted to voters.
     pub without_a_vote: Vec<NodeId>,
     /// The groups of each healthy machine: the applied index, and a hash of the state.
     pub groups: Vec<(MachineId, GroupFinalStates)>,

@@ -12,8 +12,8 @@ const SLOT_BITS: u32 = 24;
 /// The scheduled events. Those with the same time take place in the order in which they were added.
 #[derive(Default)]
 pub struct EventQueue {
-    /// For each event: its time, its order and its index into `slots`. They are packed into one number, because a heap
-    /// compares and moves its elements often.
+    /// For each event: its time, its sequence number (`order`) and its index into `slots`. They are packed into one
+    /// number, because a heap compares and moves its elements often.
     heap: BinaryHeap<Reverse<u128>>,
     slots: Vec<Option<ScheduledEvent>>,
     free_slots: Vec<usize>,

@@ -1,4 +1,5 @@
-//! How a client without a replica uses a group besides the first one. `remotes` has the rest of such a client.
+//! How a *remote*, a simulated client without a replica, uses a Raft group other than the first group (the one that
+//! every cluster has). The rest of a remote's code is in `remotes`.
 
 use super::clock::MS;
 use super::event::MachineEvent;

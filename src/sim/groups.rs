@@ -1,6 +1,6 @@
-//! Groups besides the first one, and their clients. A process has an application for each group of which it has a
-//! replica. Clients on all machines create groups by name, propose unique numbers to them, and sometimes remove a
-//! group.
+//! Simulates further Raft groups and their clients. Every node has a replica of the *first group*, whose state has the
+//! table of the further groups. A process has an application for each group of which it has a replica. Clients on all
+//! machines create groups by name, propose unique numbers to them, and sometimes remove a group.
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
@@ -20,7 +20,7 @@ use crate::engine::{CallEnd, GroupId, Token};
 use crate::port::results::Results;
 use crate::port::{ApplicationAnswer, Completion, Cursor, Proposal};
 
-/// The first token of calls that create and remove groups. Nothing waits for their results.
+/// The first token of calls that create and remove groups. Their results are ignored.
 const FIRST_TABLE_TOKEN: Token = 1 << 50;
 
 /// The pause between two calls on one machine, on average.
@@ -73,7 +73,7 @@ pub struct ProcessGroups {
     pub applications: BTreeMap<GroupId, GroupApplication>,
     /// The groups by name.
     names: BTreeMap<String, GroupId>,
-    /// Calls since the last round.
+    /// Calls since the last round (one pass of the node's loop).
     pub inbox: Vec<(GroupId, Proposal)>,
     /// What the applications have answered since the last round. An empty list only signals that the application has
     /// room for more entries.
@@ -130,7 +130,7 @@ impl World {
         if self.now > LAST_CALLS {
             return;
         }
-        // Calls are rare during a lull, so that groups rest (rule G3).
+        // Calls are rare during a lull, so that groups become idle and stop their ticks and heartbeats (rule G3).
         let is_lull = self.now / LULL % 2 == 1;
         let pause = self.plan.group_pause;
         let one_in = if pause < PAUSE { 10_000 } else { 100 };
@@ -232,7 +232,7 @@ impl World {
                 if application.unapplied_bytes == 0 && application.has_withheld {
                     process.groups.answers.entry(group).or_default();
                 }
-                // Without a payload, an entry only lets time pass, so that sessions expire.
+                // An entry without a payload only advances the time in the log, so that sessions expire.
                 for applied in entries.into_iter().filter(|applied| !applied.command.payload().is_empty()) {
                     let number = applied.command.payload().try_into().map(u64::from_le_bytes).expect("a number");
                     application.applied.push((applied.index, number));

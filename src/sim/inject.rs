@@ -15,7 +15,7 @@ use super::world::{ScheduledEvent, World};
 use crate::engine::{NodeId, BOOTSTRAP};
 use crate::port::Request;
 
-/// A log does not grow by this many entries while a message is on its way.
+/// How far a forged message's index is beyond the receiver's log. The log cannot grow that far before it is delivered.
 const FAR_AHEAD: u64 = 1_000_000;
 
 impl World {
@@ -277,8 +277,8 @@ impl World {
         }
     }
 
-    /// Whether every other founder would refuse a start from a disk copy with this boot number, because it remembers a
-    /// later start of this machine's node. docs/reliability.md describes the other cases.
+    /// Whether every other founding member would refuse this machine's node if it ran from a disk copy with this boot
+    /// number, because each has recorded a later boot of the node. docs/reliability.md describes the other cases.
     fn is_known_to_be_old(&self, machine: MachineId, boot: u64) -> bool {
         let id = self.machines[machine].node;
         (0..self.plan.nodes).filter(|other| *other != machine && !self.machines[*other].is_written_off).all(|other| {
@@ -290,8 +290,8 @@ impl World {
         })
     }
 
-    /// Whether the nodes that run from earlier copies remain a minority. They have forgotten each other's later starts,
-    /// so a majority of them would be a working cluster with the old state.
+    /// Whether the nodes that run from old disk copies, with this one, are a minority. Their disks lack each other's
+    /// later boot numbers, so they accept each other. As a majority they would be a working cluster with the old state.
     fn may_run_copy(&self, machine: MachineId) -> bool {
         let runs =
             |machine: &&Machine| machine.has_old_disk && (machine.process.is_some() || machine.starts_at.is_some());
@@ -422,12 +422,12 @@ impl World {
         let machine = self.resolve_fixed(target);
         let id = self.machines[machine].node;
         if id != machine as NodeId + 1 {
-            // This node joined later, and has a list of its own.
+            // This node joined later, so it was not started with the founding list of members.
             return;
         }
         let mut members = self.machines[machine].launch.listed.clone();
-        // Each node leaves out another member: two nodes with the same wrong list could correctly form a cluster of
-        // their own.
+        // Each node gets a different member wrong: two nodes with the same wrong list could legitimately form a cluster
+        // of their own.
         let other = id % self.plan.nodes as NodeId + 1;
         match fewer {
             true => drop(members.remove(&other)),

@@ -1,4 +1,4 @@
-//! Starts and ends processes.
+//! Starts and ends the simulated processes of nodes.
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
@@ -43,7 +43,8 @@ impl World {
         machine_state.start_count += 1;
         self.figures.starts += 1;
         let pid = ProcessId { machine, start_number: machine_state.start_count };
-        // The list of members matters only until the cluster is formed. After that, the log contains the members.
+        // A fault may give this process a wrong list of members. The list matters only until the cluster is formed.
+        // After that, the log contains the members.
         let wrong_list = machine_state.launch.wrong_members.take();
         let is_wrong = wrong_list.is_some();
         match self.resume(pid, wrong_list) {
@@ -289,11 +290,12 @@ impl World {
     /// Carries out the last outputs of a node, and lets its application handle them. A scheduled crash is cancelled.
     fn carry_out_last(&mut self, machine: MachineId, process: &mut Process) {
         process.planned_end.crash = None;
-        // Only a scheduled crash could interrupt `carry_out`.
+        // `carry_out` fails only at a scheduled crash, and that was just cancelled.
         let _ = self.carry_out(machine, process);
         self.pass_completions(process);
         if self.machines[machine].faults.blocked_until > self.now {
-            // A blocked event loop ends calls late, although the node has answered them in time.
+            // A fault has blocked the application's event loop, so its calls end only now, perhaps after their
+            // deadlines. With this event, the checkers do not count that delay against the node.
             self.report(machine, &MachineEvent::Resumed);
         }
         self.drain_completions(machine, process);

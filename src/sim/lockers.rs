@@ -14,8 +14,8 @@ use crate::engine::command::{Command, CommandKind};
 use crate::engine::{Failure, Token, WatchUntil};
 use crate::port::{ClaimAnswer, ClaimId, CoordinationAction, Proposal, Request};
 
-/// The range of the tokens of calls about locks. Clients' calls have lower tokens. Calls for leadership transfers and
-/// membership changes have higher tokens.
+/// A `Token` identifies a call. Calls about locks have tokens in this range. Clients' calls have lower tokens. Calls
+/// for leadership transfers and membership changes have higher tokens.
 const FIRST_TOKEN: Token = 1 << 46;
 const END_TOKEN: Token = 1 << 47;
 
@@ -198,7 +198,8 @@ impl World {
         failure: &Failure,
     ) -> bool {
         if matches!(failure, Failure::AppliedWithoutResult { .. }) {
-            // A snapshot contains the command: the application asks for the state of its claim.
+            // The node has installed a snapshot that contains the command, so the answer is lost. After an `Acquire`,
+            // `Waits` makes the application watch its claim, and so learn the claim's state.
             self.handle_lock_answer(machine, process, token, &ClaimAnswer::Waits);
         }
         (FIRST_TOKEN..END_TOKEN).contains(&token)

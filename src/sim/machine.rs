@@ -26,7 +26,7 @@ use crate::transport::{Addresses, NetworkEvent, Source};
 
 /// A machine, with everything that outlives its processes.
 pub struct Machine {
-    /// The node that runs here. If the disk is a clone, this is the node of another machine.
+    /// The id of the node that runs here. If the disk was cloned from another machine, this is that machine's node id.
     pub node: NodeId,
     pub clock: Clock,
     pub storage: MachineStorage,
@@ -43,11 +43,11 @@ pub struct Machine {
     /// Whether its node is no longer expected to take part in the cluster: the disk was wiped, rolled back, or is a
     /// clone.
     pub is_written_off: bool,
-    /// Whether its disk is an earlier copy, of its own or another machine's.
+    /// Whether its disk was replaced by an earlier copy, either of the same disk or of another machine's.
     pub has_old_disk: bool,
     /// The voters that its last process knew when it ended.
     pub last_voters: KnownVoters,
-    /// When the next round of its process is due.
+    /// When the next round of its process is due: one iteration of the node's loop.
     pub round_at: Time,
 }
 
@@ -147,9 +147,9 @@ pub struct SavedState {
 pub struct StorageImage {
     /// The log. It is empty if it was never copied.
     pub disk: DiskCopy,
-    /// The boot number of the node at that time.
+    /// The node's boot number at that time, which counts how often it was started.
     pub boot: u64,
-    /// The snapshot files that the log may name.
+    /// The snapshot files that the log may refer to.
     pub snapshots: Vec<Arc<dyn SnapshotFile>>,
     /// What a durable state machine had saved.
     pub saved_state: Option<SavedState>,
@@ -158,7 +158,7 @@ pub struct StorageImage {
 /// What a node sends to its application.
 #[derive(Debug)]
 pub enum ToApplication {
-    /// A completion for the application of this group.
+    /// An output of the node, such as entries to apply or a call's result, for the application of this group.
     Completion(GroupId, Completion),
     /// The request to take a snapshot of this group at this index.
     Capture(GroupId, SnapshotMarker),
@@ -177,7 +177,7 @@ pub struct Persister {
     pub answer: PersistReport,
 }
 
-/// The application beside a node: it applies entries and ends its calls.
+/// The application that uses a node: it applies entries, and receives the results of its own calls.
 #[derive(Default)]
 pub struct Application {
     /// What the node has sent, and the application has not handled.
@@ -191,7 +191,8 @@ pub struct Application {
     pub applied: u64,
     /// The size of the entries that it has received and not applied.
     pub unapplied_bytes: usize,
-    /// Whether a guest has refused an entry. Then the node stops, and nothing more is applied.
+    /// Whether the guest, a user's state machine that runs in the simulator, has refused an entry. Then the node stops,
+    /// and nothing more is applied.
     pub is_poisoned: bool,
     /// Read barriers that wait for the applied index: that index, and the call.
     pub barriers: Vec<(u64, u64)>,
@@ -213,7 +214,7 @@ impl Application {
 
 /// A process: a node and its application, from their start to their end.
 pub struct Process {
-    /// The process's machine, and the number of this start on that machine.
+    /// The process's machine, and its number among the processes that have started there.
     pub pid: ProcessId,
     pub id: NodeId,
     /// The node's name, if it joins by name.
@@ -229,7 +230,7 @@ pub struct Process {
     pub reported: ReportedState,
     pub planned_end: PlannedEnd,
     pub application: Application,
-    /// The applications of all other groups.
+    /// The applications of all groups except the first one (the cluster's own log), which `application` serves.
     pub groups: ProcessGroups,
     pub rounds: u64,
 }
@@ -262,7 +263,7 @@ pub struct ApplicationQueues {
 
 /// How a process is going to end.
 pub struct PlannedEnd {
-    /// The scheduled crash, and how many steps come before it.
+    /// The scheduled crash: how many more calls of `Process::step` come before it, and its kind.
     pub crash: Option<(u32, Crash)>,
     /// How long the process stays down after its end.
     pub down: Time,

@@ -68,7 +68,8 @@ impl World {
         self.report(machine, &MachineEvent::Members(view));
     }
 
-    /// The latest membership that any formed node knows, or the founders if no node is formed yet.
+    /// The latest membership that any node knows, or the initial members (the founders) if no node has completed the
+    /// formation of the cluster yet.
     pub(super) fn newest_members(&self) -> NewestMembers {
         let processes =
             self.machines.iter().filter(|machine| !machine.has_old_disk).filter_map(|it| it.process.as_ref());
@@ -92,7 +93,8 @@ impl World {
         let newest = self.newest_members();
         let is_removed = |id| newest.membership.retired.contains(id);
         let is_available = |id| is_available(id) && !is_removed(id);
-        // Earlier editions considered only running nodes, and also trusted changes that were not durable yet.
+        // A recorded seed is replayed under the rules (the edition) with which it was found. Those before 27 considered
+        // only running nodes, and also trusted changes that were not durable yet.
         let is_lenient = self.plan.edition < 27;
         let agrees = |known: &KnownVoters| {
             (is_lenient || !known.may_revert) && known.confs.iter().all(|conf| has_quorum(conf, is_available))

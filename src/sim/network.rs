@@ -12,7 +12,7 @@ use crate::transport::{Hello, NetworkEvent};
 /// The number of a machine. The node that runs on it has an id of its own.
 pub type MachineId = usize;
 
-/// The first machine number of clients without a replica. Events for the checkers treat such clients as machines.
+/// Clients without a replica are numbered from here on. The events for the checkers treat such clients as machines.
 pub const FIRST_REMOTE: MachineId = 1 << 16;
 
 /// The number of a connection. It is unique within a run.
@@ -23,12 +23,12 @@ pub const DIALLER: usize = 0;
 /// The end of a connection that was dialled.
 pub const ACCEPTOR: usize = 1;
 
-/// A process: its machine, and which start on that machine it is.
+/// Identifies a process by its machine and a number.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct ProcessId {
     /// The machine.
     pub machine: MachineId,
-    /// The number of the start. It grows by one with each start on that machine.
+    /// Grows by one each time a process starts on that machine.
     pub start_number: u64,
 }
 
@@ -166,11 +166,11 @@ pub struct PeerConnections {
     pub dialled: Option<ConnectionId>,
     /// The connections that the peer dialled, oldest first.
     pub inbound: Vec<ConnectionId>,
-    /// The boot number of the peer's newest process, and the machine at which this process has dialled it. `None` if
-    /// the peer's process is known to have ended. It has ended if that machine refuses a connection
-    /// (`transport::peer::ended`).
+    /// The boot number (rule S2) of the peer's newest process, and the machine at which this process has dialled it.
+    /// If that machine refuses a connection and no other connection is left, the peer's process counts as ended
+    /// (`transport::peer::ended`), and this becomes `None`.
     pub start: Option<(u64, Option<MachineId>)>,
-    /// The route that was last reported to the node.
+    /// The connection that was last reported to the node as the [`route`](Self::route).
     pub reported: Option<ConnectionId>,
     /// The pause before the next attempt to dial.
     pub pause: Time,

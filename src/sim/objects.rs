@@ -114,7 +114,7 @@ impl Objects {
 }
 
 impl Objects {
-    /// Encodes all objects as words.
+    /// Encodes all objects as 64-bit words.
     pub fn encode_words(&self, words: &mut Vec<u64>) {
         words.push(self.0.len() as u64);
         for (key, object) in &self.0 {

@@ -1,5 +1,5 @@
-//! The operator, who changes the members. The operator adds machines with empty disks, and promotes, demotes and
-//! removes members. A request goes to any node, and concerns one member or several. The operator chooses from the
+//! The simulated operator, who changes the members. The operator adds machines with empty disks, and promotes, demotes
+//! and removes members. A request goes to any node, and concerns one member or several. The operator chooses from the
 //! members that the called node knows, which may be out of date.
 
 use std::collections::{BTreeMap, BTreeSet};
@@ -72,7 +72,7 @@ pub(super) struct Operator {
     calls: Token,
     ids: NodeId,
     has_moved: bool,
-    /// The data directories of machines that have joined by name.
+    /// The identities of the data directories that were created for machines that joined by name.
     created_identities: BTreeSet<Identity>,
 }
 
@@ -158,7 +158,7 @@ impl World {
         retry: Option<ChangeRetry>,
     ) {
         let Some(process) = self.calling_process(machine) else { return };
-        // The name of a running member is refused, as in `driver::node::admin`.
+        // A machine may not join under the name of a running member, as in `driver::node::admin`.
         if let Some(JoinOptions { name, identity: Some(identity) }) =
             request.joins.as_ref().and_then(|joins| joins.by_name.as_ref())
         {
@@ -236,7 +236,8 @@ impl World {
         }
     }
 
-    /// Counts these new members as healthy again if a recovery had excluded them and their logs are empty.
+    /// Counts these new members as healthy again if a recovery (`aioraft recover`) had excluded them and their logs are
+    /// empty.
     fn readmit_empty_nodes(&mut self, ids: &[NodeId]) {
         for machine in 0..self.machines.len() {
             let machine_state = &self.machines[machine];
@@ -472,7 +473,7 @@ impl World {
         let members = self.newest_members().membership.members;
         for machine in machines {
             let machine_state = &self.machines[machine];
-            // Until the cluster is formed, its members are those on the list.
+            // A node whose cluster is not formed yet takes its list for the founders, so no ids are added to that list.
             let is_formed = machine_state.process.as_ref().is_some_and(|process| process.is_formed());
             let listed = machine_state.launch.listed.keys().chain(members.keys().filter(|_| is_formed)).copied();
             let with_address =

@@ -33,8 +33,8 @@ pub const GUEST_BYTES_MAX: usize = 1 << 20;
 /// for other seeds.
 const CALLS_PER_SECOND: Time = 40;
 
-/// The maximum of a client's average pause between two calls. Clients without a replica take their turns at the same
-/// intervals, and must notice in time that a deadline has passed.
+/// The maximum of a client's average pause between two calls. It is limited because clients without a replica check
+/// their deadlines only at these intervals, and must notice in time that one has passed.
 const THINK_MAX: Time = 400 * MS;
 
 /// The minimum size of a command in the log.
@@ -112,10 +112,10 @@ pub enum Forgery {
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Fault {
     /// The process crashes after `after` more steps, and is started again when the time `down` has passed. A step is a
-    /// part of a round, or one output of the node.
+    /// part of a round (one iteration of the node's loop), or one output of the node.
     Crash { target: Target, kind: Crash, after: u32, down: Time },
-    /// The application asks for a leadership transfer to this machine's node, or to the follower whose log is longest.
-    /// The call has a deadline after `timeout`.
+    /// The application asks for a leadership transfer to the node on machine `to`, or without `to` to the follower
+    /// whose log is longest. The call has a deadline after `timeout`.
     Transfer { target: Target, to: Option<usize>, timeout: Option<Time> },
     /// The application makes this many calls at once.
     Burst { target: Target, calls: u32 },
@@ -164,8 +164,8 @@ pub enum Fault {
     WrongMembers { target: Target, fewer: bool, down: Time },
     /// The operator asks for a membership change, and asks again a little later if `twice`.
     Change { at: Target, ask: PlannedChange, timeout: Option<Time>, twice: bool },
-    /// A majority of the voters is lost for good. The cluster is recovered from this machine, or from another one that
-    /// remains.
+    /// A majority of the voters is lost for good. The operator recovers the cluster from the disk of `survivor`, or of
+    /// another machine that remains.
     LoseQuorum { survivor: usize },
     /// The node is started again at another address.
     Move { machine: usize, down: Time },
@@ -260,13 +260,14 @@ pub struct Plan {
     /// The session of such a client ends after this time without a renewal.
     pub session_ttl: Time,
     /// Whether answers about locks are often lost. Clients often reconnect to other nodes, nodes learn the results of
-    /// their calls from snapshots, and half of the requests are for a new lock, which must be granted at once.
+    /// their calls from snapshots, and half of the requests are for a lock that was never used before, which must be
+    /// granted at once.
     pub loses_answers: bool,
     /// The percentage of commands that have an idempotency key, and are proposed through another machine as well.
     pub keyed_percent: u32,
     /// A lower `max_entry_bytes` for some machines: as leaders, they refuse commands that the other nodes accept.
     pub entry_limits: BTreeMap<MachineId, u64>,
-    /// Whether nodes detect that a peer's process has ended, and not only its connections.
+    /// Whether nodes detect that a peer's process has ended, and not only that its connections are lost.
     pub detects_process_ends: bool,
     /// Whether nodes learn for certain that a peer's process has exited, as if all ran on one machine.
     pub sees_exits: bool,
@@ -275,7 +276,7 @@ pub struct Plan {
     /// Pairs of machines of which the first can never open a connection to the second. The second can dial the first,
     /// and that connection carries packets both ways.
     pub cannot_dial: BTreeSet<(MachineId, MachineId)>,
-    /// The maximum number of groups besides the first one that exist at the same time.
+    /// The maximum number of Raft groups that exist at the same time, besides the first group (the cluster's own log).
     pub groups: usize,
     /// A machine's pause between two calls to these groups, on average.
     pub group_pause: Time,
@@ -286,7 +287,8 @@ pub struct Plan {
 }
 
 /// The edition of the rules by which plans are drawn now. A change that draws something new must increase it, and draw
-/// from a random generator of its own: then a seed in the corpus still stands for the plan with which it failed.
+/// from a random generator of its own: then a seed in the corpus (`tests/corpus.txt`, seeds that once failed) still
+/// stands for the plan with which it failed.
 pub const EDITION: u32 = 28;
 
 impl Plan {
@@ -394,8 +396,8 @@ impl Plan {
             plan.draw_gaps(&mut rng, ttl);
         }
         let mut rng = stream(0x0e);
-        // Plans with gaps get no clients without a replica: nodes renew the sessions of such clients, so the cluster
-        // would never be idle.
+        // Plans with idle periods get no clients without a replica: nodes renew the sessions of such clients, so the
+        // cluster would never be idle.
         if edition >= 13 && !has_guest && plan.idle_periods.is_empty() && rng.bool() {
             plan.draw_remotes(&mut rng);
         }
@@ -491,8 +493,8 @@ impl Plan {
     fn draw_changes(&mut self, rng: &mut Rng) {
         self.spares = rng.usize(1..=3);
         self.has_change_faults = rng.bool();
-        // A new node remembers no earlier starts of its peers, so it could accept a node that runs from an old copy of
-        // a disk. That would go beyond the limits that docs/reliability.md states for copies.
+        // A node detects that a peer runs from an old copy of its disk only if it has met that peer since the copy was
+        // taken. A new node has not, so it could accept such a peer. docs/reliability.md states this limit.
         self.faults.retain(|it| !matches!(it.fault, Fault::RollBack { .. } | Fault::Clone { .. }));
         let machines = self.machines();
         for _ in 0..*pick(rng, &[5, 12, 30]) {
@@ -582,16 +584,17 @@ impl Plan {
         }
     }
 
-    /// Whether clients without a replica use locks. They do not if the plan has a recovery: a recovery may lose their
-    /// locks, and it stops only nodes (rule M3), not clients.
+    /// Whether clients without a replica use locks. They do not if the plan has a recovery: the recovered cluster may
+    /// have lost their locks, and a recovery stops only the nodes that it leaves out (rule M3). Clients would continue
+    /// to use their locks.
     pub fn remotes_use_locks(&self) -> bool {
         let is_recovered = self.faults.iter().any(|it| matches!(it.fault, Fault::LoseQuorum { .. }));
         self.lock_ttl.is_some() && !is_recovered
     }
 
-    /// Draws gaps: the cluster is idle for longer than an unrenewed lease. At the end of a gap the leader is cut off.
-    /// It then has entries that the other nodes lack, with timestamps much later than those of all earlier entries.
-    /// Soon that node leads again.
+    /// Draws idle periods that are longer than an unrenewed lease. At the end of each, the leader is cut off. It then
+    /// has entries that the other nodes lack, with timestamps much later than those of all earlier entries. Soon that
+    /// node leads again.
     fn draw_gaps(&mut self, rng: &mut Rng, ttl: Time) {
         let mut from = rng.u64(5..10) * SECOND;
         while from < HEALED_AT - 16 * SECOND {
@@ -641,8 +644,9 @@ impl Plan {
         self.take_snapshots_early();
     }
 
-    /// Lets nodes take a snapshot after `snapshot_entries` entries, even if the snapshot is larger than these entries.
-    /// In the simulator it usually is: states are small, but commands are even smaller.
+    /// Lowers `snapshot_bytes`, so that nodes take a snapshot after `snapshot_entries` entries. Otherwise a node would
+    /// also wait until these entries are as large as its last snapshot. In the simulator they usually are not: states
+    /// are small, but commands are even smaller.
     fn take_snapshots_early(&mut self) {
         let tuning = &mut self.tuning;
         tuning.snapshot_bytes = tuning.snapshot_bytes.min(tuning.snapshot_entries.saturating_mul(COMMAND_BYTES));
@@ -669,7 +673,8 @@ impl Plan {
         }
     }
 
-    /// Rolls a disk back to a time before the last two starts of its node, so that the peers know of later starts.
+    /// Restarts a node twice, and then rolls its disk back to a time before both restarts. Its peers have then seen a
+    /// higher boot number than the disk has.
     fn draw_old_disk(&mut self, rng: &mut Rng) {
         let (target, copied) = (Target::Machine(rng.usize(0..self.nodes)), rng.u64(6 * SECOND..30 * SECOND));
         let crash = Fault::Crash { target, kind: Crash::Kill, after: 0, down: 300 * MS };
@@ -763,8 +768,9 @@ impl Plan {
         }
     }
 
-    /// Lets the leader commit calls of a node that it cannot reach, and compact them. When the node gets the snapshot
-    /// that contains them, its disk is slow: many calls must end before the application has the new state.
+    /// Blocks the links to one node, but not those from it. The leader commits that node's calls, and compacts their
+    /// entries. When the node gets the snapshot that contains them, its disk is slow: many calls must end before the
+    /// application has the new state.
     fn draw_compacted_calls(&mut self, rng: &mut Rng) {
         (self.takes_snapshots, self.has_install_faults) = (true, false);
         self.think_time = 50 * MS;
@@ -811,7 +817,7 @@ impl Plan {
         }
     }
 
-    /// Breaks the leader's connections, closes new ones in a proxy, slows its disk, or suspends it: each for a part of
+    /// Breaks the leader's connections, lets a proxy close new ones, slows its disk, or suspends it: each for a part of
     /// an election timeout, and without any other fault.
     fn draw_brief_leader_faults(&mut self, rng: &mut Rng) {
         (self.keeps_leader, self.has_install_faults, self.has_change_faults) = (true, false, false);

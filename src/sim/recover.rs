@@ -1,5 +1,5 @@
-//! The permanent loss of a majority of the voters. The operator recovers the cluster from one data directory, with the
-//! code of `aioraft recover`, which may crash as well.
+//! The permanent loss of a majority of the voters. The operator recovers the cluster from one data directory, by
+//! running the code of `aioraft recover`. The simulator may crash that command too.
 
 use std::collections::BTreeSet;
 use std::path::Path;
@@ -128,8 +128,9 @@ impl World {
         opened
     }
 
-    /// Runs `aioraft recover` until it reports that nothing is left to do. Returns the log as it was before, and the
-    /// (index, term) after which it began. `None` if the cluster cannot continue from this node.
+    /// Runs `aioraft recover` until it reports that nothing is left to do. Returns the (index, term) that precedes the
+    /// log's first entry, and the entries as they were before the recovery. `None` if the cluster cannot continue from
+    /// this node.
     fn write_recovery(&mut self, machine: MachineId) -> Option<((u64, u64), Vec<Entry>)> {
         let mut before = None;
         loop {

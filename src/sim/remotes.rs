@@ -1,6 +1,6 @@
-//! Clients without a replica. Each is connected to one node at a time, its host. When a client changes its host, it
-//! resends all commands that have no outcome yet. The previous host may still propose its copies of them. In real
-//! processes, `src/client` does the same.
+//! Simulated clients without a replica, called remotes. Each is connected to one node at a time, its host. When a
+//! client changes its host, it resends all commands that have no outcome yet. The previous host may still propose its
+//! copies of them. In real processes, `src/client` does the same.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -41,7 +41,8 @@ pub(super) struct Remotes {
 
 #[derive(Default)]
 pub(super) struct Remote {
-    /// Whether the client uses a group other than the first one. That group is `group`, once the client has chosen it.
+    /// Whether the client uses another Raft group than the first group (the one that every node has). That other group
+    /// is `group`, once the client has chosen it.
     uses_group: bool,
     pub group: Option<GroupId>,
     /// The id of its session; 0 without one.
@@ -66,7 +67,8 @@ struct RemoteHost {
     answer_timeout: Time,
     /// The maximum additional delay of each request.
     lag: Time,
-    /// When the last request and the last reply arrive.
+    /// When the last request and the last reply arrive. Later ones arrive no earlier, so each direction keeps its
+    /// order.
     arrivals: (Time, Time),
 }
 
@@ -242,8 +244,8 @@ impl World {
         }
     }
 
-    /// Ends a call. `machine` is the host's machine if the host has answered, otherwise the client's own machine
-    /// number.
+    /// Ends a call. The checkers get this as an event of `machine`: the host's machine if the host has answered,
+    /// otherwise the client's own number, `FIRST_REMOTE + remote`.
     pub(super) fn end_remote_call(&mut self, remote: usize, machine: MachineId, number: u64, how: CallOutcome) {
         let Some(RemoteCall { kind, .. }) = self.callers.remotes.all[remote].calls.remove(&number) else { return };
         if let RemoteCallKind::Number { number } = kind {
@@ -375,7 +377,8 @@ impl World {
     /// Sends a node's answer to its client, if the two are still connected.
     pub(super) fn answer_remote(&mut self, process: &Process, connection: ConnectionId, answer: ToClient) {
         let answer = match answer {
-            // The client asks again at another node, and decides by itself when to change its host.
+            // A simulated client ignores these messages. A failed read stays pending and is sent again to the next
+            // host, and the client changes its host without regard to the leader.
             ToClient::Failed { .. } | ToClient::Applied(_) | ToClient::Leadership { .. } => return,
             ToClient::Result { client, number, applied_by, group } => {
                 let results = process.results_of(group);
@@ -516,8 +519,8 @@ impl World {
         self.begin_remote_call(remote, RemoteCallKind::Claim { at: self.now }, payload, None);
     }
 
-    /// Reports to the checkers that the client did not get a lock at once, if only this client has requested that lock
-    /// ([`FIRST_SINGLE_USE_LOCK`]).
+    /// Reports to the checkers that the client did not get a lock at once. This applies only to locks that are
+    /// requested a single time ([`FIRST_SINGLE_USE_LOCK`]), because those must be granted without a wait.
     fn report_if_refused(&mut self, remote: usize, number: u64) {
         let client = &self.callers.remotes.all[remote];
         let is_claim = client.calls.get(&number).is_some_and(|call| matches!(call.kind, RemoteCallKind::Claim { .. }));

@@ -99,7 +99,7 @@ impl Environment for RunningProcess<'_> {
                 format!("node {}: durable through Ready {number}", process.id)
             });
         }
-        // A node reaches a stage of the cluster's formation only when its record is durable.
+        // A node reaches a stage of the cluster's formation only when it has durably recorded that stage.
         let before = answer.durable.node_record.map(|_| process.node.members.borrow().formation.stage().clone());
         process.node.handle_durable(answer.durable);
         if before.is_some_and(|before| *process.node.members.borrow().formation.stage() != before) {
@@ -250,7 +250,8 @@ impl World {
                     }
                     process.persister.tasks.push(task);
                 }
-                // The simulator closes a group's application when the first group's application learns of the removal.
+                // The simulator closes a group's application when the node's main application, that of `FIRST_GROUP`,
+                // learns that the group was removed.
                 Output::CloseGroup { .. } => {}
                 Output::Deliver(group, completion) => {
                     match (&completion, process.groups.applications.get_mut(&group)) {
@@ -303,7 +304,7 @@ impl World {
         Ok(())
     }
 
-    // Reports to the checkers and to the schedule
+    // Reports to the checkers, and faults that depend on what a node does
 
     fn report_ready(&mut self, machine: MachineId, process: &mut Process, persist: &PersistRequest) {
         let term = persist.hard_state.as_ref().map(|hard_state| hard_state.term);
@@ -345,9 +346,9 @@ impl World {
     fn report_changes(&mut self, machine: MachineId, process: &Process, changes: &[Change]) {
         let id = process.id;
         self.trace.note(self.now, &[22, machine as u64], || format!("node {id}: automatic {changes:?}"));
-        // A removal is not reported if the member is already leaving its groups (`leaving_since`) because of an earlier
-        // request. The member may even be gone already, because a new leader may have applied its removal in this same
-        // round.
+        // The checkers get only the first request to remove a member. If the member is already leaving its groups
+        // (`leaving_since`), an earlier request has caused that. The member may even be gone already, because a new
+        // leader may have applied its removal in this same round.
         let members = &process.node.replica.engine.membership().members;
         let is_leaving = |id: &NodeId| members.get(id).is_none_or(|member| member.leaving_since > 0);
         for change in changes {

@@ -57,7 +57,7 @@ mod tests {
         assert_eq!(ApplicationState::from_bytes(&bytes), Some(state));
         assert!(
             (0..bytes.len()).all(|end| ApplicationState::from_bytes(&bytes[..end]).is_none()),
-            "part of one is none"
+            "a truncated snapshot is refused"
         );
     }
 }

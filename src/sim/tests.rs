@@ -70,7 +70,7 @@ fn the_leaders_of_busy_groups_go_to_different_nodes() {
         assert_eq!((groups.len(), leaders.len()), (2, 2), "seed {seed}");
         shared_preferences += usize::from(preferred.len() == 1);
     }
-    assert!(shared_preferences > 0, "no two groups were meant to have the same leader");
+    assert!(shared_preferences > 0, "no seed gave both groups the same preferred leader");
 }
 
 /// If the simulator called an engine directly, its calls could differ from those of a real process.
@@ -108,11 +108,11 @@ fn only_the_node_orders_its_round() {
     assert_eq!(rounds, 2);
 }
 
-/// Checks that the faults have an effect: packets are really lost and repeated, and a client that changes its host
-/// really sends commands twice.
+/// Checks that the faults have an effect: packets are really lost and repeated, and a client that switches to another
+/// node really sends commands twice.
 #[test]
 fn packets_are_lost_late_and_repeated_and_so_are_clients_commands() {
-    /// The first seed whose clients without a replica use groups. About one seed in thirty has such clients.
+    /// The first seed in which remote clients (processes without a replica) use groups. About one seed in thirty does.
     const FIRST_SEED: u64 = 43;
     let mut total = RunFigures::default();
     for seed in FIRST_SEED..FIRST_SEED + 200 {

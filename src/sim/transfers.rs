@@ -1,4 +1,4 @@
-//! Calls of applications for leadership transfers.
+//! The calls with which simulated applications ask their nodes to transfer leadership.
 
 use std::collections::BTreeMap;
 
@@ -11,7 +11,7 @@ use super::world::World;
 use crate::engine::Token;
 use crate::port::Request;
 
-/// The token of the first call for a leadership transfer. Clients' calls have lower tokens.
+/// The token (a call's id) of the first call for a leadership transfer. Clients' calls have lower tokens.
 const FIRST_TOKEN: Token = 1 << 48;
 
 /// The calls for leadership transfers.

@@ -17,7 +17,8 @@ use crate::mutants::{self, Mutant};
 use crate::transport::handshake::check_peer_hello;
 use crate::transport::{Addresses, Gate as _, Hello, NetworkEvent, Refusal, Source};
 
-/// How often a handshake checks whether the node has durably recorded the peer's start.
+/// How often a handshake checks whether the node has durably recorded the peer's *start*: the current run of the peer's
+/// process, which has its own boot number.
 const RECORD_POLL: Time = 5 * MS;
 const REDIAL_MIN: Time = 50 * MS;
 const REDIAL_MAX: Time = 2 * SECOND;
@@ -135,7 +136,7 @@ impl World {
     }
 
     /// The operating system at `peer_machine` reports that no process listens. If no connection to the peer is left,
-    /// the process that was dialled there has ended (`transport::Peers::refused_at`).
+    /// the process that was dialled there has ended (`transport::Peers::handle_connection_refused`).
     pub(super) fn handle_not_listening(&mut self, pid: ProcessId, peer: NodeId, peer_machine: MachineId) {
         let Some(process) = self.process(pid) else { return };
         let entry = process.network.peers.entry(peer).or_default();
@@ -335,7 +336,8 @@ impl World {
         }
     }
 
-    /// Sends the packets of a round, each on the route at that moment.
+    /// Sends the packets of a round. Each goes on its peer's *route*: the connection that is now used for sending to
+    /// that peer.
     pub(super) fn flush(&mut self, process: &mut Process) {
         for (peer, packet) in std::mem::take(&mut process.network.outbox) {
             let Some(id) = process.network.peers.get(&peer).and_then(super::network::PeerConnections::route) else {

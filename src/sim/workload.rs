@@ -15,7 +15,7 @@ use crate::engine::command::{Command, CommandKind};
 use crate::engine::Token;
 use crate::port::{Proposal, Request};
 
-/// How many bytes of a guest's command a transcript shows.
+/// How many bytes of a command for a guest (a user's state machine in the simulation) a transcript shows.
 const SHOWN_MAX: usize = 100;
 
 /// How long the same objects are in use. Then clients change to new objects, so that each history stays short enough to
@@ -25,7 +25,7 @@ const GENERATION: Time = 3 * SECOND;
 /// How many objects are in use at the same time.
 const OBJECTS: u64 = 6;
 
-/// The registers of bursts have keys above this one. No other client uses them.
+/// The calls of a burst (`World::burst`) write to registers with keys above this one. No other client uses them.
 const BURST_KEYS_BASE: Key = 3 << 32;
 
 struct WorkloadClient {
@@ -75,7 +75,7 @@ impl Workload {
         Self { rng: rng.fork(), clients: clients.collect(), pending: BTreeMap::new(), last: 0 }
     }
 
-    /// The object that is to be read after a barrier.
+    /// The key of a pending call's object. A read needs it when its read barrier has passed.
     pub fn key_of(&self, call: Token) -> Option<Key> {
         self.pending.get(&call).map(|call| call.operation.key)
     }
@@ -170,7 +170,7 @@ impl World {
     }
 
     /// An application makes many calls at once. An isolated leader then has many entries that no other node has. Each
-    /// call has an object of its own, so that the check for linearizability takes no longer.
+    /// call has an object of its own, so that the burst does not slow down the check for linearizability.
     pub(super) fn burst(&mut self, target: Target, calls: u32) {
         let machine = self.resolve(target);
         if !self.may_call(machine) {

@@ -36,13 +36,13 @@ use crate::transport::{self, Hello};
 /// An event that happens at its scheduled time.
 #[derive(Debug)]
 pub(super) enum ScheduledEvent {
-    /// A process runs a round.
+    /// A process runs a round: one iteration of its node's loop.
     Round(MachineId),
     /// A process starts.
     Start(MachineId),
     /// A batch was written to the disk.
     Written(ProcessId),
-    /// An application takes a turn.
+    /// An application runs one iteration of its event loop.
     Turn(ProcessId),
     /// A client may make a call.
     Client(usize),
@@ -50,7 +50,7 @@ pub(super) enum ScheduledEvent {
     Read(ProcessId),
     /// An application renews, releases and requests locks.
     Locks(ProcessId),
-    /// A client without a replica takes a turn.
+    /// A client without a replica runs its next step.
     Remote(usize),
     /// An event from the network arrives at a process.
     Arrival(ProcessId, Box<transport::NetworkEvent>),
@@ -64,7 +64,7 @@ pub(super) enum ScheduledEvent {
     Welcome(ConnectionId),
     /// A process learns that no process listens on the machine that it dialled.
     NotListening(ProcessId, NodeId, MachineId),
-    /// The dialling process's confirmation arrives at the other one.
+    /// The last message of the handshake, the dialling process's confirmation, arrives at the dialled process.
     Confirm(ConnectionId),
     /// A packet arrives: the connection, and the end that sent it.
     Deliver(ConnectionId, usize),
@@ -101,7 +101,7 @@ pub struct RunFigures {
     pub calls: u64,
     /// Calls that were answered.
     pub answered: u64,
-    /// Commands applied in the first group, summed over all machines.
+    /// Commands applied in the first group, which is the cluster's own log, summed over all machines.
     pub applied: u64,
     /// Commands applied in groups besides the first one.
     pub applied_in_groups: u64,
@@ -117,7 +117,7 @@ pub struct RunFigures {
     pub changes: u64,
     /// Nodes that were started with an empty disk, to join.
     pub joined: u64,
-    /// Nodes that were started to join by name.
+    /// Nodes that were started with a name instead of an id, to join.
     pub joined_by_name: u64,
     /// Clusters that were recovered after they had lost their quorum.
     pub recovered: u64,
@@ -170,7 +170,7 @@ pub struct World {
     pub(super) checkers: Checkers,
     pub(super) trace: Trace,
     pub(super) figures: RunFigures,
-    /// Some of the applied commands: sender, index, and command.
+    /// Some of the applied commands, which a fault can send again: sender, index, and command.
     pub(super) applied: VecDeque<(NodeId, u64, Command)>,
     pub(super) formation: FormationProgress,
 }
@@ -188,7 +188,7 @@ pub(super) struct Callers {
     pub operator: Operator,
 }
 
-/// How far the founders have come in forming the cluster.
+/// How far the founders, the cluster's first members, have come in forming it.
 #[derive(Default)]
 pub(super) struct FormationProgress {
     /// Whether a founder's disk was wiped before all had formed the cluster. Then the others may wait for that founder
@@ -411,8 +411,9 @@ impl World {
     }
 
     /// The groups that lack a running majority. A member that was removed from the cluster counts as running, because
-    /// it left its groups before its removal (rule G2). If all voters that the running replicas know have been removed,
-    /// the group has moved to other members. Such a group is lost if it moved to a member that does not run.
+    /// it left its groups before its removal (rule G2). The running replicas of a group may know only voters that
+    /// have since been removed. The group has then moved to other members. It counts as lost if a member that is still
+    /// listed as leaving it, and so may still vote in it, does not run.
     fn lost_groups(&self, newest: &NewestMembers, healthy: &[(MachineId, Option<FinalState>)]) -> BTreeSet<GroupId> {
         let counts_as_running = |id| self.is_healthy(id) || !newest.membership.members.contains_key(&id);
         let applied = |found: &Option<(u64, ConfState)>| found.as_ref().map(|(applied, _)| *applied);
@@ -488,7 +489,7 @@ impl World {
         }
     }
 
-    /// The members that have a replica of one of these groups, according to the table of a running node.
+    /// The members that have a replica of one of these groups, according to the group table of any running node.
     fn members_with_replicas(&self, groups: &BTreeSet<GroupId>, newest: &NewestMembers) -> BTreeSet<NodeId> {
         let processes = self.machines.iter().filter_map(|machine| machine.process.as_ref());
         let tables = processes.map(|process| process.node.replica.engine.groups());

@@ -188,7 +188,8 @@ pub(super) fn reopening(open: impl Fn() -> OpenLog) {
     log.writer.write(batch([GroupWrite { group: 1, hard_state, records, ..truncated(1, 4, 1) }])).unwrap();
     // A snapshot that replaces the log keeps the hard state and the records of its group.
     log.writer.write(batch([entries(9, 1..3, 4, 10), truncated(9, 30, 6)])).unwrap();
-    // Rule D1: an installation writes one batch. It removes the entries and keeps the other records.
+    // Rule D1: a node installs a received snapshot with a single batch. That batch removes the entries, replaces the
+    // snapshot's record, and keeps the other records.
     let voted = Some(HardState { term: 7, vote: 3, commit: 2 });
     let records = vec![(b"conf".to_vec(), b"one".to_vec()), (b"snapshot".to_vec(), b"first".to_vec())];
     log.writer.write(batch([GroupWrite { hard_state: voted, records, ..entries(8, 1..20, 7, 10) }])).unwrap();

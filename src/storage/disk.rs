@@ -5,7 +5,7 @@
 //! | file | content |
 //! |---|---|
 //! | `LOCK` | locked (flock) while a node has the directory open |
-//! | `FORMAT` | `aioraft data directory, format 1`: the version of all formats in the directory. 2 if there is a group besides the first one |
+//! | `FORMAT` | `aioraft data directory, format 1`: the version of all formats in the directory. It is 2 once the log holds several Raft groups |
 //! | `guard` | the tail guard, which records what was durable (`disk/guard.rs`) |
 //! | `reserve` | disk space for when the disk is full; created with the log's second file (`disk/reserve.rs`) |
 //! | `log/*.raftlog` | raft-engine's append queue. A file takes a quarter of `Config.log_bytes`, or less on a small volume |
@@ -17,6 +17,8 @@
 //! A node opens the directory with [`open`]. [`view()`] reads it without changing it.
 //!
 //! # The content of the log
+//!
+//! raft-engine stores two things for each Raft group: entries, and key-value pairs, which are called *records* here.
 //!
 //! Each [`WriteBatch`](super::WriteBatch) is one batch of raft-engine. An entry is stored in its group as a version
 //! byte and the entry's protobuf encoding. A record has a version and the group's id in front (`disk/records.rs`).
@@ -248,7 +250,7 @@ fn open_with(dir: &Path, options: LogOptions) -> Result<(DiskWriter, DiskReader,
     }
     let guard = guard_file.get();
     check_files(&log_dir, &listing, guard)?;
-    // Data directories that early builds have written have no directory for snapshots.
+    // An existing data directory may lack this one: early builds of aioraft did not create it.
     directory::create(&dir.join(SNAPSHOTS_DIR), private_dir_builder())?;
     directory::create(&log_dir, private_dir_builder())?;
 

@@ -160,7 +160,7 @@ pub enum StorageError {
         /// The highest id of a group.
         highest: GroupId,
     },
-    /// The batch is too large for raft-engine. Nothing was written.
+    /// The batch is too large for raft-engine, the library that stores the log. Nothing was written.
     #[error("the log cannot take a batch of this size ({detail}): propose less at once")]
     TooLarge {
         /// raft-engine's error.
@@ -216,7 +216,7 @@ pub enum StorageError {
         /// The error of the operating system.
         source: io::Error,
     },
-    /// Another node has sent data that does not match the snapshot's name.
+    /// Another node has sent data that does not match the announced snapshot, such as its length or checksum.
     #[error("{} was not received: {detail}; request it again, or from another node", path.display())]
     SnapshotRefused {
         /// The file that was to be written.
@@ -247,7 +247,7 @@ pub enum StorageError {
     },
 }
 
-/// The free space in MiB that a node needs to start on the volume of this file. The node can then free more by itself.
+/// How many MiB must be free on this file's volume for a node to start. Once it runs, it can free more by itself.
 fn needed_mib(path: &Path) -> u64 {
     super::disk::free_bytes_needed_to_start(path).div_ceil(1 << 20)
 }

@@ -106,8 +106,9 @@ pub trait LogWriter: Send {
     /// written is unknown, so the node must stop.
     fn write(&mut self, batch: WriteBatch) -> Result<(), StorageError>;
 
-    /// Updates the tail guard (rule D3) and purges the log, in bounded slices between writes. Returns the time until
-    /// the next call is due, or `None` if none is due before the next write.
+    /// Updates the tail guard (the file that records how much of the log is durable, rule D3), and deletes old log
+    /// files. Called between writes, and does a limited amount of work each time. Returns the time until the next call
+    /// is due, or `None` if none is due before the next write.
     fn maintain(&mut self) -> Result<Option<Duration>, StorageError>;
 
     /// Drops the writer without a final write, so that the files stay as a kill leaves them. Used if the node stops
@@ -135,8 +136,8 @@ pub struct LogStats {
     pub max_fsync: Duration,
     /// Bytes in the log's files.
     pub bytes: u64,
-    /// The number of the last batch that the log had when it was opened. The batches of all groups share one
-    /// sequence. Always 0 for the log in memory.
+    /// The number of the last batch that the log had when it was opened. Peers use it to detect a disk that was rolled
+    /// back (rule S2). The batches of all groups share one sequence. Always 0 for the log in memory.
     pub found_batch: u64,
     /// The number of the last durable batch.
     pub durable_batch: u64,

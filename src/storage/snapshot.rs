@@ -1,8 +1,9 @@
 //! Snapshot files, on disk and in memory: their traits and their names.
 //!
-//! A file has a [`Head`] and the application's chunks. It is in use as long as the log's [`SNAPSHOT_RECORD_KEY`] of its
-//! group names it. [`SnapshotStore::retain`] removes all other files (rule D1). A snapshot is sent to other nodes as
-//! the unchanged bytes of its file.
+//! A file has a [`Head`] and the application's chunks. The log stores the name of each group's current snapshot, in a
+//! record with the key [`SNAPSHOT_RECORD_KEY`]. A file is in use as long as that record names it.
+//! [`SnapshotStore::retain`] removes all other files (rule D1). A snapshot is sent to other nodes as the unchanged
+//! bytes of its file.
 //!
 //! | file | content |
 //! |---|---|
@@ -12,7 +13,7 @@
 //! | `writer` | writes a snapshot of this node |
 //! | `receiver` | receives a snapshot from another node |
 //! | `part_file`, `buffered_writer` | the incomplete file of a writer or receiver, and the writes to it |
-//! | `whole`, `piece_reader` | a complete file, and how it is read piece by piece |
+//! | `complete_file`, `piece_reader` | a complete file, and how it is read piece by piece |
 //! | `view` | reads the files of a data directory without changing them |
 //! | [`backup`] | backups: snapshots in one file outside of a data directory |
 //! | `conformance`, `tests` | tests that the stores on disk and in memory must both pass; all other tests |

@@ -17,7 +17,7 @@ pub(crate) struct LogChange {
     pub terms_changed: bool,
     /// `truncated` or `last_index` has changed.
     pub bounds_changed: bool,
-    /// `last_change` has changed.
+    /// `last_conf_change` has changed.
     pub last_conf_change_changed: bool,
 }
 
@@ -195,7 +195,7 @@ mod tests {
         let change = log.apply(&entries(9..12, 1)).unwrap();
         assert_eq!((log.last_conf_change, change.last_conf_change_changed), (6, false));
         log.apply(&entries(6..8, 2)).unwrap();
-        assert_eq!(log.last_conf_change, 5, "it was cut off");
+        assert_eq!(log.last_conf_change, 5, "the change at 6 was overwritten: the bound is the last kept entry");
         log.apply(&with_change(8..12, 11)).unwrap();
         log.apply(&truncated(9, 2)).unwrap();
         assert_eq!(log.last_conf_change, 11);

@@ -1,4 +1,4 @@
-//! What the network reports to the driver.
+//! What the network reports to the driver, the loop that runs a node on its own thread.
 
 use std::cell::{Cell, RefCell};
 use std::rc::Rc;
@@ -47,15 +47,15 @@ pub enum NetworkEvent {
         clean: bool,
     },
     /// The peer's process has ended, and not only its connections: [`super::peer::ended`]. Reported after
-    /// [`Self::Down`], and before [`Self::Up`] for a later start of the peer.
+    /// [`Self::Down`], and before [`Self::Up`] for the peer's next process.
     ProcessEnded {
         /// The peer.
         peer: NodeId,
     },
     /// This machine's kernel reports that a peer's process has exited (rule L3). Unlike [`Self::ProcessEnded`], this is
-    /// certain. It can come after [`Self::Up`] for a later start of the peer.
+    /// certain. It can come after the peer has restarted, and [`Self::Up`] was reported for its new process.
     ProcessExited {
-        /// The boot of the peer (rule S2) that ran in that process.
+        /// Which run of which peer has ended: the peer's id, and the boot number of that run (rule S2).
         start: Origin,
     },
     /// Raft messages. `from` of each is the sender; `to` is not checked.
@@ -94,7 +94,8 @@ pub enum NetworkEvent {
         /// The reason, in one sentence.
         reason: String,
     },
-    /// The peer's disk contains everything committed up to this index.
+    /// The peer's disk contains everything committed up to this index. With the pseudo groups `WHOLE_LOG` and
+    /// `LED_GROUPS`, `index` has another meaning: see `src/ids.rs`.
     Durable {
         /// The peer.
         from: NodeId,
@@ -103,7 +104,7 @@ pub enum NetworkEvent {
         /// The index.
         index: u64,
     },
-    /// The engine's data about forming the cluster.
+    /// A message with which nodes form a new cluster (`engine::formation`). The network does not decode it.
     Formation {
         /// The sender.
         from: NodeId,

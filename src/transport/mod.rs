@@ -1,4 +1,5 @@
-//! The network of a node: connections to peers, clients and operators' tools.
+//! The network of a node: connections to peers, clients and operators' tools. It is used by the driver, the thread that
+//! runs the node's loop, round after round.
 //!
 //! | protocol | what it carries |
 //! |---|---|

@@ -1,4 +1,4 @@
-//! The driver's interface to the network.
+//! The network, as the driver uses it. The driver is the thread that runs a node; a *round* is one pass of its loop.
 
 use std::io;
 use std::net::SocketAddr;
@@ -110,7 +110,7 @@ impl Network {
         self.peers.stop_dialling(peer);
     }
 
-    /// Stops dialling `peer` and closes its connections. The gate decides whether it may connect again.
+    /// Stops dialling `peer` and closes its connections. The [`Gate`] decides whether it may connect again.
     pub fn remove_peer(&mut self, peer: NodeId) {
         self.peers.remove(peer);
     }

@@ -36,10 +36,11 @@ pub struct NetworkOptions {
     /// When a connection ends that has lasted this long, its peer is dialled again immediately, and the pauses start
     /// again at the shortest.
     pub stable_after: Duration,
-    /// A node counts as unreachable if it has dialled peers successfully, but no peer has dialled it for this long.
+    /// This node considers itself unreachable if it has dialled peers successfully, but no peer has dialled it for this
+    /// long.
     pub unreachable_after: Duration,
-    /// A connection is closed if the other machine has acknowledged nothing for this long. [`super::peer::idle`]
-    /// detects a silent process.
+    /// A connection is closed if the other machine has acknowledged nothing for this long. That does not detect a
+    /// suspended process, whose kernel still acknowledges data: [`super::peer::idle`] does.
     pub silence_timeout: Duration,
     /// The node sends at least one frame in each interval of this length on each connection to a peer.
     pub keepalive_interval: Duration,

@@ -51,8 +51,8 @@ SETTINGS = {
     "heartbeat_interval": ELECTION_TIMEOUT_S / 10,
     "entry_cache_bytes": 64 * 1024,  # so that entries for a lagging follower are read from disk
     "max_unapplied_bytes": 64 * 1024,
-    "snapshot_entries": 300,  # a snapshot every few seconds; with the short trail, a node that was down needs one
-    "snapshot_trail": 20,
+    "snapshot_entries": 300,  # a snapshot every few seconds
+    "snapshot_trail": 20,  # the log keeps so few older entries that a node that was down needs a snapshot
 }
 SESSION_EXPIRED_MESSAGE = "this client's session has expired"
 """A client logs this when it was cut off for so long that its session ended."""

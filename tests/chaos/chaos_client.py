@@ -1,4 +1,4 @@
-"""A client process of `chaos.py`, with its callers. It is controlled with the protocol of `counting_node.py`."""
+"""A client process of `chaos.py`, whose tasks keep calling the cluster. It uses the protocol of `counting_node.py`."""
 
 from __future__ import annotations
 

@@ -1,4 +1,7 @@
-"""A replica process of `chaos.py`, with its callers. It is controlled with the protocol of `counting_node.py`."""
+"""A replica process of `chaos.py`, with its callers: the tasks that make calls on its node.
+
+It is controlled with the protocol of `counting_node.py`.
+"""
 
 from __future__ import annotations
 

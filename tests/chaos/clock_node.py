@@ -36,7 +36,10 @@ class Holder(Replica):
         self._skills |= {"clocks": self._read_clocks, "hold": self._hold, "work": self._work_once}
 
     async def _read_clocks(self) -> list[int]:
-        """Return the time by Python's clocks and by the core's, between two readings of the clock without drift."""
+        """Return two readings of Python's clocks and one of the Rust core's, which is a new entry's timestamp.
+
+        The list begins and ends with a reading of a clock that does not drift.
+        """
         before = clocks.now_ns()
         python = [time.monotonic_ns(), time.clock_gettime_ns(time.CLOCK_BOOTTIME)]
         return [before, *python, await self._node.propose(b""), clocks.now_ns()]

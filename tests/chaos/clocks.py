@@ -20,14 +20,17 @@ _shim: ctypes.CDLL | None = None
 
 
 def prepare(folder: pathlib.Path, fraction: float = DRIFT, *, slewed: bool = False) -> str:
-    """Return the value of `VARIABLE` that makes `drift` use this fraction. `slewed` imitates an NTP client."""
+    """Return the value of the environment variable `VARIABLE` that makes `drift` use this fraction.
+
+    With `slewed`, `CLOCK_MONOTONIC_RAW` does not drift, as when an NTP client adjusts the clocks.
+    """
     return f"{fraction} {int(slewed)} {compile_shim('clock_shim', folder)}"
 
 
 def drift(*, ahead: bool) -> None:
     """Make the clocks of this process run fast, or slow, from now on. Call it before any other thread starts.
 
-    If the kernel forbids patching the code that it maps into processes, this prints a warning and changes nothing.
+    The shim patches `clock_gettime` in the vDSO. If the kernel forbids that, this prints a warning and changes nothing.
     """
     global _shim
     fraction, slewed, library = os.environ[VARIABLE].split(maxsplit=2)

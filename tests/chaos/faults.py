@@ -20,7 +20,7 @@ from schedule import LEADER, Fault
 
 CLIENT = pathlib.Path(__file__).with_name("chaos_client.py")
 CALLERS = 6
-"""The number of callers in each process."""
+"""The number of callers (tasks that keep making calls to the cluster) in each process."""
 CHANGE_TIMEOUT_S = 5.0
 """The timeout of a membership change. After it, the change is retried on the next node."""
 REMOVAL_DEADLINE_S = 30.0
@@ -28,7 +28,7 @@ REMOVAL_DEADLINE_S = 30.0
 
 
 class Cluster(Processes):
-    """The processes of a run, and the history files of their callers: one file for each start of a process.
+    """The processes of a run, and the history files of their callers. A restarted process writes a new file.
 
     A slot is a position in `processes`, counted from 1. A node that replaces another one takes over its slot.
     """
@@ -68,7 +68,8 @@ class Cluster(Processes):
         self.histories = histories
         self.notes = notes
         self.killed: set[str] = set()
-        """Killed incarnations (starts of a process). Their last calls may have no recorded end."""
+        """The `incarnation` of each killed process: its name, which a restart changes. The last calls of these
+        processes may have no recorded end."""
         self._deliberate_bug = breaks
 
     @property
@@ -206,7 +207,7 @@ class Faults:
             self._frozen -= numbers
 
     async def _block(self, fault: Fault) -> None:
-        """Block the victims' event loops. Their drivers keep running, and still answer their peers."""
+        """Block the victims' event loops. Their Rust threads keep running, and still answer their peers."""
         async with self._lock_victims(fault.nodes) as victims:
             await asyncio.gather(*(victim.ask("block", seconds=fault.seconds) for victim in victims))
             self.counts[fault.kind] += len(victims)

@@ -24,7 +24,7 @@ class Recorder:
         """Record that a call begins, and return its number."""
         call = self.calls
         self.calls += 1
-        # The clock is read before the call and after its end.
+        # `_write` reads the clock: here before the call, and again after its end. So the two times enclose the call.
         self._write(call, "call", key, *action)
         return call
 

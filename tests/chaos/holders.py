@@ -1,7 +1,7 @@
 """Records what processes did under locks and at timer ticks, and checks that they excluded each other.
 
 A process that was frozen, or whose loop was blocked, may have lost its lock to another process. It is allowed one
-more step: `Grant.lost` must be true by then, and the next `await` must end the lock's body.
+more step of work: `Grant.lost` must be true by then, and the next `await` must end the lock's body.
 """
 
 from __future__ import annotations
@@ -44,7 +44,7 @@ class WorkLog:
         self._write("ticks", tick.scheduled, tick.token)
 
     def _write_lock_event(self, what: str, grant: Grant) -> None:
-        now = now_ns()  # read first: if another process had the lock by then, `lost` must be true
+        now = now_ns()  # before `grant.lost`, which must be true if another process had the lock by this time
         self._write(what, grant.name, grant.token, now, grant.lost)
 
     def _write(self, *words: Any) -> None:

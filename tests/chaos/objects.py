@@ -26,7 +26,7 @@ def kind(key: int) -> Literal["register", "counter", "queue"]:
 
 
 def encode(name: str, key: int, action: list[Any]) -> bytes:
-    """Return the command "do `action` to the object `key`", for the call of this name."""
+    """Return the command "do `action` to the object `key`". `name` identifies the call that proposes it."""
     return json.dumps([name, key, *action]).encode()
 
 
@@ -105,7 +105,7 @@ class Objects(Counts):
         self._queues.update((key, collections.deque(queue)) for key, queue in queues.items())
 
     def _state(self) -> list[dict[int, Any]]:
-        # Leave out empty objects: a read creates them on this replica only.
+        # Leave out empty objects: a read adds one to the `defaultdict` of this replica only, so replicas would differ.
         queues = {key: list(queue) for key, queue in self._queues.items() if queue}
         counters = {key: value for key, value in self._counters.items() if value}
         return [self._registers, counters, queues]

@@ -23,15 +23,15 @@ KINDS = (
 )
 KINDS_PER_PHASE = 4
 LOCK_TTL_S = 2.0
-"""Short enough that a lock is lost while its node is frozen, blocked or cut off."""
+"""Short enough that a lock is lost while its node is frozen or cut off, or its event loop is blocked."""
 MEMBERSHIP_KINDS = ("replaced", "removed", "demoted")
 """Membership changes: a node is replaced, at once or after a while, or a voter is a learner for a while."""
 CLIENT_KINDS = ("client killed", "client closed", "client frozen", "client blocked", "client cut off")
 """Faults of clients. A client is cut off from one node after the other."""
 CLIENT_RESTART_S = 3.0
-"""The time that a client gets to restart. It would miss a fault that came earlier."""
+"""The time that a client gets to restart. Its next fault comes later, so that it hits a running process."""
 CERTIFICATES = ("peer-0", "peer-1", "peer-2", "client")
-"""Renewing all of these, one after the other, is one step. Replacing a CA takes three steps."""
+"""The certificates of a run. One step renews all of them, one after the other. Replacing a CA takes three steps."""
 RENEWAL = "certificate renewed"
 RENEWAL_PAUSE_S = 10.0
 """The pause between two steps. It is longer than any handshake, even a delayed one of a frozen process: no handshake
@@ -177,7 +177,7 @@ class _FaultGenerator:
             case "closed":
                 return Fault(at_s, kind, rng.uniform(0.0, 2.0), self._victims()[:1])
             case "frozen":
-                # A follower waits for up to twice the election timeout.
+                # Long enough for an election, which a follower starts after up to twice the election timeout.
                 return Fault(at_s, kind, rng.uniform(2.0, 6.0) * self._election_timeout_s, self._victims())
             case "blocked":
                 return Fault(at_s, kind, rng.uniform(1.0, 2.0) * LOCK_TTL_S, self._victims())

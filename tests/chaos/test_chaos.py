@@ -42,11 +42,11 @@ SECONDS = 40.0
 CA_ROTATION_STEPS = 3
 """The number of steps in which a CA is replaced."""
 MILD_SEED = "8053"
-"""A seed whose faults leave most of eight seconds for work: two kills of the leader, fsyncs of 20 ms, stalls and broken
-connections.
+"""A seed with mild faults, so that the cluster works for most of an eight-second run: two kills of the leader, fsyncs
+of 20 ms, stalls and broken connections.
 """
 A = "1.1"
-"""The incarnation whose history these tests write."""
+"""The incarnation (one run of a process, named "process.run") whose history these tests write."""
 
 
 @pytest.mark.parametrize(
@@ -68,7 +68,7 @@ def test_a_run_with_deliberately_buggy_callers_fails(tmp_path: pathlib.Path, bre
     assert f"again with: make chaos SECONDS=8 NODES=3 SEED={MILD_SEED}" in broken.stdout
 
 
-# The other checks
+# The checks other than linearizability
 
 
 def write_history(folder: pathlib.Path, *ends: str) -> None:

@@ -21,7 +21,7 @@ from processes import QUICK_ELECTIONS, Processes, reserved_addresses
 TOO_SLOW = 0.9
 """The fraction of time that the clock loses. By the holder's clock, a lease of one second then lasts for ten."""
 SLEWED = 0.6
-"""More than any NTP client slews a clock. By such a clock, a lease of one second would last for 2.5."""
+"""More than any NTP client slows a clock. If leases used the slowed clock, one of 1 s would last for 2.5 s."""
 
 
 class Holders(Processes):

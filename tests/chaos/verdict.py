@@ -34,7 +34,7 @@ def check_calls(
 ) -> tuple[collections.Counter[str], list[str]]:
     """Count the calls' outcomes, and return the counts with all contradictions to what one replica has applied.
 
-    `killed` are the incarnations (names of history files) whose last calls may have no end.
+    `killed` names the history files of processes that were killed. Their last calls may have no recorded end.
     """
     outcomes: collections.Counter[str] = collections.Counter()
     known, acknowledged, refused = Ledger(), Ledger(), Ledger()

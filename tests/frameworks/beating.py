@@ -1,4 +1,4 @@
-"""A Celery application whose beat records its process id five times a second."""
+"""A Celery application whose scheduler (`celery beat`) records its process id five times a second."""
 
 from __future__ import annotations
 

@@ -1,4 +1,4 @@
-"""A Django project on the cluster, to be served by `gunicorn --preload django_site:application`."""
+"""A Django project whose cache is an aioraft cluster. Serve it by `gunicorn --preload django_site:application`."""
 
 from __future__ import annotations
 

@@ -1,4 +1,4 @@
-"""Three machines with Patroni and PostgreSQL: each is a PID namespace with a disk of its own, and can lose both."""
+"""Three machines with Patroni and PostgreSQL: each is a PID namespace that can be killed, with a disk that can fail."""
 
 from __future__ import annotations
 
@@ -35,7 +35,9 @@ AS_NOBODY: Final = (
     *("unshare", "--user", f"--map-user={NOBODY.pw_uid}", f"--map-group={NOBODY.pw_gid}"),
     *("--pid", "--mount-proc", "--fork", "--kill-child"),
 )
-"""PostgreSQL refuses to run as root. In the PID namespace, all processes end when the first one does."""
+"""Runs a command as the user `nobody`, because PostgreSQL refuses to run as root. The command gets its own PID
+namespace, in which all processes end when the first one does.
+"""
 WITH_OTHER_PIDS: Final = ("--keep-caps", "sh", "-c", 'echo $0 >/proc/sys/kernel/ns_last_pid && exec "$@"')
 """Starts the namespace's PIDs at a given number. A killed PostgreSQL leaves lock files with its PID, and does not start
 while another process of its user has that PID. This is rare on a real machine, but every new namespace uses the same

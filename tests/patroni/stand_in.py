@@ -34,7 +34,8 @@ class KVStoreTTL:
         self._on_ready = on_ready
         self._copy: dict[str, Key] = {}
         self._store = Raft({"name": "tests", "scope": "tests", "patronictl": True, **section}, None)
-        # Patch `psutil` here, so that only the process of the acceptance tests is affected.
+        # Only the process that runs Patroni's acceptance tests calls this constructor. So `psutil` is patched here,
+        # and not at import, which would affect Patroni's own processes too.
         psutil.Popen.suspend, psutil.Popen.resume = signal_with_children("suspend"), signal_with_children("resume")
 
     @classmethod

@@ -151,7 +151,7 @@ def test_the_key_never_expires_before_the_demotion_with_any_delays(
 
 
 def test_a_late_answer_is_rejected() -> None:
-    """This process was paused between the request and its answer."""
+    """Patroni's process is paused between a renewal and its answer, for as long as the leader key lives."""
     with primary() as (world, patroni):
         cluster = patroni.store.get_cluster()
         apply = world._apply

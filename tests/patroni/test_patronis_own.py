@@ -35,7 +35,8 @@ FEATURES = (
 """All of Patroni's acceptance tests but those of Kubernetes and Citus."""
 IN_NETWORK_NAMESPACE = ("--keep-caps", "--net", "sh", "-c", 'ip link set lo up && "$@"; exit', "sh")
 """The tests use fixed ports. With a network namespace for each, `ARGS="-n 4 tests/patroni"` runs four at a time. The
-shell stays as the namespace's first process: without its `wait`, a killed PostgreSQL would look alive to Patroni.
+shell stays as the first process of the PID namespace, and reaps orphans. Otherwise a killed PostgreSQL would remain a
+zombie, and look alive to Patroni.
 """
 
 

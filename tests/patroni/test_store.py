@@ -18,7 +18,7 @@ from stores import make_store, stores, wait_for
 pytestmark = pytest.mark.timeout(10 * DEADLINE_S)
 
 TTL_S = 6
-"""Short, for quick tests. Patroni's configuration allows no less than 20."""
+"""The lifetime of the leader key. It is short, for quick tests: Patroni's configuration allows no less than 20."""
 
 
 def test_the_leaders_key(tmp_path: pathlib.Path) -> None:

@@ -6,7 +6,10 @@ import collections
 
 
 class Ledger:
-    """A set of commands, named "incarnation.number" by a process that counts them from 0 upwards."""
+    """A set of commands, each with a name of the form "incarnation.number".
+
+    An incarnation is one run of a node's process. Each incarnation numbers its commands from 0 upwards.
+    """
 
     def __init__(self) -> None:
         self._bits: collections.defaultdict[str, bytearray] = collections.defaultdict(bytearray)

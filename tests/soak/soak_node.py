@@ -1,4 +1,4 @@
-"""One replica of `soak.py`: a misbehaving application, with a light and steady load of calls of every outcome.
+"""One replica of `soak.py`: a misbehaving application with a light, steady load. Its calls end in every possible way.
 
 It is controlled with the protocol of `counting_node.py`.
 """

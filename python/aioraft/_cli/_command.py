@@ -351,7 +351,7 @@ def call_cluster(arguments: argparse.Namespace, call: Callable[[_core.AdminClien
         except AdminError as error:
             if error.kind not in ("unreachable", "turned-away") and (changes or error.kind != "lost"):
                 raise CommandError(str(error), exit_status_of_admin(error)) from error
-            # A "turned-away" message comes from the node itself, and lacks the node's address.
+            # "turned-away" means that the connection was refused in the handshake. That message lacks the address.
             failures.append(f"{address}: {error}" if error.kind == "turned-away" else str(error))
     raise CommandError("; ".join(failures), ExitStatus.UNREACHABLE)
 
@@ -507,7 +507,7 @@ async def connect_client(
 
 
 def add_group_argument(parser: argparse.ArgumentParser) -> None:
-    """Add `--group`, which applies a command to one group. The core's methods take its value as their `group`."""
+    """Add `--group`, which applies a command to one group. Pass its value as `group` to the calls of `_core`."""
     parser.add_argument(
         "--group", metavar="KIND/NAME", type=_parse_group, help="do it for this group, not for the cluster's own log"
     )

@@ -342,7 +342,10 @@ class _BackupObjects:
                     break
 
     def _create_target(self, name: str, versions: Any) -> None:
-        """Add the object `name` to `targets` if a ready-made class has exactly the commands that `versions` lists."""
+        """Add the object `name` to `targets` if it is of a ready-made class.
+
+        The class is recognised by its commands: it must have exactly those that `versions` lists.
+        """
         from aioraft.objects._caller import Methods
 
         for kind in ready_made_classes().values():
@@ -357,7 +360,7 @@ class _BackupObjects:
         if target is None:
             return
         schema = target._schema()
-        known = {"", *schema.fields, *schema.tables}  # the field "" is for what `save` returns
+        known = {"", *schema.fields, *schema.tables}  # the field "" holds the result of `Replicated.save`
         if not known >= {*fields, *tables}:
             del self.targets[name]
             return

@@ -197,7 +197,7 @@ def _member_lines(report: Report) -> Iterator[str]:
         yield f"{_format_members(membership['snapshot'])}, in the snapshot at entry {membership['snapshot']['index']}"
 
     if membership["members"]:
-        # A group does not need the identities of the members with which it began.
+        # A group does not need the identities of its first members, so a missing one is not shown as "not known yet".
         no_identity = "not known yet" if report["group"] is None else ""
         rows = (
             (
@@ -253,7 +253,7 @@ class StoredPeer(TypedDict):
     id: int
     identity: str
     boot: int
-    """The number of the peer's last start from which this node has accepted a connection."""
+    """How many times the peer had been started, as of its last connection that this node has accepted."""
     term: int
     """The highest term in the peer's messages."""
     voted_term: int
@@ -287,7 +287,7 @@ class StoredGroup(TypedDict):
     """None if the directory is so damaged that the name cannot be known."""
     name: str | None
     former: bool
-    """Whether this is an old copy: the group has moved to other nodes."""
+    """Whether this node's replica (its "copy") of the group is outdated, because the group has moved to other nodes."""
     first_index: int | None
     """The index of its first entry, or of the next one if its log is empty; None if the node has no copy of it."""
     last_index: int | None
@@ -316,7 +316,7 @@ class Entries(TypedDict):
     """The first entries of new leaders, which are empty."""
     membership: int
     coordination: int
-    """Commands about locks, timers, clients' sessions and the replicated time."""
+    """Commands about locks, timers and clients' sessions, and those that advance replicated time (the log's clock)."""
     unknown: int
     """Entries of a kind that this version does not know."""
 
@@ -365,7 +365,7 @@ class Membership(TypedDict):
     """The members of the cluster."""
 
     snapshot: StoredMembers | None
-    """The voters and learners as of the snapshot that the log names."""
+    """The voters and learners as of the snapshot that is in use: the one that the log refers to."""
     committed: StoredMembers | None
     """The voters and learners as of the last entry that is known here to be committed; None if a node could not start
     from this log."""
@@ -374,15 +374,15 @@ class Membership(TypedDict):
     retired: list[tuple[int, int]] | None
     """Ranges of ids that were removed, and are never used again: the first and the last id of each."""
     incarnation: int | None
-    """Counts recoveries in its upper 32 bits, and removals of members in the lower ones."""
+    """Counts recoveries (`aioraft recover`, `restore`) in its upper 32 bits, and removals of members in the rest."""
 
 
 class Session(TypedDict):
-    """Which commands of a node were applied."""
+    """Which commands of the node `origin` were applied, so that a command that it sends again is skipped."""
 
     origin: int
     boot: int
-    """The boot number of the node: which of its starts has sent these commands."""
+    """The boot number of the node's run that sent these commands. It grows each time that the node is started."""
     floor: int
     """Commands with a lower sequence number are skipped."""
     applied_ahead: int
@@ -402,7 +402,7 @@ class Snapshot(TypedDict):
     bytes: int
     """The present size of the file."""
     named: bool
-    """Whether the log refers to it: then this snapshot is in use. The next start removes most other files."""
+    """Whether the log refers to it: then this snapshot is in use. A starting node removes most other files."""
     problem: str | None
     """What is wrong with it; None if it is complete and every checksum is right."""
 
@@ -439,7 +439,7 @@ class Report(TypedDict):
     sessions: list[Session] | None
     """The sessions as of `membership.committed`."""
     timestamp_ns: int | None
-    """Replicated time as of `membership.committed`."""
+    """Replicated time, the clock that the leaders' timestamps in the log define, as of `membership.committed`."""
     snapshots: list[Snapshot]
     guard: Guard | None
 

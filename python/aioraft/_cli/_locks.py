@@ -62,7 +62,7 @@ _NOTE_MAX = 200
 
 _GRACE_TTL_FRACTION = 0.08
 """How long a command may take to end when its lock is lost, as a fraction of the lock's `ttl`. Then the command is
-killed, because another machine can get the lock `ttl / 10` seconds after the loss."""
+killed. The client treats the lock as lost `ttl / 10` seconds before another machine can get it."""
 
 
 def _add_lock_arguments(parser: argparse.ArgumentParser) -> None:
@@ -382,7 +382,8 @@ else:
 def end_with_parent() -> None:
     """On Linux, ask the kernel to send SIGTERM to this process when its parent ends for any reason.
 
-    The signal can come once for each thread of the parent, because Linux reparents this process to the next thread.
+    The signal can come once for each thread of the parent. Linux sends it when the thread that is this process's parent
+    ends, and then makes another of the parent's threads the parent.
     """
     if sys.platform == "linux":
         import ctypes  # no other command needs it
@@ -499,7 +500,7 @@ def _release(arguments: argparse.Namespace) -> ExitStatus:
         raise CommandError(
             f"{what} has {len(matching)} holders: say which one loses it, {token_hints}", ExitStatus.REFUSED
         )
-    holder = matching[0]  # holders that got it at the same time have the same token
+    holder = matching[0]  # several can match: a semaphore's holders share a token if one entry granted it to them
     call_cluster(
         arguments,
         lambda client, timeout: client.release(name, holder.token, arguments.with_others, timeout, arguments.group),
@@ -549,7 +550,8 @@ class ListedClient(TypedDict):
     idle_s: float | None
     """How long ago it sent its last command or query. Renewals of its locks do not count."""
     heard_s: float | None
-    """How long ago the client's session was last renewed, in replicated time; None from a node of an older version."""
+    """How long ago the client's session was last renewed, by the leaders' timestamps in the log (replicated time).
+    None from a node of an older version."""
 
 
 class _NodeClients(NamedTuple):

@@ -444,7 +444,7 @@ def _take_snapshot(arguments: argparse.Namespace) -> ExitStatus:
 
 
 def _groups_with_copy(client: _core.AdminClient, timeout: float) -> list[tuple[str, str]]:
-    """Return the groups of which the node has a copy."""
+    """Return the groups of which the node has a copy (a replica)."""
     try:
         return [(kind, name) for _, kind, name, _, copy in client.groups("", "", timeout) if copy is not None]
     except AdminError as error:

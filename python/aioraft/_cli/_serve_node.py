@@ -173,7 +173,8 @@ DRAIN_S = 5.0
 """How long requests in progress may take when the process is to end. Then the node closes, within its
 `close_timeout`."""
 _HAND_OVER_S = 2.0
-"""How long the process accepts new requests while it transfers leadership. `aclose` retries the transfer."""
+"""How long the process waits for a transfer of leadership, and meanwhile accepts new requests. If the node still leads
+after that, `Node.aclose` tries the transfer again."""
 _LAST_RESPONSES_S = 1.0
 """How long clients may take to read the last answers, after the node has closed."""
 
@@ -181,9 +182,9 @@ _log = logging.getLogger("aioraft.serve")
 
 
 def run(path: str | None, *, id: int | None, name: str | None) -> None:
-    """Run the node that the file and the environment describe, or the example, until a signal ends it.
+    """Run the node that the settings file at `path` and the environment describe, until a signal ends it.
 
-    Raises CommandError.
+    Without a file, the example settings are used, unless the environment lists members or seeds. Raises CommandError.
     """
     source = path or ("the environment" if lists_members_or_seeds(os.environ) else "the example")
     if not lists_members_or_seeds(os.environ) and any(variable.startswith(VARIABLE_PREFIX) for variable in os.environ):
@@ -198,7 +199,7 @@ def run(path: str | None, *, id: int | None, name: str | None) -> None:
             node = aioraft.Node[Never](**settings.node, objects=objects, metadata=metadata, config=settings.config)
     except aioraft.ConfigError as error:
         raise CommandError(f"{source}: {with_toml_names(error)}", ExitStatus.USAGE) from error
-    signal.signal(signal.SIGPIPE, signal.SIG_IGN)  # other commands end at a closed pipe; a server must not
+    signal.signal(signal.SIGPIPE, signal.SIG_IGN)  # SIGPIPE ends other `aioraft` commands, but must not end a server
     logging.basicConfig(level=settings.log.level.upper(), format="%(asctime)s %(levelname)s %(name)s: %(message)s")
     for warning in caught:
         _log.warning("%s: %s", source, with_toml_names(warning.message))
@@ -285,7 +286,8 @@ async def _http_server(node: aioraft.Node[Any], app: web.Application, http: Http
             "another address of this machine"
         ) from error
     host, port = listener.getsockname()[:2]
-    # aiohttp may wait for twice `shutdown_timeout`. The node closes earlier, so requests that wait for a majority end.
+    # At shutdown, aiohttp may wait for open requests for twice `shutdown_timeout`. The node is closed before that time
+    # is over. Closing fails the calls that still wait for a majority, so their requests get an answer.
     runner = web.AppRunner(app, access_log=None, shutdown_timeout=DRAIN_S + node.config.close_timeout)
     try:
         await runner.setup()
@@ -554,7 +556,8 @@ async def _call_method(
             raise web.HTTPBadRequest(text=f"{name} = {value}: it must be a number of seconds above 0")
     try:
         result = await call(**arguments, **options)
-    except TypeError as error:  # an exception inside a command is an ApplyError
+    except TypeError as error:
+        # The arguments were refused. If the command itself had raised a TypeError, it would arrive as an ApplyError.
         kind = web.HTTPConflict if _is_too_large(arguments) else web.HTTPBadRequest
         raise kind(text=str(error)) from None
     if hasattr(result, "_asdict"):  # a Job
@@ -563,7 +566,10 @@ async def _call_method(
 
 
 def _is_too_large(arguments: dict[str, Any]) -> bool:
-    """Return whether an argument has a number of more than 64 bits. The answer is 409, as if a counter overflowed."""
+    """Return whether an argument contains a number of more than 64 bits.
+
+    Such a request gets HTTP status 409, like one that would make a counter overflow.
+    """
     try:
         msgspec.msgpack.encode(arguments)
     except OverflowError:
@@ -584,7 +590,7 @@ def _encode_result(result: Any) -> bytes:
 
 
 def duration_arguments(signature: Signature) -> set[str]:
-    """Return the names of the arguments that are durations. In ready-made objects, these are the only floats."""
+    """Return the names of the arguments that are durations. In the built-in objects, every float is one."""
     types = {name: plain_types(hint) for name, hint in signature.hints.items()}
     return {name for name, taken in types.items() if float in taken and str not in taken}  # `Any` includes str
 

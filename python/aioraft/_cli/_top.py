@@ -111,7 +111,7 @@ class Poller:
         self._add(addresses)
 
     def nodes(self) -> list[PolledNode]:
-        """Return what is known of all nodes. Members that they name are polled from now on."""
+        """Return what is known of all nodes, and start polling any further members that their answers list."""
         nodes = list(self._nodes.values())
         answering = {node.answers[-1].status["id"] for node in nodes if node.answers and node.trouble is None}
         for node in nodes:
@@ -202,10 +202,10 @@ class Overview:
     trouble: str | None = None
     """Why nothing can be committed."""
     groups: int = 0
-    """How many groups there are beside the cluster's own log."""
+    """How many groups (further Raft logs on the same nodes) there are besides the cluster's own log."""
     groups_leaderless: int = 0
     groups_failed: dict[int, int] = dataclasses.field(default_factory=dict[int, int])
-    """For each node's id, the number of groups whose state has failed on that node."""
+    """For each node's id, the number of groups whose state machine has failed on that node."""
     rows: tuple[Row, ...]
 
 
@@ -293,7 +293,8 @@ def _row(
     if node is None:
         return _silent_member_row(member, nodes, most_current, now)
     status = node.answers[-1].status
-    # The nodes are asked at different moments, so an index of one cannot be compared with an index of another.
+    # The nodes are asked at different moments, so their indexes cannot be compared. Each of the two differences
+    # therefore comes from one answer: the leader's, or this node's.
     lag = max(_missing_entries(status["id"], most_current.status) or 0, status["commit"] - status["python_applied"])
     health: str = "ok"
     severity: Severity = "good"
@@ -374,7 +375,7 @@ def show(poller: Poller, *, once: bool) -> ExitStatus:
 
     Raises CommandError if no node answers at the start.
     """
-    from rich.console import Console  # comes with an extra
+    from rich.console import Console  # an optional dependency
     from rich.live import Live
 
     console = Console(highlight=False)
@@ -403,7 +404,7 @@ def _refresh(poller: Poller, history: History) -> Overview:
 
 
 def _why_silent(row: Row) -> str:
-    """Return why a node does not answer. The node's own messages lack its address."""
+    """Return why a node does not answer, with its address: a reason that the node itself gave lacks the address."""
     trouble = row.trouble or "it does not answer"
     return trouble if row.address in trouble else f"{row.address}: {trouble}"
 
@@ -462,7 +463,7 @@ def _lines(cluster: Overview, history: History, width: int) -> Iterator[Text]:
         if row.trouble is not None:
             who = row.address if row.id is None else f"node {row.id}"
             yield Text(f"{who}: {printable(row.trouble)}", style=_STYLES[row.severity])
-    if len(history.leaders) > 1:  # it is not known when the first one began to lead
+    if len(history.leaders) > 1:  # only after a change: it is not known when the first leader began to lead
         yield Text("leaders: " + ", ".join(f"node {it} from {at}" for it, _, at in reversed(history.leaders)))
 
 

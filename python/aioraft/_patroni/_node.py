@@ -1,7 +1,7 @@
-"""This machine's node of the Raft cluster for Patroni: its replicated `Keys`, its `Settings`, its program, and
-`NodeSupervisor`, which runs the program.
+"""This machine's node of the Raft cluster for Patroni: its replicated `Keys`, its `Settings`, and `NodeSupervisor`,
+which runs the node in a child process.
 
-The program is this module, in a process of its own: a node whose disk was full, or failed, can continue only in a new
+The child process runs this module as a program. A node whose disk was full, or failed, can continue only in a new
 process, and Patroni must not restart for that, since it would stop PostgreSQL. `NodeSupervisor` is in Patroni's
 process, and restarts the node's process when it ends. The node's process reads its settings from standard input, and
 ends when that pipe is closed.
@@ -105,7 +105,7 @@ class Keys(Dict[Key]):
     def renew(self, key: str, name: str, ttl: float) -> bool:
         """Let `name` keep a lock for `ttl` seconds from now; return whether it still has it.
 
-        If the lock has expired, `name` gets it again, unless another member has held it since: that member may have
+        If the lock has expired, `name` gets it again, unless another holder has had it since: that holder may have
         changed what the lock protects.
         """
         found = self._items.get(key)
@@ -135,7 +135,7 @@ class Settings:
 
     @classmethod
     def read(cls, section: Mapping[str, Any]) -> Self:
-        """Read the section `raft:`. Raises `ConfigError`."""
+        """Read the section `raft:` of Patroni's configuration. Raises `ConfigError`."""
         own = section.get("self_addr") or None
         partners: str | list[str] = section.get("partner_addrs") or []
         named = {*([partners] if isinstance(partners, str) else partners), *([own] if own else [])}
@@ -276,8 +276,8 @@ async def _run_node(node: aioraft.Node[Never]) -> None:
 
 
 def main() -> None:
-    # A supervisor sends its signal to all processes of a service at once. Ignore it: Patroni still needs the node
-    # to release its lock.
+    # A service manager such as systemd signals all processes of a service at once. Ignore the signal: Patroni cannot
+    # release its leader lock without the node.
     signal.signal(signal.SIGTERM, signal.SIG_IGN)
     signal.signal(signal.SIGINT, signal.SIG_IGN)
     logging.basicConfig(level=logging.INFO, format="%(asctime)s %(levelname)s: %(message)s")

@@ -5,8 +5,8 @@ writes only while the key `leader` contains the member's name, and:
 
 1. Only `Keys.take` and `Keys.renew` give the key to a member. Each reads and writes it in one command, so it contains
    one name at a time.
-2. The key expires `ttl` seconds after the last renewal was applied, in replicated time, which stops while there is no
-   majority. So it may expire later than its holder expects, never sooner.
+2. The key expires `ttl` seconds after the last renewal was applied. The time comes from the timestamps in the Raft log,
+   and stops while there is no majority. So the key may expire later than its holder expects, never sooner.
 3. So the holder has the key for `ttl` seconds from when it *sent* the last successful renewal, however late the answer
    came. `_DEMOTION_S` before this time is over, Patroni's loop stops waiting in this module: each call (`_call`) times
    out, and the sleep between cycles (`watch`) ends.
@@ -272,7 +272,8 @@ class Raft(AbstractDCS):  # type: ignore[misc]  # Patroni has no types
 
     def watch(self, leader_version: int | None, timeout: float) -> bool:
         """Sleep until something happens to which Patroni must react, for `timeout` seconds at most."""
-        # Wake up by `_held_until`: if PostgreSQL did not answer, the previous cycle has not renewed the key.
+        # Wake up no later than `_held_until`. That time can be near, because a cycle in which PostgreSQL does not
+        # answer does not renew the key.
         left_s = max(0.0, self._held_until - steady())
         try:
             return bool(super().watch(leader_version, min(timeout, left_s)))
@@ -297,7 +298,8 @@ class Raft(AbstractDCS):  # type: ignore[misc]  # Patroni has no types
         """Return the values whose change starts Patroni's next cycle early."""
         paths = [self.leader_path, self.config_path]
         leader = known.get(self.leader_path)
-        if leader is not None and leader.value != self._name:  # replicas run their cycle after the leader's
+        # The primary writes these keys in its cycle, so a standby runs its own cycle right after that.
+        if leader is not None and leader.value != self._name:
             paths += [self.status_path, self.leader_optime_path]
         return {path: known[path].value for path in paths if path in known}
 

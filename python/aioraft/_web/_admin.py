@@ -1,17 +1,17 @@
 """`Admin`: the admin application, which `aioraft.aiohttp.admin` and `aioraft.asgi.admin` connect to web servers. It
 turns a `Request` into an `Answer`.
 
-Requests that change the leader or the members, or take a snapshot, need the token. It is in a header that no browser
-adds by itself, and no cookie replaces it. So a page of another site, open in the same browser, cannot make such
-requests.
+*Commands* are the requests that change the leader or the members, or take a snapshot. They need the secret `token` of
+`Admin`. It is sent in a header that no browser adds by itself, and is not accepted in a cookie. So a page of another
+site, open in the same browser, cannot send commands.
 
 `Recorder` keeps the last 15 minutes of the node's state, so a dashboard that is opened after a failure shows what led
 to it.
 
-`refusal_for` is the answer if a handler does not catch an error of aioraft. Its status gives the outcome of the failed
-call. 503 means that the call has changed nothing, and a later attempt may succeed. 504 means that it may have changed
-something, or may still do so. The text goes to the web application's clients, so it names no node and no address. Only
-the error itself, which is logged, names them.
+`refusal_for` turns an error of aioraft that a handler of the web application has not caught into an HTTP answer. The
+status gives the outcome of the failed call. 503 means that the call has changed nothing, and a later attempt may
+succeed. 504 means that it may have changed something, or may still do so. The text goes to the web application's
+clients, so it names no node and no address. Only the error itself, which is logged, names them.
 """
 
 from __future__ import annotations
@@ -290,7 +290,7 @@ _SHOWN_MAX: Final = 100
 
 
 async def answer_locks(node: Calls[Any], search: str) -> Answer:
-    """Return the holders with `search` in the name, the kind or the note, and how many there are."""
+    """Return the lock holders with `search` in their `kind`, `name`, `who` or `note`, and how many there are."""
     try:
         held = await node.locks(limit=_SEARCHED_MAX)
     except RaftError as error:
@@ -375,7 +375,8 @@ def answer_page(mount: str, nodes: Iterable[str]) -> Answer:
 
 def _as_source(url: str) -> str:
     """Return the source expression with which a Content-Security-Policy permits requests to the origin `url`."""
-    # The policy's grammar has no IPv6 addresses, and browsers ignore them. Only the scheme permits such an origin.
+    # The policy's grammar has no IPv6 addresses, and browsers ignore them. So such an origin can be permitted only
+    # by permitting its whole scheme, such as "http:".
     scheme, _, host = url.partition("//")
     return scheme if host.startswith("[") else url
 
@@ -606,7 +607,8 @@ def _encode_event(data: dict[str, Any]) -> bytes:
     return b"data: " + json.dumps(data, separators=(",", ":")).encode() + b"\n\n"
 
 
-# By default load balancers and Kubernetes wait a second for a probe: the reason should arrive within that time.
+# By default load balancers and Kubernetes wait a second for a probe. `readyz` should answer within that time, also
+# when it has to say why the node is not ready.
 _READY_TIMEOUT_S: Final = 0.5
 _HOLDERS_MAX: Final = 100
 """The maximum number of lock holders in the state that is sent to the dashboard every second."""

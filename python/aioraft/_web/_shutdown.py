@@ -185,6 +185,10 @@ def handle_signals_first(node: Calls[Any], linger: float = 0.0) -> Callable[[], 
 
 
 def _is_listening(server: object) -> bool:
-    """Whether uvicorn still listens. At `--limit-max-requests` it stops without a signal, but waits for `/events`."""
+    """Whether uvicorn still listens.
+
+    At `--limit-max-requests`, uvicorn stops listening without a signal, and waits for all open requests. So the
+    streams of `/events` must end then too.
+    """
     sockets: list[asyncio.Server] = getattr(server, "servers", [])
     return not sockets or any(one.is_serving() for one in sockets)

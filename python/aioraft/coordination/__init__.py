@@ -2,9 +2,9 @@
 
 `DistributedLock` and `LeaderElection` are classes for frameworks that take locks and elections as plug-ins.
 
-Inside, `aioraft._calls` has the methods above. `_lock` has locks, semaphores and elections, `_timer` the timers, and
-`_drop_in` the plug-in classes. All are built on `_holders`, which acquires and renews locks, and times their leases
-with `_clock`.
+Those methods of `Node` are defined in `aioraft._calls`. In this package, `_lock` has locks, semaphores and elections,
+`_timer` the timers, and `_drop_in` the plug-in classes. All are built on `_holders`, which acquires and renews locks,
+and times their leases with `_clock`.
 """
 
 from ._drop_in import DistributedLock, LeaderElection, LeadershipChecker, LeaderTask

@@ -1,17 +1,19 @@
-"""Who holds which lock: `Claims`, the locks that this node holds or waits for, and how long it may rely on them;
-`LockHolder`, a row of the cluster's table.
+"""Who holds which lock. `Claims` tracks the locks that this node holds or waits for, and how long it may rely on them.
+`LockHolder` is a row of the cluster's table of locks.
 
 The table of locks is replicated state. A *claim* in it is a lock that a node holds or waits for. The leader stamps each
-`acquire` and `renew` with replicated time. A claim expires when its time to live (`ttl`) has passed since the last such
-command of its node. It can end earlier if the node's process has exited (rule L3 in docs/internals.md).
+`acquire` and `renew` with the time. These timestamps in the log are *replicated time*: all replicas see the same ones.
+A claim expires when its time to live (`ttl`) has passed since the last such command of its node. It can end earlier if
+the node's process has exited (rule L3 in docs/internals.md).
 
 The node does not know the leader's timestamp. It measures on its own clock, from *before* it sent the last applied
 command. The *lease* is the `ttl` minus two margins: one for clock drift, and one in which the cancelled *body* (the
 code inside the lock's `async with`) can end. So, while its event loop runs, the node treats a lock as lost before
 another node can get it (rule L1).
 
-If a virtual machine is suspended or moved, its clock may stop, too. Once the node has caught up with the log, the table
-shows the loss. So the node also watches the table for each lock that it still holds after a renewal.
+If a virtual machine is suspended or moved, its clock may stop, too. The lease then seems to last, although the claim
+has expired. The table shows that once the node has caught up with the log. So the node also watches the table for each
+lock that it still holds after a renewal.
 
 A process may hold tens of thousands of locks. So `Claims` iterates over all of them only if each one is affected,
 and spreads that work over iterations of the event loop (`JobQueue`).
@@ -70,7 +72,8 @@ __all__ = [
 
 _log = logging.getLogger("aioraft.locks")
 
-# The longest pause between two checks of the clock: timers of the event loop stop while the machine sleeps.
+# The longest pause between two checks of the leases. One timer for the end of a lease would fire too late, because
+# timers of the event loop stop while the machine sleeps.
 _CHECK_INTERVAL_S: Final = 0.25
 _CHECKS_PER_TTL: Final = 20
 # The expected delay of this event loop (`_delay_s`) decays by this factor at each check: to half in ten seconds.
@@ -86,7 +89,7 @@ _RENEWAL_SHARE_WINDOW_S: Final = 0.01
 _HOLDERS_SHOWN_MAX: Final = 3
 _HOLDERS_TIMEOUT_S: Final = 0.25
 
-# The largest error of a clock's speed. `_clock.steady` is not slewed, and quartz clocks are more exact than this.
+# The largest error of a clock's speed. NTP does not slew `_clock.steady`, and quartz clocks are more exact than this.
 _CLOCK_DRIFT_MAX: Final = 0.002
 # The fraction at the end of `ttl` in which the cancelled body can end, before another node can hold the lock.
 _GRACE_FRACTION: Final = 0.1
@@ -156,7 +159,7 @@ class Leases:
 
 
 class Claim:
-    """A node's request for a lock. It waits in line until it gets a token, and then holds the lock."""
+    """A node's request for a lock. It waits in line until it gets a fencing token, and then holds the lock."""
 
     def __init__(self, claims: Claims, what: str, number: int, ttl: float, note: str) -> None:
         """`what` names the lock in messages, and `note` its holder; `ttl` is in seconds."""
@@ -177,7 +180,8 @@ class Claim:
         self.releasing: asyncio.Future[None] | None = None
         """The future of the `release` command, once that was sent."""
         self.is_idle = False
-        """Whether no body runs under this claim. Its loss is then neither logged nor counted in the metrics."""
+        """Whether no body runs under this claim, as between the ticks of a timer. A loss of the claim is then neither
+        logged nor counted in the metrics."""
         self.cause = ""
         """Text for the end of an error message, if a blocked event loop has caused the loss; otherwise empty."""
         self._is_lost = False
@@ -247,7 +251,7 @@ class Claims:
     """All claims of one node: acquires them, renews them together, and detects lost ones."""
 
     def __init__(self, core: Core, table: Table, answer_timeout: float | None, session_ttl: float = math.inf) -> None:
-        """`answer_timeout`, in seconds, limits calls that do not wait in line.
+        """`answer_timeout`, in seconds, limits how long `acquire` with `timeout=0` waits for the cluster's answer.
 
         The claims of a client end with its session, which expires after `session_ttl` without contact to the cluster.
         """
@@ -331,7 +335,8 @@ class Claims:
             required_s = max(claim.ttl * _INITIAL_LEASE_FRACTION, min(self._delay_s, claim.ttl / 2))
             while not token or claim.seconds_left() <= required_s:
                 if token:
-                    # The claim may have expired meanwhile. A renewal extends every claim that is still in the table.
+                    # Too little of the lease is left, so renew it. The claim may have expired before the renewal: then
+                    # `wait_granted` raises `LockLostError`.
                     await self._next_renewal()
                     self._add_to_lease(claim)
                     required_s /= 2
@@ -474,7 +479,8 @@ class Claims:
             self._empty.clear()
             self._add_to_lease(claim)
             if claim.lease is not None and _clock.steady() > claim.requested_at + claim.lease.length_s:
-                # The claim may have expired before the newest renewal, whose answer can overtake this one.
+                # This answer took longer than a lease. The lease may count from a later renewal, whose answer came
+                # first, but the claim may have expired before that renewal. So the claim gets no lease yet.
                 self._leases.leave(claim.lease, claim)
                 claim.lease = None
         if not outcome.done():
@@ -487,7 +493,7 @@ class Claims:
         try:
             claim.releasing = self.table.release(claim.number)
         except RaftError:
-            return None  # the node has ended: its claims expire, unless its exit or its next start ends them
+            return None  # the node has ended: its claims expire, or end when its process exits or it restarts
         claim.releasing.add_done_callback(_is_applied)
         return claim.releasing
 
@@ -529,7 +535,7 @@ class Claims:
         self._checked_ttl = shortest_ttl
         pause_s = min(_CHECK_INTERVAL_S, shortest_ttl / _CHECKS_PER_TTL)
         self._check_at = now + pause_s
-        # An empty context: `_check` logs the losses of all locks, so it must not inherit that of one lock's task.
+        # `_check` logs the losses of all locks, so it must not inherit the context variables of one lock's task.
         self._next_check = self.loop.call_later(pause_s, self._check, context=contextvars.Context())
 
     def _renewal_due_at(self, shortest_ttl: float) -> float:
@@ -585,7 +591,10 @@ class Claims:
             self._losses.add(_loss_jobs(lease))
 
     def _watch_node(self, change: asyncio.Future[None] | None = None) -> None:
-        """Mark all locks as lost when the node ends, because its next start can release them before they expire."""
+        """Mark all locks as lost when the node ends, because a restart of the node can release them before they expire.
+
+        This waits for one change of the leadership after another, only because that wait fails when the node ends.
+        """
         if change is None or _is_applied(change):
             with contextlib.suppress(RaftError):
                 self._core.wait_leadership(self._core.leadership[0]).add_done_callback(self._watch_node)

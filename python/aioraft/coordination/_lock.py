@@ -49,8 +49,8 @@ class Grant:
     def lost(self) -> bool:
         """Whether the lock was lost while the body ran.
 
-        It is read from a clock, and so is correct in other threads, and while the event loop is blocked. Work that
-        cannot be cancelled must check it regularly.
+        This compares the lock's lease with the clock, so it is correct in other threads, and while the event loop is
+        blocked. Work that cannot be cancelled must check it regularly.
         """
         return self._claim.is_lost
 
@@ -79,8 +79,8 @@ class Grant:
 class Lock:
     """A lock, which one node holds at a time, or a semaphore with several permits. Made by `Node.lock` and `semaphore`.
 
-    It can be entered again, and by several tasks at once; each waits for its own turn. It is not reentrant: a task that
-    enters a lock that it already holds waits for itself.
+    The object can be reused, also by several tasks at once; each waits for its own turn. It is not reentrant: a task
+    that enters a lock that it already holds waits for itself.
 
     Code that calls `__aenter__` and `__aexit__` itself gets a CancelledError that names the lock when the lock is lost.
     `__aexit__` then raises `LockLostError`.

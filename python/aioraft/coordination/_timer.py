@@ -41,7 +41,7 @@ class Schedule(Protocol):
     kind: str
     """Part of the lock's name, so that timers with one name and different kinds of time are independent."""
     is_replicated: bool
-    """Whether it follows replicated time; otherwise the wall clock."""
+    """Whether it follows replicated time (the timestamps that leaders write into the log); otherwise the wall clock."""
     ticks_at_once: bool
     """Whether the timer ticks as soon as it begins; otherwise it waits for the next scheduled time."""
 
@@ -133,11 +133,11 @@ _AHEAD_MAX_NS: Final = 60 * _SECOND_NS
 
 
 class _Record:
-    """The last tick that was claimed under one name. In the cluster's table it only grows (rule L2 in
-    docs/internals.md).
+    """The time of the last tick that was claimed under one lock name. The cluster accepts only later ticks under that
+    name (rule L2 in docs/internals.md).
 
-    If the wall clock is set back, the timer continues in a new record until the clock has reached that last
-    tick again. Ticks that have run already must not run again. So each tick of the new record carries a number,
+    If the wall clock is set back, the timer therefore continues in a new record, under another name, until the clock
+    has reached that last tick again. Ticks that have run must not run again. So each new tick carries a number,
     `covered_s`: all ticks in that many seconds before the former record's last tick have run. The number is stored in
     the nanoseconds of the tick's time, which are otherwise 0, because `cron` ticks at whole seconds.
     """
@@ -152,12 +152,12 @@ class _Record:
 class Tick:
     """A tick that only this node has claimed. The work is the body of its `async with`.
 
-    The body is cancelled when the node loses the lock behind the timer. The `async with` catches this cancellation,
-    and raises nothing: the code after it continues, and the node waits for its turn again. Other cancellations are
-    not caught.
+    Each timer has a lock, and only its holder gets ticks. The body is cancelled when the node loses that lock. The
+    `async with` catches this cancellation, and raises nothing: the code after it continues, and the node waits for its
+    turn again. Other cancellations are not caught.
 
     The tick is done when the body has ended, even with an exception. If the node dies, is cancelled or loses the lock
-    before that, `missed="run"` has another node run the tick again, with the same token.
+    before that, and the timer has `missed="run"`, another node runs the tick again, with the same token.
     """
 
     def __init__(self, timer: Timer, claim: Claim, at: int, token: int, scheduled: int) -> None:
@@ -171,8 +171,8 @@ class Tick:
 
     @property
     def scheduled(self) -> float:
-        """When the tick was due, in seconds: for `every` in replicated time, like `Entry.timestamp`; for `cron` in Unix
-        time.
+        """When the tick was due, in seconds: for `every` by the timestamps in the log, like `Entry.timestamp`; for
+        `cron` in Unix time.
         """
         return self._scheduled / 1e9
 
@@ -207,7 +207,7 @@ class Tick:
 
 @paced_calls
 class Timer(AsyncIterator[Tick]):
-    """Iterates over the ticks that this node claims. Made by `Node.every` and `Node.cron`, on every node alike.
+    """Iterates over the ticks that this node claims. Each node makes the same timer by `Node.every` or `Node.cron`.
 
     The holder of the lock behind the timer gets all ticks, as long as it asks for the next one. The other nodes wait,
     and one of them takes over when the holder stops iterating. The iteration ends when the node is closed, and raises
@@ -384,7 +384,7 @@ class Timer(AsyncIterator[Tick]):
         return None
 
     def _record_run(self, due: int) -> None:
-        """Record the tick since which this node has run every tick, without a jump of the wall clock."""
+        """Remember the first tick of this node's unbroken series of ticks. A forward jump of the wall clock ends it."""
         epoch = self._time() - steady_ns()
         first = (
             due
@@ -412,7 +412,7 @@ class Timer(AsyncIterator[Tick]):
             claim.is_idle = True
         continues = False
         try:
-            # After a loss, the tick belongs to the next node, which may be working on it by now.
+            # If the lock is lost, the tick belongs to the next node, which may be working on it by now.
             if not claim.is_lost and (kind is None or issubclass(kind, Exception)):
                 with contextlib.suppress(TimeoutError, RaftError):
                     async with asyncio.timeout(claim.seconds_left()):
@@ -447,7 +447,7 @@ class Timer(AsyncIterator[Tick]):
             )
 
     def _release_idle(self) -> None:
-        """Release the lock while no body runs, which does not count as a loss."""
+        """Release the lock between two ticks. No body runs then, so the lock is not counted as lost."""
         self._unbroken_run = None
         while self._records:
             self._records.pop().claim.give_up()

@@ -6,12 +6,13 @@ async with aioraft.Node(..., objects={"stock": stock}):
     await stock.put("bolt", 5)
 ```
 
-Needs the extra `objects`. docs/objects.md has the guarantees, and says how a class may change later.
+Needs `pip install 'aioraft[objects]'`. docs/objects.md has the guarantees, and says how a class may change later.
 
 Inside, `_objects` applies log entries: it finds the command that an entry names, and decodes the arguments (`_values`)
 by the types that the class declares (`_replicated`). It also takes and restores snapshots. `_caller` proposes a node's
-commands, each in its newest version that every voter knows. `_remote` sends a client's commands. `_ready_made` and
-`_queue` have the ready-made objects, and `_waiting` has `Waiters`, `Deadlines` and `Watch`.
+commands. If a command has several versions, it proposes the newest one that every voter knows. `_remote` sends a
+client's commands. `_ready_made` and `_queue` have the ready-made objects, and `_waiting` has `Waiters`, `Deadlines` and
+`Watch`.
 """
 
 from ._objects import Objects, ObjectsMismatch

@@ -112,8 +112,8 @@ class KnownCommands:
         return encoder()({"node": node, "knows": self._own, "new": self.initial_fields.fields, "asks": asks})
 
     def encode_report(self, node: int, report: bytes) -> bytes:
-        """Return a note that carries a report of `StateComparison`. It lists the commands too, because older builds
-        expect them in every note.
+        """Return a note that carries a report: the digests by which `StateComparison` compares the nodes' states. The
+        note lists the commands too, because older builds expect them in every note.
         """
         return encoder()({"node": node, "knows": self._own, "new": {}, "asks": False, "state": report})
 
@@ -154,7 +154,7 @@ CHECK_AGAIN_S: Final = 0.5
 """How often a command that waits for notes checks which voters are connected."""
 
 _UNREACHABLE_INDEX: Final = 2**64 - 1
-"""An index that no log reaches."""
+"""An index that no log reaches. So a wait for it ends only when the node ends, with the node's error."""
 
 
 class Caller:
@@ -200,7 +200,7 @@ class Caller:
                 seconds = await wait_for_room(core, seconds)
             return await core.propose_in_task(data, seconds, OBJECT)
         except Exception:
-            await pause_after_failures()  # `paced_call` does this too, but adds a coroutine to each call
+            await pause_after_failures()  # inlined, because `@paced_call` would add a coroutine to each call
             raise
 
     @paced_call
@@ -264,7 +264,9 @@ class Caller:
                                 return method.encode(args, kwargs)
                     self._request_notes(voters)
                     with contextlib.suppress(TimeoutError):
-                        async with asyncio.timeout(CHECK_AGAIN_S):  # a lost connection adds no log entry
+                        # Wait for the next entry, which may be a note. The wait is limited, because `_voters` can also
+                        # change without an entry, when a connection is lost.
+                        async with asyncio.timeout(CHECK_AGAIN_S):
                             await self._core.wait_applied(self._core.applied)
         except TimeoutError as error:
             raise not_sent_error(newest.signature.what, self._explain_wait(newest.version, lacking)) from error
@@ -316,9 +318,10 @@ class Caller:
     def _voters(self) -> list[int]:
         """Return the voters that must know a command before it is sent.
 
-        Groups are created at any time, also while a node is down. So a group's commands do not wait for a node that is
-        not connected and has written no note into the group's log. If that node returns with an older build that does
-        not know a command, its copy of the group stops, until the node runs the newer build.
+        Further Raft groups (`Node.groups`) are created at any time, also while a node is down. So a group's commands do
+        not wait for a node that is not connected and has written no note into the group's log. If that node returns
+        with an older build that does not know a command, its replica of the group stops, until the node runs the newer
+        build.
         """
         voters = [node_id for node_id, member in self._node.members().items() if member.votes]
         unreachable = self._node._unreachable_nodes()

@@ -79,7 +79,7 @@ class Answers:
         return self._targets[name]
 
     def _admits_all(self, entries: list[bytes], caller: Caller) -> bool:
-        """Return whether every voter can apply entries with this data: see `AdmissionBatcher`."""
+        """Return whether every voter can apply all these commands, which a client's `AdmissionBatcher` has sent."""
         methods = set[Method]()
         for data in entries:
             beginning, arguments = split_header(data)
@@ -128,7 +128,7 @@ def _unknown_method_error(target: Replicated, method: str) -> ConfigError:
 
 
 _ALARM_MAX_S: Final = 9e9
-"""The latest time of an alarm, some 285 years: the core counts nanoseconds in 64 bits."""
+"""The latest time at which an object's `wake` can be due, some 285 years: the core counts nanoseconds in 64 bits."""
 
 _log = logging.getLogger("aioraft.objects")
 
@@ -175,11 +175,11 @@ class Objects(StateMachine[Any]):
         self._alarm: float | None = None
         self._too_long: set[str] = set()  # fields that are too long to be compared
         self._due = 0.0
-        """The replicated time of the next call of `wake` or the next comparison of the state, whichever is earlier.
-        `_run_due` runs before the first entry whose timestamp has reached this time."""
+        """When an object's `wake` or the comparison of the state is next due, whichever is earlier. This is replicated
+        time: `_run_due` runs before the first entry whose timestamp has reached it."""
         for name, target in self.targets.items():
             target._home, target._name = self, name
-            object.__setattr__(target, "_checked", target._schema().checked)  # now with the type parameters
+            object.__setattr__(target, "_checked", target._schema().checked)  # `__new__` lacked the type parameters
             for table, hint in target._schema().tables.items():
                 getattr(target, table)._attach(self, hint)
         self._methods = Methods(self.targets)
@@ -418,7 +418,9 @@ class SnapshotCodec:
         if callable(snapshot) and not _is(snapshot, Iterable):
             return lambda: chain(objects, _machine_chunks(snapshot()))
         machine = _machine_chunks(snapshot)
-        first_chunks = list(islice(machine, 2))  # a generator captures the state before its first chunk
+        # A generator copies the state before its first `yield`, so that part must run now, before the next entry. The
+        # first of these two chunks is only the marker from `_machine_chunks`.
+        first_chunks = list(islice(machine, 2))
         return chain(objects, first_chunks, machine)
 
     def restore(self, data: Any, *, is_new: bool) -> tuple[Entry | None, dict[str, Any]]:
@@ -540,8 +542,9 @@ def digests_of(
     """Return a digest of each field and table, by the names of the object and the attribute, and the digest of the
     state machine `own`, if it has one.
 
-    `logged` has the fields whose initial values are in the log: others may still differ between nodes. Fields in
-    `too_long` are left out, and so is what `Replicated.save` returns, since it may contain sets.
+    Only the fields in `logged` are compared: their initial values are in the log (`InitialFields`), while others may
+    still differ between nodes. Fields in `too_long` are left out. So is what `Replicated.save` returns, since it may
+    contain sets, whose order differs between processes.
     """
     digests: dict[str, tuple[int, ...]] = {}
     for name, target in targets.items():
@@ -632,7 +635,9 @@ class InitialFields:
         """All initial values from the log, including those of objects and fields that this build does not have."""
 
     def receive(self, logged: Mapping[str, Fields]) -> None:
-        """Take the initial values from a node's note (see `_caller`), for the fields that no earlier note had.
+        """Take the initial values from a node's note, for the fields that no earlier note had.
+
+        A note is the entry in which a node lists the commands that its build knows (see `_caller`).
 
         No command has used these fields yet: a command waits for the notes of the voters, and a note that lists a
         command also has the fields that the command uses.

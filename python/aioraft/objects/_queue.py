@@ -57,8 +57,8 @@ class Queue(Replicated, Generic[T]):
     _maxsize: int
     _attempts_max: int
     _is_counting: bool = False
-    """Whether attempts are counted. Version 2 of `take` sets this, because by then every voter runs a build that counts
-    them."""
+    """Whether attempts are counted. Older builds do not count them, and all replicas must agree. So counting begins
+    with the first `take` of version 2, which is proposed only once every voter knows that version."""
     _ready: Local[list[tuple[int, int]]]
     """A heap of the items that can be taken, each as (-priority, number)."""
     _deadlines: Local[Deadlines[int]]
@@ -237,7 +237,7 @@ class Queue(Replicated, Generic[T]):
         return not 0 < self._maxsize <= len(self._items)
 
     async def _until(self, condition: str, waiters: Waiters, seconds: float | None, otherwise: str) -> None:
-        """Wait until the query `condition` returns true. A node runs it on its own copy, and a client asks its node."""
+        """Wait until the query `condition` returns true. A node runs it on its replica, and a client asks its node."""
         remote, limit = self._home.remote, asyncio.timeout(seconds)
         if remote is not None and seconds == 0:  # ask once: a deadline of 0 would pass before the node answers
             if not await getattr(self, condition)():

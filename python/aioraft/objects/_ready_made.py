@@ -88,7 +88,7 @@ class Dict(Replicated, Generic[V]):
 
     _items: Table[str, V]
     _ends: Table[str, float]
-    """The replicated time at which a key expires, for keys that do."""
+    """When each key with a `ttl` expires, in replicated time (as in `Entry.timestamp`)."""
     _deadlines: Local[Deadlines[str]]
     _changes: Local[Changes[V]]
     _order: Local[_KeyIndex]

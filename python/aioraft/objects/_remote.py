@@ -181,8 +181,8 @@ class Remote:
         parts = (
             [candidates] if sum(map(len, calls.values())) <= _QUESTION_BYTES_MAX else [[call] for call in candidates]
         )
-        # Poll on a timer, too: a group does not wait for a disconnected voter that has never reported its commands, and
-        # a disconnection adds no log entry.
+        # Poll on a timer, too, because the answer can change without a new log entry. In a group of `Node.groups`, a
+        # voter that has never reported which commands it knows stops counting once it is disconnected.
         polls = [
             (Poll(self, CHECK_AGAIN_S), encode_admission_question(newest.target._name, newest.command, part))
             for part in parts

@@ -123,7 +123,7 @@ class Unattached:
         self.unfinished: set[asyncio.Task[None]] = set()
 
     def move_alarm(self) -> None:
-        """Do nothing: without a node there is no replicated time."""
+        """Do nothing: `wake` is timed by the timestamps in a node's log, and this object has no node yet."""
 
     def refusal(self, what: str) -> RaftError:
         return NodeClosedError(
@@ -242,8 +242,8 @@ class Replicated:
 
     @property
     def now(self) -> float:
-        """Replicated time in seconds, which inside a command is the same on every node. Only differences mean
-        anything.
+        """Replicated time in seconds: the timestamp that the leader gave `entry`. So inside a command it is the same on
+        every node. Only differences mean anything.
         """
         return self.entry.timestamp
 
@@ -252,8 +252,8 @@ class Replicated:
         before; None cancels it.
 
         Call this in commands, `wake` and `load` only. Replicated time advances even when there are no commands. Choose
-        the time in a command, and let `load` only set that same time again. In a rolling upgrade each node loads a new
-        object at a different entry, so a time that `load` chose would differ between the nodes.
+        the time in a command, and let `load` only set that same time again. If a rolling upgrade adds an object, each
+        node calls its `load` at a different entry, so a time that `load` computed from `now` would differ between them.
         """
         if self._home.is_frozen:
             raise frozen_state_error(f"the time of {type(self).__name__}.wake")
@@ -587,7 +587,7 @@ class Signature:
         args = self._bind_arguments(args, kwargs) if rest is None else args + rest
         try:
             data = self._write(args)
-            self.decode(data)  # as every node will
+            self.decode(data)  # check now that the nodes will be able to decode it
         except Exception as error:
             raise TypeError(f"{self.what}: {self._with_argument_name(str(error))}; nothing was sent") from None
         return data
@@ -737,7 +737,8 @@ class Schema:
             )
         if rows is getattr(target, name, None):
             return cast("Table[Any, Any]", rows)
-        # A new table is used as it is. The table of another field is copied: after a restore, each field has its own.
+        # A new table is used as it is. The table of another field is copied. If two fields shared one, a node that has
+        # restored a snapshot would behave differently, because there each field has its own.
         table: Table[Any, Any] = rows if isinstance(value, Table) and rows._is_new() else Table()
         if target._home is not UNATTACHED:
             table._attach(target._home, self.tables[name])

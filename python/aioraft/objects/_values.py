@@ -2,7 +2,8 @@
 arguments, results and state as MessagePack, for the log and for snapshots, by the types that a class declares.
 
 `writer` also limits how deeply values are nested. msgspec recurses until the stack is full, and `apply` has less stack
-left than a caller. A value that the caller can encode and `apply` cannot would stop every node, again at each start.
+left than the code that proposes a command. So that code could encode a value that `apply` cannot. Such a value would
+stop every node, and would stop it again whenever it restarts and replays its log.
 """
 
 from __future__ import annotations
@@ -61,7 +62,7 @@ and afterwards until all earlier ones are merged."""
 
 
 class _Unfrozen:
-    """The `Home` (see `_replicated`) of a table that belongs to no node yet. Such a table may be changed."""
+    """The owner (`Home` in `_replicated`) of a table that belongs to no node yet. Such a table may be changed."""
 
     is_frozen = False
 
@@ -70,7 +71,7 @@ _UNFROZEN: Final = _Unfrozen()
 
 
 def frozen_state_error(what: str) -> ConfigError:
-    """Return the error for a change outside of a command, which only this node would have."""
+    """Return the error for a change of the state outside of a command. Such a change would not be replicated."""
     return ConfigError(
         f"{what} would be changed on this node only: the state is changed inside commands, which run on every node; "
         "write a method with @aioraft.command, and await it. Declare fields that are not replicated as Local[...]"
@@ -131,7 +132,8 @@ class Table(MutableMapping[K, V]):
             raise TypeError(f"a key of a Table is a str or an int, not {type(key).__name__}")
         data = self._write(value)
         if self._has_floats and type(value) is not float:
-            data = self._reencode(data)  # make an `int` a `float`, as a restore does, so that digests agree
+            # A restore turns an `int` into a declared `float`. Do the same, so that all replicas have the same digest.
+            data = self._reencode(data)
         if self._home.is_frozen:
             raise frozen_state_error("a Table")
         if self._reader is None:
@@ -244,7 +246,8 @@ class Table(MutableMapping[K, V]):
     def _restore(self, keys: list[K], values: list[bytes]) -> None:
         if self._needs_reencoding:
             values = [self._reencode(data) for data in values]
-        if not self._rows.keys().isdisjoint(keys):  # an object with several names has its rows repeated
+        # A snapshot repeats the rows of an object that is registered under several names.
+        if not self._rows.keys().isdisjoint(keys):
             new = {key: data for key, data in zip(keys, values, strict=True) if key not in self._rows}
             keys, values = list(new), list(new.values())
         self._rows.update(zip(keys, values, strict=True))
@@ -254,7 +257,8 @@ class Table(MutableMapping[K, V]):
         """Return a digest of the rows, which depends neither on their order nor on the process.
 
         The first number is the sum of a checksum for each row. For the second, each checksum is multiplied by the row's
-        number. So if two tables differ in one row, the quotient of the two differences is the number of that row.
+        number, a hash of its key. So if two tables differ in one row, the difference of their second numbers, divided
+        by that of their first numbers, is the number of that row.
         """
         return self._checksums.numbers()
 
@@ -263,10 +267,10 @@ class Table(MutableMapping[K, V]):
         return next((key for key in islice(self, _SEARCH_ROWS_MAX) if _row_number(key) == number), None)
 
     def _reencode(self, data: bytes) -> bytes:
-        """Encode a value again as this build does: its class may have a new field, or declare `float` for an `int`."""
+        """Encode a value again by its current type, which may have a new field, or declare `float` for an `int`."""
         try:
             return self._write(self._read(data))
-        except (TypeError, ValueError, OverflowError):  # a command that reads the value raises the error
+        except (TypeError, ValueError, OverflowError):  # keep it: a command that reads it will get the error
             return data
 
     def _is_being_read(self) -> bool:
@@ -280,7 +284,7 @@ class Table(MutableMapping[K, V]):
             return
         for _ in range(min(count, len(self._deleted))):
             del self._rows[self._deleted.pop()]
-        # New rows come last, since a deleted key may have been added again, after all others.
+        # Merge additions only after all deletions: a deleted key may have been added again, and then belongs last.
         if not self._deleted:
             for _ in range(min(count, len(self._added))):
                 key, data = self._added.popitem(last=False)
@@ -395,7 +399,7 @@ def can_nest_deeply(hint: Any) -> bool:
 
 
 def has_floats(hint: Any) -> bool:
-    """Whether a type contains `float`. An earlier build may have stored an `int` there, which encodes differently."""
+    """Whether a type contains `float`. A stored value may have an `int` there, which encodes differently."""
     inspect = _msgspec().inspect
     return any(isinstance(part, inspect.FloatType) for part in _type_parts(inspect.type_info(hint), inspect))
 
@@ -415,7 +419,7 @@ def _type_parts(root: Any, inspect: Any) -> Iterator[Any]:
 
 @functools.cache
 def form(hint: Any) -> int:
-    """Return a digest of the structure of a type, which may differ between builds."""
+    """Return a digest of the structure of a type. The structure may differ between versions of an application."""
     try:
         schema: Any = _msgspec().json.schema(hint)
     except TypeError:  # JSON has no such type
@@ -458,7 +462,7 @@ def writer(hint: Any, levels_max: int = _LEVELS_MAX) -> Callable[[object], bytes
     def write(value: object) -> bytes:
         try:
             data = encode(value)
-            # Each level begins with a byte outside `_NON_CONTAINER_BYTES`. Count levels only if there are many of them.
+            # Each level begins with a byte outside `_NON_CONTAINER_BYTES`. So few such bytes mean few levels.
             if len(data) <= levels_max or len(data.translate(None, _NON_CONTAINER_BYTES)) <= levels_max:
                 return data
             if not _is_deeper(value, levels_max):

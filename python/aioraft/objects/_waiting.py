@@ -153,8 +153,8 @@ DELETED: Final = _Gone.GONE
 
 @dataclasses.dataclass(frozen=True, slots=True)
 class Update(Generic[V]):
-    """What one entry of the log has changed, or the whole content. Other readers get the same values: do not change
-    them.
+    """What one entry of the log has changed, or the whole content. Do not change the values: other readers share
+    the same objects.
     """
 
     index: int

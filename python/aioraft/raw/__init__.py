@@ -1,7 +1,7 @@
 """raft-rs for programs with their own loop, storage and network, for example for simulators or teaching.
 
 Other programs should use `aioraft.Node`, which adds all of these to raft-rs. docs/raw.md shows the loop that a
-`RawNode` needs, and which names replace those of rraft-py.
+`RawNode` needs, and which names replace those of rraft-py, another Python binding of raft-rs.
 
 Objects that a `RawNode` returns do not change when the node does. Only `RawNode.raft` shows the node's current state.
 Section numbers are those of the Raft paper, "In Search of an Understandable Consensus Algorithm", or of Ongaro's thesis

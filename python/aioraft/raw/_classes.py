@@ -178,15 +178,15 @@ class Config:
     heartbeat_tick: int = 2
     """The number of ticks between two heartbeats of a leader."""
     applied: int = 0
-    """Index of the last entry that the application had applied before this start, or 0. The node returns only later
-    entries to apply. `Storage.initial_state` must return the members as of this index."""
+    """Index of the last entry that the application had applied before this node was created, or 0. The node returns
+    only later entries to apply. `Storage.initial_state` must return the members as of this index."""
     max_size_per_msg: int = 0
     """The highest number of bytes of entries in a message. A single entry may be larger; with 0, each is sent alone."""
     max_inflight_msgs: int = 256
     """The highest number of append messages to a follower that it has not answered yet."""
     check_quorum: bool = False
-    """Whether a leader steps down if no majority answers for an election timeout (section 6.2 of the thesis). Most
-    programs should set this, together with `pre_vote`."""
+    """Whether a leader steps down if no majority answers for an election timeout (section 6.2 of Ongaro's thesis).
+    Most programs should set this, together with `pre_vote`."""
     pre_vote: bool = False
     """Whether a node first asks the others if it would win an election. So a node that was disconnected for a while
     does not depose the leader when it returns (section 9.6 of the thesis)."""

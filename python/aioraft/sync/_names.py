@@ -1,7 +1,7 @@
 """The blocking classes, replicated objects included, under the names of the asynchronous ones that they wrap.
 
-For type checkers, a replicated object has the class that the nodes use, marked as `Blocking`. At run time it is a
-`Proxy`.
+Type checkers see a blocking replicated object as a subclass of `Blocking` and of the class that the nodes use. At run
+time it is a `Proxy`.
 """
 
 from __future__ import annotations
@@ -104,7 +104,7 @@ class Commits(Steps[Entry], of=_entries.Commits):
     @property
     def position(self) -> int:
         """As `aioraft.Commits.position`."""
-        if self._arrived:  # an entry that an interrupted call has not returned
+        if self._arrived:  # an entry was fetched, but the call was interrupted before it returned the entry
             return cast(int, self._arrived[0].index) - 1
         return cast(int, self._target(self._per_process.runner()).position)
 
@@ -385,7 +385,7 @@ class Group(_ReplicaCalls[Any], Generic[G], of=_groups.Group):
         """Do nothing: a group starts with its node."""
 
     def close(self) -> None:
-        """End this process's connection to the group. There is one only if the process keeps no copy of the group."""
+        """End this process's connection to the group. Only a process without a replica of the group has one."""
         if self._per_process.runner() is self._created_by_runner:  # not in a forked child
             with contextlib.suppress(NodeClosedError):
                 self._run(lambda group: group.aclose())
@@ -529,8 +529,8 @@ class Blocking:
     stock = cluster.object(BlockingStock, "stock")
     ```
 
-    For the ready-made classes there are `aioraft.sync.Dict` and so on. They declare again the methods that are neither
-    commands nor queries, such as `Dict.watch`.
+    For the ready-made classes there are `aioraft.sync.Dict` and so on. `Blocking` changes only the types of commands
+    and queries, so these classes declare blocking versions of their other methods, such as `Dict.watch`.
     """
 
     def __new__(cls, *_args: Any, **_kwargs: Any) -> Self:
@@ -639,7 +639,7 @@ def without_blocking(kind: Any) -> Any:
     origin = typing.get_origin(kind) or kind
     if not isinstance(origin, type) or not issubclass(origin, Blocking):
         return kind
-    bases = vars(origin).get("__orig_bases__", origin.__bases__)  # not inherited ones, which are those of a base class
+    bases = vars(origin).get("__orig_bases__", origin.__bases__)  # `getattr` could return those of a base class
     base = next(base for base in bases if issubclass(typing.get_origin(base) or base, Replicated))
     type_arguments = dict(zip(getattr(origin, "__parameters__", ()), typing.get_args(kind), strict=False))
     return without_blocking(fill_in(base, type_arguments))

@@ -1,5 +1,5 @@
 """Makes blocking methods from asynchronous ones, which run in a `LoopThread`: an event loop on a thread of its own.
-`_names` applies `blocking` and similar functions to each method.
+The module `_names` applies `blocking` and similar functions to each method.
 
 A `Proxy` lets any thread use its *target*, an object on the loop's thread. A method of the proxy calls the target's
 method of the same name on that thread. If the result can be used only there, it gets a proxy as well.
@@ -373,7 +373,7 @@ def non_blocking(method: Callable[Concatenate[Any, P], T]) -> WrappedMethod[P, T
 
 
 def returning_proxy(proxy: type[F], method: Callable[Concatenate[Any, P], object]) -> WrappedMethod[P, F]:
-    """Wrap a method whose result gets a `proxy`. The result belongs to this process, not to forked children."""
+    """Wrap a method whose result gets a proxy of class `proxy`. Forked children cannot use that result."""
     return cast(WrappedMethod[P, F], wrapped(method))
 
 
@@ -693,7 +693,7 @@ class _Call:
         self.over = threading.Lock()  # released when the call is over
         self.over.acquire()
         self.stopped: threading.Event | None = None
-        """Set when the call is over. It exists only if the waiting thread was interrupted."""
+        """An event that `end` sets. It exists only if the waiting thread was interrupted."""
         calls.add(self)
 
     def begin(self, begin: Callable[[_Call], bool]) -> bool:
@@ -766,8 +766,8 @@ class _Call:
         if error is None:
             return self._result
         if _process_state.is_ending and threading.current_thread().daemon:
-            # This thread is a daemon, which the interpreter stops in a moment: wait for that. If an exit handler joins
-            # this thread, the thread ends without a message.
+            # The process is ending, and the interpreter stops this daemon thread in a moment: wait for that, and print
+            # no traceback. If an exit handler joins this thread instead, SystemExit ends it silently.
             threading.Event().wait(_STOPPED_WITHIN_S)
             raise SystemExit from error
         try:

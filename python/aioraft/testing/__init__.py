@@ -11,7 +11,7 @@ if TYPE_CHECKING:
     from ._simulation import Simulation, SimulationError, SimulationReport
 
     __all__ = ["TEST_CONFIG", "Cluster", "Simulation", "SimulationError", "SimulationReport"]
-else:  # so that pytest, which loads `plugin` everywhere, does not load a node
+else:  # import lazily: pytest imports `plugin` in every test run, and that must not load the code of a node
     from .._importing import lazy_exports as _lazy_exports
 
     __getattr__, __dir__ = _lazy_exports(__name__, "._cluster", "._simulation")

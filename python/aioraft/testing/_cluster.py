@@ -141,7 +141,7 @@ class Cluster(Generic[R]):
                 raise
 
     async def aclose(self) -> None:
-        """Close all nodes that are not closed yet. For a task that holds a lock itself, see `Node.aclose`."""
+        """Close all nodes that are not closed yet. Raises `LockLostError` if the calling task holds a lock."""
         lost_locks = [name for node in self._nodes.values() for name in node._release_own_locks()]
         try:
             await asyncio.gather(*(node.aclose() for node in self._nodes.values()))
@@ -313,8 +313,8 @@ class Cluster(Generic[R]):
     async def leader(self, *, timeout: float = 10.0) -> Node[R]:
         """Wait until a node leads and a majority follows it, and return that node.
 
-        It has applied what was committed before its term. An isolated former leader is not returned, even if it does
-        not know its successor. Raises TimeoutError after `timeout` seconds.
+        It has applied what was committed before its term. An isolated former leader is not returned, even if it still
+        considers itself the leader. Raises TimeoutError after `timeout` seconds.
         """
         self._check_opened()
         try:

@@ -102,7 +102,8 @@ def digest(data: bytes) -> str:
 
 
 ENTRIES_PER_TIME_ENTRY: Final = 16
-"""One in this many entries only advances replicated time, as a leader does when a deadline of an object has passed."""
+"""One in this many entries has no command, and only a new timestamp. A real leader appends such an entry when a
+deadline of a replicated object has passed."""
 
 
 def as_command(command: bytes, rng: random.Random) -> bytes:

@@ -113,7 +113,7 @@ class SimulationReport:
     applied: int
     """Entries that the replicas have applied. Each applies every entry, and after a restart all of them again."""
     starts: int
-    """Starts of nodes."""
+    """How often a node was started or restarted."""
     stops: int
     """How often a node stopped because of what `apply` raised (OSError, MemoryError, RecursionError)."""
     leaders: int
@@ -258,7 +258,8 @@ class Simulation(Generic[R]):
         except Disagreement as disagreement:
             raise self._error(disagreement, program.seed, is_over=figures is not None) from disagreement.cause
         except RaftError:
-            # `World` raises this if a node is down at the end. If the state machine kept stopping it, report that.
+            # `World`, the simulator, raises this if a node is down at the end. If an exception in `apply` has stopped a
+            # node, report that exception instead.
             if program.judge.last_stop is None:
                 raise
             raise self._error(program.judge.last_stop, program.seed) from program.judge.last_stop.cause
@@ -340,9 +341,10 @@ class _Program(Generic[R]):
         with self._clocks.at(clock):
             machine = self._factory()
         check_state_machine(machine)
+        # `_state_machine.claim` makes the same check, but keeps a weak reference. A Ctrl-C during the callback of that
+        # reference would be lost, because Python ignores exceptions there.
         if any(machine is other for other in self._machines.values()):
             raise already_claimed_error(machine)
-        # `_state_machine.claim` is not used: Python ignores a Ctrl-C in the callback of its weak reference.
         self._machines[node] = machine
         self.has_snapshot = has_snapshot(machine)
         rng = random.Random(self._rng.getrandbits(64))

@@ -285,8 +285,9 @@ def raft_simulation(request: pytest.FixtureRequest, raft_seed: int) -> RaftSimul
 
 # The second run of a simulation test, in a process with other string hashes
 #
-# In one process all replicas have the same hashes. So results that depend on hashes are equal there, but would differ
-# in a real cluster. The whole test runs again, because its state machine may be defined inside it.
+# Python seeds `hash` of strings anew in each process, but all replicas of a simulation share one process. So results
+# that depend on hashes are equal there, but would differ in a real cluster. The whole test runs again, because its
+# state machine may be defined inside it.
 
 LOGS_FILE_VARIABLE: Final = "AIORAFT_SIMULATION_LIVES"
 TIME_ZONE: Final = "SIM-11:30"
@@ -299,7 +300,7 @@ def is_second_process() -> bool:
 
 
 def write_logs(simulations: list[Simulation[Any]]) -> None:
-    """Write the outcomes of the test's simulations for the first process."""
+    """In the second process: write the outcomes of the test's simulations to a file, for the first one."""
     logs = [[log.seed, log.lines] for log in _logs(simulations)]
     pathlib.Path(os.environ[LOGS_FILE_VARIABLE]).write_text(json.dumps(logs))
 

@@ -1,4 +1,5 @@
-//! Hosts without an engine: they use the real transport, and share a log in memory.
+//! Fake hosts (nodes that serve clients). They use the real transport, but share a log in memory instead of running
+//! Raft.
 
 use std::cell::{Cell, RefCell};
 use std::collections::BTreeMap;
@@ -30,7 +31,7 @@ pub struct Cluster {
     /// Applied commands: session, number, payload.
     pub log: RefCell<Vec<(u64, u64, Vec<u8>)>>,
     results: RefCell<BTreeMap<(u64, u64), u64>>,
-    /// Number of sessions so far. Only unexpired ones are in `living`.
+    /// Number of sessions so far. Only unexpired ones are in `live_sessions`.
     pub sessions: Cell<u64>,
     pub live_sessions: RefCell<Vec<u64>>,
     pub leader: RefCell<(NodeId, String)>,

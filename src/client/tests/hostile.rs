@@ -1,4 +1,4 @@
-//! Silent, faulty and malicious hosts: a client must switch to another host.
+//! Silent, faulty and malicious hosts (the nodes that serve clients): a client must switch to another host.
 
 use tokio::io::{AsyncReadExt, AsyncWriteExt};
 use tokio::net::TcpStream;
@@ -71,18 +71,18 @@ fn a_client_leaves_a_host_that_is_silent_or_breaks_the_protocol() {
     let unknown_outcome = Message::Outcome { number: u64::MAX, index: u64::MAX / 2, outcome: b"?" };
     let cases = [
         ("silence", Vec::new()),
-        ("silence behind an open session", open()),
+        ("silence after the session is opened", open()),
         ("garbage", vec![0xa5; 100]),
         ("a huge frame", [open(), huge].concat()),
         ("a damaged message", [open(), damaged].concat()),
         ("a frame of another kind", [open(), frame(FrameKind::Raft, &[])].concat()),
-        ("a session twice", [open(), open()].concat()),
+        ("the session is opened twice", [open(), open()].concat()),
         (
-            "no session",
+            "a session with the invalid id 0",
             frame(FrameKind::ClientAnswer, &[Message::Open { session: 0, applied: 0, payload_bytes_max: 1 }]),
         ),
-        ("an end of no session", frame(FrameKind::ClientAnswer, &[Message::Expired])),
-        ("outcomes of nothing", [open(), frame(FrameKind::ClientAnswer, &[unknown_outcome])].concat()),
+        ("expiry before a session is opened", frame(FrameKind::ClientAnswer, &[Message::Expired])),
+        ("the outcome of an unknown call", [open(), frame(FrameKind::ClientAnswer, &[unknown_outcome])].concat()),
     ];
     run(async {
         for (case, reply) in cases {

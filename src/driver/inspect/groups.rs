@@ -1,6 +1,6 @@
-//! The part of the report that concerns the groups besides the first one. The table in the first group's replicated
-//! state has their names. If a node could not continue from the directory, the names come from the first group's
-//! snapshot and log.
+//! The part of the report on a data directory that concerns all Raft groups except the first group, the cluster's own.
+//! Their names come from a table in the first group's replicated state. If the directory is too damaged to rebuild that
+//! state, the names come from the first group's snapshot and log.
 
 use std::collections::BTreeMap;
 
@@ -30,7 +30,7 @@ impl Report {
         selected: Option<&GroupName>,
     ) {
         let groups = match self.replicated {
-            // The log of a removed group may still be there: the next start deletes it.
+            // The log of a removed group may remain until the node next starts, so the table decides what is listed.
             Some(_) => table.iter().map(|(group, _)| group).collect::<Vec<_>>(),
             None => log.groups.keys().copied().filter(|group| *group != FIRST_GROUP).collect(),
         };
@@ -56,7 +56,8 @@ impl Report {
                 self.snapshots.retain(|file| file.group == group);
                 (self.log, self.replicated) = (log_report, None);
             }
-            // A node that starts makes the same checks, except for a replica that has moved to another member.
+            // Replays the group's log to find damage, as a starting node does. Like the node, this skips a replica that
+            // has moved to another member.
             let (Some(state), Some(info), Some(record)) = (state, info, &self.node) else { continue };
             if is_local && self.damage.is_empty() {
                 let founders = info.founders.iter().map(|founder| (*founder, 0)).collect();

@@ -10,7 +10,8 @@ use crate::node::identity::NodeRecord;
 use crate::storage::disk::GuardView;
 use crate::storage::snapshot::FileView;
 
-/// What a data directory contains. One group is shown in full: the first one, unless the caller names another.
+/// What a data directory contains. One Raft group is shown in full: the first group (the log of `Node` itself), unless
+/// the caller names another.
 #[derive(Default)]
 pub struct Report {
     /// The directory.
@@ -47,9 +48,9 @@ pub struct Report {
 pub struct GroupReport {
     /// The group's id, which is the index of the entry that created the group.
     pub id: GroupId,
-    /// Its kind and name; `None` if the first group is too damaged to know them.
+    /// Its kind and name; `None` if the first group, which stores them, is too damaged.
     pub name: Option<GroupName>,
-    /// Whether the node's replica has moved to another member (rule G4).
+    /// Whether the node only keeps the group's log, because its replica has moved to another member (rule G4).
     pub is_former: bool,
     /// The first and last index of the group's log, as in [`LogReport`]; `None` if this node has no replica of the
     /// group.
@@ -90,7 +91,8 @@ pub struct EntryCounts {
     pub no_op: u64,
     /// Changes of the members.
     pub membership: u64,
-    /// Commands about locks, timers, clients' sessions, groups and the replicated time.
+    /// Commands about locks, timers, clients' sessions, groups and the replicated time (the leader's timestamps in the
+    /// log).
     pub coordination: u64,
     /// Entries of a kind that this build does not know.
     pub unknown: u64,

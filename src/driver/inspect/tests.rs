@@ -1,4 +1,5 @@
-//! The report must agree with what a node finds, or with the error that it gives, when it starts in the same directory.
+//! `inspect` reports on a data directory. The report must agree with what a node finds when it starts in that
+//! directory, or with the error that the node gives.
 
 use std::collections::BTreeMap;
 use std::fs;
@@ -87,7 +88,7 @@ fn report_of(home: &tempfile::TempDir) -> Report {
     inspect(&home.path().join(ID.to_string()), None).unwrap()
 }
 
-/// Returns the error of a node that is started there; `None` if it continues.
+/// Starts a node in the directory, and returns its error; `None` if it replays its log without one.
 fn start_error(home: &tempfile::TempDir) -> Option<String> {
     let members = [1, 2, ID].map(|id| (id, format!("127.0.0.1:{id}"))).into();
     let options = options(ID, &members, Listen::Address(String::new()), Some(home.path()));
@@ -173,12 +174,12 @@ type Damage = (&'static str, fn(&mut OpenLog));
 #[test]
 fn damage_is_reported_with_the_error_of_a_starting_node() {
     let damages: [Damage; 9] = [
-        ("its record", |opened| {
+        ("the node's record", |opened| {
             let mut batch = batch(&formed_record(), vec![group()]);
             batch.node_records[0].1.push(7);
             opened.writer.write(batch).unwrap();
         }),
-        ("its log", |opened| opened.writer.write(batch(&formed_record(), Vec::new())).unwrap()),
+        ("a missing log", |opened| opened.writer.write(batch(&formed_record(), Vec::new())).unwrap()),
         ("committed entries", |opened| {
             let hard_state = Some(HardState { term: 3, vote: 2, commit: 50 });
             opened.writer.write(batch(&formed_record(), vec![GroupWrite { hard_state, ..group() }])).unwrap();
@@ -201,8 +202,8 @@ fn damage_is_reported_with_the_error_of_a_starting_node() {
                 .writer
                 .write(batch(&formed_record(), vec![GroupWrite { records: vec![record], ..group() }]))
                 .unwrap();
-            // A snapshot that was finished since the start is kept until the log has named it. So the first call names
-            // the file, and only the second one removes it.
+            // `retain` keeps a newly written snapshot until one call has listed it. So the first call lists the file,
+            // and only the second one removes it.
             opened.snapshots.retain(&[name]).unwrap();
             opened.snapshots.retain(&[]).unwrap();
         }),
@@ -217,7 +218,7 @@ fn damage_is_reported_with_the_error_of_a_starting_node() {
             group.entries[1].data[0] = 9;
             opened.writer.write(batch(&formed_record(), vec![group])).unwrap();
         }),
-        ("its own past", |opened| {
+        ("a command with a later boot number than the node's own", |opened| {
             let mut group = group();
             group.entries[1] = command(3, 6, 1);
             opened.writer.write(batch(&formed_record(), vec![group])).unwrap();

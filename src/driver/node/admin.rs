@@ -1,5 +1,6 @@
-//! Answers the requests of operators' tools, such as `aioraft transfer`. The driver makes the same engine calls for a
-//! tool as for the application, but with separate tokens ([`DRIVER_TOKEN`]).
+//! Answers the requests of operators' tools, such as `aioraft transfer`. The driver (the node's main loop) makes the
+//! same engine calls for a tool as for the application, but with separate tokens, which identify calls
+//! ([`DRIVER_TOKEN`]).
 
 mod backup;
 mod groups;
@@ -175,10 +176,12 @@ impl Driver {
 
     /// Returns the command that takes a lock from the holder with this fencing token. It is an ordinary command, so
     /// nodes of older versions can apply it too. If the holder is a node, that node must propose the release of its
-    /// claim. If the holder is a client, the command closes its session, which releases all its locks.
+    /// claim (its request for the lock). If the holder is a client, the command closes its session, which releases all
+    /// its locks.
     ///
     /// Refuses if the lock has been held for less than its time to live. The holder detects a loss by watching its
-    /// claim, and begins to watch only at its first renewal, after a third of the time to live (rule L1).
+    /// claim, and begins to watch only at its first renewal, after a third of the time to live. Before that it would
+    /// miss the release, and go on working without the lock (rule L1).
     fn release_command(
         &self,
         group: GroupId,

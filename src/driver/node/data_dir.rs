@@ -14,7 +14,8 @@ use crate::storage::{LogStats, StorageError};
 
 pub(super) struct DataDir {
     pub persister: Persister,
-    /// The log writes of this round, which go to the persist thread before its messages are sent.
+    /// The log writes of this round (one pass of the driver's loop). They go to the persist thread before the round's
+    /// messages are sent.
     pub tasks: Vec<WriteTask>,
     /// The log's statistics after the last write.
     pub figures: LogStats,
@@ -37,7 +38,7 @@ struct SnapshotsInUse {
 impl SnapshotsInUse {
     fn remove_others(&self, store: &dyn SnapshotStore) -> Result<(), StorageError> {
         let _guard = self.removal_lock.lock();
-        // The driver locks `newest` too, so it must be free while files are removed.
+        // The driver locks `newest` too, so this thread must not hold that lock while it removes files.
         let names = self.newest.lock().take();
         names.map_or(Ok(()), |names| store.retain(&names))
     }

@@ -1,5 +1,6 @@
-//! The ports (queues to and from the applications) of the groups besides the first one. They share the driver's thread
-//! and its wake-ups.
+//! The ports of all groups except the *first group*, which is the cluster's own log. A *port* has the queues between
+//! the driver and a group's application (its state machine and callers). All groups share the driver's thread and its
+//! wake-ups.
 
 use std::cell::Cell;
 use std::collections::{BTreeMap, BTreeSet};
@@ -20,7 +21,7 @@ pub(super) struct GroupPorts {
 pub(super) struct GroupPort {
     pub port: Port,
     pub status_version: Cell<Option<GroupStatusVersion>>,
-    /// Messages to the application, which gets them at the end of the round.
+    /// Messages to the application, which gets them at the end of the round (one iteration of the driver's loop).
     completions: Vec<Completion>,
 }
 
@@ -113,7 +114,8 @@ impl Driver {
         Ok(())
     }
 
-    /// Sets when the application of a group must wake this thread, and updates the group's status.
+    /// Sets when the application of a group must wake this thread, and updates the group's status. `has_withheld` says
+    /// that the driver holds entries back until the application has applied the earlier ones.
     pub(super) fn update_group_port(&self, group: GroupId, has_withheld: bool) {
         let Some(port) = self.groups.ports.get(&group) else { return };
         let has_reached = port.port.cursor.set_awaited(self.node.next_awaited_index(group));

@@ -1,4 +1,5 @@
-//! The steps of a node's round, on the real disk, network and ports.
+//! The steps of a node's round (one pass of its main loop), on the real disk, network and ports. A port holds the
+//! queues between the driver and the application of one Raft group.
 
 use prost::Message as _;
 use tokio::time::Instant;
@@ -67,8 +68,9 @@ impl Environment for Driver {
     }
 
     fn pass_calls(&mut self) -> Result<(), Stop> {
-        // Take the woken groups before the inbox. The request that opens the port of such a group is then in the inbox,
-        // or has been handled already.
+        // `woken_groups` has the groups whose ports need attention. Take this set before the node's main inbox. The
+        // request that opens the port of such a group is then in that inbox, or has been handled already. In the other
+        // order, the group's port could still be unknown, and its calls would be skipped.
         let woken = std::mem::take(&mut *self.first.port.woken_groups.lock());
         self.take_inbox()?;
         self.take_group_inboxes(woken)

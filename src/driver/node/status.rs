@@ -20,20 +20,21 @@ pub(super) struct StatusState {
     pub uncommitted_refusals: u64,
     /// Whether, at the last update, no other node had ever been able to connect to this one.
     pub is_out_of_reach: bool,
-    /// The version of the membership in the published status. The driver compares it in every round: a read barrier may
-    /// include a change of the members that is applied but not durable yet, and the barrier's caller must find that
-    /// change in the status.
+    /// The version of the membership in the published status. The driver compares it in every round of its loop: a read
+    /// barrier may include a change of the members that is applied but not durable yet, and the barrier's caller must
+    /// find that change in the status.
     pub members: u64,
     /// The number of ticks when the status was published.
     pub ticks: u64,
-    /// Whether anything but the numbers in the status may have changed since it was published.
+    /// Whether the status may have changed since it was published, apart from its *numbers*: indexes and counters.
     pub is_stale: bool,
     /// The number of rounds in which more than the numbers may have changed. The list of peers in another group's
     /// status is rebuilt only when this count or the group's members change.
     pub changes: u64,
 }
 
-/// The inputs of the last status of a group other than the first one, to detect whether it is outdated.
+/// The inputs of a group's last status, to detect whether that is outdated. Not used for the first group, the cluster's
+/// own log.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(super) struct GroupStatusVersion {
     /// [`StatusState::changes`].
@@ -121,8 +122,8 @@ impl Driver {
             ticks: self.node.ticks(),
         };
         let before = status_version.replace(Some(newest));
-        // Many groups may be in use, so a status may be a tick old. But a group that rests (rule G3) gets no more
-        // ticks, so its status is updated now.
+        // To save work with many groups, an otherwise unchanged status is updated only once per tick. But an idle group
+        // rests (rule G3) and gets no more ticks, so its status is updated now.
         if before == Some(newest) && self.node.is_group_awake(group) {
             return;
         }
@@ -171,7 +172,8 @@ impl Driver {
     /// Updates the metrics that are copied from the engine, the node and the network.
     fn update_metrics(&mut self, engine: &EngineStatus) {
         let is_active = engine.role != "follower";
-        // The only voter of a cluster becomes the leader at once, and is never seen as a candidate.
+        // Each change from follower to another role counts as an election. That includes a change to leader: the only
+        // voter of a cluster becomes the leader at once, and is never seen as a candidate.
         if !std::mem::replace(&mut self.reported.is_active, is_active) && is_active {
             self.reported.measured.elections += 1;
             tracing::info!(node = self.id, term = engine.term, "node {} starts an election", self.id);

@@ -146,7 +146,7 @@ impl Rig {
             Completion::Ended(of, CallEnd::Failed(failure)) if of == token => Some(failure),
             _ => None,
         });
-        failures.next().expect("it is over")
+        failures.next().expect("the call has not failed")
     }
 
     fn connect_peer(&mut self, peer: NodeId, identity: u128) {
@@ -165,7 +165,7 @@ impl Rig {
         rig
     }
 
-    /// Creates a group, once this node leads the first one.
+    /// Creates a group, once this node leads the first group (the cluster's own).
     async fn create_group(&mut self, name: &str) -> GroupId {
         self.until("leads", |rig| rig.driver.node.replica.engine.status().applied == 2).await;
         let create = TableAction::Create { kind: "rooms".into(), name: name.into(), replicas: 0 };
@@ -251,8 +251,8 @@ fn m1_an_unformed_node_answers_no_raft_message() {
     });
 }
 
-/// Data that a killed process has written without an fsync are read at the next start. Until they are fsynced, a power
-/// failure can still remove them, and the log then refers to an earlier snapshot again.
+/// A restarted node reads even the data that its killed process wrote without an fsync. Until they are fsynced, a power
+/// failure can still remove them, and the log then refers to an earlier snapshot again. So that snapshot must be kept.
 #[test]
 fn d1_a_start_removes_no_snapshot_before_the_log_that_does_not_name_it_is_durable() {
     let mut opened = crate::storage::memory::open();
@@ -287,7 +287,7 @@ fn d1_a_start_removes_no_snapshot_before_the_log_that_does_not_name_it_is_durabl
     assert!(!start(true, opened.groups.clone(), opened.node_records.clone()));
     assert!(names.iter().all(|name| snapshots.open(name).is_ok()));
     assert!(start(false, opened.groups, opened.node_records));
-    assert!(snapshots.open(&names[0]).is_err(), "a leftover");
+    assert!(snapshots.open(&names[0]).is_err(), "the unused snapshot is removed");
     assert!(snapshots.open(&names[1]).is_ok());
 }
 
@@ -340,7 +340,7 @@ fn the_status_shows_a_change_of_the_members_that_is_applied_and_not_durable_yet(
         let write_lock = rig.log_write_lock.clone();
         let _held = write_lock.lock();
         rig.receive_raft(2, vec![Message { commit: 2, ..message(MessageType::MsgHeartbeat, 5) }]);
-        // Without a tick, which could renew the whole status.
+        // Postpones the next tick: it could update the whole status, and so hide a missing update.
         rig.driver.node.tick_at(rig.driver.started_at.elapsed() + Duration::from_secs(60));
         assert!(rig.driver.round().unwrap().is_continue());
         assert_eq!(rig.driver.node.replica.engine.membership().version, 2);
@@ -376,8 +376,8 @@ fn a_read_only_client_cannot_close_the_session_of_another_client() {
     });
 }
 
-/// The node itself proposes a renewal, which frees the locks of its previous start. The group must rest afterwards,
-/// even if it has no application that applies this entry.
+/// A restarted node proposes a renewal of its locks by itself, which frees those that it held before. The group must
+/// rest (stop its ticks and heartbeats) afterwards, even if it has no application that applies this entry.
 #[test]
 fn g3_a_group_without_an_application_rests_after_the_node_has_renewed_its_locks() {
     run(async {
@@ -424,10 +424,10 @@ fn a_node_paused_while_idle_still_waits_for_its_leader() {
         assert_eq!(
             caught_up_ticks,
             u64::from(idle_ticks) + 1,
-            "it makes up for what it meant to sleep through, and ticks"
+            "after the pause, the node runs only the ticks of its planned sleep, and one more"
         );
         let status = rig.driver.node.replica.engine.status();
-        assert_eq!((status.role, status.leader), ("follower", Some(2)), "and for no more");
+        assert_eq!((status.role, status.leader), ("follower", Some(2)), "the pause does not start an election");
         assert!(rig.driver.node.idle_ticks() > 0, "its leader's heartbeats have time to arrive");
         rig.until("an election", |rig| rig.driver.node.replica.engine.status().role == "pre-candidate").await;
     });
@@ -480,7 +480,7 @@ fn before_the_cluster_is_formed_errors_name_missing_nodes_and_why() {
         let command = Command::new(b"x");
         rig.port.inbox.propose(Proposal { token: 1, command, deadline_ns });
         let _ = rig.driver.round().unwrap();
-        let Failure::TimedOutUnsent { reason } = rig.wait_for_timeout(1).await else { panic!("it was never sent") };
+        let Failure::TimedOutUnsent { reason } = rig.wait_for_timeout(1).await else { panic!("another failure") };
         for part in ["not formed", "node 2: connecting to 127.0.0.2:1 failed", "node 3: connecting to 127.0.0.3:1"] {
             assert!(reason.contains(part), "{reason}");
         }
@@ -500,7 +500,7 @@ fn without_a_leader_errors_name_unreachable_nodes_and_why() {
         rig.until("both were dialled", |rig| (2..=3).all(|peer| rig.driver.network.dial_error(peer).is_some())).await;
         rig.port.inbox.request(Request::ReadBarrier { token: 2, deadline_ns: Some(1) });
         let _ = rig.driver.round().unwrap();
-        let Failure::TimedOutUnsent { reason } = rig.wait_for_timeout(2).await else { panic!("there is no leader") };
+        let Failure::TimedOutUnsent { reason } = rig.wait_for_timeout(2).await else { panic!("another failure") };
         for part in ["there was no leader", "node 2: connecting to 127.0.0.2:1", "node 3: connecting to 127.0.0.3:1"] {
             assert!(reason.contains(part), "{reason}");
         }
@@ -518,7 +518,7 @@ fn a_node_without_a_majority_logs_which_peers_are_missing() {
         rig.driver.started_at -= Duration::from_secs(11);
         rig.ticks(2).await;
     });
-    let [line] = &log.lines("no leader, so nothing can be committed")[..] else { panic!("it is said once") };
+    let [line] = &log.lines("no leader, so nothing can be committed")[..] else { panic!("not exactly one line") };
     assert!(line.message().contains("not connected to node 2: ") && line.message().contains("; node 3: "));
 }
 
@@ -634,7 +634,7 @@ fn c1_an_application_that_falls_behind_gets_no_more_entries_until_it_catches_up(
         }
         assert_eq!(delivered, COUNT * PAYLOAD);
         let expected = (0..COUNT as u64).map(|token| (3 + token, Some(token)));
-        assert_eq!(seen, expected.collect::<Vec<_>>(), "all of it, in order, once");
+        assert_eq!(seen, expected.collect::<Vec<_>>(), "every entry is delivered once, in order");
         assert_eq!(rig.port.cursor.applied(), last);
     });
 }
@@ -695,7 +695,7 @@ fn c1_groups_share_the_limit_of_unapplied_bytes_and_do_not_block_each_other() {
         let most = tuning().max_unapplied_bytes * 5 / 4 + GROUPS as usize * 2 * PAYLOAD;
         assert!(all <= most, "{all} bytes are waiting where {most} may");
         assert_eq!(rig.port.completions.unapplied_bytes_of_groups(), all);
-        assert!(groups.iter().all(|group| (1..COUNT).contains(&group.delivered)), "each has some, and none has all");
+        assert!(groups.iter().all(|group| (1..COUNT).contains(&group.delivered)), "each got some entries, not all");
         // One application continues while the others hang. It wakes its node only if it has to.
         let mut last = groups.pop().unwrap();
         while let Some(bytes) = last.waiting.pop_front() {

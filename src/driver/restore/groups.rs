@@ -1,4 +1,4 @@
-//! The groups of a backup besides the first one.
+//! Restores the Raft groups of a backup, except the first group (the one that every cluster has).
 
 use std::collections::BTreeSet;
 use std::path::Path;
@@ -30,9 +30,9 @@ pub(super) fn table(
     let (mut table, mut without_copy) = (GroupTable::default(), Vec::new());
     for (id, group) in former.iter() {
         if saved.remove(&id) {
-            // The restored node is the only founder. A new replica starts with the founders as its voters, so a new
-            // node that reuses a former founder's id would wrongly count itself as a voter. Members that join later get
-            // replicas as usual.
+            // The restored node becomes the group's only founder. A new replica starts with the founders as its voters.
+            // If the former founders stayed, a new node that reuses one of their ids would wrongly count itself as a
+            // voter. Members that join later get replicas as usual.
             let replicas = group.placement.as_ref().map_or(0, |placement| placement.replicas);
             let group = Group { founders: vec![founder], placement: None, ..group.clone() };
             table.create(id, group, replicas, &[founder].into());

@@ -29,8 +29,8 @@ const LATEST_S: u64 = EPOCH_S + (1 << 31);
 /// The index that is derived from the date grows by one every 2^14 ns, which is 61,000 a second. No cluster keeps up
 /// that rate for years.
 const NS_PER_ENTRY_BITS: u32 = 14;
-/// How many entries the former cluster may have committed after the backup. This matters if the date gives too low an
-/// index.
+/// How many entries the former cluster may have committed after the backup. The new log begins at least this far after
+/// the backup's index, even if the index that is derived from the date is lower.
 pub(super) const LOST_ENTRIES: u64 = 1 << 24;
 /// How often the former cluster may have been recovered (`aioraft recover`) after the backup.
 const LOST_RECOVERIES: u64 = 4;
@@ -49,12 +49,12 @@ pub(super) struct RestoreParams<'a> {
     pub wall_ns: u64,
 }
 
-/// A restored group, and its members and table of groups in the backup.
+/// A restored group, with the members and the table of groups that it had in the backup.
 pub(super) struct RestoredGroup {
     pub new: NewGroup,
     /// The former members.
     pub former: Membership,
-    /// The former table of groups, if this is the first group.
+    /// The former table of groups. Only the first group, which every cluster has, stores one.
     pub groups: GroupTable,
 }
 
@@ -126,8 +126,8 @@ pub(super) fn initial_meta(meta: Meta, id: NodeId, identity: Identity, index: u6
     let Meta { timestamp_ns, mut coordination, keys, membership, .. } = meta;
     let recoveries = membership.recoveries().saturating_add(LOST_RECOVERIES);
     let position = LogPosition { index, timestamp_ns, recoveries };
-    // When a holder's claims end, the next waiting claim gets the lock. So the loop runs until no holder is left. The
-    // state of timers is kept, because each firing must be claimed only once (rule L2).
+    // Releases all locks. A released lock passes to its next waiter, so the loop runs until no holder is left. The
+    // state of timers is kept, so that no firing of a timer is handled a second time (rule L2).
     while let Some(held) = coordination.list_held(1, None).pop() {
         coordination.release_all(position, held.holder.owner);
     }

@@ -115,7 +115,7 @@ fn m4_a_restored_cluster_begins_above_the_indexes_terms_and_tokens_of_the_former
     }
 }
 
-/// The index of a restored cluster is already derived from the date.
+/// A restore derives the log's first index from the date. Here the backup's own index was derived that way too.
 #[test]
 fn m4_a_backup_of_a_restored_cluster_can_be_restored_twice_as_well() {
     let (mut last, _) = start_position(INDEX, TERM, NOW_NS).unwrap().unwrap();
@@ -148,7 +148,7 @@ fn m4_restored_groups_begin_above_their_former_indexes_with_the_founder_as_only_
     };
     let table = read(FIRST_GROUP).1.groups;
     assert_eq!(table.iter().map(|(id, _)| id).collect::<Vec<_>>(), [7, 8]);
-    // Nodes that join can have the ids of former founders.
+    // Nodes that join later can have the ids of a group's former founders, so those ids must be gone from the table.
     assert!(table.iter().all(|(_, group)| group.founders == [5] && group.has_replica_on(5)));
     let placement = table.get(8).unwrap().placement.clone().unwrap();
     assert_eq!((placement.replicas, placement.hosts, placement.leaving), (2, vec![5], vec![]));

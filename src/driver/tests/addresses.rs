@@ -59,7 +59,7 @@ fn a_voter_that_was_away_while_all_others_were_replaced_finds_them_in_its_list()
         hosts.get_mut(&replaced).unwrap().until("removed", |host| host.stopped.is_some());
         hosts.remove(&replaced);
     }
-    // No other node knows the new address of node 1, and its log contains no member that is left.
+    // No other node knows the new address of node 1. Node 1's log knows only nodes 2 and 3, which were removed.
     let socket = TcpListener::bind("127.0.0.1:0").unwrap();
     listed.insert(1, socket.local_addr().unwrap().to_string());
     hosts.insert(1, TestNode::start(options(1, &listed, Listen::Socket(socket), Some(dir.path()))));

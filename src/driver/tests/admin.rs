@@ -27,7 +27,7 @@ fn ask(address: &str, what: AdminOperation) -> Outcome {
 fn problem(outcome: Outcome) -> (ProblemKind, Problem) {
     match outcome {
         Err(CallError::Problem(problem)) => (problem.kind(), problem),
-        other => panic!("no problem: {other:?}"),
+        other => panic!("expected a `Problem`: {other:?}"),
     }
 }
 
@@ -135,7 +135,7 @@ fn a_call_ends_at_its_deadline_and_holds_up_no_other() {
     assert!(matches!(ask(&address, AdminOperation::Status(())), Ok(Answer::Status(_))));
     host.propose(1, b"x");
     host.until("resolved", |host| host.resolved.contains_key(&1));
-    assert!(host.failed.is_empty(), "an operator's call is none of the application's: {:?}", host.failed);
+    assert!(host.failed.is_empty(), "the application got the failure of an operator's call: {:?}", host.failed);
     // The node closes while the first call is pending.
     host.close();
     let (kind, problem) = self::problem(long.join().unwrap());
@@ -212,13 +212,13 @@ fn all_groups_are_listed_and_the_status_counts_them() {
     let Ok(Answer::Groups(part)) = ask(address, AdminOperation::Groups(ListGroups::default())) else {
         panic!("no groups")
     };
-    assert!(part.is_cut, "one answer has no room for all");
+    assert!(part.is_cut, "the groups do not all fit into one answer");
     let listed = list_groups(address, "", "");
     assert_eq!(listed.iter().map(|it| it.name.clone()).collect::<Vec<_>>(), (1..=2_000).map(name).collect::<Vec<_>>());
     let copy = listed[0].copy.as_ref().unwrap();
     assert_eq!((copy.leader, &listed[0].members, copy.has_failed), (1, &vec![1], false));
     assert_eq!(list_groups(address, "even", "").len(), 1_000);
-    assert_eq!(list_groups(address, "even", "199").len(), 5, "1990 to 1998");
+    assert_eq!(list_groups(address, "even", "199").len(), 5, "the even numbers from 1990 to 1998");
     assert_eq!(list_groups(address, "eve", ""), []);
     let asked = InGroup { kind: "even".into(), name: "3".into(), ask: Some(GroupOperation::TransferLeader(0)) };
     let (kind, problem) = problem(ask(address, AdminOperation::InGroup(asked)));

@@ -26,7 +26,7 @@ fn run_all_until(
     let deadline = Instant::now() + DEADLINE;
     while !done(client) {
         hosts.values_mut().for_each(TestNode::drain);
-        // Only the client's messages end this wait early, so it is short: the nodes' applications must continue too.
+        // Only the client ends this wait early. The nodes' applications run in this loop too, so the timeout is short.
         let _ = client.woken.recv_timeout(Duration::from_millis(1));
         client.drain();
         assert!(Instant::now() < deadline, "never: {what}; failed: {:?}", client.failed);

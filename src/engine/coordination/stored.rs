@@ -1,4 +1,6 @@
-//! Encoding of actions in the log, and of names and claims in snapshots.
+//! How locks, elections and timers are encoded: their commands (actions) in the log, and their state in snapshots.
+//!
+//! A claim is a request for a lock, granted or still waiting. A tick is a time at which a timer is due.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -29,8 +31,8 @@ struct WireCoordinationAction {
 }
 
 /// Fields that later builds have added to [`WireCoordinationAction`]. They follow it in the same payload, and are
-/// decoded separately. Older builds ignore them, so an invalid value must not make the action invalid: replicas of two
-/// builds would differ.
+/// decoded separately. Older builds ignore these fields and apply the action. So this build must apply it too, even if
+/// one of the fields is invalid. Otherwise the replicas of the two builds would differ.
 #[derive(Clone, PartialEq, Message)]
 struct WireActionExtension {
     #[prost(uint64, tag = "9")]
@@ -108,7 +110,7 @@ struct StoredClaim {
     permits: u32,
     #[prost(uint64, tag = "5")]
     ttl_ns: u64,
-    /// 0 while it waits.
+    /// The fencing token; 0 while the claim waits.
     #[prost(uint64, tag = "6")]
     token: u64,
     /// 0 if an older build has written it.

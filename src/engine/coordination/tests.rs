@@ -12,7 +12,8 @@ fn header(origin: NodeId, boot: u64) -> Header {
     Header { kind, origin, boot, number: 0, floor: 0, timestamp_ns: 0, wall_ns: 0, nonce: 0, client_header: None }
 }
 
-/// A table of locks, the place in the log, and the events of the last entry.
+/// A table of locks and timers, the position in the log, and the events of the last entry. A claim is a request to hold
+/// a lock, and a tick is a time at which a timer is due.
 #[derive(Default)]
 struct Log {
     table: Coordination,
@@ -90,7 +91,7 @@ fn the_first_in_the_log_holds_and_the_others_follow_in_order() {
     assert_eq!(log.acquire(1, 7, 1), ClaimAnswer::Holds(1));
     assert_eq!(log.acquire(2, 7, 1), ClaimAnswer::Waits);
     assert_eq!(log.acquire(3, 7, 1), ClaimAnswer::Waits);
-    assert_eq!(log.acquire(1, 7, 1), ClaimAnswer::Holds(1), "asked again, it is the same claim");
+    assert_eq!(log.acquire(1, 7, 1), ClaimAnswer::Holds(1), "a repeated request is the same claim");
     log.release(1, 7);
     assert_eq!(log.holders(), [(2, 5)]);
     assert_eq!(log.events[1], CoordinationEvent::Ended(1, 7));
@@ -112,7 +113,7 @@ fn a_semaphore_has_as_many_holders_as_permits_and_serves_in_order() {
     log.release(1, 1);
     assert_eq!(log.holders(), [(1, 2), (1, 6)]);
     log.release(1, 2);
-    assert_eq!(log.holders(), [(1, 6)], "who wants it alone waits until it is free, and holds up the others");
+    assert_eq!(log.holders(), [(1, 6)], "a claim with one permit waits for all holders, and blocks later claims");
     log.release(1, 3);
     assert_eq!(log.holders(), [(2, 8), (2, 8)]);
 }
@@ -133,7 +134,7 @@ fn l1_a_claim_that_is_not_renewed_expires_at_its_time_and_not_before() {
     assert_eq!(log.holders(), [(2, 4)]);
     assert_eq!(log.table.next_claim_expiry_ns(), 240);
     assert_eq!(log.at(170).act(1, 1, CoordinationAction::Renew), ClaimAnswer::Done);
-    assert_eq!(log.table.claim_state(1, 1), ClaimAnswer::NotHeld, "too late is too late");
+    assert_eq!(log.table.claim_state(1, 1), ClaimAnswer::NotHeld, "a late renewal does not revive a claim");
 }
 
 #[test]
@@ -166,20 +167,20 @@ fn l2_a_tick_is_claimed_once_and_only_by_the_holder() {
     };
     assert_eq!(log.tick(1, 1, 900), answer(900, 3, false, true));
     assert_eq!(log.tick(1, 1, 900), answer(900, 3, false, false));
-    assert_eq!(log.tick(1, 1, 1001), answer(900, 3, false, false), "it is not due yet");
-    assert_eq!(log.tick(2, 1, 950), ClaimAnswer::NotHeld, "it waits");
+    assert_eq!(log.tick(1, 1, 1001), answer(900, 3, false, false), "the tick at 1001 is not due yet");
+    assert_eq!(log.tick(2, 1, 950), ClaimAnswer::NotHeld, "a waiting claim cannot claim a tick");
     log.release(1, 1);
     assert_eq!(
         log.tick(2, 1, 900),
         answer(900, 3, false, false),
-        "its successor finds it not done, under the same token"
+        "the next holder finds the unfinished tick, with the same token"
     );
     assert_eq!(log.act(2, 1, CoordinationAction::FinishTick { claim: 1, at_ns: 900 }), ClaimAnswer::Done);
     assert_eq!(log.tick(2, 1, 0), answer(900, 3, true, false));
     let ahead = CoordinationAction::Tick { claim: 1, at_ns: 5000, is_replicated: false, is_done: true, keep_ns: 0 };
-    assert_eq!(log.act(2, 1, ahead), answer(5000, 11, true, true), "wall time is the caller's affair");
+    assert_eq!(log.act(2, 1, ahead), answer(5000, 11, true, true), "only replicated time is checked for being due");
     log.release(2, 1);
-    assert!(!log.table.is_empty(), "ticks outlive their claimants");
+    assert!(!log.table.is_empty(), "the last tick is kept after all claims have ended");
 }
 
 #[test]
@@ -226,7 +227,7 @@ fn a_lost_answer_is_reconstructed_from_the_table() {
     let ClaimAnswer::Tick { is_claimed, .. } = log.table.answer_for_duplicate(2, &tick(900), 1000) else {
         panic!("it holds")
     };
-    assert!(!is_claimed, "it was the one before");
+    assert!(!is_claimed, "the previous holder has claimed this tick");
     assert_eq!(log.table.answer_for_duplicate(2, &CoordinationAction::Renew, 1000), ClaimAnswer::Done);
 }
 
@@ -260,7 +261,8 @@ fn actions_survive_the_round_trip_and_invalid_ones_are_refused() {
     assert_eq!(CoordinationAction::decode(&no_permits.encode()), None);
 }
 
-/// Older builds ignore the note of a claim. Replicas of older and newer builds must still make the same decisions.
+/// Older builds (versions of aioraft) ignore the note of a claim. Replicas of older and newer builds must still make
+/// the same decisions.
 #[test]
 fn replicas_that_ignore_newer_fields_make_the_same_decisions() {
     let note = [&[0x52, 3][..], b"why"].concat();
@@ -314,8 +316,8 @@ fn steps() -> impl Strategy<Value = Vec<Step>> {
 }
 
 proptest! {
-    /// After any actions: a name has no more holders than its latest holder permits, tokens grow, the first waiting
-    /// claim has no room to hold, and a snapshot restores the same state.
+    /// After any actions: a lock has no more holders than the `permits` of its latest holder, fencing tokens grow, the
+    /// first waiting claim waits only if the lock is full by its `permits`, and a snapshot restores the same state.
     #[test]
     fn holders_tokens_and_snapshots_are_sound(steps in steps()) {
         let mut log = Log::default();

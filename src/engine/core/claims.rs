@@ -1,5 +1,6 @@
 //! Locks, timers, clients' sessions and groups (rules L1 to L3), and the entries that advance replicated time in an
-//! idle cluster.
+//! idle cluster. Replicated time is the timestamps that the leader writes into entries. A *claim* is a request for a
+//! lock, which waits or holds the lock. A *start* of a node is one run of its process.
 
 use super::Engine;
 use crate::engine::applier::Origin;
@@ -52,7 +53,8 @@ impl Engine {
     /// Sets the application's alarm: the replicated time at which it needs an entry, or `u64::MAX` for never. The
     /// applications of all replicas set the same time, and the leader appends a time entry when it is due.
     pub fn handle_alarm(&mut self, at_ns: u64) {
-        // An alarm that is set after the last time entry needs a new entry, even if the alarm is in the past.
+        // A new alarm needs a new time entry, even if its time has passed. `time_entry_due_ns` ignores times up to the
+        // last time entry, so such an alarm is moved to just after that entry.
         let last = self.leader_state.as_ref().and_then(|leading| leading.time_entry);
         let earliest_ns = last.map_or(0, |last| last.at_ns.saturating_add(TIME_ENTRY_INTERVAL_MIN_NS));
         self.applier.queue.alarm_ns = at_ns.max(earliest_ns);
@@ -96,8 +98,8 @@ impl Engine {
         self.effects.extend((!groups.is_empty()).then_some(Effect::Groups(groups)));
     }
 
-    /// Whether the engine has yet to apply entries that were committed before its start. During this replay, the table
-    /// of groups may have a group whose log the node has deleted (rule G5).
+    /// Whether the engine has yet to apply entries that were committed before this node started. During this replay,
+    /// the table of groups may have a group whose log the node has deleted (rule G5).
     pub fn is_replaying(&self) -> bool {
         self.writes.replays_until.is_some()
     }
@@ -111,7 +113,7 @@ impl Engine {
         }
     }
 
-    /// The groups besides the first one, at the engine's applied index.
+    /// The groups besides the first one (the cluster's own log), at the engine's applied index.
     pub fn groups(&self) -> &GroupTable {
         &self.applier.state.groups
     }
@@ -185,7 +187,8 @@ impl Engine {
             let mut command = Command::of(CommandKind::Client, &SessionAction::Close { client: start.id }.encode());
             command.set_origin(start.id, start.boot, RELEASE_COMMAND_NUMBER);
             command.set_nonce(start.nonce);
-            // With this floor, replicas skip all commands of the exited start that reach the log after this one.
+            // Replicas skip commands whose number is below the floor. So they skip all commands of the exited start
+            // that reach the log after this one.
             command.set_floor(RELEASE_COMMAND_NUMBER);
             if self.append(leading, vec![command], now) {
                 leading.released.retain(|other| other.id != start.id);
@@ -196,8 +199,9 @@ impl Engine {
 
     /// Ends everything that expires at the entry at `index`.
     ///
-    /// This runs after the entry's command. Even so, two successive holders cannot both get the entry's fencing token
-    /// (rule M4): a client's claims live no longer than its session, so the command has not granted a claim whose
+    /// This runs after the entry's command. All claims that are granted at one entry get the same fencing token. So if
+    /// the command granted a claim that ends here, the next holder would get the same token, against rule M4. That
+    /// cannot happen: a client's claims live no longer than its session, so the command has not granted a claim whose
     /// session ends here.
     pub(super) fn expire_claims_and_sessions(&mut self, index: u64) {
         let events = self.applier.expire(index);
@@ -241,7 +245,7 @@ impl Engine {
         leading.time_entry = Some(TimeEntry { at_ns, is_appended });
     }
 
-    /// When a leader has to append the next time entry, in nanoseconds of boottime, or `u64::MAX`.
+    /// When a leader has to append the next time entry, in nanoseconds of [`Now::boottime_ns`], or `u64::MAX`.
     pub(super) fn time_entry_due_ns(&self, leading: &LeaderState) -> u64 {
         // Times up to the last time entry's stamp need no further entry, even if an application hangs and has not moved
         // its alarm.

@@ -68,8 +68,8 @@ impl Engine {
         // `promotable` excludes learners, which raft-rs would let campaign.
         if self.elections.first_election_ticks > 0 && raft.leader_id == raft::INVALID_ID && raft.promotable() {
             self.elections.first_election_ticks -= 1;
-            // Peers that had not formed the cluster yet ignored the last request. A candidate that has won the pre-vote
-            // continues.
+            // The pre-vote is repeated, because peers ignore it until they have formed the cluster. A candidate that
+            // has won the pre-vote does not start again.
             let is_retry_due = raft.state == StateRole::PreCandidate
                 && self.elections.first_election_ticks % FIRST_ELECTION_RETRY_TICKS == 0;
             if raft.state == StateRole::Follower || is_retry_due {
@@ -83,8 +83,9 @@ impl Engine {
         if raft.state == StateRole::Leader || is_before_timeout || !raft.promotable() {
             self.raw.tick();
         } else {
-            // `election_elapsed` is reset only if the campaign starts. While it is below the election timeout, raft-rs
-            // refuses the pre-votes of others as long as it remembers a leader, even one that has failed.
+            // `election_elapsed` is reset only if the campaign starts. A reset without a campaign would block other
+            // candidates: raft-rs refuses their pre-votes while `election_elapsed` is below the election timeout and it
+            // remembers a leader, even one that has failed.
             self.raw.raft.election_elapsed += 1;
             if self.campaign() {
                 self.raw.raft.election_elapsed = 0;
@@ -95,8 +96,8 @@ impl Engine {
     /// Starts a pre-vote. Returns false, and does nothing, if a committed entry that is not applied here may change the
     /// voters: this node would count the votes of the former voters.
     ///
-    /// raft-rs' own check (`hup`) reads all unapplied entries, which after a start is the whole log. `LogView`
-    /// remembers the last change of the voters instead.
+    /// raft-rs' own check (`hup`) reads all unapplied entries, which can be the whole log just after the node has
+    /// started. Instead, `LogView` remembers the index of the last entry that may change the voters.
     pub(super) fn campaign(&mut self) -> bool {
         if mutants::on(Mutant::CampaignDuringInstall) {
             return self.raw.campaign().is_ok();
@@ -104,7 +105,7 @@ impl Engine {
         let raft = &mut self.raw.raft;
         let log = &raft.raft_log;
         let has_applied_all = log.applied >= log.committed;
-        // Entries that are in no Ready yet are not in `store`.
+        // `last_change` does not cover unstable entries: `store` receives them only with the next Ready.
         let are_voters_current = log.unstable.entries.is_empty() && log.store.last_change() <= log.applied;
         if has_applied_all || are_voters_current {
             raft.campaign(raft::CAMPAIGN_PRE_ELECTION);

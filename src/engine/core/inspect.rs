@@ -8,9 +8,9 @@ use crate::engine::NodeId;
 /// Sizes of what an engine holds.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub struct EngineSizes {
-    /// Words of the bitmap of this node's own session.
+    /// Length, in 64-bit words, of the bitmap that records which of this node's own commands were applied.
     pub session_words: usize,
-    /// Length of the range of numbers that this node's pending commands span.
+    /// Length of the range of sequence numbers that this node's pending commands span.
     pub span: usize,
     /// Proposals that are not applied yet.
     pub proposals: usize,

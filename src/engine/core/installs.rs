@@ -67,8 +67,8 @@ impl Engine {
         }
     }
 
-    /// The snapshot at the marker of `index` ([`crate::engine::ApplicationStep::Capture`]) is durable, or could not be
-    /// taken.
+    /// The snapshot that the application was asked to take at `index` ([`crate::engine::ApplicationStep::Capture`]) is
+    /// durable, or could not be taken.
     pub fn handle_captured(&mut self, index: u64, outcome: Result<SnapshotName, String>) {
         match outcome {
             Ok(name) => {
@@ -102,15 +102,16 @@ impl Engine {
         self.snapshots.in_use()
     }
 
-    /// A new application replaces the last one, whose calls have ended. The new one gets the whole state again.
+    /// A new application (the state machine and its callers) replaces the previous one, whose calls have ended. The new
+    /// one gets the whole state again.
     pub fn restart_application(&mut self) {
         if self.applier.queue.marker.is_none() {
-            // The last application may still be writing a snapshot. The log must not be compacted up to it, because the
-            // new application begins earlier.
+            // The previous application may still be writing a snapshot. The log must not be compacted up to that
+            // snapshot, because the new application begins earlier, and needs those entries.
             self.snapshots.discard_current();
         }
-        // The log may already begin after the recorded snapshot. So the newest snapshot is used, unless it is from
-        // another node and not durable yet.
+        // `recorded` is the snapshot that the log on disk names, but the log in memory may be compacted beyond it
+        // already. So the newest snapshot is used, unless it is from another node and not durable yet.
         let newest = self.snapshots.newest.as_ref().map(|(name, _)| *name);
         let snapshot = if self.writes.snapshot_ready.is_some() { self.snapshots.recorded } else { newest };
         let begin = snapshot.map_or(crate::engine::BOOTSTRAP.0, |name| name.index);
@@ -145,11 +146,12 @@ impl Engine {
             Effect::Ended(token, CallEnd::Failed(failure))
         };
         let ended = |token, deadline_ns, command: &Command| match (command.client_header(), command.key()) {
-            // Replicas skipped the command if the client's session had ended before.
+            // The client's session has ended. If it ended before this command, the replicas skipped the command.
             (Some(header), _) if clients.floor(header.client).is_none() => {
                 effects.push(unknown_outcome(token, "the client's session has ended"));
             }
-            // Replicas skipped the command if there was no room for its key.
+            // The snapshot lacks the command's idempotency key. Either the key has expired, or the replicas had no room
+            // for it and skipped the command.
             (_, Some(key)) if !keys.contains(&key, now_ns) => {
                 effects.push(unknown_outcome(token, "its key is not remembered any more"));
             }
@@ -161,7 +163,8 @@ impl Engine {
         };
         self.calls.proposals.handle_snapshot_installed(&self.applier.state.sessions, ended);
         self.answer_calls(answered);
-        // The snapshot contains the first entry of its term, so this node never applies that entry.
+        // A node sends its commands of earlier terms again when it applies the first entry of a new term. The snapshot
+        // replaces that entry, so they are sent again here.
         if !mutants::on(Mutant::InstallBeginsNoTerm) {
             self.calls.proposals.handle_new_term(name.term);
         }
@@ -181,7 +184,7 @@ impl Engine {
         }
     }
 
-    /// Puts a marker into the application's queue if a snapshot is due.
+    /// If a snapshot is due, marks the point in the application's queue at which the application must take it.
     pub(super) fn request_snapshot_if_due(&mut self) {
         self.snapshots.is_wanted |= self.raw.store().needs_newer_snapshot.take();
         let (applied, bytes) = (self.applier.state.index, self.applier.applied_bytes);
@@ -220,8 +223,8 @@ impl Engine {
         }
     }
 
-    /// Compacts the log up to this snapshot, except for the last entries, the trail. The application has applied the
-    /// snapshot's index already (rule C1).
+    /// Compacts the log up to this snapshot, except for the *trail*: the last entries, which stay for followers that
+    /// lag. The application has applied the snapshot's index already (rule C1).
     pub(super) fn compact_up_to(&mut self, name: SnapshotName) {
         let begin = self.raw.store().truncated_index();
         // Without room on the disk, a follower gets another snapshot instead of the log.

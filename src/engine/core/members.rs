@@ -58,8 +58,9 @@ impl Engine {
         change
     }
 
-    /// The cluster has been formed by `founders` (rule M1). Call this before the node's first tick. The node may have
-    /// been started with other voters: one that joins is not a founder.
+    /// The cluster has been formed by `founders` (rule M1). Call this before the node's first tick. The founders
+    /// replace the voters with which the node was started. The two can differ: a node that joins later lists itself,
+    /// but is not a founder.
     pub fn handle_formed(&mut self, founders: &Identities) {
         let voters = self.conf_state().voters;
         let single_change = |id, kind| {
@@ -119,7 +120,8 @@ impl Engine {
         conf
     }
 
-    /// Changes how many bytes of entries are kept in memory for peers and readers, and for the application.
+    /// Changes how many bytes of entries are kept in memory: `entry_cache_bytes` for peers and readers of the log, and
+    /// `fresh_bytes` for committed entries that the application has yet to apply.
     pub fn limit_memory(&mut self, entry_cache_bytes: usize, fresh_bytes: usize) {
         self.raw.mut_store().cache.set_limit(entry_cache_bytes);
         self.applier.queue.buffered_bytes_max = fresh_bytes;
@@ -130,13 +132,15 @@ impl Engine {
         ReplicatedState { conf_state: self.sorted_conf_state(), ..self.applier.state.clone() }
     }
 
-    /// These members have left all other groups: they may be removed (rule G2).
+    /// These members have left all other Raft groups of the cluster, so they may now be removed from the cluster itself
+    /// (rule G2).
     pub fn handle_departed(&mut self, members: BTreeSet<NodeId>) {
         self.peers.departed = members;
     }
 
-    /// If this leader holds a change that removes members, returns the change that must precede it, and whether it is
-    /// guarded. The preceding change makes these members leave all other groups (rule G2).
+    /// If a change that removes members waits on this leader, returns the change that must precede it, and whether it
+    /// is guarded (see [`Self::handle_change`]). The preceding change makes these members leave all other groups (rule
+    /// G2).
     pub fn change_before_removal(&self) -> Option<(Vec<Change>, bool)> {
         let (leading, state) = (self.leader_state.as_ref()?, &self.applier.state);
         if state.groups.is_empty() {
@@ -158,7 +162,7 @@ impl Engine {
         })
     }
 
-    /// Appends the next change as the leader, once the last one is applied.
+    /// On the leader: appends the next waiting change, once the previous change is applied.
     pub(super) fn append_changes(&mut self, leading: &mut LeaderState, now: Now) {
         let held_too_long = leading.changes.take_long_held(self.id);
         if !held_too_long.is_empty() {
@@ -218,7 +222,7 @@ impl Engine {
             .then(|| UnreachableMajority::new(before.reached_count(), before.refusal_reason(&after)))
     }
 
-    /// Refuses a waiting change, and sends the reason to its origin.
+    /// Refuses a waiting change, and sends the reason to the node that has proposed it.
     fn refuse_change(&mut self, changes: &mut HeldChanges, at: usize, reason: &str) {
         let header = changes.held()[at].command.header();
         changes.remove(at);
@@ -292,8 +296,8 @@ impl Engine {
         }
     }
 
-    /// Appends the entry that leaves the joint configuration. raft-rs does so by itself only if the leader stays the
-    /// same, and does not send it to the peers.
+    /// Appends the entry that leaves the joint configuration. raft-rs appends it by itself only if the leader stays the
+    /// same, and then does not send the entry to the peers.
     fn leave_joint(&mut self, leading: &mut LeaderState, conf: &ConfState) {
         if mutants::on(Mutant::NeverLeaveJoint) {
             return;
@@ -339,8 +343,8 @@ impl Engine {
         }
     }
 
-    /// Moves this node's own changes, which it holds as the leader, back to its proposals, where their deadlines are
-    /// checked.
+    /// On the leader: moves the waiting changes that this node has proposed itself back to its pending proposals, where
+    /// their deadlines are checked.
     pub(super) fn return_own_changes(&mut self) {
         let own = self.leader_state.as_mut().map_or_else(Vec::new, |leading| leading.changes.take_from_origin(self.id));
         let numbers = own.iter().map(|header| header.number).collect::<Vec<_>>();
@@ -423,7 +427,8 @@ impl Engine {
 
     /// A snapshot was installed. Ends calls for changes that it contains, unless their joint configuration still holds.
     pub(super) fn end_changes_after_install(&mut self) {
-        // No other change is made in a joint configuration, so the version is the index of the change that entered it.
+        // No other change is made in a joint configuration, so the membership's version (the index of its last change)
+        // identifies the change that entered that configuration.
         let is_joint = !self.conf_state().voters_outgoing.is_empty();
         let entered = self.membership().version;
         for (caller, change) in self.calls.changes.take_all() {

@@ -21,18 +21,18 @@ use crate::engine::{Effect, Fault, GroupId, NodeId, BOOTSTRAP, FIRST_GROUP};
 use crate::storage::snapshot::SnapshotName;
 use crate::storage::{GroupState, LogReader};
 
-/// The settings of an engine, for one start of its node.
+/// The settings of an engine, for one run of its node.
 #[derive(Clone, Debug)]
 pub struct EngineSettings {
     /// This node.
     pub id: NodeId,
-    /// This start's boot number (rule S2).
+    /// The boot number, which grows each time the node starts (rule S2).
     pub boot: u64,
-    /// A random number, drawn at this start (rule S2).
+    /// A random number, drawn when the node starts. It distinguishes runs on two copies of a data directory (rule S2).
     pub nonce: u64,
     /// The voters with which the cluster begins.
     pub voters: Vec<NodeId>,
-    /// The identities of their data directories, if the cluster is formed.
+    /// The identities (random ids) of these voters' data directories, if the cluster is formed.
     pub identities: Identities,
     /// Shortest election timeout in ticks. The longest is twice this.
     pub election_ticks: usize,
@@ -88,8 +88,8 @@ impl Engine {
         if begin > BOOTSTRAP.0 && snapshot.as_ref().is_none_or(|(name, _)| name.index < begin) {
             return Err(Fault::NoSnapshot { begin });
         }
-        // Snapshots and durable state machines contain only committed entries, so they raise the commit index (rule
-        // D2).
+        // A snapshot and the application's own durable state contain only committed entries. So the commit index is at
+        // least the index of each (rule D2).
         let snapshot_index = snapshot.as_ref().map_or(0, |(name, _)| name.index);
         state.hard_state.commit =
             state.hard_state.commit.max(snapshot_index).max(durable.map_or(0, |(index, _)| index));
@@ -151,8 +151,9 @@ impl Engine {
     }
 }
 
-/// The voter that should lead a group. In the first group it is the voter with the lowest id. In other groups a hash of
-/// the group's id chooses it, so that the leaders of many groups are spread over the voters.
+/// The voter that should lead a group. In the first group (the one of which every node has a replica) it is the voter
+/// with the lowest id. In other groups a hash of the group's id chooses it, so that the leaders of many groups are
+/// spread over the voters.
 pub fn preferred_leader(group: GroupId, voters: &[NodeId]) -> Option<NodeId> {
     // Hash the id: group ids are log indexes, and can follow a pattern, such as all being even.
     let hash = if group == FIRST_GROUP { 0 } else { group.wrapping_mul(0x9e37_79b9_7f4a_7c15) >> 32 };

@@ -13,7 +13,7 @@ use crate::engine::time::Now;
 use crate::engine::{Effect, Fault, NodeId, Rejection, RetryAdvice, Token, FORWARDED_BYTES_MAX};
 use crate::mutants::{self, Mutant};
 
-/// The reason with which builds without [`RetryAdvice`] refuse a command that is too long.
+/// Older releases send no [`RetryAdvice`]. Only this reason shows that they have refused a command as too long.
 const LEGACY_TOO_LONG: &str = "the leader's Config.max_entry_bytes is smaller: set it to the same value on all nodes";
 
 impl Engine {
@@ -34,8 +34,8 @@ impl Engine {
             return false;
         }
         if self.raw.raft.prs().get(from).is_none() {
-            // When a replica moves back to `from`, it can forward commands before the leader has added it as a learner
-            // again.
+            // A group's replica can move away from `from`, and later back. Then `from` can forward commands before the
+            // leader has added it as a learner again.
             self.reject([command.header()], "the leader has not added this node yet", RetryAdvice::Later);
         } else if command.exceeds(self.settings.max_entry_bytes) {
             let reason = too_long_reason(self.id, self.settings.max_entry_bytes, &command);
@@ -186,7 +186,8 @@ impl Engine {
                 has_room
             });
             if commands.is_empty() {
-                // Only changes of the members were due. The leader holds them, or has no room for more of them.
+                // Only changes of the members were due. They now wait in `leading.changes`, or stay due if that is
+                // full.
                 return;
             }
             let numbers = commands.iter().map(|command| command.header().number).collect::<Vec<_>>();
@@ -298,7 +299,7 @@ fn too_long_reason(leader: NodeId, max_entry_bytes: u64, command: &Command) -> S
     )
 }
 
-/// The replicated time of an entry, if it has one.
+/// The replicated time of an entry: the timestamp that the leader wrote into it, if it has one.
 fn stamp_of(entry: &Entry) -> Option<u64> {
     let context = members::conf_change_context(entry);
     let bytes = context.as_deref().unwrap_or(&entry.data);

@@ -1,8 +1,8 @@
-//! A group without work rests: its replicas get no ticks, and its leader sends no heartbeats (rule G3).
+//! A group without work rests: its replicas get no Raft ticks, and its leader sends no heartbeats (rule G3).
 //!
 //! The leader announces this in its last heartbeat, and a follower that has the whole log then rests too. Any event but
-//! an answer to a heartbeat wakes a replica. A follower that wakes by itself also wakes its leader: otherwise the
-//! follower would get no heartbeats.
+//! an answer to a heartbeat wakes a replica. If a follower is woken while its leader rests, it also wakes the leader:
+//! otherwise the follower would get no heartbeats.
 
 use raft::eraftpb::{Message, MessageType};
 use raft::{StateRole, INVALID_ID};
@@ -10,7 +10,7 @@ use raft::{StateRole, INVALID_ID};
 use super::{send_effect, Engine};
 use crate::engine::NodeId;
 
-/// The context of a leader's last heartbeat before it rests, and of the answers to that heartbeat.
+/// The `Message::context` of a leader's last heartbeat before it rests, and of the answers to that heartbeat.
 const REST_CONTEXT: &[u8] = b"rest";
 
 /// The context of a follower's answer if it cannot rest, or has woken. Other answers must not wake the leader: those to
@@ -21,7 +21,8 @@ const WAKE_CONTEXT: &[u8] = b"wake";
 /// ordinary one, so resting adds no message.
 const IDLE_TICKS: u64 = 2;
 
-/// For how many ticks a follower may finish its work before it rests.
+/// For how many ticks a follower may stay awake to finish its work while its leader rests. After that, it wakes the
+/// leader.
 const FINISHING_TICKS: u64 = 3;
 
 #[derive(Debug, Default)]
@@ -84,8 +85,8 @@ impl Engine {
         self.rest.leader_rest_ticks.is_some() && self.has_nothing_pending()
     }
 
-    /// Lets this leader rest if it had nothing to do for [`IDLE_TICKS`], and all members have the whole log. Call
-    /// this with each tick. The next poll informs the followers.
+    /// Lets this leader rest if it had nothing to do for [`IDLE_TICKS`], and all members have the whole log. Call this
+    /// with each tick. The engine's next poll returns the last heartbeats, which inform the followers.
     pub fn try_rest_as_leader(&mut self) -> bool {
         let (raft, me) = (&self.raw.raft, self.id);
         let has_changes = self.leader_state.as_ref().is_none_or(|leading| !leading.changes.held().is_empty());

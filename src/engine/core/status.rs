@@ -26,7 +26,7 @@ pub struct EngineStatus {
     pub first_index: u64,
     /// Last index in the log.
     pub last_index: u64,
-    /// Replicated time at the applied entry, in nanoseconds.
+    /// Replicated time (the clock that the entries' timestamps form) at the applied entry, in nanoseconds.
     pub timestamp_ns: u64,
     /// Proposals of this node not yet applied here.
     pub pending_proposals: u64,
@@ -51,7 +51,7 @@ pub struct ReplicaUsage {
     pub truncated: u64,
     /// Last entry that the engine has applied.
     pub applied: u64,
-    /// Commands that were applied since the start.
+    /// Commands that were applied since the node started.
     pub commands: u64,
     /// Their bytes.
     pub bytes: u64,

@@ -5,7 +5,7 @@ use raft::eraftpb::{Entry, Message};
 use super::Engine;
 
 impl Engine {
-    /// Sends the commit index now if it is waiting to be sent. Returns whether it was.
+    /// A leader may delay sending a new commit index to its followers. Ends that delay; returns whether there was one.
     pub fn flush_commit_broadcast(&mut self) -> bool {
         let waiting = self.leader_state.as_mut().filter(|leading| leading.broadcast.due_ns() < u64::MAX);
         waiting.map(|leading| leading.broadcast.expedite()).is_some()

@@ -32,7 +32,7 @@ impl Engine {
     }
 
     /// Sets the reason why this node has no leader, or no connection to it: one sentence, for the errors of calls that
-    /// time out. The engine needs it only once [`Self::next_deadline_ns`] has passed.
+    /// time out. No call times out before [`Self::next_deadline_ns`], so the caller need not set the reason earlier.
     pub fn set_no_leader_reason(&mut self, reason: Option<String>) {
         self.calls.wait_reasons.connection = reason;
     }
@@ -74,12 +74,14 @@ impl Engine {
     }
 
     pub(super) fn continue_transfer(&mut self) {
-        // Publish first, so that the application sees the new leader before its transfer calls end.
+        // Report any change of the leader first, so that the application sees the new leader before its transfer calls
+        // end.
         self.publish_leadership();
         self.transfers.advance(&mut self.raw, &self.peers.connected, &mut self.calls.transfers, &mut self.effects);
     }
 
-    /// When the next deadline passes, in nanoseconds of boottime, or `u64::MAX`.
+    /// When the next deadline passes, in nanoseconds of boottime (a monotonic clock that also counts while the machine
+    /// is suspended). `u64::MAX` if there is no deadline.
     pub fn next_deadline_ns(&self) -> u64 {
         self.calls.next_deadline_ns().min(self.transfers.close_deadline_ns())
     }

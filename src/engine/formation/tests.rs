@@ -29,11 +29,11 @@ fn m1_a_node_is_formed_only_when_every_member_has_stored_the_same_identities() {
     assert_eq!(a.missing_founders(), [3]);
     report_to(&c, &mut a).unwrap();
     assert!(matches!(a.stage(), FormationStage::Prepared(_)));
-    assert_eq!(a.missing_founders(), [2, 3], "neither has stored it");
+    assert_eq!(a.missing_founders(), [2, 3], "neither has stored the set of identities");
     report_to(&a, &mut b).unwrap();
     assert!(
         matches!(b.stage(), FormationStage::Prepared(_)),
-        "a stored set that contains this node is enough to store it"
+        "B stores the set from A's report, because that set contains B"
     );
     report_to(&b, &mut a).unwrap();
     assert!(!a.is_formed(), "the third has not stored it yet");
@@ -68,7 +68,7 @@ fn m1_a_directory_wiped_half_way_forms_no_second_cluster() {
     let a_unformed = unformed(1, 0xa);
     report_to(&a, &mut b).unwrap();
     report_to(&b, &mut a).unwrap();
-    assert!(!a.is_formed() && !b.is_formed(), "with C's word missing, A and B must not act");
+    assert!(!a.is_formed() && !b.is_formed(), "A and B must not act before C has stored the set");
     // B loses its disk. C, which got A's report before A stored anything, now gets the new B's.
     let mut new_b = unformed(2, 0xbb);
     report_to(&a_unformed, &mut c).unwrap();
@@ -114,9 +114,9 @@ fn m3_a_removed_node_is_informed_also_by_a_node_it_does_not_know() {
         after.apply_conf_state(&ConfState { voters: vec![1, 4], ..Default::default() }, 9);
         after.incarnation = incarnation;
         let (behind, new_member) = (formed(3, before.clone()), formed(4, after));
-        assert_eq!(new_member.check(3, &behind.report()), Err(out.clone()), "it knows the founders only");
+        assert_eq!(new_member.check(3, &behind.report()), Err(out.clone()), "node 3 knows only the founders");
         assert_eq!(behind.check(4, &new_member.report()), Err(out));
-        // A new member that has yet to catch up, and a member that does not know it yet.
+        // Node 5 is a new member that has yet to catch up. Nodes 4 and 5 do not know each other yet.
         let early = formed(5, before.clone());
         assert_eq!(new_member.check(5, &early.report()), Err(ClusterMismatch::NotAMember(4)));
         assert_eq!(early.check(4, &new_member.report()), Err(ClusterMismatch::NotAMember(5)));
@@ -140,11 +140,11 @@ fn m3_only_a_voter_reports_a_removal_to_a_formed_node() {
         [(1, true, ClusterMismatch::Removed(3)), (2, false, ClusterMismatch::NotAMember(3))]
     {
         let reporter = formed(reporter, after.clone(), votes);
-        assert_eq!(reporter.check(3, &removed.report()), Err(expected.clone()), "it comes");
+        assert_eq!(reporter.check(3, &removed.report()), Err(expected.clone()), "the reporter refuses node 3");
         let report = FormationReport::decode(&reporter.report().encode()).unwrap();
-        assert_eq!(removed.check(reporter.id, &report), Err(expected), "it is informed");
+        assert_eq!(removed.check(reporter.id, &report), Err(expected), "node 3 checks the report");
         let wiped = Formation::new(3, 31, members(), FormationStage::Unformed);
-        assert_eq!(reporter.check(3, &wiped.report()), Err(ClusterMismatch::Removed(3)), "it has no vote to give");
+        assert_eq!(reporter.check(3, &wiped.report()), Err(ClusterMismatch::Removed(3)), "a wiped node has no vote");
         assert_eq!(wiped.check(reporter.id, &report), Err(ClusterMismatch::Removed(3)));
     }
 }

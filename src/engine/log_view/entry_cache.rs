@@ -14,7 +14,7 @@ pub struct EntryCache {
     entries: VecDeque<CachedEntry>,
     bytes: usize,
     bytes_max: usize,
-    /// The highest Ready known to be durable.
+    /// The number of the last Ready (a batch of writes from raft-rs) that is known to be durable.
     durable_ready: u64,
 }
 

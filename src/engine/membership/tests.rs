@@ -48,12 +48,12 @@ fn changes_survive_the_round_trip_and_garbage_is_refused() {
         Change::PlacementVersion(77),
     ];
     assert_eq!(decode_changes(&encode_changes(&all, false)).as_deref(), Some(&all[..]));
-    assert_eq!(decode_changes(b""), None, "no changes are no change");
+    assert_eq!(decode_changes(b""), None, "an empty list of changes is invalid");
     assert_eq!(decode_changes(b"\xff"), None);
     let many = vec![Change::Promote(1); CHANGES_MAX + 1];
     assert_eq!(decode_changes(&encode_changes(&many, false)), None);
     let without = WireChanges { is_guarded: false, changes: vec![WireChange { kind: 1, ..Default::default() }] };
-    assert_eq!(decode_changes(&without.encode_to_vec()), None, "a new member without a member");
+    assert_eq!(decode_changes(&without.encode_to_vec()), None, "an `AddLearner` without its `member`");
     let newer = WireChanges { is_guarded: false, changes: vec![WireChange { kind: 77, ..Default::default() }] };
     assert_eq!(decode_changes(&newer.encode_to_vec()), None);
 }
@@ -97,7 +97,7 @@ fn m1_a_known_directory_cannot_join_under_another_id() {
     let plan =
         three.plan(&conf, &[Change::AddLearner { id: 0, member: Member { identity: 20, ..Default::default() } }]);
     let plan = plan.unwrap();
-    assert_eq!((plan.ids.as_slice(), plan.is_noop), (&[2][..], true), "it asks again");
+    assert_eq!((plan.ids.as_slice(), plan.is_noop), (&[2][..], true), "node 2 repeats its request to join");
     let reason = refusal_reason(&three, &conf, &[add(4, 20)]);
     assert!(reason.contains("node 2's"), "{reason}");
     let reason = refusal_reason(&three, &conf, &[add(2, 21)]);
@@ -120,7 +120,7 @@ fn a_node_that_joined_by_itself_seeks_a_vote_until_promoted_or_demoted() {
     let renamed = Change::Update { id: 4, identity: 0, address: String::new(), metadata };
     assert!(after(four.clone(), &with_learner_4, &renamed, &with_learner_4).members[&4].auto_promote);
     let voter = after(four.clone(), &with_learner_4, &Change::Promote(4), &conf(&[1, 2, 3, 4], &[]));
-    assert!(!voter.members[&4].auto_promote, "a vote that it loses later is not asked for again");
+    assert!(!voter.members[&4].auto_promote, "after a later demotion, it must not promote itself again");
     let stays = after(four, &with_learner_4, &Change::Demote(4), &with_learner_4);
     assert!(!stays.members[&4].auto_promote);
 }
@@ -189,7 +189,7 @@ fn a_node_removed_by_a_joint_change_is_a_member_until_its_end() {
     members.members.insert(4, member(40));
     let plan = members.plan(&conf(&[1, 2, 3], &[4]), &[Change::Promote(4), Change::Remove(3)]).unwrap();
     let joint = plan.conf_change(Vec::new());
-    assert_eq!(joint.enter_joint(), Some(false), "left explicitly");
+    assert_eq!(joint.enter_joint(), Some(false), "the joint configuration is not left automatically");
     let entered = ConfState { voters: vec![1, 2, 4], voters_outgoing: vec![1, 2, 3], ..Default::default() };
     assert!(members.apply_plan(plan, &entered, 7).is_empty());
     assert!(members.members.contains_key(&3));
@@ -211,7 +211,7 @@ fn m3_a_recovery_counts_more_than_any_number_of_removals() {
     assert_eq!(recovered.apply_conf_state(&conf(&[1], &[]), 6), [2, 3]);
     assert!(recovered.incarnation > removed.incarnation);
     assert_eq!((recovered.recoveries(), removed.recoveries()), (1, 0));
-    // A lost entry may have given 4 to a node.
+    // A recovery skips some ids, because a lost entry may have given id 4 to a node.
     assert_eq!(
         recovered.retired.intervals(),
         [(2, 3), (3 + IDS_SKIPPED_AFTER_RECOVERY, 3 + IDS_SKIPPED_AFTER_RECOVERY)]
@@ -244,7 +244,7 @@ fn a_former_group_host_is_not_a_voter_and_can_rejoin_only_with_the_same_director
     let withdraw = [Change::PlacementVersion(9), Change::Withdraw(3)];
     let plan = members.plan(&conf(&[1, 2, 3], &[]), &withdraw).unwrap();
     assert_eq!((plan.removed().collect::<Vec<_>>(), plan.voters.len()), (vec![3], 2));
-    assert!(members.apply_plan(plan, &conf(&[1, 2], &[]), 10).is_empty(), "its session stays");
+    assert!(members.apply_plan(plan, &conf(&[1, 2], &[]), 10).is_empty(), "node 3 keeps its session");
     assert!(members.members[&3].is_former && !members.retired.contains(3));
     assert_eq!(Membership::from_stored(members.to_stored()).as_ref(), Some(&members));
     let two = conf(&[1, 2], &[]);
@@ -252,7 +252,7 @@ fn a_former_group_host_is_not_a_voter_and_can_rejoin_only_with_the_same_director
     assert!(refusal_reason(&members, &two, &[Change::Promote(3)]).contains("not a member yet"));
     assert!(refusal_reason(&members, &two, &[Change::PlacementVersion(8), add(3, 30)]).contains("have moved meanwhile"));
     let other_directory = refusal_reason(&members, &two, &[Change::AddLearner { id: 3, member: member(31) }]);
-    assert!(other_directory.contains("another data directory"), "it has lost its votes: {other_directory}");
+    assert!(other_directory.contains("another data directory"), "a new directory lacks its votes: {other_directory}");
     let plan = members.plan(&two, &[Change::PlacementVersion(11), add(3, 30)]).unwrap();
     assert_eq!((plan.conf_changes.len(), plan.is_noop), (1, false));
     let mut again = members.clone();
@@ -262,6 +262,6 @@ fn a_former_group_host_is_not_a_voter_and_can_rejoin_only_with_the_same_director
     assert_eq!(
         (plan.conf_changes.len(), members.apply_plan(plan, &two, 12)),
         (0, vec![3]),
-        "the cluster has removed it"
+        "a removal also works for a former host"
     );
 }

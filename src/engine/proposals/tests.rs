@@ -1,3 +1,6 @@
+//! A node numbers its proposals. The *floor* is the lowest number that is still pending. Numbers are given out only up
+//! to `WINDOW` above it.
+
 use super::*;
 use crate::engine::command::CommandKind;
 
@@ -49,7 +52,7 @@ fn s1_numbers_are_kept_through_every_attempt_and_the_floor_follows_what_is_resol
     assert_eq!(proposals.take_applied(&header(1)), None, "resolved once");
     let of = |id, boot, nonce| header_of(Origin { id, boot, nonce }, 3);
     for other in [of(9, 1, 7), of(1, 9, 7), of(1, 1, 9)] {
-        assert_eq!(proposals.take_applied(&other), None, "another node's, another boot's, a copy's number");
+        assert_eq!(proposals.take_applied(&other), None, "from another node, boot, or copy of the data directory");
     }
     proposals.handle_new_term(3);
     assert_eq!(send(&mut proposals, Some(2), 3), [(3, 3)]);
@@ -108,7 +111,7 @@ fn refusals_and_lost_connections_do_not_make_the_next_attempt_wait_longer() {
     assert_eq!(waited, Some(20));
 }
 
-/// Returns those of the next `ticks` in which commands are sent to node 2. `answer` simulates node 2's reply each time.
+/// Runs `ticks` ticks, and returns those at which commands were sent to node 2. `answer` simulates each reply.
 fn sent_at(proposals: &mut Proposals, ticks: u64, mut answer: impl FnMut(&mut Proposals)) -> Vec<u64> {
     let mut at = Vec::new();
     for tick in 0..ticks {
@@ -142,13 +145,13 @@ fn a_full_leader_is_sent_nothing_until_it_has_room() {
     refuse(&mut proposals);
     assert_eq!(sent_at(&mut proposals, 19, |_| {}), Vec::<u64>::new(), "the second one waits as well");
     proposals.set_leader_has_room(3);
-    assert!(send(&mut proposals, Some(2), 2).is_empty(), "another node's room");
+    assert!(send(&mut proposals, Some(2), 2).is_empty(), "node 3 has room, but node 2 is still full");
     proposals.set_leader_has_room(2);
     assert_eq!(send(&mut proposals, Some(2), 2).len(), 2);
     refuse(&mut proposals);
     // The leader's message that it has room can be lost.
     assert_eq!(sent_at(&mut proposals, 100, refuse), [20, 60]);
-    assert_eq!(send(&mut proposals, None, 3).len(), 2, "this node has room");
+    assert_eq!(send(&mut proposals, None, 3).len(), 2, "as the leader, this node appends them itself");
 }
 
 fn long_and_short() -> Proposals {
@@ -206,7 +209,7 @@ fn s4_two_copies_that_one_leader_refuses_are_not_committed() {
     let mut proposals = long_and_short();
     send(&mut proposals, Some(2), 2);
     (0..20).for_each(|_| proposals.tick());
-    assert_eq!(send(&mut proposals, Some(2), 2).len(), 3, "the answer took its time");
+    assert_eq!(send(&mut proposals, Some(2), 2).len(), 3, "no answer came in time, so all are sent again");
     proposals.set_final_refusal("too long");
     proposals.handle_refusal(1, 1, 2, RetryAdvice::Never);
     assert_eq!(proposals.take_ended(), []);
@@ -226,7 +229,7 @@ fn the_bytes_of_forwarded_commands_are_bounded() {
     assert!(proposals.take_applied(&header(1)).is_some());
     assert_eq!(send(&mut proposals, Some(2), 2), [(17, 2)]);
     proposals.handle_disconnected(2);
-    assert_eq!(send(&mut proposals, None, 3).len(), 39, "into this node's own log there is no such bound");
+    assert_eq!(send(&mut proposals, None, 3).len(), 39, "the bound does not apply when this node leads");
 }
 
 #[test]
@@ -261,7 +264,7 @@ fn deadlines_pass_in_their_own_order() {
     assert_eq!(proposals.next_deadline_ns(), 50);
     assert_eq!(expire(&mut proposals, 60).len(), 1);
     assert_eq!(proposals.next_deadline_ns(), u64::MAX);
-    assert_eq!(proposals.window.floor, 1, "the one that waits for ever holds the floor");
+    assert_eq!(proposals.window.floor, 1, "the proposal without a deadline keeps the floor at 1");
 }
 
 #[test]
@@ -287,11 +290,11 @@ fn s1_a_change_that_waits_for_a_learner_leaves_room_for_other_proposals() {
         proposals.take_applied(&header(number));
     }
     proposals.tick();
-    assert!(proposals.is_blocked() && proposals.due_count() == 0, "a copy of the change may be in a log");
+    assert!(proposals.is_blocked() && proposals.due_count() == 0, "the change may be in a log, so it keeps number 1");
     proposals.requeue(&[1]);
     assert_eq!(send(&mut proposals, None, 2), [(WINDOW + 1, WINDOW + 1), (WINDOW + 2, WINDOW + 1)]);
     assert_eq!(proposals.take_applied(&header(1)), None);
-    assert_eq!(proposals.take_applied(&header(WINDOW + 1)), Some((1, u64::MAX)), "the change");
+    assert_eq!(proposals.take_applied(&header(WINDOW + 1)), Some((1, u64::MAX)), "the renumbered change");
 }
 
 #[test]

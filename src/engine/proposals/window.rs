@@ -1,4 +1,4 @@
-//! The proposals that have a number, and the state of each one's last attempt.
+//! This node's proposals that have a sequence number, and the state of the last attempt to get each one into the log.
 
 use std::collections::VecDeque;
 use std::ops::Range;
@@ -190,7 +190,7 @@ impl Window {
     }
 
     /// Ends the current attempt, and makes the next one due. `refused` is 1 if the attempt has appended nothing,
-    /// otherwise 0.
+    /// otherwise 0. `late` is the new [`NumberedProposal::unanswered_in_a_row`].
     pub fn set_due(&mut self, number: u64, refused: u32, late: u32) {
         let Some(pending) = self.get(number) else { return };
         (pending.unanswered_in_a_row, pending.refusals_in_a_row) = (late, 0);

@@ -1,4 +1,5 @@
-//! Messages that are refused though raft-rs would not panic, and messages that must be accepted.
+//! The engine checks each message of a peer before raft-rs gets it. These tests cover messages that it refuses although
+//! they would not make raft-rs panic, and messages that it must accept.
 
 use raft::eraftpb::{Entry, MessageType};
 
@@ -39,7 +40,7 @@ fn an_answer_to_another_nodes_read_is_refused() {
     assert_eq!(engine.handle_message(2, answer(3)).err(), Some(DropReason::Field));
     assert_eq!(engine.handle_message(2, answer(1)).err(), None);
     world.settle();
-    assert!(world.machine(1).barriers.is_empty(), "there was no call");
+    assert!(world.machine(1).barriers.is_empty(), "node 1 has not requested a read");
 }
 
 #[test]

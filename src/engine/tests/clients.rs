@@ -55,7 +55,8 @@ fn s1_a_command_repeated_by_another_host_is_reported_as_applied() {
     assert!(!world.machine(3).engine.has_pending_calls());
 }
 
-/// Clients that connect to a follower change to the leader at once. They must get a free lock all the same.
+/// A client that connects to a follower reconnects to the leader at once, so two nodes may propose its request for a
+/// lock. If the lock is free, both must answer that the client holds it.
 #[test]
 fn a_lock_requested_through_two_nodes_is_held() {
     let mut world = TestCluster::led_by(1, 3);
@@ -106,11 +107,11 @@ fn an_expired_session_releases_its_locks_and_its_later_commands_are_refused() {
     world.tick(TICKS_PER_TTL / 2);
     world.act_on_session(2, 22, &SessionAction::Renew { clients: vec![client] });
     world.tick(TICKS_PER_TTL - 1);
-    assert_eq!(world.machine(3).answered, [], "its client is there");
+    assert_eq!(world.machine(3).answered, [], "the holder's session was renewed");
     world.tick(2);
     assert!(
         matches!(world.machine(3).answered[..], [(31, ClaimAnswer::Holds(_))]),
-        "in an idle cluster, by the leader's entry"
+        "in an idle cluster, the leader appends an entry that expires the session"
     );
     assert!(matches!(world.machine(2).answered[..], [(21, ClaimAnswer::NotHeld)]));
     world.propose_for(2, 23, client, 2, b"late");
@@ -128,8 +129,9 @@ fn closing_a_session_ends_it_at_once() {
     assert_eq!(world.machine(1).engine.clients().floor(client), None);
 }
 
-/// The session of the node that proposed a client's command shows only that the command is in the log, not that it took
-/// effect.
+/// A snapshot has a session for each node and each client, which records their commands. The session of the node that
+/// proposed a client's command shows only that the command was in the log. Only the client's session shows whether it
+/// took effect.
 #[test]
 fn s5_a_command_in_a_snapshot_has_an_unknown_outcome_if_its_session_has_ended() {
     let mut world = TestCluster::led_by(1, 3);
@@ -146,7 +148,7 @@ fn s5_a_command_in_a_snapshot_has_an_unknown_outcome_if_its_session_has_ended() 
     world.tick(3);
     world.heal();
     world.tick(2 * ELECTION_TICKS);
-    assert!(!world.machine(3).restored.is_empty(), "it was sent a snapshot");
+    assert!(!world.machine(3).restored.is_empty(), "node 3 was sent a snapshot");
     assert!(matches!(world.machine(3).failed[..], [(30, Failure::Unknown { .. })]), "{:?}", world.machine(3).failed);
     assert_eq!(world.payloads(3), [b""; 0]);
 }
@@ -162,7 +164,7 @@ fn c2_sessions_of_clients_travel_in_snapshots() {
     world.settle();
     world.heal();
     world.tick(ELECTION_TICKS);
-    assert!(!world.machine(3).restored.is_empty(), "it was sent a snapshot");
+    assert!(!world.machine(3).restored.is_empty(), "node 3 was sent a snapshot");
     world.propose_for(3, 30, client, 2, b"twice");
     assert!(matches!(world.machine(3).failed[..], [(30, Failure::AppliedWithoutResult { .. })]));
     assert_eq!(world.payloads(3), [&b"once"[..], b"twice"]);

@@ -15,7 +15,7 @@ fn the_next_entries_carry_the_commit_index() {
     for token in 1..=3 {
         world.propose(1, token, b"one after the other");
         world.run_until_idle();
-        assert!(world.machine(1).resolved.contains_key(&token), "it does not wait for the followers");
+        assert!(world.machine(1).resolved.contains_key(&token), "resolved before followers get the commit");
         assert_eq!(commits(&mut world), [begin + token, begin + token - 1, begin + token - 1]);
     }
 }
@@ -35,7 +35,7 @@ fn without_new_entries_a_commit_is_broadcast_soon() {
     world.now.boottime_ns = wakes_at_ns;
     world.run_until_idle();
     assert_eq!(commits(&mut world), [begin + 1; 3]);
-    assert_eq!(world.machine(1).engine.wakes_at_ns(), u64::MAX, "once");
+    assert_eq!(world.machine(1).engine.wakes_at_ns(), u64::MAX, "the commit is broadcast only once");
 }
 
 #[test]
@@ -73,7 +73,8 @@ fn neither_a_former_leader_nor_a_sole_node_broadcasts_commits() {
 fn a_follower_that_reads_gets_the_commit_index_at_once() {
     let mut world = TestCluster::led_by(1, 3);
     world.propose(1, 1, b"written");
-    // The reading follower acknowledges the entry only after the heartbeats, so they do not carry its commit.
+    // Node 2's acknowledgement of the entry is held back until the leader has sent the heartbeats for node 2's read. A
+    // heartbeat commits only what its receiver has acknowledged, so these heartbeats do not commit the entry on node 2.
     world.poll(1);
     world.sync(1);
     for (from, to, packet) in std::mem::take(&mut world.network) {

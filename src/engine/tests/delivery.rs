@@ -32,8 +32,8 @@ fn c1_a_call_whose_index_the_application_has_reached_does_not_time_out() {
     world.propose(1, 1, b"before the barrier");
     world.settle();
     let at = world.machine(1).engine.status().commit;
-    // The barrier is answered only after the engine has applied a later entry, so it is queued behind that entry's
-    // call.
+    // Hold back the read barrier's messages until the engine has applied later entries. The barrier then waits for the
+    // application behind the calls of those entries, although its index is lower.
     world.machine(1).engine.handle_read(Reader { token: 50, deadline_ns });
     world.poll(1);
     let round = std::mem::take(&mut world.network);
@@ -46,7 +46,7 @@ fn c1_a_call_whose_index_the_application_has_reached_does_not_time_out() {
     world.machine(1).engine.handle_application_applied(at);
     world.now.boottime_ns = deadline_ns;
     world.poll(1);
-    assert_eq!(world.machine(1).failed, [(3, Failure::TimedOut)], "the barrier stands, what lies behind it is late");
+    assert_eq!(world.machine(1).failed, [(3, Failure::TimedOut)], "only the later proposal times out");
 }
 
 #[test]

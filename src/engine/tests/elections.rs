@@ -33,7 +33,7 @@ fn only_the_first_leader_is_elected_without_an_election_timeout() {
     for _ in 1..ELECTION_TICKS - 1 {
         world.machine(1).engine.handle_tick();
         world.poll(1);
-        assert_eq!(world.machine(1).engine.status().role, "follower", "it waits for an election timeout as all do");
+        assert_eq!(world.machine(1).engine.status().role, "follower", "node 1 now waits for an election timeout");
     }
 }
 
@@ -60,14 +60,14 @@ fn a_leader_whose_process_has_ended_is_replaced_without_an_election_timeout() {
         for id in 2..=nodes {
             let engine = &mut world.machine(id).engine;
             engine.handle_disconnected(1);
-            assert!(!engine.handle_peer_process_ended(if id == 2 { 3 } else { 2 }), "that one does not lead");
+            assert!(!engine.handle_peer_process_ended(if id == 2 { 3 } else { 2 }), "that peer does not lead");
             assert!(engine.handle_peer_process_ended(1));
         }
         assert_eq!((world.machine(2).engine.raw.raft.term, world.machine(2).engine.raw.raft.vote), (term, vote));
         let took_ms = ms_until_new_leader(&mut world, 1);
         assert!(took_ms < ELECTION_TIMEOUT_MS, "{took_ms} ms with {nodes} nodes");
         world.settle();
-        assert!(world.machine(2).resolved.contains_key(&7), "what was under way goes on by itself");
+        assert!(world.machine(2).resolved.contains_key(&7), "the pending proposal survives the failover");
     }
 }
 
@@ -133,8 +133,8 @@ fn the_follower_with_the_longest_log_does_not_wait_for_its_turn() {
     assert!(took_ms < 10, "{took_ms}");
 }
 
-/// Lets almost an election timeout pass, in which followers of an ended leader would campaign. Returns all roles that
-/// the nodes had.
+/// Lets almost an election timeout pass, in which followers would campaign if their leader's process had ended. Returns
+/// all roles that the nodes had.
 fn pass_time(world: &mut TestCluster) -> BTreeSet<&'static str> {
     let mut roles = BTreeSet::new();
     for ms in 1..ELECTION_TIMEOUT_MS {
@@ -225,7 +225,7 @@ fn timeouts(seed: u64) -> Vec<usize> {
     let mut engine = engine(seed);
     let mut drawn = Vec::new();
     for term in 5..30 {
-        // Another node's request for a vote makes raft-rs draw again.
+        // Another node's request for a vote makes raft-rs draw a new random timeout.
         let mut message = Message { from: 2, to: 1, term, ..Default::default() };
         message.set_msg_type(raft::eraftpb::MessageType::MsgRequestVote);
         engine.handle_message(2, message).unwrap();

@@ -1,4 +1,4 @@
-//! Rules S1 to S4, while leaders fail.
+//! A command takes effect at most once, also while leaders fail (rules S1 to S4).
 
 use super::*;
 
@@ -22,7 +22,7 @@ fn s1_a_second_copy_in_the_log_is_skipped_everywhere() {
     let mut world = TestCluster::led_by(1, 3);
     world.propose(2, 1, b"x");
     world.poll(2);
-    // The first attempt arrives, but the origin's connection breaks before it learns so: it sends again.
+    // The first attempt reaches the leader. Node 2 reconnects before it learns that, so it sends the command again.
     let (_, _, packet) = world.network.pop_front().unwrap();
     world.deliver(2, 1, packet);
     world.machine(2).engine.handle_connected(1);
@@ -159,7 +159,7 @@ fn a_timeout_on_an_isolated_leader_is_an_unknown_outcome_and_the_command_may_be_
     assert_eq!(world.machine(1).failed, [(3, Failure::TimedOut)]);
     world.heal();
     world.tick(4);
-    assert_eq!(world.agreed_payloads(), [b"given up"], "unknown may mean applied; no other node took over");
+    assert_eq!(world.agreed_payloads(), [b"given up"], "node 1 stayed leader and committed it after the timeout");
     assert!(world.machine(1).resolved.is_empty());
 }
 

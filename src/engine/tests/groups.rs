@@ -1,5 +1,6 @@
-//! How the first group's engine removes a member that is in other groups (rule G2), when it reports changed groups
-//! (rule G5), and how a group rests (rule G3).
+//! The *first group* is the cluster's own log, whose state has the table of all other groups. These tests show how its
+//! engine removes a member that is in other groups (rule G2), and when it reports changes of the table (rule G5). They
+//! also show how an idle group *rests*: it stops its ticks and heartbeats (rule G3).
 
 use raft::eraftpb::ConfState;
 
@@ -122,8 +123,8 @@ fn g2_a_member_is_removed_once_it_has_left_all_other_groups() {
     world.tick(3);
     let conf = world.machine(1).engine.sorted_conf_state();
     assert_eq!((conf.voters, conf.learners), (vec![1, 2], vec![3]));
-    assert_eq!(world.machine(1).engine.change_before_removal(), None, "it leaves already");
-    assert_eq!(world.machine(2).changed, [], "the other group still counts on it");
+    assert_eq!(world.machine(1).engine.change_before_removal(), None, "node 3 is already leaving");
+    assert_eq!(world.machine(2).changed, [], "node 3 is not removed before it has left the other group");
     world.machine(1).engine.handle_departed([3].into());
     world.tick(3);
     assert_eq!(world.machine(2).changed, [(11, vec![3])]);
@@ -137,12 +138,12 @@ fn g3_followers_rest_with_their_leader_and_wake_it() {
     assert!(try_rest(&mut world, 1));
     world.settle();
     assert!([2, 3].iter().all(|id| world.machine(*id).engine.may_rest()));
-    assert!(!world.machine(1).engine.may_rest(), "a leader rests by itself");
+    assert!(!world.machine(1).engine.may_rest(), "`may_rest` is only for followers");
     world.machine(3).engine.handle_wakeup();
     world.machine(3).engine.handle_tick();
     world.poll(3);
     let sent = world.network.pop_front();
-    let Some((3, 1, Packet::Raft(message))) = sent else { panic!("the leader sleeps on: {sent:?}") };
+    let Some((3, 1, Packet::Raft(message))) = sent else { panic!("no message wakes the leader: {sent:?}") };
     assert!(!lets_leader_rest(&message, true));
     assert!(!world.machine(3).engine.may_rest());
 }

@@ -65,9 +65,9 @@ fn every_message_known_to_panic_raft_rs_is_refused() {
             message(MessageType::MsgTransferLeader, follower_term),
             DropReason::Type,
         ),
-        ("an append of term zero beyond the log", || TestCluster::led_by(2, 3), beyond, DropReason::Field),
+        ("an append beyond the log, with `log_term` 0", || TestCluster::led_by(2, 3), beyond, DropReason::Field),
         // raft-rs panics on this only in builds that check for integer overflow, such as tests.
-        ("a hint at the end of all numbers", just_elected, hint, DropReason::Field),
+        ("a `reject_hint` of u64::MAX", just_elected, hint, DropReason::Field),
     ];
     for (what, world, message, expected) in cases {
         assert!(panics_unchecked(world(), &message), "raft-rs no longer panics on {what}: is the guard still needed?");
@@ -85,7 +85,8 @@ fn just_elected() -> TestCluster {
     world
 }
 
-/// The leader appends, hands leadership over and grants its vote, all before node 1 has fsynced what was appended.
+/// Node 2 leads. It sends node 1 an entry, transfers leadership to node 1 and grants it a vote, all before node 1 has
+/// fsynced the entry.
 #[test]
 fn a_vote_before_the_log_is_durable_is_refused() {
     let hostile = |guarded: bool| {
@@ -171,17 +172,17 @@ fn damaged_fields_are_refused() {
     for (what, message) in [
         ("an entry of no known type", append(2, term, &[Entry { entry_type: 9, ..entry(3, term) }])),
         ("a gap", append(2, term, &[entry(3, term), entry(5, term)])),
-        ("not behind the previous index", append(2, term, &[entry(4, term)])),
+        ("a gap before the first entry", append(2, term, &[entry(4, term)])),
         ("terms that fall", append(2, term, &[entry(3, term), entry(4, term - 1)])),
         ("a term beyond the message's", append(2, term, &[entry(3, term + 1)])),
         ("an entry older than the one before it", append(2, term, &[entry(3, term - 1)])),
         ("term zero", append(2, 0, &[entry(3, 0)])),
         ("a handover by a node that does not lead", Message { from: 3, ..message(MessageType::MsgTimeoutNow, term) }),
-        ("the last index there is", append(u64::MAX, term, &[])),
+        ("an index of u64::MAX", append(u64::MAX, term, &[])),
         ("no previous term", append(2, 0, &[])),
-        ("an index out of reach", append(u64::MAX - 1, term, &[])),
+        ("an index that is too high", append(u64::MAX - 1, term, &[])),
         ("no term", Message { term: 0, ..append(2, term, &[]) }),
-        ("a term out of reach", Message { term: u64::MAX, ..append(2, term, &[]) }),
+        ("a term that is too high", Message { term: u64::MAX, ..append(2, term, &[]) }),
         ("a read request with a term", message(MessageType::MsgReadIndex, term)),
         ("a read answer without a context", message(MessageType::MsgReadIndexResp, term)),
     ] {
@@ -210,7 +211,7 @@ fn a_stale_rejection_does_not_lower_the_peers_progress() {
     assert_eq!(follower(&mut world), (status.last_index, status.last_index + 1));
     world.machine(1).engine.step_unchecked(late);
     let (matched, next) = follower(&mut world);
-    assert!(next <= matched, "raft-rs no longer falls back: is the guard still needed?");
+    assert!(next <= matched, "raft-rs no longer lowers `next_idx`: is the guard still needed?");
 }
 
 #[test]
@@ -231,7 +232,7 @@ fn an_acknowledgement_of_entries_that_do_not_exist_is_refused() {
     world.propose(1, 1, b"x");
     world.settle();
     world.tick(4);
-    assert_eq!(world.agreed_payloads(), [b"x"], "node 2 is still sent what it has not");
+    assert_eq!(world.agreed_payloads(), [b"x"], "node 2 is still sent the entries that it lacks");
 }
 
 /// A message of a hostile member: any type, with numbers close to those of the test's cluster.
@@ -272,8 +273,9 @@ fn forged_message() -> impl Strategy<Value = Message> {
 }
 
 proptest! {
-    /// One member sends arbitrary messages to a leader, a follower or a candidate, whose disk is ahead or behind. They
-    /// may stop the node (by a log that no correct leader writes), but never make it panic.
+    /// One member sends arbitrary messages to a leader, a follower or a candidate, whose writes may or may not be
+    /// durable yet. The messages may stop the node, with entries that no correct leader writes, but never make it
+    /// panic.
     #[test]
     fn no_forged_message_of_a_member_makes_raft_rs_panic(
         leader in 1..4u64,

@@ -44,7 +44,7 @@ fn a_key_is_forgotten_when_its_time_is_over() {
     world.propose_with_key(2, 21, 7, b"two");
     world.tick(TICKS_PER_TTL / 2 + 1);
     world.propose_with_key(2, 22, 7, b"three");
-    assert_eq!(world.applied(1), [&b"one"[..], b"three"], "a call that is skipped does not put it off");
+    assert_eq!(world.applied(1), [&b"one"[..], b"three"], "a skipped duplicate does not extend the key's lifetime");
 }
 
 #[test]
@@ -56,7 +56,7 @@ fn c2_keys_travel_in_snapshots() {
     world.settle();
     world.heal();
     world.tick(ELECTION_TICKS);
-    assert!(!world.machine(3).restored.is_empty(), "it was sent a snapshot");
+    assert!(!world.machine(3).restored.is_empty(), "node 3 was sent a snapshot");
     world.propose_with_key(3, 30, 7, b"again");
     assert!(matches!(world.machine(3).failed[..], [(30, Failure::AppliedWithoutResult { .. })]));
     assert_eq!(world.applied(1), [b"one"]);

@@ -1,4 +1,4 @@
-//! Elections as the application sees them, and replicated time.
+//! Elections as the application sees them, and replicated time: the timestamps that leaders write into entries.
 
 use super::*;
 
@@ -37,7 +37,7 @@ fn replicated_time_goes_on_from_the_last_entry_in_the_new_leaders_log() {
     world.propose(1, 2, b"b");
     world.settle();
     world.isolate(1);
-    // The next leader's machine has just been started.
+    // The next leader's machine has just booted, so its monotonic clock is far behind that of the previous leader.
     world.now.boottime_ns = 1_000;
     world.elect(2);
     world.propose(2, 3, b"c");

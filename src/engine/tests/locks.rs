@@ -1,5 +1,5 @@
-//! Locks in the engine: the answers to calls, and entries that only advance replicated time. `coordination` has tests
-//! of its own.
+//! Locks in the engine: the answers to calls, and entries that only advance replicated time (the leader's timestamps
+//! in the log, by which locks expire). A claim is a request to hold a lock. `coordination` has tests of its own.
 
 use super::*;
 use crate::engine::command::CommandKind;
@@ -94,13 +94,13 @@ fn l1_the_lock_of_a_silent_node_lapses_in_an_idle_cluster_by_one_entry() {
     world.tick(TICKS_PER_TTL / 2);
     world.act(3, 32, &CoordinationAction::Renew);
     world.tick(TICKS_PER_TTL / 2 - 1);
-    assert_eq!(world.answers(3), [(32, ClaimAnswer::Done)], "not before its time");
+    assert_eq!(world.answers(3), [(32, ClaimAnswer::Done)], "the lock does not lapse before its ttl");
     assert_eq!(world.count_time_entries(1), 0);
     world.tick(2);
     expect_granted(&world.answers(3));
     world.tick(TICKS_PER_TTL / 4);
     assert_eq!(world.count_time_entries(1), 1, "one entry is enough");
-    assert!(world.machine(1).applied.is_empty(), "it is none of the application's");
+    assert!(world.machine(1).applied.is_empty(), "the application does not get the time entry");
 }
 
 #[test]
@@ -266,7 +266,7 @@ fn an_alarm_of_the_application_causes_one_time_entry() {
         world.machine(id).engine.handle_alarm(stamp + TTL_NS + 1);
     }
     world.tick(TICKS_PER_TTL);
-    assert_eq!(world.count_time_entries(2), 2, "one that is overdue when it is set");
+    assert_eq!(world.count_time_entries(2), 2, "an alarm that is overdue when it is set also causes one");
 }
 
 #[test]
@@ -292,7 +292,7 @@ fn a_waiter_for_a_lock_does_not_keep_a_node_from_closing() {
     assert!(matches!(failed[..], [Effect::Ended(31, CallEnd::Failed(Failure::Closed))]), "{failed:?}");
 }
 
-/// The boot of node `id` that owns its current claims.
+/// The start of node `id` (one run of it, numbered by `boot`) that owns its current claims.
 fn start_of(world: &mut TestCluster, id: NodeId) -> Origin {
     let boot = world.machine(id).engine.coordination().boot_of(id).unwrap();
     Origin { id, boot, nonce: settings(id, boot, &[]).nonce }
@@ -329,7 +329,8 @@ fn l3_the_exit_of_a_start_does_not_end_the_claims_of_a_later_one() {
     let start = start_of(&mut world, 2);
     world.restart(2);
     world.tick(8);
-    // The leader appends the later start's claim, and then the release, before it has applied either.
+    // The leader appends a claim of the restarted node, and then the entry that ends the claims of the node's earlier
+    // run, before it has applied either.
     let action =
         CoordinationAction::Acquire { claim: 21, name: "lock".into(), permits: 1, ttl_ns: TTL_NS, note: String::new() };
     let mut command = Command::of(CommandKind::Coordination, &action.encode());

@@ -42,7 +42,8 @@ impl TestCluster {
         panic!("not refused: {failed:?} {changed:?}");
     }
 
-    /// The outcome of a guarded change: the changed members, or why it was refused.
+    /// Requests a *guarded* change: the leader refuses it unless it reaches a majority of the new voters. Returns the
+    /// changed members, or why the change was refused.
     fn guarded_change(&mut self, at: NodeId, token: Token, changes: &[Change]) -> Result<Vec<NodeId>, String> {
         self.machine(at).engine.handle_change(token, changes, true, u64::MAX);
         for _ in 0..20 * ELECTION_TICKS {
@@ -119,7 +120,7 @@ fn snapshot_beside_whole_log() -> TestCluster {
     world
 }
 
-/// The new member's application may no longer be able to apply the commands from before the snapshot.
+/// The snapshot is preferred because the new member's application may no longer be able to apply older commands.
 #[test]
 fn a_new_member_begins_with_the_snapshot_though_the_log_has_all_entries() {
     let mut world = snapshot_beside_whole_log();
@@ -145,7 +146,8 @@ fn a_new_member_gets_the_log_if_the_leaders_application_hangs() {
     assert_eq!((world.machine(4).restored.len(), world.machine(4).applied.len()), (0, 1));
 }
 
-/// The node would count the votes of the former voters. Here its own vote would be enough.
+/// A restarted node knows the current voters only once it has applied its log again. In an earlier campaign it would
+/// count the votes of the former voters. Here its own vote would be enough.
 #[test]
 fn a_node_does_not_campaign_before_it_knows_the_voters() {
     let mut world = TestCluster::led_by(1, 1);
@@ -167,7 +169,7 @@ fn a_node_does_not_campaign_before_it_knows_the_voters() {
         engine.poll(now).unwrap();
     }
     engine.handle_tick();
-    assert_eq!(engine.status().role, "pre-candidate", "it asks the other one");
+    assert_eq!(engine.status().role, "pre-candidate", "it needs the vote of node 2");
 }
 
 #[test]
@@ -190,7 +192,7 @@ fn a_learner_that_lags_behind_gets_no_vote_and_the_caller_gets_the_reason() {
     world.tick(60);
     let failed = world.machine(1).failed.clone();
     let [(11, Failure::TimedOutUnsent { reason })] = failed.as_slice() else { panic!("{failed:?}") };
-    assert!(reason.contains("node 4 does not answer"), "its disk does not: {reason}");
+    assert!(reason.contains("node 4 does not answer"), "a stalled disk is reported as no answer: {reason}");
     assert_eq!(world.voters(1), (vec![1, 2, 3], vec![4]));
     world.machine(4).disk_stalled = false;
     assert_eq!(world.change_and_wait(1, 13, &[Change::Promote(4)]), [4]);
@@ -228,7 +230,7 @@ fn s3_what_a_removed_member_proposed_is_skipped_and_its_session_is_gone() {
     let at = world.network.iter().position(|(.., packet)| matches!(packet, Packet::Forward(_))).unwrap();
     let (_, _, Packet::Forward(command)) = world.network.remove(at).unwrap() else { unreachable!() };
     assert_eq!(world.change_and_wait(1, 10, &[Change::Remove(3)]), [3]);
-    assert!(!world.machine(1).engine.handle_forwarded(3, command.clone()), "not even taken");
+    assert!(!world.machine(1).engine.handle_forwarded(3, command.clone()), "the leader accepted it");
     let mut entry = raft::eraftpb::Entry { data: command.into_bytes(), ..Default::default() };
     entry.set_entry_type(raft::eraftpb::EntryType::EntryNormal);
     assert!(world.machine(1).engine.append_for_test(entry));
@@ -351,7 +353,7 @@ fn several_changes_at_once_go_through_a_joint_configuration_that_any_leader_leav
             world.isolate(1);
         }
         world.tick(8 * ELECTION_TICKS);
-        assert_eq!(world.machine(2).changed, [(11, vec![4, 3])], "answered when it is left");
+        assert_eq!(world.machine(2).changed, [(11, vec![4, 3])], "answered after the joint configuration");
         assert_eq!(world.voters(2), (vec![1, 2, 4], vec![]));
         world.heal();
         world.tick(4 * ELECTION_TICKS);
@@ -373,7 +375,7 @@ fn a_node_removed_by_a_joint_change_learns_of_it_first_unless_it_is_unreachable(
         packets.into_iter().for_each(|(from, to, packet)| world.deliver(from, to, packet));
         world.isolate(3);
         world.tick(2);
-        assert!(!world.conf(1).voters_outgoing.is_empty(), "it is waited for");
+        assert!(!world.conf(1).voters_outgoing.is_empty(), "the leader stays joint while it waits for node 3");
         if comes_back {
             world.heal();
             world.tick(2);
@@ -449,7 +451,7 @@ fn a_snapshot_of_a_joint_configuration_does_not_end_the_call_for_it() {
     }
     assert_eq!(world.machine(2).restored.len(), 1);
     assert!(is_joint(&mut world, 2));
-    assert_eq!(world.machine(2).changed, [], "answered before it is left");
+    assert_eq!(world.machine(2).changed, [], "answered during the joint configuration");
     world.heal();
     world.tick(2 * ELECTION_TICKS);
     assert_eq!(world.machine(2).changed, [(11, vec![6, 3])]);
@@ -477,13 +479,13 @@ fn a_change_takes_effect_once_though_it_is_sent_again() {
     world.poll(3);
     let at = world.network.iter().position(|(.., packet)| matches!(packet, Packet::Forward(_))).unwrap();
     let (_, _, Packet::Forward(command)) = world.network.remove(at).unwrap() else { unreachable!() };
-    // Two leaders append a copy each.
+    // The command is appended twice, as it would be by two leaders in turn.
     assert!(world.machine(1).engine.handle_forwarded(3, command.clone()));
     world.settle();
     assert!(world.machine(1).engine.handle_forwarded(3, command));
     world.settle();
     assert_eq!(world.machine(3).changed, [(10, vec![4])]);
-    assert_eq!(world.voters(2), (vec![1, 2, 3], vec![4]), "and not 5 as well");
+    assert_eq!(world.voters(2), (vec![1, 2, 3], vec![4]), "the second copy must not add a node 5");
 }
 
 #[test]
@@ -494,7 +496,7 @@ fn a_change_is_not_published_together_with_an_earlier_one_that_is_durable() {
         let member = Member { address: format!("x:{id}"), ..Member::default() };
         world.machine(1).engine.handle_change(id, &[Change::AddLearner { id, member }], false, u64::MAX);
         world.poll(1);
-        // The second time, this makes the first change's commit index durable, and commits the second change.
+        // In the second iteration, this makes the first change's commit index durable, and commits the second change.
         world.sync(1);
         world.poll(1);
         assert!(world.machine(1).engine.membership().members.contains_key(&id));
@@ -515,7 +517,7 @@ fn every_id_that_a_founder_can_have_can_be_added_and_removed() {
     assert_eq!(world.voters(1), (vec![1, 2, 3], vec![HIGHEST]));
     world.machine(1).engine.handle_change(11, &[Change::AddLearner { id: 0, member: at("y:1") }], false, u64::MAX);
     world.settle();
-    assert_eq!(world.voters(1), (vec![1, 2, 3], vec![HIGHEST]), "the next id would be a client's");
+    assert_eq!(world.voters(1), (vec![1, 2, 3], vec![HIGHEST]), "refused: all higher ids are for clients");
     world.change_and_wait(1, 12, &[Change::Remove(HIGHEST)]);
     assert_eq!(world.voters(1), (vec![1, 2, 3], vec![]));
 }
@@ -601,7 +603,7 @@ fn a_leader_that_is_to_leave_and_one_that_closes_do_not_hand_over_to_each_other_
     world.isolate(2);
     let term = |world: &mut TestCluster| world.machine(3).engine.raw.raft.term;
     let before = term(&mut world);
-    // Neither has another voter to transfer leadership to.
+    // Node 1 closes and node 3 is to be removed. Node 2 is cut off, so each can transfer leadership only to the other.
     world.machine(1).engine.prepare_to_close(u64::MAX);
     world.change(4, 11, &[Change::Remove(3)]);
     world.tick(4 * ELECTION_TICKS);

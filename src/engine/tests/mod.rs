@@ -67,7 +67,7 @@ pub(super) struct Machine {
     pub answered: Vec<(Token, coordination::ClaimAnswer)>,
     /// Versions of the members that were published.
     pub published: Vec<u64>,
-    /// Each report of changed groups, with the commit index in the last write that was pending then.
+    /// For each `Effect::Groups`: the changed groups, and the commit index in the newest write in `unsynced` then.
     pub groups: Vec<(Vec<GroupId>, Option<u64>)>,
 }
 
@@ -87,13 +87,13 @@ pub(super) struct TestCluster {
     pub cut: BTreeSet<(NodeId, NodeId)>,
     pub now: Now,
     boots: BTreeMap<NodeId, u64>,
-    /// The founders.
+    /// The cluster's initial members.
     members: Vec<NodeId>,
-    /// When all nodes take snapshots.
+    /// The snapshot policy of all nodes.
     pub policy: SnapshotPolicy,
 }
 
-/// Snapshots are taken only for calls.
+/// Snapshots are taken only when a call requests one.
 pub(super) const ON_DEMAND: SnapshotPolicy =
     SnapshotPolicy { is_supported: true, entries: u64::MAX, bytes: u64::MAX, trail: 0 };
 
@@ -130,7 +130,7 @@ fn commit_of(persist: &PersistRequest) -> u64 {
     persist.hard_state.as_ref().map_or(0, |hard_state| hard_state.commit)
 }
 
-/// An entry that the application has applied: index, payload, replicated time.
+/// An entry that the application has applied: index, payload, and the leader's timestamp (replicated time).
 type AppliedEntry = (u64, Vec<u8>, u64);
 type Files = BTreeMap<SnapshotName, (Vec<u8>, Vec<AppliedEntry>)>;
 
@@ -195,7 +195,7 @@ impl TestCluster {
         Self::with(nodes, ON_DEMAND)
     }
 
-    /// A world whose nodes take snapshots by this policy.
+    /// A cluster whose nodes take snapshots by this policy.
     pub fn with(nodes: u64, policy: SnapshotPolicy) -> Self {
         let members = (1..=nodes).collect::<Vec<_>>();
         let mut world = Self {
@@ -230,7 +230,7 @@ impl TestCluster {
         self.machines.insert(id, machine);
     }
 
-    /// A world that has elected `leader`.
+    /// A cluster that has elected `leader`.
     pub fn led_by(leader: NodeId, nodes: u64) -> Self {
         let mut world = Self::new(nodes);
         world.elect(leader);
@@ -240,7 +240,8 @@ impl TestCluster {
     /// Ticks `id` alone until it leads.
     pub fn elect(&mut self, id: NodeId) {
         for round in 0..20 * ELECTION_TICKS {
-            // The others' leases must expire before they vote, but they must not campaign themselves.
+            // The others vote only once an election timeout has passed without a leader. So they must tick that
+            // long, but not long enough to campaign themselves.
             for (other, machine) in &mut self.machines {
                 let timeout = if *other == id { ELECTION_TICKS } else { 2 * ELECTION_TICKS - 1 };
                 machine.engine.raw.raft.set_randomized_election_timeout(timeout);

@@ -1,4 +1,4 @@
-//! Rule S4: what a node may report of a proposal that it gives up.
+//! Rule S4: when a node gives up a proposal, it reports "not committed" only if the command cannot take effect.
 
 use super::*;
 
@@ -17,7 +17,7 @@ fn s4_a_refusal_of_an_earlier_boots_proposal_says_nothing_of_this_boots() {
     world.poll(2);
     let (_, _, forwarded) = world.network.pop_front().unwrap();
     assert!(matches!(&forwarded, Packet::Forward(command) if command.header().boot == 2));
-    // The number is the same in both boots.
+    // The refusal is for proposal 1 of node 2's first boot. The pending proposal of its second boot has number 1, too.
     world.machine(2).engine.handle_rejection(1, &refusal_of(1, 1));
     world.now.boottime_ns = deadline_ns;
     world.poll(2);
@@ -37,7 +37,8 @@ fn s4_a_late_refusal_of_another_node_leaves_the_attempt_under_way_alone() {
     world.machine(1).engine.raw.transfer_leader(2);
     world.settle();
     assert_eq!(world.machine(3).leadership.leader, Some(2));
-    // The new term caused another attempt, which was applied. The old leader's refusal will name the next proposal.
+    // The new term caused another attempt, which was applied. The next proposal goes to node 2, but the refusal of it
+    // below comes from the old leader.
     assert_eq!(world.machine(3).resolved.len(), 1);
     world.propose(3, 8, b"y");
     world.poll(3);
@@ -82,7 +83,7 @@ fn a_refused_proposal_waits_for_a_tick_or_for_the_next_leader() {
         assert!(world.network.pop_back().is_some());
         world.machine(3).engine.handle_rejection(1, &refusal_of(1, number));
         world.settle();
-        assert_eq!(world.machine(3).engine.status().pending_proposals, 1, "no ping-pong");
+        assert_eq!(world.machine(3).engine.status().pending_proposals, 1, "it is not sent again at once");
     };
     refused(&mut world, 1);
     world.machine(3).engine.handle_tick();
@@ -176,12 +177,12 @@ fn a_leader_without_room_is_sent_a_command_again_when_it_reports_room() {
     world.propose(3, 1, &big);
     assert_eq!(count_forwarded(&mut world, ELECTION_TICKS - 2), 1);
     world.propose(3, 2, b"another");
-    assert_eq!(count_forwarded(&mut world, 1), 0, "nor is another one");
+    assert_eq!(count_forwarded(&mut world, 1), 0, "a new command is held back, too");
     for id in [2, 3] {
         world.machine(id).disk_stalled = false;
     }
     // The committed entries are applied over several polls.
-    assert_eq!(count_forwarded(&mut world, 40), 2, "each once more");
+    assert_eq!(count_forwarded(&mut world, 40), 2, "both are sent once the leader has room");
     assert_eq!(world.machine(3).resolved.len(), 2);
     assert_eq!(world.agreed_payloads().len(), 72);
 }

@@ -127,7 +127,7 @@ fn a_commit_index_alone_is_not_fsynced() {
         assert!(world.machine(id).unsynced.iter().all(|persist| !persist.sync), "node {id}");
         let commit = world.machine(id).engine.status().commit;
         let saved = world.machine(id).unsynced.back().and_then(|persist| persist.hard_state.as_ref());
-        assert_eq!(saved.map(|state| state.commit), Some(commit), "written all the same, for the next start");
+        assert_eq!(saved.map(|state| state.commit), Some(commit), "written without fsync, for a restart");
     }
 }
 
@@ -152,7 +152,7 @@ fn a_sole_voter_does_not_campaign_while_its_entries_are_on_their_way_to_the_disk
 fn a_sole_voter_does_not_campaign_while_entries_wait_for_their_ready() {
     let mut world = TestCluster::led_by(1, 1);
     let engine = &mut world.machine(1).engine;
-    // It is the only voter in both halves of a joint configuration.
+    // Node 1 is the only voter in both halves of a joint configuration.
     let learner = |node_id| ConfChangeSingle { node_id, change_type: ConfChangeType::AddLearnerNode as i32 };
     let joint = ConfChangeV2 { changes: vec![learner(2), learner(3)], ..Default::default() };
     engine.raw.apply_conf_change(&joint).unwrap();
@@ -177,7 +177,7 @@ fn a_sole_voter_does_not_campaign_while_entries_wait_for_their_ready() {
 fn a_sole_voter_sends_nothing_before_its_new_term_is_durable() {
     let mut world = TestCluster::new(1);
     world.machine(1).disk_stalled = true;
-    // A learner makes the first Ready of the leader carry an append beside the new term and vote.
+    // Add a learner, so that the leader's first Ready has a message to send, besides the new term and vote to store.
     let engine = &mut world.machine(1).engine;
     let change = raft::eraftpb::ConfChange {
         change_type: raft::eraftpb::ConfChangeType::AddLearnerNode as i32,

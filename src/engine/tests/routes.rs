@@ -29,7 +29,7 @@ fn c6_a_barrier_lost_with_its_connection_is_asked_for_on_the_next_at_once() {
     world.network.clear();
     world.machine(2).engine.handle_connected(1);
     world.settle();
-    assert_eq!(world.machine(2).barriers.len(), 1, "no tick has passed");
+    assert_eq!(world.machine(2).barriers.len(), 1, "the read is answered without waiting for a tick");
 }
 
 #[test]
@@ -42,7 +42,7 @@ fn c6_a_barrier_lost_with_its_leader_is_asked_of_the_next_at_once() {
     world.machine(1).engine.raw.transfer_leader(3);
     world.settle();
     assert_eq!(world.machine(2).leadership.leader, Some(3));
-    assert_eq!(world.machine(2).barriers.len(), 1, "no tick has passed");
+    assert_eq!(world.machine(2).barriers.len(), 1, "the read is answered without waiting for a tick");
 }
 
 #[test]
@@ -75,7 +75,7 @@ fn c6_without_a_route_to_the_leader_nothing_is_sent_to_it() {
     world.now.boottime_ns = deadline_ns;
     world.poll(2);
     let failed = std::mem::take(&mut world.machine(2).failed);
-    assert!(matches!(failed[..], [(2, Failure::TimedOutUnsent { .. })]), "it never left: {failed:?}");
+    assert!(matches!(failed[..], [(2, Failure::TimedOutUnsent { .. })]), "it was never sent: {failed:?}");
     world.machine(2).engine.handle_connected(1);
     world.settle();
     assert_eq!(world.machine(2).resolved.len(), 1);

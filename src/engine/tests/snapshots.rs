@@ -1,4 +1,5 @@
 //! Snapshots: when they are taken, what they contain, and which entries stay in the log (rules C1 to C5, D1, D2, S5).
+//! The *trail* is the entries that the log keeps although a snapshot contains them.
 
 use raft::eraftpb::ConfState;
 use raft::Storage;
@@ -42,7 +43,7 @@ fn c1_the_log_is_compacted_up_to_a_snapshot_and_keeps_its_trail() {
         assert_eq!(status.snapshot_index, status.applied);
         let begin = status.applied.saturating_sub(trail).max(BOOTSTRAP.0);
         assert_eq!(status.first_index, begin + 1, "trail {trail}");
-        assert_eq!(machine.state.truncated.0, begin, "and so on the disk");
+        assert_eq!(machine.state.truncated.0, begin, "the log on disk begins there too");
         assert_eq!(recorded_snapshot(&machine.state).map(|name| name.index), Some(status.applied));
     }
 }
@@ -100,10 +101,10 @@ fn the_log_after_a_snapshot_is_kept_while_the_snapshot_is_sent() {
         world.deliver(from, to, packet);
     }
     world.tick(2 * ELECTION_TICKS);
-    assert_eq!(world.machine(3).restored, [index], "one was enough");
+    assert_eq!(world.machine(3).restored, [index], "node 3 needed only one snapshot");
     assert_eq!(world.agreed_payloads().len(), 15);
     let status = world.machine(1).engine.status();
-    assert_eq!(status.first_index, status.snapshot_index + 1, "and is compacted when it is back, without a proposal");
+    assert_eq!(status.first_index, status.snapshot_index + 1, "the log is compacted once node 3 has caught up");
 }
 
 #[test]
@@ -115,8 +116,8 @@ fn c1_the_trail_is_bounded_in_bytes_too() {
     world.tick(6);
     let status = world.machine(1).engine.status();
     let kept = status.last_index + 1 - status.first_index;
-    assert!((4..=12).contains(&kept), "{kept} entries are kept, and 4 make a snapshot due");
-    assert!(status.snapshot_index >= status.first_index + 3, "the trail of the newest snapshot");
+    assert!((4..=12).contains(&kept), "{kept} entries are kept, but the limit in bytes equals 4 entries");
+    assert!(status.snapshot_index >= status.first_index + 3, "the newest snapshot still has a trail");
 }
 
 #[test]
@@ -158,7 +159,7 @@ fn c2_a_capture_carries_the_sessions_as_of_its_index_though_the_application_lags
     world.tick(1);
     let (name, (meta, applied)) = world.machine(1).files.last_key_value().map(|(n, f)| (*n, f.clone())).unwrap();
     assert_eq!(name.index, marked);
-    assert!(applied.iter().all(|(index, ..)| *index <= marked), "the application was asked right there");
+    assert!(applied.iter().all(|(index, ..)| *index <= marked), "the snapshot has no entry after its index");
     let meta = snapshot::Meta::decode(&meta).unwrap();
     assert!(!meta.sessions.has_applied(2, 1), "what came later is not in it");
     assert!(meta.sessions.has_applied(1, 3));
@@ -171,7 +172,7 @@ fn c2_a_capture_carries_the_sessions_as_of_its_index_though_the_application_lags
 fn s5_a_proposal_in_an_installed_snapshot_ends_as_applied_without_result() {
     let mut world = TestCluster::led_by(1, 3);
     propose(&mut world, 3, 1..2);
-    // The leader appends a command whose origin is cut off then.
+    // Node 3 forwards a command and is then cut off. The leader appends the command.
     world.propose(3, 2, &payload(2));
     world.poll(3);
     let (_, _, forwarded) = world.network.pop_front().unwrap();
@@ -205,7 +206,7 @@ fn s5_a_node_that_needs_a_snapshot_gets_the_result_of_what_it_proposes_meanwhile
     for _ in 0..20 * ELECTION_TICKS {
         world.tick_holding_snapshots(3, &mut under_way);
     }
-    assert_eq!(world.machine(1).applied.len(), 5, "it is not in the log yet");
+    assert_eq!(world.machine(1).applied.len(), 5, "node 3's command is not in the log yet");
     for (from, to, packet) in under_way {
         world.deliver(from, to, packet);
     }
@@ -257,7 +258,7 @@ fn d1_the_application_is_not_given_a_snapshot_before_its_node_has_installed_it_d
     let mut world = with_lagging_follower(0);
     world.machine(3).disk_stalled = true;
     catch_up(&mut world);
-    assert!(world.machine(3).restored.is_empty(), "a state machine that is durable itself would be ahead of its log");
+    assert!(world.machine(3).restored.is_empty(), "a crash could leave a durable state machine ahead of its log");
     let batch = world.machine(3).unsynced.iter().find(|persist| persist.snapshot.is_some()).cloned().unwrap();
     let name = batch.snapshot.unwrap();
     let hard_state = batch.hard_state.clone().unwrap();
@@ -402,10 +403,10 @@ fn a_call_gets_a_snapshot_of_what_it_had_seen_or_later() {
     world.machine(1).captures_stalled = false;
     world.tick(6);
     let second = world.machine(1).engine.status().applied;
-    assert_eq!(world.machine(1).snapshots, [(100, first), (101, second)], "one under way is too early for it");
+    assert_eq!(world.machine(1).snapshots, [(100, first), (101, second)], "the first snapshot is too old for call 101");
     world.machine(1).engine.handle_snapshot_call(102, u64::MAX);
     world.tick(3);
-    assert_eq!(world.machine(1).snapshots.last(), Some(&(102, second)), "the newest will do");
+    assert_eq!(world.machine(1).snapshots.last(), Some(&(102, second)), "the newest snapshot is reused");
     let deadline_ns = world.now.boottime_ns + 1;
     propose(&mut world, 1, 5..6);
     world.machine(1).captures_stalled = true;
@@ -457,7 +458,7 @@ fn c1_a_snapshot_of_the_last_application_removes_nothing_that_a_new_one_needs() 
     machine.captures_stalled = false;
     world.tick(3);
     assert_eq!(world.machine(1).applied, before);
-    assert_eq!(world.machine(1).snapshots.len(), 1, "the call gets the next one");
+    assert_eq!(world.machine(1).snapshots.len(), 1, "the call is answered with the next snapshot");
 }
 
 #[test]
@@ -476,7 +477,7 @@ fn d2_a_durable_state_machine_gets_only_the_entries_that_it_lacks() {
     assert_eq!(world.agreed_payloads().len(), 6, "nothing is applied again, nothing is missing");
     let leaders = [1, 2, 3].map(|id| world.machine(id).engine.leader());
     assert!(leaders.windows(2).all(|pair| pair[0] == pair[1]));
-    // Sessions were rebuilt meanwhile.
+    // The engine has rebuilt its own state, such as the sessions, from the entries that the state machine skipped.
     #[cfg(feature = "sim")]
     assert_eq!(world.machine(2).engine.digest(), world.machine(1).engine.digest());
     propose(&mut world, 2, 7..8);
@@ -546,7 +547,7 @@ fn a_snapshot_that_is_not_what_its_message_says_is_refused() {
         ("another type", Box::new(|message, _| message.set_msg_type(raft::eraftpb::MessageType::MsgHeartbeat))),
         ("no metadata", Box::new(|message, _| message.snapshot = None)),
         ("another index", Box::new(|message, _| message.mut_snapshot().mut_metadata().index += 1)),
-        ("a term to come", Box::new(|message, _| message.term = 1)),
+        ("an older term than the snapshot's", Box::new(|message, _| message.term = 1)),
         ("other members", Box::new(|message, _| message.mut_snapshot().mut_metadata().mut_conf_state().voters.push(9))),
         (
             "no voters",
@@ -563,7 +564,7 @@ fn a_snapshot_that_is_not_what_its_message_says_is_refused() {
         assert!(engine.handle_snapshot(1, message, name, meta).is_err(), "{what}");
     }
     let engine = &mut world.machine(3).engine;
-    assert!(engine.handle_message(1, good()).is_err(), "nor does it come without its file");
+    assert!(engine.handle_message(1, good()).is_err(), "the message is refused without its file");
     world.machine(3).files.insert(name, file);
     assert!(world.machine(3).engine.handle_snapshot(1, good(), name, meta).is_ok());
     world.settle();

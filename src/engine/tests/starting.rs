@@ -1,4 +1,4 @@
-//! Starts from a damaged log, and from a long one.
+//! An engine that starts from a damaged log, or from a long one.
 
 use raft::eraftpb::{Entry, EntryType, MessageType};
 
@@ -13,7 +13,7 @@ fn start(state: GroupState) -> Result<Engine, Fault> {
     Engine::new(&settings(1, 1, &[1, 2, 3]), opening(state), storage::memory::open().reader, &logger)
 }
 
-/// raft-rs would panic.
+/// Without this check, raft-rs would panic.
 #[test]
 fn a_log_that_ends_before_what_was_committed_is_refused() {
     for commit in [BOOTSTRAP.0 - 1, BOOTSTRAP.0 + 1] {
@@ -25,8 +25,8 @@ fn a_log_that_ends_before_what_was_committed_is_refused() {
     assert!(start(bootstrap()).is_ok());
 }
 
-/// No build writes changes in the older format of raft-rs. Such an entry without data must not be mistaken for the
-/// first entry of a term.
+/// No version of aioraft writes `EntryConfChange`, raft-rs' older type for membership changes. Such an entry without
+/// data must not be mistaken for the empty entry with which a leader begins its term.
 #[test]
 fn an_entry_of_another_type_stops_the_node_though_it_is_empty() {
     for entry_type in [EntryType::EntryConfChange as i32] {
@@ -110,7 +110,7 @@ fn a_leader_is_elected_however_much_of_the_log_is_not_applied() {
     assert_eq!(world.agreed_payloads().len(), 161);
 }
 
-/// raft-rs asks for everything that is committed and not applied before it campaigns.
+/// Before it campaigns, raft-rs reads all committed entries that are not applied, to look for membership changes.
 #[test]
 fn a_long_log_is_never_read_at_once() {
     let mut world = TestCluster::led_by(1, 1);

@@ -1,5 +1,6 @@
-//! Transfers of leadership end with the new leader or with a reason (Raft thesis 3.10). raft-rs takes no proposals
-//! meanwhile, ignores unsuitable targets, does not report the outcome, and panics if a follower is asked.
+//! A call for a leadership transfer (Raft thesis 3.10) ends with the new leader's id, or with the reason why it failed.
+//! The engine has to ensure that itself: raft-rs takes no proposals during a transfer, ignores unsuitable targets, does
+//! not report the outcome, and panics if a follower is asked for a transfer.
 
 use raft::eraftpb::MessageType;
 
@@ -393,7 +394,7 @@ fn a_former_leaders_refusal_does_not_hold_up_what_the_next_one_takes() {
         world.deliver(from, to, packet);
     }
     world.settle();
-    assert_eq!(world.machine(2).resolved.len(), 2, "no tick has passed");
+    assert_eq!(world.machine(2).resolved.len(), 2, "both proposals end without waiting for a tick");
 }
 
 #[test]
@@ -403,7 +404,7 @@ fn the_target_of_a_call_that_has_ended_blocks_no_other_transfer() {
     world.machine(3).disk_stalled = true;
     world.propose(1, 6, b"x");
     transfer(&mut world, 1, 7, Some(3));
-    // As when the application of a group ends: its engine continues.
+    // Fail the pending calls but keep using the engine, as a node does when a group's application ends.
     world.machine(1).engine.close();
     world.tick(1);
     transfer(&mut world, 1, 8, Some(2));

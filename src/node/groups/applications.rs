@@ -1,4 +1,5 @@
-//! Serves the application of a group: opens the group, handles its requests, and delivers entries to it.
+//! Serves the application (the state machine) of a Raft group other than the first group, which is the cluster's own
+//! log: opens the group, handles its requests, and delivers entries to it.
 
 use std::sync::Arc;
 
@@ -35,7 +36,8 @@ impl Node {
         if local.has_moved_away() {
             return Err("the group has moved to another node".into());
         }
-        // The previous application, if there was one, has received entries that the new one lacks.
+        // The previous application, if there was one, has received entries that the new one lacks. So delivery starts
+        // again, with the whole state.
         if !matches!(local.application, Application::Missing) {
             local.end_calls(&mut self.outputs);
             local.replica.restart_application();
@@ -43,7 +45,7 @@ impl Node {
         local.application = Application::Open(cursor);
         local.replica.results = results;
         local.replica.engine.set_snapshots_possible(takes_snapshots);
-        // The new application has missed earlier reports of the leader.
+        // The new application has missed the earlier notifications about which node leads.
         self.outputs.push_back(Output::Deliver(group, Completion::Leadership(local.replica.engine.leadership())));
         self.groups.due.insert(group);
         Ok(())

@@ -164,7 +164,8 @@ impl LeaderBalancer {
             return true;
         };
         let (peer_load, own_load) = (peer_load + load, self.own_load - load);
-        // The allowed difference is half of that in `is_much_busier`. Otherwise a group could move back and forth.
+        // The allowed difference is half of that in `is_much_busier`. With the full difference, a small change of load
+        // could make `to` transfer the group back.
         peer_load - own_load <= (peer_load / 4.0 + LOAD_MARGIN) / 2.0
     }
 
@@ -263,7 +264,7 @@ mod tests {
         }
     }
 
-    /// The first groups whose preferred leader is node 1 of three.
+    /// The `count` lowest group ids whose preferred leader is node 1 of three.
     fn groups_preferring_node_1(count: usize) -> impl Iterator<Item = GroupId> {
         (2..).filter(|group| preferred_leader(*group, &[1, 2, 3]) == Some(1)).take(count)
     }
@@ -279,7 +280,7 @@ mod tests {
         assert_eq!(cluster.transfers.len(), 4, "each move helps: {:?}", cluster.transfers);
         let moves = cluster.transfers.len();
         cluster.run(1000);
-        assert_eq!(cluster.transfers.len(), moves, "none goes back to the node that is meant to lead it");
+        assert_eq!(cluster.transfers.len(), moves, "no busy group goes back to its preferred leader");
         cluster.groups.values_mut().for_each(|it| it.0 = 0.1);
         cluster.run(60);
         assert!(cluster.groups.values().all(|it| it.2 == 1), "idle groups return to their preferred leader");
@@ -300,7 +301,7 @@ mod tests {
         assert_eq!(even.transfers, []);
         let mut single = Cluster::new(3, [at(2, 5000.0)]);
         single.run(1000);
-        assert_eq!(single.transfers, [], "another node would carry as much");
+        assert_eq!(single.transfers, [], "a transfer would only make another node just as busy");
     }
 
     #[test]

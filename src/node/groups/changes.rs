@@ -1,4 +1,6 @@
 //! The next membership changes of a group: pure functions of the group's members and the cluster's members.
+//!
+//! A cluster can run many Raft groups. Each has its own list of members, which must follow the cluster's list.
 
 use raft::eraftpb::ConfState;
 
@@ -15,9 +17,10 @@ pub(super) fn next_changes(
     (cluster, conf): (&Membership, &ConfState),
     is_connected: impl Fn(NodeId) -> bool,
 ) -> Vec<Change> {
-    // Every group that was created before a member began to leave (`leaving_since`) must record that member's id as
-    // removed. A group that never had the member adds it just to remove it, because a removed id can never be added
-    // again. Without this, a group's leader that has not yet learned that the member is leaving could add it later.
+    // Every group that was created before a member began to leave must record that member's id as removed. (A group's
+    // id and `leaving_since` are both indexes of the cluster's log, so they can be compared.) A group that never had
+    // the member adds it just to remove it, because a removed id can never be added again. Without this, a group's
+    // leader that has not yet learned that the member is leaving could add it later.
     let is_leaving = |member: &Member| group < member.leaving_since;
     let is_new = |id: &NodeId| !members.members.contains_key(id) && !members.retired.contains(*id);
     let should_add = |member: &Member| is_leaving(member) || member.leaving_since == 0 && member.identity != 0;
@@ -26,8 +29,8 @@ pub(super) fn next_changes(
         let member = Member { identity: *identity, ..Member::default() };
         Change::AddLearner { id: *id, member }
     });
-    // A group records its founders without the identities of their data directories. A founder that has become a
-    // learner needs its identity to be promoted again, so the identity is copied from the cluster's members.
+    // A group records its first members without their identities (the random ids of their data directories). If such a
+    // member has become a learner, it cannot be promoted without one, so it is copied from the cluster's members.
     let unbound =
         members.members.iter().filter(|(id, member)| member.identity == 0 && group_conf.learners.contains(id));
     let bound = unbound.filter_map(|(id, _)| {
@@ -82,7 +85,8 @@ pub(super) fn next_moves(
         changes.extend(promoted.iter().map(|id| Change::Promote(**id)));
         changes.extend(former.map(|id| Change::Withdraw(*id)).chain(gone.map(|id| Change::Remove(*id))));
     }
-    // A leader that does not know the newest placement yet must not undo these changes.
+    // Record the version of the placement (the list of hosts), so that a later leader with an older placement does not
+    // undo these changes.
     if !changes.is_empty() || !placement.leaving.is_empty() && members.placement < placement.version {
         changes.insert(0, Change::PlacementVersion(placement.version));
     }
@@ -122,7 +126,7 @@ mod tests {
         let bound = next((&unbound, &with_learner), (&four, &voters));
         assert!(matches!(bound.as_slice(), [Change::Update { id: 4, identity: 4, .. }]), "{bound:?}");
         let nine = members(&[1, 2, 9]);
-        assert_eq!(next((&nine, &conf(&[1, 2], &[9])), (&nine, &conf(&[1, 2, 9], &[]))), [], "it is out of reach");
+        assert_eq!(next((&nine, &conf(&[1, 2], &[9])), (&nine, &conf(&[1, 2, 9], &[]))), [], "node 9 is not connected");
     }
 
     #[test]
@@ -132,7 +136,7 @@ mod tests {
         let (three, two, conf) = (members(&[1, 2, 3]), members(&[1, 2]), conf(&[1, 2], &[3]));
         let next = |id, group: &Membership| next_changes(id, (group, &conf), (&cluster, &conf), |_| true);
         assert_eq!(next(7, &three), [Change::Remove(3)]);
-        assert!(matches!(next(7, &two).as_slice(), [Change::AddLearner { id: 3, .. }]), "it is retired after that");
+        assert!(matches!(next(7, &two).as_slice(), [Change::AddLearner { id: 3, .. }]), "added only to be removed");
         assert_eq!(next(21, &two), [], "a newer group never has it");
     }
 
@@ -171,7 +175,7 @@ mod tests {
         assert_eq!(
             next_moves(&moved, (&four, &with_learner), &cluster, |id| id != 4),
             [Change::PlacementVersion(9)],
-            "it is away"
+            "node 4 is not connected"
         );
         group.placement = 9;
         assert_eq!(next_moves(&moved, (&group, &conf(&[1, 2, 4], &[])), &cluster, |_| true), []);

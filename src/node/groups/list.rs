@@ -11,7 +11,8 @@ use crate::port::{GroupListing, GroupOrder};
 use crate::transport::admin::groups::{Filter, GroupCopy, GroupCounts, ListedGroup};
 
 impl GroupReplicas {
-    /// Updates a replica's part of the counts after it was polled. `me` is this node's id.
+    /// Updates what this node's replica of `group` contributes to the [`GroupCounts`]. Called after the replica was
+    /// polled. `me` is this node's id.
     pub(super) fn recount(&mut self, group: GroupId, me: NodeId) {
         let Some(local) = self.replicas.get_mut(&group) else { return };
         let leader = local.replica.engine.leader().0;
@@ -34,7 +35,7 @@ impl GroupReplicas {
         self.replicas.get(&group).map(|local| &**local).filter(|local| !local.has_moved_away())
     }
 
-    /// Replaces a replica's part of the counts, `old`, by `new`.
+    /// Replaces what one replica contributes to the counts: subtracts `old`, and adds `new`.
     pub(super) fn replace_counted(&mut self, old: &GroupCounts, new: &GroupCounts) {
         let GroupCounts { known: _, copies, led, leaderless, failed } = &mut self.counts;
         for (count, old, new) in [

@@ -17,7 +17,7 @@ const SAMPLES_MAX: usize = 16;
 /// The load of one replica.
 #[derive(Debug, Default)]
 pub struct Load {
-    /// At a start, the log is applied again through this index. These commands are not new.
+    /// When the node starts, it applies the log again through this index. These commands are not new.
     replayed_through: u64,
     commands: u64,
     bytes: u64,
@@ -31,7 +31,8 @@ pub struct Load {
 }
 
 impl Load {
-    /// A load of zero. Commands through the index `replayed_through` were committed before the start, and add no load.
+    /// A load of zero. Commands through the index `replayed_through` were committed before the node started, and add no
+    /// load.
     pub fn new(replayed_through: u64) -> Self {
         Self { replayed_through, ..Self::default() }
     }

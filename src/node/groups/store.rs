@@ -13,7 +13,7 @@ use crate::storage::{GroupState, LogReader};
 
 /// The settings and the log from which the replicas of groups are created.
 pub struct GroupStore {
-    /// The settings of the first group's engine.
+    /// The engine settings of the first group, which every cluster has. Those of other groups are derived from them.
     pub settings: engine::EngineSettings,
     /// The log.
     pub reader: Arc<dyn LogReader>,
@@ -51,7 +51,7 @@ impl GroupStore {
         settings.has_objects = true;
         settings.max_buffered_bytes /= shares;
         settings.entry_cache_bytes /= shares;
-        // No snapshot can be taken until an application uses the group.
+        // A snapshot needs the application's state, so none can be taken until an application uses the group.
         settings.snapshots.is_supported = false;
         let opening = InitialState { group: id, state, snapshot, durable: None, is_new_cluster: first_write.is_some() };
         let engine = Engine::new(&settings, opening, self.reader.clone(), &self.logger)?;

@@ -25,14 +25,14 @@ impl Node {
             let before =
                 self.groups.replicas.get_mut(group).map(|local| std::mem::replace(&mut local.presence, presence));
             match before {
-                // Create no log during the replay: a later entry may remove the group, and the node may have deleted
-                // the group's log for that reason (rule G5).
+                // After a restart the node replays its committed entries. Create no log for a group meanwhile: a later
+                // entry may remove the group, and the node may have deleted its log for that reason (rule G5).
                 None if is_here && is_replaying && !self.groups.store.stored.contains_key(group) => continue,
                 None if is_here => self.add_group(*group, &info, routes)?,
                 Some(Presence::Host | Presence::Leaving) if !is_here => self.leave_group(*group),
                 _ => {}
             }
-            // Its leader may have to adapt its members.
+            // If this node leads the group, it may have to change the group's members to match the table.
             self.groups.wake(*group);
             if before != Some(presence) {
                 let (Group { kind, name, .. }, is_leaving) = (info, presence == Presence::Leaving);

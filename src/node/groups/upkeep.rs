@@ -1,5 +1,6 @@
-//! What a node does for its groups by itself, at each tick: it adapts their members, spreads their leaders, and reports
-//! absent voters to the table.
+//! What a node does for its groups by itself, at each tick: it adapts their members, spreads their leaders over the
+//! nodes, and records unreachable voters in the table of groups. That table lists the groups and their hosts (the
+//! members that should have a replica). It is part of the state of the first group, the cluster's own.
 
 use std::collections::BTreeSet;
 
@@ -19,8 +20,8 @@ use crate::port::DRIVER_TOKEN;
 const TABLE_CHANGE_TOKEN: Token = DRIVER_TOKEN | 1 << 61;
 
 impl Node {
-    /// The first group's leader removes members in two steps (rule G2): they leave all other groups, and then the
-    /// cluster. Requests the next step. Returns false if there is none.
+    /// The first group's leader removes members in two steps (rule G2): the members leave all other groups, and then
+    /// the cluster. This function requests the next step. Returns false if there is none.
     pub(in crate::node) fn tick_departures(&mut self) -> bool {
         let engine = &mut self.replica.engine;
         if engine.leader().0 != Some(self.id) {
@@ -46,8 +47,8 @@ impl Node {
         true
     }
 
-    /// Does the periodic work for the groups: this node frees the locks of its earlier start, adapts the members of the
-    /// groups that it leads, and spreads the leaders over the voters.
+    /// Does the periodic work for the groups: this node frees the locks that it held before it restarted, adapts the
+    /// members of the groups that it leads, and spreads the leaders over the voters.
     pub(in crate::node) fn tick_groups(&mut self, routes: &dyn Routes) {
         if self.closing.has_begun() {
             return;
@@ -81,8 +82,8 @@ impl Node {
                 None => next_changes(*group, (engine.membership(), &group_conf), (cluster, &conf), is_connected),
                 Some(placement) => next_moves(placement, (engine.membership(), &group_conf), cluster, is_connected),
             };
-            // A move is complete only once its last change is durable here. If a power loss undid that change, this
-            // replica would need the votes of former hosts again.
+            // The move of a replica to another member is complete only once its last change is durable here. If a power
+            // loss undid that change, this replica would need the votes of former hosts again.
             let is_final = changes.is_empty() && engine.has_durable_members();
             let is_settled = |placement: &&Placement| {
                 is_final && !placement.leaving.is_empty() && placement.has_only_hosts(&group_conf)
@@ -109,7 +110,7 @@ impl Node {
                     engine.handle_transfer(OWN, Some(target), deadline_ns);
                 }
                 Some(_) => {}
-                // A group must not rest while one of its replicas has to move.
+                // A group must not rest (stop its ticks and heartbeats) while one of its replicas has to move.
                 None if placement.is_some_and(|plan| !plan.leaving.is_empty() || !plan.has_only_hosts(&group_conf)) => {
                 }
                 None => resting.extend(engine.try_rest_as_leader().then_some(*group)),

@@ -22,7 +22,7 @@ fn waker() -> (ChannelWaker, Receiver<()>) {
     (ChannelWaker(Mutex::new(sender)), receiver)
 }
 
-/// A store whose writer writes a chunk, fails or panics for each permit that it gets.
+/// A store whose writer waits for a `Permit` before each chunk. The permit says whether it writes, fails or panics.
 struct Store {
     permits: Mutex<Receiver<Permit>>,
     written: Arc<Mutex<Vec<Vec<u8>>>>,
@@ -236,7 +236,7 @@ fn every_kind_of_failure_gives_exactly_one_outcome() {
             capture.open(SnapshotForm::Chunks);
             capture.write(Box::new("x"));
             capture.finish();
-            // Dropping it would fail the capture before the writer does.
+            // Dropping the capture would make it fail before the writer's error does.
             std::mem::forget(capture);
         },
         |fixture, capture| {

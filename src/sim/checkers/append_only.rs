@@ -1,4 +1,4 @@
-//! Leader append-only (5.3): a leader never overwrites or deletes entries of its log.
+//! Leader append-only (section 5.3 of the Raft paper): a leader never overwrites or deletes entries of its log.
 
 use std::collections::BTreeMap;
 

@@ -8,8 +8,9 @@ use crate::sim::clock::{Time, SECOND};
 use crate::sim::event::{FinalClusterState, MachineEvent};
 use crate::sim::network::MachineId;
 
-/// How many spare words a session's bitmap may have, in addition to the words for its pending sequence numbers. The
-/// margin is there because sizes are reported only from time to time.
+/// A node's session has a bitmap that records which of its commands were applied. The bitmap may have this many 64-bit
+/// words more than the node's pending sequence numbers need. The margin is there because sizes are reported only from
+/// time to time.
 const WORDS_SPARE: usize = 5;
 
 /// The smallest command that a client proposes, with its header.
@@ -30,10 +31,11 @@ pub struct Bounds {
     kept_entries: u64,
     /// Since when each machine's log has been longer than allowed.
     too_long_since: BTreeMap<MachineId, Time>,
-    /// How many applied entries each log held at the last check: a log that does not grow need not shrink.
+    /// How many applied entries each log held at the last check. A log that is too long fails the check only while it
+    /// still grows.
     last_kept_entries: BTreeMap<MachineId, u64>,
     /// The widest range of sequence numbers that each node has had in flight. It is kept across restarts, because a
-    /// node that has just started still has the session of its previous start.
+    /// node that has just started still has the session of its previous process.
     widest_spans: BTreeMap<MachineId, usize>,
 }
 
@@ -89,7 +91,8 @@ impl Checker for Bounds {
             .last_kept_entries
             .insert(context.machine, sizes.kept_entries)
             .is_some_and(|kept| kept < sizes.kept_entries);
-        // A log may grow by the size of the last snapshot before the next snapshot is taken, which may fail once.
+        // A log may grow by the size of the last snapshot before the next snapshot is taken. Twice that is allowed,
+        // because one attempt to take the snapshot may fail.
         let allowed = self.kept_entries.saturating_add(2 * sizes.snapshot_bytes / COMMAND_BYTES_MIN);
         if sizes.kept_entries <= allowed {
             self.too_long_since.remove(&context.machine);

@@ -1,4 +1,4 @@
-//! Leader completeness (5.4): an entry that was committed is in the log of every later leader.
+//! Leader completeness (Raft paper, section 5.4): an entry that was committed is in the log of every later leader.
 
 use std::collections::BTreeMap;
 

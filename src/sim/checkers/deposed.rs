@@ -1,5 +1,5 @@
-//! A leader that runs and is soon reachable again is not deposed (`transport::peer::ended`): broken connections,
-//! proxies that close connections, and short pauses of the leader cause no election.
+//! Checks that broken connections, proxies that close connections, and short pauses of the leader cause no election.
+//! Followers must not mistake such a fault for the end of the leader's process (`transport::peer::ended`).
 
 use super::{Checker, EventContext, Verdict};
 use crate::sim::event::MachineEvent;

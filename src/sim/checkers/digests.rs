@@ -1,4 +1,4 @@
-//! Replicas agree: at the same index they have the same sessions, time, members and application state.
+//! Replicas agree: at the same index they have the same sessions, log timestamp, members and application state.
 
 use std::collections::BTreeMap;
 

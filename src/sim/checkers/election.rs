@@ -1,4 +1,4 @@
-//! Election safety (5.2): at most one leader is elected in a term.
+//! Election safety (Raft paper, 5.2): at most one leader is elected in a term.
 
 use std::collections::BTreeMap;
 
@@ -11,8 +11,8 @@ pub struct Election(BTreeMap<u64, MachineId>);
 
 impl Checker for Election {
     fn on_recovery(&mut self, _: &RecoveredLog) -> Verdict {
-        // Lost machines may have led in terms that the recovered machine does not know, so the cluster may use these
-        // terms again.
+        // A recovery rebuilds the cluster from one machine's log. The lost machines may have led in terms that this
+        // machine does not know, so the cluster may use these terms again.
         self.0.clear();
         Ok(())
     }

@@ -1,5 +1,5 @@
-//! A leader's record of its followers is consistent (5.3): during a term, the match index of a follower never falls and
-//! never passes the end of the leader's log, and the next index is above it.
+//! A leader's record of its followers is consistent (Raft paper, 5.3): during a term, the match index of a follower
+//! never falls and never passes the end of the leader's log, and the next index is above it.
 
 use std::collections::BTreeMap;
 

@@ -1,5 +1,5 @@
-//! Groups besides the first one: each is created once, its replicas agree, and a proposal is applied at most once, and
-//! only in the group to which it was made.
+//! Checks all groups except the first group (the one of which every node has a replica): each is created once, its
+//! replicas agree, and a proposal is applied at most once, and only in the group to which it was made.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -91,7 +91,7 @@ impl Checker for GroupsChecker {
         Ok(())
     }
 
-    /// A recovery may lose entries, and whole groups.
+    /// A recovery after the loss of the majority may lose entries, and whole groups.
     fn on_recovery(&mut self, _: &RecoveredLog) -> Verdict {
         let calls = std::mem::take(&mut self.calls).into_iter().map(|(number, (group, _))| (number, (group, None)));
         let removed = std::mem::take(&mut self.removed);

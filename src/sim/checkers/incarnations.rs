@@ -1,5 +1,6 @@
 //! A cluster that lost its quorum for good continues from one machine, with everything in that machine's log. The other
-//! nodes of the former cluster answer no later call, and stop as superseded (rule M3).
+//! nodes of the former cluster answer no call that is made after the recovery, and stop with `StopReason::Superseded`
+//! (rule M3).
 
 use std::collections::BTreeSet;
 

@@ -13,8 +13,8 @@ use crate::sim::objects::{kind, Key, ObjectAction, Operation};
 pub struct Linearizability {
     pending: BTreeMap<u64, (Operation, Time)>,
     histories: BTreeMap<Key, Vec<HistoryCall>>,
-    /// Objects with lower keys were used before a recovery, which may have lost some of their changes: later calls on
-    /// them are ignored.
+    /// The lowest key that was unused at the last recovery (a restart of the cluster from one surviving node). A
+    /// recovery can lose committed changes, so later calls on objects with lower keys are ignored.
     fresh_keys: Key,
     judged: HistoryCounts,
 }
@@ -68,7 +68,8 @@ impl Checker for Linearizability {
         Ok(())
     }
 
-    /// A call on a node outside the cluster may take effect once that node has become a member.
+    /// This checker also needs the events of nodes that are not members: a call on such a node may take effect once the
+    /// node has joined.
     fn sees_outsiders(&self) -> bool {
         true
     }

@@ -20,8 +20,8 @@ use crate::sim::objects::{Answer, Key, Object, ObjectAction};
 /// Steps after which a search ends without a decision.
 const STEPS_MAX: usize = 300_000;
 
-/// How many of 1,000 histories may be undecided. With more, `sim seeds` and `sim judge` fail, because they prove too
-/// little.
+/// How many of 1,000 histories may be undecided. With more, the commands `sim seeds` and `sim judge` fail, because
+/// their runs prove too little.
 #[cfg(feature = "mutants")]
 pub const UNDECIDED_PER_MILLE_MAX: u64 = 20;
 
@@ -162,7 +162,8 @@ impl Search<'_> {
             if call.answer.is_some_and(|expected| expected != answer) {
                 continue;
             }
-            // Only a known answer shows that the call changes nothing, wherever it stands in the order.
+            // The first round needs a known answer. Without one, a call that changes nothing here, such as a pop from
+            // an empty queue, could change the object at a later position.
             if round == READ_ONLY && (call.answer.is_none() || after != *object) {
                 continue;
             }

@@ -83,7 +83,9 @@ impl Checker for LocksChecker {
         Ok(())
     }
 
-    /// A recovery cannot stop the nodes that it leaves behind: only fencing tokens protect against them (rule M3).
+    /// A recovery creates a new cluster from one node's log. The other nodes stop only when they reach that cluster
+    /// (rule M3), and may use their locks until then. Only fencing tokens protect against them, so their locks are no
+    /// longer checked.
     fn on_recovery(&mut self, kept: &RecoveredLog) -> Verdict {
         for lock in self.locks.values_mut() {
             kept.recovered.outsiders.iter().for_each(|machine| lock.remove_machine(*machine));

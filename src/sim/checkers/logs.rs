@@ -1,4 +1,5 @@
-//! A model of every machine's log, from what its engine appended and what its starts found on the disk.
+//! A model of every machine's log, from what its engine appended and what its node found on the disk each time it
+//! started.
 
 use std::collections::BTreeMap;
 

@@ -1,9 +1,10 @@
-//! Log matching (5.3): if two logs hold an entry with the same index and term, they are identical up to that entry.
+//! Log matching (Raft paper, 5.3): if two logs hold an entry with the same index and term, they are identical up to
+//! that entry.
 //!
 //! There is one exception. A sole voter becomes leader, and appends entries, in the same step in which it votes for
 //! itself. If it loses power before any of that is durable, it may lead the same term again, with other entries. No
-//! other node has received the first ones. So an entry that only one machine ever had, and that is missing from its
-//! disk at the next start, is forgotten.
+//! other node has received the lost entries. So this checker forgets an entry that only one machine ever had, and that
+//! is missing from that machine's disk when its node restarts.
 
 use std::collections::BTreeMap;
 

@@ -23,7 +23,7 @@ pub struct MembersChecker {
     /// The effect of each entry in any log, by index and term. It is removed once that index is known to be committed.
     effects: BTreeMap<(u64, u64), EntryEffect>,
     model: Model,
-    /// The index up to which the model contains the log.
+    /// The index up to which committed entries were applied to `model`, which computes the expected members.
     through: u64,
     /// The members after each entry that changed them.
     states: BTreeMap<u64, ModelMembers>,
@@ -40,7 +40,7 @@ pub struct MembersChecker {
     calls: BTreeMap<u64, Vec<Change>>,
     refused: BTreeSet<u64>,
     without_result: BTreeMap<u64, u64>,
-    /// The data directory of each member.
+    /// The identity of each member's data directory.
     identities: BTreeMap<NodeId, Identity>,
     /// Nodes that stopped because they had been removed.
     stopped_as_removed: BTreeSet<NodeId>,
@@ -206,7 +206,7 @@ impl Checker for MembersChecker {
             MachineEvent::RequestsRemoval { id, is_healthy: true } => {
                 return Err(format!("it asks to replace node {id}, whose disk is intact"));
             }
-            // A removed node that lags may conclude that a recovery has left it out, so both count as removals.
+            // A removed node that lags may conclude that a recovery has left it out, so both reasons count as removals.
             MachineEvent::Stopped { why: StopReason::Removed(id) | StopReason::Superseded(id) } => {
                 self.stopped_as_removed.insert(*id);
             }
@@ -244,8 +244,8 @@ impl Checker for MembersChecker {
 fn call_number_of(changes: &[Change]) -> Option<u64> {
     changes.iter().find_map(|change| match change {
         Change::AddLearner { member, .. } => member.metadata.get("call")?.parse().ok(),
-        // An update with a name comes from the node itself. It copies the old metadata, which has the number of an
-        // earlier call.
+        // Ignore an update whose metadata has the node's name. The node itself has requested it, and has copied its old
+        // metadata, with the number of an earlier call.
         Change::Update { metadata, .. } => {
             let own_metadata = metadata.as_ref().filter(|metadata| !metadata.contains_key(NAME_KEY));
             own_metadata?.get("call")?.parse().ok()

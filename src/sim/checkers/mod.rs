@@ -9,9 +9,9 @@
 //! | `followers`, `voters`, `deposed` | the leader's record of its followers, majorities, and needless elections |
 //! | `exactly_once`, `outcomes`, `acknowledged`, `awaits` | a call ends, acts at most once, and reports its outcome |
 //! | `linearizability`, `linearizable` | the history of each object, and the search that decides it |
-//! | `digests`, `commits`, `time` | equal state on all replicas, `commits()`, and replicated time |
+//! | `digests`, `commits`, `time` | equal state on all replicas, `commits()`, and the timestamps of entries |
 //! | `members`, `incarnations` | membership changes, and `aioraft recover` |
-//! | `locks`, `groups` | locks and timers, and the groups besides the first one |
+//! | `locks`, `groups` | locks and timers, and the Raft groups besides the cluster's own log |
 //! | `stops`, `recovery`, `bounds` | no stop without a reason, progress after the last fault, and bounded memory |
 //!
 //! `logs` checks nothing: it is the model of all logs that the checkers read.
@@ -107,7 +107,7 @@ pub struct Recovered<'a> {
 /// What a recovery keeps of the log.
 struct RecoveredLog<'a> {
     recovered: &'a Recovered<'a>,
-    /// The last index up to which the recovered log holds what was committed.
+    /// Up to this index, the recovered log is known to match what the old cluster had committed.
     through: u64,
     /// The last entry of the recovered log: index, and hash of the log up to it. Entries after `through` may have been
     /// on this machine only.
@@ -126,7 +126,8 @@ impl RecoveredLog<'_> {
 /// The result of a check. An error says how the property is violated.
 type Verdict = Result<(), String>;
 
-/// How many histories were checked, and how many of these checks reached the step limit without a result.
+/// How many histories of objects were checked for linearizability, and how many of these checks reached the step limit
+/// without a result.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub struct HistoryCounts {
     pub histories: u64,
@@ -153,8 +154,8 @@ trait Checker {
         Ok(())
     }
 
-    /// How many histories this checker has checked and left undecided, if it checks any. `sim seeds` fails if too many
-    /// are undecided over all its seeds.
+    /// How many histories this checker has checked and left undecided, if it checks any. The command `sim seeds`, which
+    /// runs many simulations, fails if too many are undecided in total.
     fn history_counts(&self) -> Option<HistoryCounts> {
         None
     }

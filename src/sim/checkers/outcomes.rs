@@ -18,8 +18,8 @@ impl Checker for Outcomes {
     fn on_recovery(&mut self, kept: &RecoveredLog) -> Verdict {
         self.applied.retain(|_, index| *index <= kept.through);
         self.without_result.retain(|call, _| self.applied.contains_key(call));
-        // A call may have ended as "not committed" although its command was in the recovered log. If the recovery keeps
-        // the command, it takes effect after all.
+        // A recovery (`aioraft recover`) rebuilds the cluster from one node's log, including entries that were never
+        // committed. So a command in that log can take effect although its call has ended as "not committed".
         for call in kept.calls_beyond_committed() {
             self.not_committed.remove(&call);
         }

@@ -1,5 +1,5 @@
-//! The cluster recovers after the last fault: all nodes agree on the leader and the log, and every node answers its
-//! clients.
+//! Checks that the cluster recovers after the last fault: all nodes agree on the leader and the log, and every node
+//! answers its clients.
 
 use std::collections::BTreeMap;
 
@@ -12,7 +12,7 @@ use crate::sim::plan::HEALED_AT;
 pub struct Recovery {
     nodes: usize,
     /// How many calls on each machine were answered after the cluster had time to recover. An answer without a result
-    /// counts, too: a node that was far behind learns from a snapshot that its command was applied.
+    /// counts, too: a node that was far behind learns from a snapshot that its command was applied, but not the result.
     answered: BTreeMap<MachineId, u64>,
 }
 

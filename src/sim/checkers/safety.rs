@@ -1,4 +1,4 @@
-//! State machine safety (5.4.3): no two nodes apply different entries at the same index.
+//! State machine safety (Raft paper, 5.4.3): no two nodes apply different entries at the same index.
 
 use std::collections::BTreeMap;
 

@@ -1,4 +1,5 @@
-//! Replicated time never runs back along the log: locks, sessions and keys expire by it.
+//! The timestamps of entries (replicated time) never decrease along the log. Locks, sessions and keys expire by these
+//! timestamps.
 
 use std::collections::BTreeMap;
 

@@ -1,5 +1,5 @@
 //! Only voters count (Raft paper 6, thesis 4.2.1). A leader has the votes of a majority in both halves of a joint
-//! configuration. What is committed is on the disks of such majorities. A learner gets a vote only when it has caught
+//! configuration. What is committed is on the disks of such majorities. A learner is promoted only when it has caught
 //! up.
 
 use std::collections::{BTreeMap, BTreeSet, VecDeque};
@@ -13,7 +13,7 @@ use crate::sim::event::{MachineEvent, NodeView};
 use crate::sim::members::has_quorum;
 use crate::sim::network::MachineId;
 
-/// A learner that gets a vote may lag behind the commit index by at most an election timeout plus this many ticks.
+/// A learner that is promoted must have all entries that were committed an election timeout plus this many ticks ago.
 const TICKS_SPARE: u64 = 2;
 
 /// The last known state of a machine's node.
@@ -26,8 +26,8 @@ struct NodeRecord {
     committed: VecDeque<(u64, u64)>,
     /// The term in which the node has just become leader, until its votes have been checked.
     unchecked_term: Option<u64>,
-    /// The last term in which the node became leader. A leader reports `Leads` again when it has caught up, perhaps
-    /// with other members, so its votes are checked only at the first report.
+    /// The last term in which the node became leader. A leader reports `Leads` again when it has applied the first
+    /// entry of its term. The members may have changed by then, so its votes are checked only at the first report.
     leader_term: u64,
 }
 
@@ -58,8 +58,8 @@ impl Voters {
             return Ok(());
         };
         let term = cursors.term;
-        // If the node applied a change of the members in this round, it may have counted votes and acknowledgements
-        // before or after that change. So a majority in either configuration is accepted.
+        // If the node has applied a change of the members since the last check, it may have counted votes and
+        // acknowledgements before or after that change. So a majority in either configuration is accepted.
         let confs = [&record.conf, conf];
         if let Some(unchecked_term) = record.unchecked_term.take().filter(|unchecked_term| *unchecked_term == term) {
             let votes = self.votes.get(&(unchecked_term, id)).cloned().unwrap_or_default();

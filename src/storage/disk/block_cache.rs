@@ -4,9 +4,9 @@
 //! without the log. So a thread that reads two logs, or one log before and after it was truncated and reopened, can get
 //! data of the wrong one.
 //!
-//! Each log therefore has two probe entries, in groups of their own and always in different blocks. When a thread
-//! switches to another log, it reads both probes. Their keys differ, so at least one of the reads misses the cache and
-//! evicts the other log's block.
+//! Each log therefore has two dummy entries, the *probes*, in Raft groups of their own and always in different blocks.
+//! When a thread switches to another log, it reads both probes. Their keys differ, so at least one of the reads misses
+//! the cache and evicts the other log's block.
 
 use std::cell::Cell;
 use std::sync::atomic::{AtomicU64, Ordering};
@@ -47,7 +47,7 @@ pub(super) fn evict_foreign_block(engine: &Engine<LogFiles>, log_id: u64) -> Res
     LAST_LOG.set(0);
     for group in GROUPS {
         match engine.get_entry::<Probes>(group, INDEX) {
-            // The read that hits the cache returns an arbitrary byte of the foreign block, and may fail to decode it.
+            // A read that hits the cache takes the probe, one byte, from the other log's block. Decoding it may fail.
             Ok(Some(_)) | Err(raft_engine::Error::Protobuf(_)) => {}
             Ok(None) => {
                 return Err(raft_engine::Error::Corruption("a probe entry is missing from the log".to_owned()));

@@ -13,8 +13,8 @@ use crate::storage::StorageError;
 
 /// The format version of a new directory.
 pub(super) const FORMAT: u64 = 1;
-/// The format version once the log holds a group other than the first. Builds that know only format 1 would remove the
-/// snapshots of such groups, so they must refuse the directory.
+/// The format version once the log holds further Raft groups, besides the node's own. Builds that know only format 1
+/// would remove the snapshots of such groups, so they must refuse the directory.
 pub(super) const FORMAT_OF_GROUPS: u64 = 2;
 const FORMAT_PREFIX: &str = "aioraft data directory, format ";
 
@@ -120,7 +120,7 @@ thread_local! {
     pub(super) static SYNCED: std::cell::RefCell<Vec<PathBuf>> = const { std::cell::RefCell::new(Vec::new()) };
 }
 
-/// The header of a log file: magic, version (2) and alignment (0), both big-endian.
+/// The header of a log file: a magic string, then two big-endian numbers, the version (2) and the alignment (0).
 const HEADER: &[u8; 69] = b"RAFT-LOG-FILE-HEADER-9986AB3E47F320B394C8E84916EB0ED5\
     \0\0\0\0\0\0\0\x02\0\0\0\0\0\0\0\0";
 /// The header of version 1, which has no alignment. raft-engine writes it if a crash has left the newest file without a
@@ -209,8 +209,8 @@ pub(super) fn write_atomically(path: &Path, bytes: &[u8]) -> Result<File, Storag
     Ok(file)
 }
 
-/// How many times, and with what pause, a node tries to lock its directory. [`is_locked`] holds the lock for some
-/// microseconds, and must not prevent a start.
+/// How many times, and with what pause, a node tries to lock its directory. One attempt is not enough: another
+/// process that calls [`is_locked`] holds the lock for some microseconds, which must not keep a node from starting.
 const LOCK_ATTEMPTS: u32 = 20;
 const LOCK_RETRY_DELAY: Duration = Duration::from_millis(10);
 

@@ -1,15 +1,17 @@
 //! The file system that raft-engine uses. It protects the log's files in four ways:
 //!
 //! - **Opening a log changes nothing until it is known to be complete.** Until then, truncations and writes are
-//!   deferred ([`Phase::Opening`]). [`LogFiles::apply_deferred`] carries them out after the tail guard was checked. So
-//!   a log that is refused stays unchanged, byte for byte, and can be repaired by hand.
+//!   deferred ([`Phase::Opening`]). [`LogFiles::apply_deferred`] carries them out after the log was checked against the
+//!   tail guard, a file that records how much of the log was durable. So a log that is refused stays unchanged, byte
+//!   for byte, and can be repaired by hand.
 //! - **After the first failure, every further change fails.** On a full disk, raft-engine begins another file. If the
 //!   process ends then, the directory cannot be opened again. With this rule, the directory stays as a kill at the
 //!   moment of the failure would leave it.
 //! - **A log can be opened read-only** ([`LogFiles::read_only`]). raft-engine then works in a temporary directory with
 //!   empty files of the same names, and reads the log's own files instead. All its changes stay deferred.
-//! - **The tail guard is updated before a file is deleted.** The guard records durably that the file may be missing.
-//!   It also records how much of the rewrite queue must exist, because that queue has a copy of the file's live data.
+//! - **The tail guard is updated before a file is deleted.** The guard records durably that the file may be missing. It
+//!   also records how much of raft-engine's rewrite queue must exist: raft-engine has copied the file's live data to
+//!   the files of that queue.
 
 use std::cell::Cell;
 use std::collections::BTreeMap;
@@ -70,7 +72,8 @@ struct FilesState {
     deferred: Mutex<Vec<Arc<OpenFile>>>,
     /// The last synced file of the rewrite queue, and how many of its bytes are durable.
     rewrite_synced: Mutex<(u64, u64)>,
-    /// For each file with a torn batch: the batch's offset, and whether the truncation is already a deferred change.
+    /// For each file with a torn (partly written) batch: the batch's offset, and whether the truncation is already a
+    /// deferred change.
     torn: Mutex<BTreeMap<(FileQueue, u64), (u64, bool)>>,
     /// Disk space to use when the disk is full.
     reserve: Option<Reserve>,

@@ -1,4 +1,5 @@
-//! Decides when to update the guard: less often if an update takes long.
+//! Decides when to update the guard, the file that records how much of the log is durable (rule D3). If an update takes
+//! long, updates are less frequent.
 
 use std::time::{Duration, Instant};
 

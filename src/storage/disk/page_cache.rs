@@ -17,8 +17,8 @@ thread_local! {
     pub(super) static DROPPED: std::cell::RefCell<Vec<PathBuf>> = const { std::cell::RefCell::new(Vec::new()) };
 }
 
-/// The files that the previous process may have written without a successful fsync: raft-engine syncs a file before it
-/// begins the next one.
+/// The files that the previous process may have written without a successful fsync: the guard file (rule D3), and the
+/// newest file of each of raft-engine's two queues. raft-engine syncs a file before it begins the next one.
 pub(super) fn unsynced_files(dir: &Path, listing: &Listing) -> Vec<PathBuf> {
     let newest = |queue| listing.files_of(queue).last().map(|number| dir.join("log").join(file_name(queue, *number)));
     let newest = [FileQueue::Append, FileQueue::Rewrite].into_iter().filter_map(newest);

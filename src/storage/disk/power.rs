@@ -19,7 +19,7 @@ pub struct Power(Arc<PowerState>);
 #[derive(Default)]
 struct PowerState {
     unsynced: Mutex<Vec<UnsyncedWrite>>,
-    /// Syncs until the power fails.
+    /// How many more syncs succeed before the power fails. `None` if no failure is planned.
     syncs_left: Mutex<Option<usize>>,
 }
 
@@ -72,8 +72,9 @@ impl Power {
         self.0.syncs_left.lock().is_some()
     }
 
-    /// Copies a directory as the next start finds it. `surviving_bytes` takes the length of each unsynced write, and
-    /// returns how many of its first bytes are on the disk. That number is rounded down to a whole sector.
+    /// Copies a directory in the state in which a restarted node would find it. `surviving_bytes` takes the length of
+    /// each unsynced write, and returns how many of its first bytes are on the disk. That number is rounded down to a
+    /// whole sector.
     pub fn copy_after_power_loss(
         &self,
         from: &Path,

@@ -1,10 +1,10 @@
 //! Decides when to purge the log, so that a purge is always short (rule P4).
 //!
-//! raft-engine's purge deletes append files without live data. If a group still has many entries in old files, the
-//! purge first reports that the group should be compacted. The tenth purge rewrites all these entries, up to 70 % of
-//! the log, at once and on the calling thread. [`PurgePlan`] tracks which file holds which entries, and allows a purge
-//! only if no group would be reported. The purge then deletes files, and rewrites fewer than
-//! [`REWRITE_ENTRIES_LIMIT`] entries of each group.
+//! raft-engine writes the log to *append files*, and its purge deletes those without live data. If a group still has
+//! many entries in old files, the purge at first only reports that the group should be compacted. If that has not
+//! happened by the tenth purge, raft-engine rewrites all these entries, up to 70 % of the log, at once and on the
+//! calling thread. [`PurgePlan`] tracks which file holds which entries, and allows a purge only if no group would be
+//! reported. The purge then deletes files, and rewrites fewer than [`REWRITE_ENTRIES_LIMIT`] entries of each group.
 //!
 //! A group that grows is compacted now and then. An idle group is not, and its old entries would prevent the deletion
 //! of their file and all later ones. So the writer writes them again, at the log's end (`DiskWriter::reappend`).
@@ -37,7 +37,7 @@ pub(super) struct PurgePlan {
 
 impl PurgePlan {
     /// The plan for a log that was just opened. It is unknown which file holds which entries, so each file counts as
-    /// holding all of them. The rewrite queue counts as file 0.
+    /// holding all of them. The rewrite queue, which holds the entries that purges have rewritten, counts as file 0.
     pub fn new(
         threshold_bytes: u64,
         span: Option<(u64, u64)>,
@@ -177,7 +177,7 @@ mod tests {
     fn a_short_log_is_not_purged_and_a_purge_is_not_repeated() {
         let all = groups(&[(1000, 1000), (5, 5)]);
         assert!(!is_due(&mut plan(), (7, 10), 400, false, &all));
-        assert!(is_due(&mut plan(), (7, 10), 400, true, &all), "but not where room is short");
+        assert!(is_due(&mut plan(), (7, 10), 400, true, &all), "a short log is purged if disk space is low");
         let mut plan = plan();
         assert!(is_due(&mut plan, (1, 10), 1000, false, &all));
         plan.record_purge((1, 10), 1000);

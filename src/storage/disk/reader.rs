@@ -32,7 +32,7 @@ impl LogReader for DiskReader {
         let mut next = low;
         while next < high {
             let end = high.min(next.saturating_add(CHUNK_ENTRIES));
-            // Each stored entry has one more byte: its format version.
+            // On disk, each entry has an extra byte for its format version, so the limit grows by one byte per entry.
             let bytes = limit.bytes_left.saturating_add(CHUNK_ENTRIES).min(CHUNK_BYTES_MAX);
             let chunk = self.read_chunk(group, next, end, bytes)?;
             let is_cut_by_limit = (chunk.len() as u64) < end - next && bytes < CHUNK_BYTES_MAX;

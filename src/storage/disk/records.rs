@@ -27,13 +27,13 @@ pub(super) const BOUNDS: &[u8] = b"b";
 /// Key of the term runs: the first index of each term in the log. They are stored so that opening a log reads no
 /// entries.
 pub(super) const TERMS: &[u8] = b"t";
-/// Key of the hard state and of the index of the last configuration change. The two share a record because every build
-/// rewrites this record with each batch of entries. So a build that does not know the index field drops it, and cannot
-/// leave an outdated index behind.
+/// Key of the hard state and of the index of the last configuration change. The two share a record because every
+/// version of aioraft rewrites this record with each batch of entries. So after a downgrade, a version that does not
+/// know the index field drops it, and cannot leave an outdated index behind.
 pub(super) const HARD_STATE: &[u8] = b"h";
-/// Key of the sequence number of the batch.
+/// Key of the sequence number of the last batch (one atomic write to the log).
 pub(super) const SEQUENCE: &[u8] = b"s";
-/// The first byte of the keys of all other records.
+/// The first byte of the keys of all other records: those whose keys and values the log's caller chooses.
 const CALLER_RECORD_PREFIX: u8 = b'r';
 
 const HEADER_LEN: usize = 9;
@@ -212,7 +212,7 @@ mod tests {
         assert_eq!(ours, sample().hard_state);
         records[at].1 = seal(7, &sample().hard_state.encode_to_vec());
         let read = read_group(log_dir, 7, &records).unwrap();
-        assert_eq!(read, GroupState { last_conf_change: 11, ..sample() }, "any entry may change them");
+        assert_eq!(read, GroupState { last_conf_change: 11, ..sample() }, "any entry may be a conf change");
     }
 
     #[test]

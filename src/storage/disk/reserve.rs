@@ -2,8 +2,8 @@
 //!
 //! A log cannot continue on a full disk, and cannot be opened there either, because opening writes to it. So the log's
 //! size is limited to a share of the volume, and a file reserves some space. If a write fails because the disk is full,
-//! the file is removed and the write is repeated. The space suffices for a snapshot and a purge, now or at the next
-//! start.
+//! the file is removed and the write is repeated. The freed space suffices to take a snapshot and then delete old
+//! log files, now or when the node next starts.
 
 use std::fs::{self, File};
 use std::io;
@@ -57,7 +57,7 @@ impl Reserve {
         free_bytes(&self.dir)
     }
 
-    /// Creates the reserve if it does not exist and four times as much space is free.
+    /// Creates the reserve if it does not exist, and the free space is at least four times its size.
     pub fn allocate(&self) {
         let has_room = self.free_bytes().is_some_and(|free| free / 4 >= self.bytes);
         if self.is_allocated.load(Ordering::Acquire) || !has_room {

@@ -31,8 +31,8 @@ fn read_all(reader: &DiskReader, state: &GroupState) -> Vec<(u64, u64)> {
     entries.iter().map(|entry| (entry.index, entry.term)).collect()
 }
 
-/// Writes `last` after a log of twenty entries, and tears that write at each byte. The log must be as before the write
-/// or as after it.
+/// Writes `last` after a log of twenty entries, and simulates a torn write: it cuts that write off at every third byte.
+/// Each time, the reopened log must be as before the write or as after it.
 fn assert_atomic(last: &WriteBatch) -> [GroupState; 2] {
     let dir = tempfile::tempdir().unwrap();
     let (mut writer, _reader, _) = open_small(dir.path());
@@ -65,7 +65,7 @@ fn assert_atomic(last: &WriteBatch) -> [GroupState; 2] {
         let which = states.iter().position(|known| *known == state);
         seen[which.unwrap_or_else(|| panic!("cut at {cut} of {first}..{end}: {state:?}"))] += 1;
         if cut % 5 == 0 {
-            assert_eq!(state_of(copy.path()), state, "it does not stay so");
+            assert_eq!(state_of(copy.path()), state, "the state differs when the log is opened again");
         }
     }
     assert!(seen[0] > 20 && seen[1] > 0, "{seen:?}");
@@ -102,8 +102,9 @@ fn d1_a_compaction_keeps_later_entries_and_records_its_snapshot_atomically() {
     assert_eq!(snapshot_name(&after).unwrap(), Some(name));
 }
 
-/// A purge rewrites old entries, or leaves them in a file of their own. Entries that an installation has removed must
-/// not reappear when a purge deletes the file with raft-engine's command that removed them.
+/// A purge is how raft-engine frees old files: it copies their live entries to a rewrite file, or keeps the old file.
+/// An installation removes entries by a raft-engine command, which can be in another file than the entries. The entries
+/// must not reappear when a purge deletes the file with that command.
 #[test]
 fn d1_entries_that_an_installation_removed_never_reappear() {
     let hard_state = |commit| Some(HardState { term: 9, vote: 2, commit });
@@ -130,10 +131,10 @@ fn d1_entries_that_an_installation_removed_never_reappear() {
             let rewritten = writer.store.files.span(FileQueue::Rewrite).map(|(_, last)| last);
             assert!(
                 writer.store.files.written_bytes(FileQueue::Rewrite, rewritten.unwrap()) > 1_000,
-                "nothing was written anew"
+                "the purge rewrote no entries"
             );
 
-            // In the middle of the log, with another term.
+            // Install a snapshot that conflicts with the log: its index is in the middle, and its term differs.
             let at = (begin + 12, install + 1);
             let name = sample_name(at.0, at.1);
             writer.write(snapshot_batch(&name, at, hard_state(at.0))).unwrap();

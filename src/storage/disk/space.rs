@@ -1,4 +1,7 @@
 //! Checks whether the disk has little free space, and whether compacting and purging the log helps.
+//!
+//! A compaction drops a group's old entries. A purge then deletes the log files that are no longer needed. The reserve
+//! is a file that holds some space back. It is released (deleted) when a write fails because the disk is full.
 
 use super::directory::FileQueue;
 use super::files::LogFiles;
@@ -33,14 +36,16 @@ impl DiskSpace {
             return;
         }
         let (first, last) = files.span(FileQueue::Append).unwrap_or_default();
-        // A log with only one file needs no reserve yet. After a release, a purge must free space first.
+        // A log with only one file needs no reserve yet. A reserve that was just released is not created again here,
+        // because a purge must free space first.
         if last > 1 && !was_released {
             reserve.allocate();
         }
         let Some(free) = reserve.free_bytes() else { return };
         self.is_low = was_released || (first < last && free < low_bytes);
         self.needs_purge = self.is_low && first < last;
-        // The failed write may have exceeded a quota. Then the volume has more free space than this node may use.
+        // The write that released the reserve may have exceeded a quota. Then the volume has more free space than this
+        // node may use, so only the reserve's size counts as free.
         self.free_bytes = if was_released { free.min(reserve.bytes()) } else { free };
         self.compaction_requests += u64::from(self.is_low);
         self.retries_left = RETRIES_MAX;

@@ -41,7 +41,8 @@ impl LogStore {
         }
     }
 
-    /// Writes a batch. After an error, the files refuse all changes, and raft-engine is never dropped.
+    /// Writes a batch. After an error, the files refuse all changes, and raft-engine is leaked, because dropping it
+    /// would sync.
     pub fn write(&self, batch: &mut LogBatch, sync: bool) -> Result<(), StorageError> {
         self.change(|engine| engine.write(batch, sync).map(drop))
     }
@@ -49,7 +50,7 @@ impl LogStore {
     /// Deletes files without live data.
     pub fn purge(&self) -> Result<(), StorageError> {
         self.change(|engine| {
-            // A purge reads entries through the block cache.
+            // A purge reads entries too, and this thread's block cache in raft-engine may hold data of another log.
             block_cache::evict_foreign_block(engine, self.log_id)?;
             engine.purge_expired_files().map(drop)
         })
@@ -72,9 +73,9 @@ impl LogStore {
         self.engine.as_ref().map(f).unwrap_or_default()
     }
 
-    /// Whether these files are on a simulated disk whose power has failed. raft-engine can then be dropped, because
-    /// only copies of the files are used afterwards. In a long run, leaked instances of raft-engine would use up all
-    /// descriptors and threads.
+    /// Whether these files are on a simulated disk whose power has failed. raft-engine is then dropped instead of
+    /// leaked. That is safe, because only copies of the files are used afterwards. In a long run, leaked instances of
+    /// raft-engine would use up all descriptors and threads.
     #[cfg(feature = "mutants")]
     fn has_simulated_power_failure(&self) -> bool {
         self.files.power().has_failed()
@@ -92,7 +93,8 @@ impl LogStore {
     fn change(&self, f: impl FnOnce(&Engine<LogFiles>) -> Result<(), raft_engine::Error>) -> Result<(), StorageError> {
         let result = self.engine().and_then(|engine| catch_panic(|| f(engine)));
         match result {
-            // raft-engine may have ignored a failed file operation.
+            // `Ok` is not enough: raft-engine may have ignored a failed file operation. Such a failure freezes the
+            // files.
             Ok(()) if !self.files.is_frozen() => Ok(()),
             result => {
                 self.files.freeze();

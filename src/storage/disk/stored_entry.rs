@@ -30,7 +30,8 @@ impl StoredEntry {
 
 /// raft-engine's type parameter for a group of ordinary [`StoredEntry`]s.
 pub(super) struct Entries;
-/// raft-engine's type parameter for a group with a probe: an empty [`StoredEntry`] (see the `block_cache` module).
+/// raft-engine's type parameter for a group that holds a *probe*: an empty [`StoredEntry`] that is read only to evict
+/// raft-engine's cached block (see the `block_cache` module).
 pub(super) struct Probes;
 
 impl MessageExt for Entries {

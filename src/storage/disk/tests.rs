@@ -1,5 +1,7 @@
 //! The log on disk. Each defect of raft-engine 0.4.2 in the list of `disk.rs` has a test that fails without the code
 //! that works around it.
+//!
+//! The *guard* is a small file that records how much of the log was durable (`guard.rs`). It *covers* that part.
 
 use std::collections::BTreeMap;
 use std::fs;
@@ -210,7 +212,7 @@ fn a_full_disk_uses_the_reserved_space_until_log_files_can_be_purged() {
     let has_reserve = || dir.path().join("reserve").exists();
     let files = |writer: &DiskWriter| writer.store.files.span(FileQueue::Append).unwrap();
     writer.maintain().unwrap();
-    assert!(!has_reserve(), "a short log has nothing to give");
+    assert!(!has_reserve(), "a log with only one file has no reserve");
     let mut last = 0;
     while files(&writer).1 < 3 {
         writer.write(batch([entries(1, last + 1..last + 11, 1, 700)])).unwrap();
@@ -223,10 +225,10 @@ fn a_full_disk_uses_the_reserved_space_until_log_files_can_be_purged() {
     writer.write(batch([entries(1, last + 1..last + 2, 1, 700)])).unwrap();
     writer.maintain().unwrap();
     assert!(!has_reserve() && writer.stats().compaction_requests == 1, "{:?}", writer.stats());
-    assert_eq!(files(&writer).0, 1, "everything is needed");
+    assert_eq!(files(&writer).0, 1, "no file is purged before the log is compacted");
     writer.write(batch([truncated(1, last, 1)])).unwrap();
     writer.maintain().unwrap();
-    assert!(files(&writer).0 > 1, "long before the log has as much as it may");
+    assert!(files(&writer).0 > 1, "files are purged long before the log reaches its size limit");
     writer.maintain().unwrap();
     assert!(has_reserve(), "there is room again");
 }
@@ -341,7 +343,7 @@ fn opens_without_loss(dir: &Path, guarded: u64) -> bool {
 fn defect_3_a_truncated_tail_is_refused_if_the_guard_covers_it() {
     let (dir, _) = crashed_log(10, 5);
     let intact = fs::read(newest_log_file(dir.path())).unwrap();
-    // The space that is allocated in advance has zeros.
+    // The file is allocated in advance, so zeros follow its data.
     let end = intact.iter().rposition(|byte| *byte != 0).unwrap() + 1;
     let (mut refused, mut opened) = (0, 0);
     for length in (0..=end).rev().step_by(13) {
@@ -370,7 +372,7 @@ fn defect_3_the_refusal_names_the_file_and_what_is_missing() {
             error => panic!("{error}"),
         }
     }
-    // The other files were not changed: with the missing one restored, the log opens.
+    // The refusals changed nothing: once the truncated file is restored, the log opens.
     fs::write(&path, intact).unwrap();
     assert_eq!(last_index_of(&open_small(dir.path()).2, 1), 10);
 }
@@ -450,7 +452,7 @@ fn a_newest_file_without_a_header_can_be_written_and_reopened() {
             write_small(&mut writer, last..last + 1);
             assert_eq!(newest_log_file(dir.path()), dir.path().join("log").join(file_name(FileQueue::Append, 2)));
         }
-        // A torn batch is found in a file with raft-engine's older header, too.
+        // raft-engine has given the file a header of an older version. A torn batch is detected in such a file, too.
         let (mut writer, _reader, _) = open_small(dir.path());
         write_guard(&mut writer);
         let begin = writer.store.files.written_bytes(FileQueue::Append, 2) as usize;
@@ -542,7 +544,7 @@ fn the_guard_is_written_once_a_period() {
     let on_disk = || GuardFile::open(&dir.path().join("guard")).unwrap().unwrap().get().sequence;
     assert_eq!(on_disk(), 2);
     drop(writer);
-    assert_eq!(on_disk(), 4, "a log that ends in good order leaves a guard without a gap");
+    assert_eq!(on_disk(), 4, "after a clean close, the guard covers every batch");
 }
 
 #[test]
@@ -572,7 +574,7 @@ fn defect_4_the_bounds_record_alone_reveals_missing_entries() {
     for index in 1..400 {
         writer.write(WriteBatch { sync: false, ..batch([entries(1, index..index + 1, 1, 1000)]) }).unwrap();
     }
-    // The newest file has the records as well, as before a purge.
+    // Write the group's records (among them its bounds: first and last index) to the newest file, as before a purge.
     let mut all = LogBatch::default();
     for (key, value) in
         records::encode_group(1, &GroupState { last_index: 399, terms: vec![first_term_run()], ..Default::default() })
@@ -657,7 +659,7 @@ fn defect_6_new_directory_entries_are_made_durable() {
     assert_eq!(synced.last(), Some(&dir.join("log")));
 }
 
-/// After a failed fsync, memory has data that the disk lacks.
+/// After a failed fsync, the page cache has data that the disk lacks.
 #[test]
 fn opening_the_log_drops_possibly_unsynced_files_from_the_page_cache() {
     let dir = tempfile::tempdir().unwrap();
@@ -754,7 +756,7 @@ fn defect_7_a_large_group_that_cannot_be_compacted_does_not_prevent_purges() {
     }
     let bytes = writer.stats().bytes;
     assert!(bytes < 4 << 20, "{bytes} bytes");
-    assert!(writer.stats().compaction_requests > 0, "groups that can be compacted are");
+    assert!(writer.stats().compaction_requests > 0, "the log still requests compaction");
 }
 
 #[test]
@@ -860,7 +862,8 @@ fn defect_8_a_probe_can_share_a_block_with_entries() {
     let dirs = [tempfile::tempdir().unwrap(), tempfile::tempdir().unwrap()];
     let logs = [0, 1].map(|probe_position| {
         let (writer, ..) = open_small(dirs[probe_position].path());
-        // As after a purge that rewrites the probe. It is first in the block in one log, and last in the other.
+        // A purge can rewrite a probe (`block_cache.rs`) into one block with entries. Here the probe is first in the
+        // block in one log, and last in the other.
         let mut batch = LogBatch::default();
         for at in 0..2 {
             match at == probe_position {
@@ -952,7 +955,7 @@ fn any_step() -> impl Strategy<Value = Step> {
     ]
 }
 
-/// A truncation with the record of a snapshot (rule D1).
+/// Adds a snapshot's record to a truncation: one atomic write must contain both (rule D1).
 fn with_snapshot_record(write: GroupWrite) -> GroupWrite {
     let record = format!("{:?}", write.truncated).into_bytes();
     GroupWrite { records: vec![(b"snapshot".to_vec(), record)], ..write }

@@ -28,19 +28,19 @@ pub struct DirectoryView {
     pub is_locked: bool,
     /// Its format version; `None` if it has none yet, or it cannot be read.
     pub format: Option<u64>,
-    /// The tail guard; `None` if it is missing or cannot be read.
+    /// The guard file, which records how much of the log was synced; `None` if it is missing or cannot be read.
     pub guard: Option<GuardView>,
     /// The log, if it can be read.
     pub log: Option<LogContents>,
-    /// Why a node would refuse the directory. A start would return the first of these errors.
+    /// Why a node would refuse the directory. A starting node would fail with the first of these errors.
     pub damage: Vec<StorageError>,
     fingerprint: Fingerprint,
 }
 
-/// The content of the tail guard (rule D3).
+/// The content of the guard file (rule D3).
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct GuardView {
-    /// Sequence number of the last batch that it covers.
+    /// Sequence number of the last batch (one atomic write to the log) that the guard records as synced.
     pub sequence: u64,
     /// How often it is updated while the log is written, if the disk is fast enough.
     pub period: Duration,
@@ -48,7 +48,7 @@ pub struct GuardView {
 
 /// The content of the log.
 pub struct LogContents {
-    /// Number of files in both queues.
+    /// Number of files in raft-engine's two queues, append and rewrite.
     pub files: u64,
     /// Bytes in these files.
     pub bytes: u64,
@@ -67,8 +67,8 @@ pub struct LogContents {
 struct Fingerprint {
     is_locked: bool,
     listing: Listing,
-    /// The guard. If a node has the directory open, only `append_first` and `rewrite_first` are compared, because the
-    /// log may grow while it is read.
+    /// The guard. If a node has the directory open, only `append_first` and `rewrite_first` (the oldest files that must
+    /// exist) are compared, because the log may grow while it is read.
     guard: Option<Guard>,
 }
 

@@ -52,7 +52,7 @@ fn view_matching_open(dir: &Path) -> DirectoryView {
     view
 }
 
-/// A log that was compacted and purged, so that both queues have data.
+/// A log that was compacted and purged, so that both of raft-engine's file queues (append and rewrite) have data.
 fn purged_log(dir: &Path) -> (DiskWriter, DiskReader) {
     let (mut writer, reader, _) = open_small(dir);
     let record = vec![(b"node".to_vec(), b"its record".to_vec())];
@@ -72,11 +72,12 @@ fn purged_log(dir: &Path) -> (DiskWriter, DiskReader) {
 fn a_view_shows_what_a_node_would_find_and_changes_nothing() {
     let dir = tempfile::tempdir().unwrap();
     let (writer, reader) = purged_log(dir.path());
-    // As a kill leaves it: with space that was allocated in advance, which raft-engine cuts off when it opens the log.
+    // The directory as a killed node leaves it. Its log has preallocated space at the end, which raft-engine cuts off
+    // when it opens the log.
     let killed = crash_copy(dir.path());
     let view = view_matching_open(killed.path());
     assert!(!view.is_locked && view.is_still_valid(killed.path()).unwrap());
-    assert_eq!(view.format, Some(2), "it has more than one group");
+    assert_eq!(view.format, Some(2), "a log with more than one group has format 2");
     let (guarded, found) = (view.guard.unwrap().sequence, view.log.unwrap().sequence);
     assert!(0 < guarded && guarded <= found, "{guarded} of {found}");
     drop((writer, reader));
@@ -124,10 +125,10 @@ fn a_log_in_use_is_shown_up_to_its_last_write() {
     let log = view.log.as_ref().unwrap();
     assert_eq!(log.groups[&1].last_index, 49);
     write_small(&mut writer, 50..60);
-    assert!(view.is_still_valid(dir.path()).unwrap(), "a log that grew");
+    assert!(view.is_still_valid(dir.path()).unwrap(), "the view stays valid while the log grows");
     assert_eq!(log.reader.entries(1, 1, 50, u64::MAX).unwrap().len(), 49);
     drop((writer, reader));
-    assert!(!view.is_still_valid(dir.path()).unwrap(), "a node that has ended");
+    assert!(!view.is_still_valid(dir.path()).unwrap(), "the view is invalid once the node has ended");
 }
 
 #[test]
@@ -186,10 +187,10 @@ fn a_busy_log_is_never_reported_as_damaged() {
 fn a_view_does_not_keep_a_node_from_starting() {
     let dir = tempfile::tempdir().unwrap();
     drop(open_small(dir.path()));
-    // `is_locked` holds the lock for a moment.
+    // A view calls `is_locked`, which holds a shared lock for a moment. The test holds such a lock in its place.
     let shared_lock = fs::File::open(dir.path().join("LOCK")).unwrap();
     fs2::FileExt::lock_shared(&shared_lock).unwrap();
-    assert!(!directory::is_locked(dir.path()).unwrap(), "another who looks is no node");
+    assert!(!directory::is_locked(dir.path()).unwrap(), "the shared lock of a view does not count as a node");
     let data_dir = dir.path().to_path_buf();
     let node = std::thread::spawn(move || drop(open_small(&data_dir)));
     drop(shared_lock);
@@ -220,14 +221,14 @@ fn damage_is_reported_as_by_the_node() {
         ("no format", |dir| fs::remove_file(dir.join("FORMAT")).unwrap()),
         ("another format", |dir| fs::write(dir.join("FORMAT"), "something").unwrap()),
         ("a newer format", |dir| fs::write(dir.join("FORMAT"), "aioraft data directory, format 3\n").unwrap()),
-        ("a header", |dir| flip(&newest_log_file(dir), 60)),
+        ("a flipped bit in a header", |dir| flip(&newest_log_file(dir), 60)),
         ("no newest file", |dir| fs::remove_file(newest_log_file(dir)).unwrap()),
         ("no log", |dir| fs::remove_dir_all(dir.join("log")).unwrap()),
         ("a short newest file", |dir| {
             let file = fs::File::options().write(true).open(newest_log_file(dir)).unwrap();
             file.set_len(100).unwrap();
         }),
-        ("a file that was closed", |dir| {
+        ("a short older file", |dir| {
             let listing = Listing::read(&dir.join("log")).unwrap();
             let path = dir.join("log").join(file_name(FileQueue::Append, *listing.append.first().unwrap()));
             fs::File::options().write(true).open(path).unwrap().set_len(20_000).unwrap();

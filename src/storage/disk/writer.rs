@@ -24,7 +24,8 @@ const REAPPEND_DIVISOR: u64 = 64;
 const REAPPEND_DIVISOR_LARGE_LOG: u64 = 16;
 const REAPPEND_BYTES_MAX: u64 = 256 << 20;
 
-/// The log's writer, with the state of all groups and records after the last write.
+/// The log's writer, with the state of all groups and records after the last write. A record is a key and a value that
+/// the log stores besides its entries, such as a group's hard state.
 pub(super) struct DiskWriter {
     pub store: Arc<LogStore>,
     groups: BTreeMap<GroupId, GroupState>,
@@ -73,7 +74,8 @@ impl DiskWriter {
     pub fn start(&mut self) -> Result<(), StorageError> {
         let mut batch = LogBatch::default();
         for (group, state) in &self.groups {
-            // Compacted entries reappear at opening if a purge has deleted their `Compact` command, so repeat it.
+            // A purge deletes old log files. If it has deleted the file with a `Compact` command, the compacted entries
+            // reappear when the log is opened. So repeat the command.
             batch.add_command(*group, Command::Compact { index: state.truncated.0.saturating_add(1) });
         }
         self.write_probes(batch)?;
@@ -171,7 +173,7 @@ impl DiskWriter {
             self.figures.fsyncs += 1;
             self.figures.last_fsync = took;
             self.figures.max_fsync = self.figures.max_fsync.max(took);
-            // The guard may cover only synced batches (rule D3).
+            // The guard file records how much of the log is durable, so it may cover only synced batches (rule D3).
             self.synced = self.sequence;
             self.figures.durable_batch = self.synced;
             files.set_synced(self.synced);
@@ -182,8 +184,8 @@ impl DiskWriter {
         Ok(())
     }
 
-    /// Writes the two probe entries of `block_cache.rs`: one in the batch `first`, the other in a second batch. Syncs
-    /// both batches.
+    /// Writes the two probes, dummy entries that readers use to evict raft-engine's cached block (`block_cache.rs`).
+    /// One goes in the batch `first`, the other in a second batch. Syncs both batches.
     fn write_probes(&mut self, mut first: LogBatch) -> Result<(), StorageError> {
         let [one, other] = block_cache::GROUPS;
         block_cache::add_probe(&mut first, one).map_err(|error| too_large_error(&error))?;
@@ -213,8 +215,8 @@ impl DiskWriter {
             Some(_) => {}
         }
         // A record that was written long ago would keep its file from being deleted. So all records are written again
-        // first, and the probes too: then at most one of them is in a file that the purge rewrites, and they never
-        // share a block.
+        // first. The probes are written again too, because they must never share a block, as they could if the purge
+        // rewrote both. Now at most one probe is in a file that the purge rewrites.
         let mut batch = LogBatch::default();
         for (group, state) in &self.groups {
             for (key, value) in records::encode_group(*group, state) {
@@ -339,7 +341,7 @@ impl Drop for DiskWriter {
         if self.is_abandoned {
             return;
         }
-        // Makes the guard cover the whole log. If this fails, the files are as after a kill.
+        // Makes the guard file record the whole log as durable. If this fails, the files are as after a kill.
         let _ = self.unless_failed(|writer| {
             if writer.synced < writer.sequence {
                 writer.commit(LogBatch::default(), true)?;

@@ -1,8 +1,9 @@
 //! Backups: snapshot files outside of a data directory, in one file under a path that the user has chosen.
 //!
-//! A backup of a cluster without groups is the unchanged file of the first group's snapshot. With groups, that file is
-//! followed by the other groups' files, and by a list of all files ([`contents`]). The backup's head then has its own
-//! format version, `BACKUP_VERSION`, so that releases without support for groups in backups refuse it as too new.
+//! A backup of a cluster without groups is the unchanged snapshot file of the first group, the cluster's own log. With
+//! groups, that file is followed by the other groups' files, and by a list of all files ([`contents`]). The backup's
+//! head then has its own format version, `BACKUP_VERSION`, so that releases without support for groups in backups
+//! refuse it as too new.
 //!
 //! | file | what it is |
 //! |---|---|

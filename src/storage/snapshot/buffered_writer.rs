@@ -26,7 +26,7 @@ pub(super) struct BufferedWriter {
 impl BufferedWriter {
     /// Continues a file at `offset`.
     pub fn new(blob: Arc<dyn Blob>, path: &Path, offset: u64) -> Self {
-        // The existing bytes may not have been synced.
+        // The `offset` bytes that the file already has may not have been synced, so they count as unsynced.
         let buffer = Vec::with_capacity(BUFFER_BYTES);
         Self { blob, path: path.to_path_buf(), buffer, offset, unsynced_bytes: offset, failure: None }
     }

@@ -24,7 +24,8 @@ impl CompleteFile {
         Self { blob, path, name, head }
     }
 
-    /// Opens a file, and checks its length, its head and its end. The chunks are checked when they are read.
+    /// Opens a file, and checks its length, its head and its end. The chunks between them, which hold the application's
+    /// state, are checked when they are read.
     pub fn open(blob: Arc<dyn Blob>, path: PathBuf, name: SnapshotName) -> Result<Self, StorageError> {
         let bytes = blob.len().map_err(|error| StorageError::io(&path, "read", error))?;
         if bytes != name.bytes {

@@ -136,7 +136,8 @@ fn a_transferred_file_has_the_same_bytes(from: &dyn SnapshotStore, to: &dyn Snap
         assert_eq!((file.name(), file.head()), (&name, sent.head()));
         assert!(read(&file) == read(&sent) && bytes_of(&file) == bytes);
     }
-    // After a crash between finishing the file and writing its record to the log, the complete file exists.
+    // A node may crash after it has finished the file, but before its log names the file. The next transfer then finds
+    // the complete file, and needs no bytes.
     let receiver = to.receive(&name).unwrap();
     assert_eq!(receiver.offset(), name.bytes);
     assert_eq!(receiver.finish().unwrap().name(), &name);
@@ -178,7 +179,7 @@ fn data_that_does_not_match_the_name_is_refused(from: &dyn SnapshotStore, to: &d
         assert_eq!(to.receive(&name).unwrap().offset(), 0, "{name:?}");
         assert!(to.open(&name).is_err());
     }
-    // The missing end can still be received.
+    // `finish` refuses a file that lacks its last byte, but the next receiver can continue it.
     let mut receiver = to.receive(&correct).unwrap();
     receiver.write(&bytes[..bytes.len() - 1]).unwrap();
     let error = receiver.finish().unwrap_err();
@@ -234,7 +235,7 @@ fn retain_removes_all_other_files(from: &dyn SnapshotStore, to: &dyn SnapshotSto
     assert!(to.receive(sent.name()).unwrap().offset() > 0);
     to.retain(&[names[1], names[3]]).unwrap();
     assert_eq!(names.iter().map(exists).collect::<Vec<_>>(), [false, true, false, true]);
-    assert_eq!(to.receive(sent.name()).unwrap().offset(), 0, "its beginning was kept");
+    assert_eq!(to.receive(sent.name()).unwrap().offset(), 0, "the partly received file was not removed");
     // A snapshot that an earlier call retained is removed by a call that omits it, even if its index is the highest.
     to.retain(&names[1..2]).unwrap();
     assert_eq!(names.iter().map(exists).collect::<Vec<_>>(), [false, true, false, false]);
@@ -252,9 +253,9 @@ fn retain_keeps_files_in_progress(from: &dyn SnapshotStore, to: &dyn SnapshotSto
         to.receive(file.name()).unwrap().write(&bytes_of(file)[..60]).unwrap();
     }
     to.retain(&[*recorded.name()]).unwrap();
-    // The log's record of this snapshot may be about to be written.
+    // This finished file is kept, because the record that names it may be about to be written to the log.
     to.open(finished.name()).unwrap();
-    // These are being written.
+    // The files of an open writer and of an open receiver are kept.
     writer.write_chunk(b"more").unwrap();
     to.open(writer.finish().unwrap().name()).unwrap();
     send(receiver.as_mut(), &bytes_of(&sent[0])).unwrap();

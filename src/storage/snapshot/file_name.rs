@@ -6,8 +6,8 @@
 //! | `GROUP-INDEX-TERM-BYTES-CHECKSUM.part` | being received from another node |
 //! | `GROUP-INDEX-TERM.part` | being written by this node: its length and checksum are not known yet |
 //!
-//! The names contain all fields of a [`SnapshotName`]. Two nodes can have different files for the same index, and a
-//! received file must not replace the one that the log names.
+//! The names contain all fields of a [`SnapshotName`], because two nodes can have different files for the same index.
+//! With the same name, a received file would replace the one to which this node's log refers.
 
 use super::{Head, SnapshotName};
 

@@ -3,6 +3,7 @@
 //!
 //! A file has a head, and then pieces: first the engine's state, then the application's chunks, then an end piece. The
 //! end piece contains the number of pieces before it, so that a truncated file is detected. Integers are little-endian.
+//! The engine's state is the part of a snapshot that aioraft itself needs, such as members and sessions.
 //!
 //! | offset in the head | bytes | field |
 //! |---|---|---|
@@ -12,7 +13,7 @@
 //! | 16 | 8 | group |
 //! | 24 | 8 | index |
 //! | 32 | 8 | term |
-//! | 40 | 1 | form: 1 bytes, 2 chunks |
+//! | 40 | 1 | form of the application's data: 1 for a single value, 2 for chunks whose boundaries are kept |
 //!
 //! | offset in a piece | bytes | field |
 //! |---|---|---|
@@ -22,8 +23,9 @@
 //! | 6 | 4 | CRC-32 of the piece's offset in the file (8 bytes), its first six bytes, and the payload |
 //! | 10 | .. | payload. In the end piece: the number of pieces before it, of chunks, and of the chunks' bytes (8 bytes each) |
 //!
-//! Each checksum is in front of the data that it covers. If it followed its data, the CRC-32 of the whole file would
-//! have the same value after every piece, whatever the data.
+//! Each checksum is in front of the data that it covers. A CRC-32 over data followed by their own CRC-32 does not
+//! depend on the data. So with the checksums behind the data, the CRC-32 of the whole file could not tell two files'
+//! contents apart.
 
 use std::borrow::Cow;
 use std::path::Path;
@@ -154,7 +156,7 @@ impl Encoder {
         }
     }
 
-    /// Encodes the end, and returns the snapshot's name.
+    /// Encodes the end, and returns the snapshot's name: its group, index and term, and the file's length and checksum.
     pub fn end<E>(mut self, put: &mut impl FnMut(&[u8]) -> Result<(), E>) -> Result<SnapshotName, E> {
         let counts = self.counts.encode();
         self.encode_pieces(PieceKind::End, &counts, false, put)?;

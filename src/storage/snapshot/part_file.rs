@@ -79,8 +79,8 @@ impl PartFile {
         Ok(())
     }
 
-    /// Opens the complete file, if it is already there under its final name. The file is then pinned, like a file that
-    /// was just finished: otherwise `retain` could remove it before the log names it.
+    /// Opens the complete file, if it is already there under its final name. The file is then protected from removal,
+    /// like a file that was just finished: otherwise `retain` could remove it before the log refers to it.
     pub fn open_complete(&self, name: &SnapshotName) -> io::Result<Arc<dyn Blob>> {
         // While this is locked, `retain` removes nothing.
         let mut pinned = self.shared.pinned.lock();
@@ -103,7 +103,8 @@ impl PartFile {
             .folder
             .rename(&self.file_name, &final_name.to_string())
             .map_err(|error| StorageError::snapshot_io(&path, "rename a file to", error))?;
-        // The log may already name a snapshot with the same content, so the file must stay even if the next step fails.
+        // The log may already refer to a snapshot with the same content, so the file must stay even if the next step
+        // fails.
         self.removes_on_drop = false;
         self.sync_folder(&path)
     }

@@ -1,4 +1,4 @@
-//! Reads a snapshot file piece by piece, from its beginning.
+//! Reads a snapshot file from its beginning, piece by piece. A *piece* is a record with its own checksum (`format.rs`).
 
 use std::path::Path;
 
@@ -39,7 +39,7 @@ impl PieceReader {
     /// The next piece, or `None` at the end of the file, even if the file is incomplete.
     pub fn next(&mut self, blob: &dyn Blob) -> Result<Option<Piece>, ReadError> {
         if self.buffer.is_empty() {
-            // The buffer is no larger than the file, because groups can have thousands of short files.
+            // The buffer is no larger than the file: a node with thousands of groups has thousands of short files.
             let bytes = blob.len().map_err(ReadError::Io)?.max(1);
             self.buffer.resize(usize::try_from(bytes).map_or(READ_BYTES, |bytes| bytes.min(READ_BYTES)), 0);
         }

@@ -12,8 +12,8 @@ use super::piece_reader::{PieceReader, ReadError};
 use super::{SnapshotFile, SnapshotName, SnapshotReceiver};
 use crate::storage::StorageError;
 
-/// Writes a received snapshot to its file, but only pieces that were checked. If the receiver is dropped before it has
-/// finished, the file stays for the next attempt, which checks the pieces again.
+/// Writes a received snapshot to its file. Each piece of the file is written only after its checksum was verified. If
+/// the receiver is dropped before it has finished, the file stays for the next attempt, which checks the pieces again.
 pub(super) struct Receiver {
     part: PartFile,
     name: SnapshotName,
@@ -28,7 +28,8 @@ impl Receiver {
     /// Checks the part of the file that an earlier attempt has left, and continues after it.
     pub fn begin(part: PartFile, name: &SnapshotName) -> Result<Self, StorageError> {
         let receiver = |part, parser, writer, blob| Self { part, name: *name, parser, writer, blob, is_refused: false };
-        // The complete file exists if a crash or an error came before its record was written to the log.
+        // An earlier attempt may have completed the file, and then a crash or an error kept the node from recording the
+        // snapshot in its log.
         if let Ok(blob) = part.open_complete(name) {
             if let Ok(parser) = parse_valid_prefix(blob.as_ref()) {
                 if parser.name() == Some(*name) {

@@ -31,7 +31,8 @@ pub(super) struct StoreState {
 pub(super) struct PinnedFiles {
     /// Files that are being written.
     pub writing: BTreeSet<String>,
-    /// Snapshots that were finished since the start, and not yet passed to [`SnapshotStore::retain`].
+    /// Snapshots that this store has finished, and that were not yet passed to [`SnapshotStore::retain`]. The log may
+    /// be about to refer to them.
     pub finished: BTreeSet<SnapshotName>,
     /// Files in the directory that are not snapshots, and about which a warning was logged.
     warned_about: BTreeSet<OsString>,
@@ -104,8 +105,8 @@ impl SnapshotStore for FolderStore {
 }
 
 impl FolderStore {
-    /// The newest complete snapshot of a directory with only one group, for the echo driver
-    /// (`src/bridge/echo.rs`), which has no log to name its snapshot.
+    /// The newest complete snapshot of a directory with only one group. A real node reads the name of its snapshot from
+    /// its log. The echo driver of tests and benchmarks (`src/bridge/echo.rs`) has no log, so it calls this.
     #[cfg(feature = "echo")]
     pub fn newest(&self) -> Option<SnapshotName> {
         let files = self.files(&mut self.0.pinned.lock()).ok()?;

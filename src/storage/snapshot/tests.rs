@@ -73,7 +73,8 @@ fn a_restarted_process_resumes_a_partly_received_file() {
     assert_eq!(read(&receiver.finish().unwrap()), read(&sent));
 }
 
-/// The previous process has received the file, but the log does not name it, and it was not removed at the restart.
+/// The previous process received the whole file, but ended before it recorded the snapshot in the log. The file is
+/// still there when the same snapshot is sent again.
 #[test]
 fn d1_a_file_that_is_received_again_is_not_removed_before_the_log_names_it() {
     let dir = tempfile::tempdir().unwrap();
@@ -138,7 +139,7 @@ fn a_record_names_its_snapshot_or_is_refused() {
     }
     let record = name.encode_to_vec();
     let mut others = vec![[record.as_slice(), b"x"].concat(), [record.as_slice(), &[0x30, 1]].concat(), b"?".to_vec()];
-    // Only the checksum may be missing, because it may be zero.
+    // Truncated records. The one that lacks exactly the checksum (the last 5 bytes) is valid: protobuf omits a zero.
     others.extend((1..record.len() - 5).map(|length| record[..length].to_vec()));
     others.extend((record.len() - 4..record.len()).map(|length| record[..length].to_vec()));
     // Fields in another order decode to the same name, but no build writes them so.

@@ -36,7 +36,7 @@ pub struct FileView {
     pub term: u64,
     /// Length of the file.
     pub bytes: u64,
-    /// Whether the log names it: then it is in use (rule D1).
+    /// Whether it is in use, which means that a record in the log names it (rule D1).
     pub is_in_use: bool,
     /// Why it is damaged.
     pub problem: Option<String>,
@@ -47,7 +47,7 @@ pub struct FileView {
 pub struct SnapshotsView {
     /// The files, sorted by name.
     pub files: Vec<FileView>,
-    /// The snapshots that the log names, with their heads, if they can be read.
+    /// The snapshots that the log names, if they can be read, each with its head (the part before the chunks).
     pub in_use: Vec<(SnapshotName, Head)>,
     /// The damage in the snapshots that the log names.
     pub damage: Vec<StorageError>,

@@ -20,7 +20,7 @@ pub(super) struct Writer {
 }
 
 impl Writer {
-    /// Writes the beginning of the file, up to and including the engine's state.
+    /// Writes the beginning of the file, up to and including the engine's state (members, sessions and the like).
     pub fn begin(mut part: PartFile, head: &Head) -> Result<Self, StorageError> {
         part.discard_when_dropped();
         let path = part.path();

@@ -1,4 +1,5 @@
-//! The tool's side: sends requests to a node, and blocks until the answers arrive. It needs no tokio runtime.
+//! The client that operators' tools, such as the `aioraft` command, use. It sends requests to a node, and blocks until
+//! the answers arrive. It needs no tokio runtime.
 
 use std::cell::Cell;
 use std::collections::VecDeque;
@@ -187,8 +188,8 @@ impl ToolConnection<'_> {
         }
     }
 
-    /// Sends a request, and returns its number. The node reads no further request while `admin_in_flight_max` are
-    /// unanswered.
+    /// Sends a request, and returns its number. The node reads no further request while
+    /// `NetworkOptions::admin_in_flight_max` requests are unanswered.
     pub fn send(&mut self, ask: AdminOperation, timeout: Duration) -> Result<u64, CallError> {
         let timeout_ms = u64::try_from(timeout.as_millis()).unwrap_or(u64::MAX).max(1);
         self.last_request_number += 1;

@@ -23,7 +23,8 @@ pub struct ListedClient {
     /// The session's id.
     #[prost(fixed64, tag = "1")]
     pub session: NodeId,
-    /// Replicated time since a node last reported the client as connected.
+    /// Time since a node last reported the client as connected. It is measured in replicated time: by the timestamps
+    /// that the leader writes into the entries.
     #[prost(uint64, tag = "2")]
     pub silent_ns: u64,
     /// The client's connection, if it is connected to the answering node.

@@ -33,7 +33,7 @@ pub enum Scope {
     All,
     /// All groups, in the possibly stale state that a node has. Groups that no node can send are left out.
     Stale,
-    /// Only the first group.
+    /// Only the first group: the Raft group of which every node has a replica, and whose state lists all other groups.
     FirstGroup,
     /// The first group, and the group of this kind and name, with everything that was committed before the request.
     Group(String, String),
@@ -80,7 +80,8 @@ impl ToolCall {
         }
         let mut downloads = GroupDownloads::new(self, &table, scope);
         downloads.run(connection, &mut backup, is_cancelled)?;
-        // After a cancellation, all members seem unreachable. A stale backup would omit their groups and still succeed.
+        // After a cancellation, all members seem unreachable. Without this check, a backup with `Scope::Stale` would
+        // omit their groups and still succeed.
         if is_cancelled.load(Ordering::Relaxed) {
             return Err(CallError::Lost("the call was given up, so the backup was not written".into()).into());
         }
@@ -112,7 +113,7 @@ impl ToolCall {
 }
 
 /// Answers request `number` of a tool with a piece of `file` from `offset` on, which `wrap` puts into an answer.
-/// Backups share the rate limit of snapshots for peers, which leaves bandwidth for all other messages.
+/// Backups and snapshots that are sent to peers share one rate limit, so that bandwidth is left for other messages.
 pub(in crate::transport) fn send_piece(
     peers: &Rc<Peers>,
     connection: u64,
@@ -131,7 +132,7 @@ pub(in crate::transport) fn send_piece(
                 wrap(piece)
             }
             Some(Err(reason)) => Answer::Problem(Problem::new(ProblemKind::Refused, reason)),
-            // The network has ended.
+            // The transport has shut down.
             None => return,
         };
         task_peers.services.tools.answer(connection, &Response { number, answer: Some(answer) });

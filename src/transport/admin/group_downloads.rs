@@ -1,8 +1,9 @@
-//! Downloads the groups of a backup. The tool first asks the node that has sent the first group's snapshot. It then
-//! asks the other members for the groups that this node could not send.
+//! Downloads the snapshots of a cluster's further Raft groups into a backup. The tool (`aioraft backup`) already has
+//! the snapshot of the *first group*, the cluster's own log, which lists the others. It asks the node that has sent
+//! that snapshot, and then the other members for the groups that this node could not send.
 //!
-//! There can be thousands of groups, and most are small. So several requests are in flight, each answer contains the
-//! beginning of the file, and each file is written before the next answer is read.
+//! There can be thousands of groups, and most are small. So several requests are in flight, and each answer already
+//! contains the beginning of the group's snapshot file. Each file is written before the next answer is read.
 
 use std::collections::BTreeMap;
 use std::sync::atomic::AtomicBool;

@@ -49,7 +49,7 @@ pub struct GroupList {
     pub is_cut: bool,
 }
 
-/// A group besides the first one.
+/// A group besides the first group (the cluster's own log, which every node has).
 #[derive(Clone, PartialEq, Message)]
 pub struct ListedGroup {
     /// Its id.
@@ -61,7 +61,7 @@ pub struct ListedGroup {
     /// Its name.
     #[prost(string, tag = "3")]
     pub name: String,
-    /// What the answering node knows from its copy of the group; `None` without a copy.
+    /// What the answering node knows from its copy (replica) of the group; `None` without a copy.
     #[prost(message, optional, tag = "4")]
     pub copy: Option<GroupCopy>,
     /// The ids of the members that have a copy.
@@ -111,8 +111,9 @@ pub struct GroupCounts {
     pub failed: u64,
 }
 
-/// A request about a group other than the first one. It is a separate kind of request, so that builds without groups
-/// refuse it. They would ignore a new field in an existing request, and change the first group.
+/// A request about a group other than the first one. It is a separate kind of request, so that older builds (versions
+/// of aioraft) without groups refuse it. They would ignore a new field in an existing request, and carry the request
+/// out on the first group.
 #[derive(Clone, PartialEq, Message)]
 pub struct InGroup {
     /// The group's kind.
@@ -196,7 +197,7 @@ mod tests {
         let mut made = 0;
         let cut = GroupList::new((1..=10_000).map(group).inspect(|_| made += 1));
         assert!(cut.is_cut && cut.groups.len() > 900, "{}", cut.groups.len());
-        assert_eq!(made, cut.groups.len() + 1, "the others are not put together");
+        assert_eq!(made, cut.groups.len() + 1, "the iterator is read only up to the first group that does not fit");
         encode_response(&Response { number: 1, answer: Some(Answer::Groups(cut)) }).unwrap();
     }
 

@@ -74,7 +74,7 @@ pub enum AdminOperation {
     /// List the sessions of clients.
     #[prost(message, tag = "11")]
     Clients(()),
-    /// List the groups besides the first one.
+    /// List the Raft groups besides the first group (the one that every cluster has).
     #[prost(message, tag = "12")]
     Groups(ListGroups),
     /// A request about one group besides the first one.
@@ -87,8 +87,8 @@ pub enum AdminOperation {
     /// Return a piece of that snapshot's file, from this offset on.
     #[prost(uint64, tag = "22")]
     Piece(u64),
-    /// The same as [`AdminOperation::Backup`] for a group besides the first one. Any node that has a copy of the group
-    /// can answer it.
+    /// The same as [`AdminOperation::Backup`] for a group besides the first one. Any node that has a replica of the
+    /// group can answer it.
     #[prost(message, tag = "23")]
     GroupBackup(GroupBackup),
     /// Return a piece of a group's snapshot. For each connection, a node keeps only the files of the most recent
@@ -245,7 +245,7 @@ pub struct GroupFile {
 /// The holders of locks, in the state that the answering node has applied.
 #[derive(Clone, PartialEq, Message)]
 pub struct LockList {
-    /// The replicated time of that state.
+    /// The replicated time of that state: the timestamp that the leader wrote into the last applied entry.
     #[prost(uint64, tag = "1")]
     pub now_ns: u64,
     /// The holders, in the order of the locks' names.
@@ -292,7 +292,7 @@ impl LockList {
         Self { now_ns, is_cut: locks.len() < count || count >= most, locks }
     }
 
-    /// The holders that were passed to [`Self::new`], without the ids of their claims.
+    /// The holders that were passed to [`Self::new`]. `Holder::claim` is not sent, so it is 0.
     pub fn held(self) -> Vec<HeldClaim> {
         let held = self.locks.into_iter().map(|ListedLock { name, holder, token, since_ns, waiting, note }| {
             let waiting = usize::try_from(waiting).unwrap_or(usize::MAX);
@@ -413,7 +413,7 @@ pub struct Status {
     /// The commit index that this node knows.
     #[prost(uint64, tag = "9")]
     pub commit: u64,
-    /// The index up to which the engine has applied the log.
+    /// The index up to which the engine (the Rust core) has applied the log. The application can be behind it.
     #[prost(uint64, tag = "10")]
     pub applied: u64,
     /// The index up to which the application's state machine has applied the log.
@@ -432,10 +432,10 @@ pub struct Status {
     /// Length of that snapshot's file.
     #[prost(uint64, tag = "15")]
     pub snapshot_bytes: u64,
-    /// Replicated time of the last applied entry.
+    /// The timestamp that the leader wrote into the last applied entry.
     #[prost(uint64, tag = "16")]
     pub timestamp_ns: u64,
-    /// The boot number, which counts the node's starts (rule S2).
+    /// The boot number, which grows each time that the node is started (rule S2).
     #[prost(uint64, tag = "17")]
     pub boot: u64,
     /// Proposals of this node that it has not applied yet.

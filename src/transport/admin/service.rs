@@ -1,5 +1,5 @@
-//! Serves operators' tools. Each has its own connection, which carries nothing else. The driver's answers are queued
-//! here until the tool has read them.
+//! Serves operators' tools, such as the command `aioraft`. Each has its own connection, which carries nothing else. The
+//! driver's answers are queued here until the tool has read them.
 
 use std::cell::{Cell, RefCell};
 use std::collections::VecDeque;

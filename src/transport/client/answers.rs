@@ -55,7 +55,7 @@ const HOLDERS: u8 = 4;
 const TICK: u8 = 5;
 const GROUP: u8 = 6;
 
-/// Encodes the outcome of a command about locks, ticks or groups, and the answers to
+/// Encodes the outcome of a command about locks, timers or groups, and the answers to
 /// [`ClientRead::WatchClaim`](crate::transport::client::messages::ClientRead::WatchClaim) and
 /// [`ClientRead::WatchHolders`](crate::transport::client::messages::ClientRead::WatchHolders).
 pub fn encode_claims(answer: &ClaimAnswer) -> Vec<u8> {

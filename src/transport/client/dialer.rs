@@ -63,7 +63,7 @@ pub struct HostConnection {
     pub host: NodeId,
     /// The node's socket address; a placeholder for a Unix socket.
     pub endpoint: SocketAddr,
-    /// Whether the node lets clients use groups other than the first one.
+    /// Whether the node lets clients use other Raft groups besides the cluster's own (the first group).
     pub serves_groups: bool,
     /// The connection.
     pub duplex: Duplex,

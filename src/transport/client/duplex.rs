@@ -1,5 +1,5 @@
 //! One side of a connection between a client and a node. Messages are collected in frames, which are written at the end
-//! of a round of the client's or the driver's loop. Received data is returned frame by frame.
+//! of a round: one iteration of the client's or the node's main loop. Received data is returned frame by frame.
 //!
 //! The caller polls both directions. So writing needs no task, lock or split stream of its own, whether the stream is
 //! TCP, TLS or a Unix socket.

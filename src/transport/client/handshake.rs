@@ -1,5 +1,5 @@
 //! The handshake of clients: the client's side over any stream, and the node's side of a Unix socket. For TCP, the
-//! node's side is `transport/handshake/io.rs`, as for peers and tools.
+//! node's side is `transport/handshake/io.rs`, as for peers and operators' tools.
 
 use std::io;
 

@@ -23,8 +23,8 @@ pub const ANSWER_BYTES_MAX: usize = ANSWERS_BYTES_MAX - FRAME_BYTES_SOFT_MAX - A
 /// The largest overhead of an answer: its bytes in a frame, without the application's data.
 const ANSWER_FIXED_BYTES: usize = 32;
 
-/// How much a host's limit for ClientRequest frames exceeds its limit for payloads. The margin is for small requests,
-/// because each request counts as its bytes plus [`REQUEST_WEIGHT`].
+/// How much a host's limit for ClientRequest frames exceeds its limit for payloads. The margin leaves room for many
+/// small requests in one frame: against that limit, each request counts as its bytes plus [`REQUEST_WEIGHT`].
 pub const REQUESTS_SPARE_BYTES: usize = 4 << 20;
 
 /// The memory that a request takes in the host besides its bytes.
@@ -43,12 +43,12 @@ pub enum ClientRequest<'a> {
     Open {
         /// The client's session, or 0 for a new one.
         session: u64,
-        /// The time to live of a new session, in replicated time. The session expires if the cluster receives nothing
-        /// from the client for this long.
+        /// The time to live of a new session, measured by the timestamps in the log. The session expires if the cluster
+        /// receives nothing from the client for this long.
         ttl_ns: u64,
     },
-    /// [`ClientRequest::Open`] for a session in a group other than the first one. It can also be answered by
-    /// [`Reply::NoGroup`].
+    /// [`ClientRequest::Open`] for a session in a group other than the first group (the one of which every node has a
+    /// replica). It can also be answered by [`Reply::NoGroup`].
     OpenGroup {
         /// The client's session in the group, or 0 for a new one.
         session: u64,
@@ -101,8 +101,8 @@ pub enum ClientRead<'a> {
         /// Stop after the command that reaches this size.
         max_bytes: u64,
     },
-    /// Answered when a claim of this session is granted or ends. [`crate::transport::client::answers::encode_claims`]
-    /// encodes the answer.
+    /// Answered when a claim of this session (its request for a lock) is granted or ends.
+    /// [`crate::transport::client::answers::encode_claims`] encodes the answer.
     WatchClaim {
         /// The claim.
         claim: ClaimId,
@@ -200,7 +200,7 @@ pub enum Reply<'a> {
         reason: &'a str,
     },
     /// The last index that the host's application has applied. After a [`ClientRequest::Follow`], the host sends it
-    /// when it has changed: at most once in a round, and after all outcomes up to that index.
+    /// when it has changed: at most once in a round of its loop, and after all outcomes up to that index.
     Applied(u64),
     /// The leader. The host sends it after [`Reply::Open`], and when it changes.
     Leadership {

@@ -5,7 +5,7 @@
 //! | [`messages`], [`answers`] | the message formats |
 //! | [`dialer`], [`handshake`] | how a client connects to a node |
 //! | `service` | the node's side |
-//! | [`duplex`] | one side of a client's connection |
+//! | [`duplex`] | reads and writes the frames of a connection, at the client's end and at the node's |
 //! | [`socket`] | the Unix socket for clients on the node's machine |
 
 pub mod answers;

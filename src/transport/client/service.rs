@@ -1,5 +1,5 @@
-//! Serves clients. Each has its own connection. All requests that a client sends at once are one event for the driver.
-//! The driver's answers are written at the end of its round.
+//! Serves clients. Each has its own connection. All requests that a client sends at once are one event for the driver,
+//! the loop that runs the node. The driver's answers are written at the end of each round (iteration) of that loop.
 
 use std::cell::{Cell, RefCell};
 use std::collections::{BTreeMap, BTreeSet};
@@ -58,7 +58,7 @@ struct ServedClient {
     answered: Notify,
     /// When data last arrived.
     received_at: Cell<Instant>,
-    /// Whether the node is reading from the client. Only then does the client's silence count.
+    /// Whether the node is reading from the client. The client's silence timeout can only expire while it is.
     is_reading: Cell<bool>,
     /// Why the connection must end, once that is decided.
     end_reason: RefCell<Option<ClientEnd>>,
@@ -251,7 +251,7 @@ impl ServedClients {
 }
 
 impl ServedClient {
-    /// Counts an answer. Returns `false` if the client has cancelled the call.
+    /// Records that the answered request is no longer pending. Returns `false` if the client has cancelled the call.
     fn count_answer(&self, answer: &Reply<'_>) -> bool {
         let is_awaited = match answer {
             Reply::Outcome { .. } | Reply::WithoutResult { .. } | Reply::Refused { .. } => {

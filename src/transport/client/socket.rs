@@ -34,8 +34,8 @@ const SET_GROUP_ID: u32 = 0o2000;
 /// The longest path of a Unix socket. `aioraft._config` has the same limit for Python.
 const PATH_BYTES_MAX: usize = if cfg!(target_vendor = "apple") { 103 } else { 107 };
 
-/// After this many refusals in a row, a socket file counts as stale. macOS also refuses connections while a node's
-/// queue is full.
+/// After this many refused connections in a row, a socket file counts as stale: no process listens on it. One refusal
+/// is not enough on macOS, which also refuses connections while a listener's queue is full.
 const REFUSALS_UNTIL_STALE: u32 = if cfg!(target_vendor = "apple") { 10 } else { 1 };
 
 /// Why a node cannot serve clients at a path.
@@ -93,7 +93,8 @@ impl ClientSocket {
     pub fn bind(path: &Path) -> Result<Self, SocketError> {
         let failed = |source| SocketError::Io { path: path.to_owned(), source };
         let directory = path.parent().filter(|parent| !parent.as_os_str().is_empty()).unwrap_or(Path::new("."));
-        // Two nodes that start at the same time must not both remove the same stale file.
+        // Without this lock, two nodes that start at the same time could both find the file stale. The second would
+        // then remove the socket that the first has just bound.
         let lock = DirectoryLock(File::open(directory).map_err(failed)?);
         lock.0.lock_exclusive().map_err(failed)?;
         remove_stale_socket(path)?;

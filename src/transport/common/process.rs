@@ -3,8 +3,9 @@
 //! A process id alone proves nothing: the process may run on another machine, or in another PID namespace, even if its
 //! connection comes from a local proxy. So during a handshake a process keeps an anonymous file (a memfd) open. The
 //! file's name contains the process's PID namespace, its id and a random number. The process sends a [`ProcessMark`],
-//! which describes the file, in its Hello. If this node finds the file in `/proc/ID/fd`, then that id is the sender's
-//! process. Linux normally shows that directory only to the same user. On macOS, no marks are sent or checked.
+//! which describes the file, in its Hello (its first message of the handshake). If this node finds the file in
+//! `/proc/ID/fd`, then that id is the sender's process. Linux normally shows that directory only to the same user. On
+//! macOS, no marks are sent or checked.
 
 use std::os::fd::OwnedFd;
 use std::time::Duration;
@@ -157,7 +158,7 @@ mod tests {
         let (own, other) = (OwnMark::new().unwrap(), OwnMark::new().unwrap());
         let mark = own.mark;
         assert!(system::is_local(mark));
-        assert!(mark.find().is_none(), "this process itself");
+        assert!(mark.find().is_none(), "a process does not watch its own exit");
         assert!(!system::is_local(ProcessMark { nonce: other.mark.nonce, ..mark }), "the same id on another machine");
         assert!(!system::is_local(ProcessMark { descriptor: other.mark.descriptor, ..mark }));
         assert!(ProcessMark { id: u32::MAX, ..mark }.find().is_none());

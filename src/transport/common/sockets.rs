@@ -18,9 +18,10 @@ const SECOND_ATTEMPT_AFTER: Duration = Duration::from_millis(50);
 
 /// Connects to `endpoint`.
 ///
-/// Linux neither accepts nor refuses a SYN that arrives just while the listener closes, and repeats it only after a
-/// second. Peers and clients dial at exactly that moment when a process is killed, so a failover would take that long.
-/// Therefore a second attempt runs beside the first. Over a slow link, the first attempt still completes first.
+/// Linux neither accepts nor refuses a SYN that arrives just while the listener closes, and the dialing side repeats
+/// the SYN only after a second. Peers and clients dial at exactly that moment when a process is killed, so a failover
+/// would take that long. Therefore a second attempt runs beside the first. Over a slow link, the first attempt still
+/// completes first.
 pub(in crate::transport) async fn connect(endpoint: SocketAddr) -> io::Result<TcpStream> {
     let attempt = || async {
         let socket = if endpoint.is_ipv4() { TcpSocket::new_v4() } else { TcpSocket::new_v6() }?;

@@ -37,8 +37,8 @@ pub(in crate::transport) struct Handshake {
 }
 
 impl Handshake {
-    /// Looks for the other side's process on this machine. Call this before answering `hello`: after the answer, the
-    /// other side closes the file that identifies its process ([`OwnMark`]).
+    /// Looks for the other side's process on this machine. The other side keeps a file open by which its process can be
+    /// found in `/proc` ([`OwnMark`]). Call this before answering `hello`: after the answer, it closes that file.
     pub fn new(hello: Hello, version: u8, rights: Rights) -> Self {
         Self { process: hello.process.and_then(ProcessMark::find), hello, version, rights }
     }
@@ -181,8 +181,8 @@ async fn accept_on_stream(
     let keepalive_interval_ms = peers.options.keepalive_interval_ms();
     let ours = || Hello { role, keepalive_interval_ms, ..gate.hello(from) };
     let check = async {
-        // The certificate is checked first: the gate must not store anything for a dialer that merely claims to be a
-        // node.
+        // The gate, which decides whether a peer may connect, also stores data about the peer. It must not do so for a
+        // dialer that merely claims to be a node, so the certificate is checked first.
         let rights = check_certificate(stream, &offer.hello, peers)?;
         let version = match role.is_non_node() {
             true => check_tool(&ours(), &offer, is_local, gate)?,
@@ -273,7 +273,7 @@ async fn check_node(ours: &Hello, theirs: &HandshakeOffer, gate: &dyn Gate) -> R
     check_peer_hello(ours, &theirs.hello)?;
     gate.admit(&theirs.hello)?;
     gate.wait_until_recorded(&theirs.hello).await;
-    // Checked again, because a later start of the same node may have connected meanwhile.
+    // Checked again, because the peer may have restarted and connected anew meanwhile.
     gate.admit(&theirs.hello)?;
     Ok(version)
 }

@@ -70,17 +70,17 @@ pub struct Hello {
     pub to: NodeId,
     /// A random number that identifies the sender's data directory (rule M1).
     pub identity: u128,
-    /// The number of the sender's start (rule S2).
+    /// The number of the sender's current run. It grows each time that the sender is started (rule S2).
     pub boot: u64,
-    /// The random number of this start (rule S2).
+    /// A random number that distinguishes this run from another one with the same `boot` (rule S2).
     pub nonce: u64,
-    /// The nonces of the sender's earlier starts, the latest first (rule S2).
+    /// The nonces of the sender's earlier runs, the latest first (rule S2).
     pub earlier_nonces: Vec<u64>,
     /// What the connection is for.
     pub role: Role,
     /// The address at which the sender can be dialled.
     pub advertise: String,
-    /// The engine's data about forming the cluster.
+    /// The sender's progress in forming the cluster, and the members that it knows: an encoded `FormationReport`.
     pub formation: Vec<u8>,
     /// What the sender's disk contained when it started (rule S2).
     pub durable_state: DurableState,
@@ -89,10 +89,11 @@ pub struct Hello {
     pub keepalive_interval_ms: u32,
     /// The longest command that the sender accepts while it is the leader; 0 if unknown.
     pub max_entry_bytes: u64,
-    /// Whether the sender's clients can use groups other than the first one.
+    /// Whether the sender's clients can use Raft groups other than the first group (the one that every cluster has).
     pub serves_groups: bool,
-    /// The number of the last write batch in the sender's log at this start, and at earlier starts, the latest first
-    /// (rule S2). Empty in older builds.
+    /// For this run of the sender and its earlier runs, the latest first: the number of the last batch (one atomic
+    /// write) that the run found in its log. Peers use it to detect a log that was rolled back (rule S2). Empty in
+    /// older builds.
     pub found_batches: Vec<u64>,
     /// Identifies the sender's process (rule L3). `None` if the sender's locks must not be released when the process
     /// exits, or if its system cannot create a [`ProcessMark`].
@@ -128,7 +129,7 @@ pub enum RefusalCode {
     NotAMember,
     /// The other side has a known id, but another data directory.
     Identity,
-    /// The other side has an outdated boot number, or reuses the boot number of another start (rule S2).
+    /// The other side has an outdated boot number, or reuses the boot number of another run (rule S2).
     Boot,
     /// The two sides disagree on how the cluster was formed.
     Formation,
@@ -199,8 +200,9 @@ impl Refusal {
     }
 }
 
-/// The driver's rules for connections. The network calls the gate on both sides of every connection, on the driver's
-/// thread, and never while the driver itself calls the network.
+/// Decides which connections are accepted. The driver (the loop that runs a node) provides the gate. The network calls
+/// the gate on both sides of every connection, on the driver's thread, and never while the driver itself calls the
+/// network.
 pub trait Gate {
     /// This node's Hello for `to`. For an incoming connection this is called before the other side is admitted, and
     /// `to` is only the id that it claims to have.
@@ -224,8 +226,8 @@ pub trait Gate {
         false
     }
 
-    /// Completes when this node has durably recorded the other side's start (rule S2). Only then does the handshake
-    /// continue.
+    /// Completes when this node has durably recorded the other side's boot number and nonce (rule S2). Only then does
+    /// the handshake continue.
     fn wait_until_recorded<'a>(&'a self, _hello: &'a Hello) -> Pin<Box<dyn Future<Output = ()> + 'a>> {
         Box::pin(std::future::ready(()))
     }

@@ -1,4 +1,4 @@
-//! Logs and reports refused connections, without repetitions.
+//! Logs refused connections, without repetitions. Refusals between nodes are also reported to the driver, as events.
 
 use std::cell::RefCell;
 use std::hash::Hash;
@@ -65,7 +65,7 @@ impl Peers {
         self.events.push(NetworkEvent::Refused { peer, by_us, dialled: false, code, reason }, 0);
     }
 
-    /// Logs that an operator's tool was refused, or a new node that asks to join.
+    /// Logs the refusal of an operator's tool, or of a new node that asks to join.
     pub fn log_tool_refusal(&self, from: SocketAddr, refusal: &Refusal) {
         let Refusal { code, reason } = refusal;
         if self.may_log_unauthenticated((code, reason)) {

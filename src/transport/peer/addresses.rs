@@ -13,7 +13,7 @@ pub enum Source {
     RaftLog,
     /// Another peer that has applied more of the log.
     Reported,
-    /// An earlier start of this node has reached the peer there.
+    /// An earlier run of this node has reached the peer there.
     Persisted,
 }
 
@@ -90,8 +90,8 @@ mod tests {
             assert!(addresses.learn(Source::RaftLog, &format!("old:{place}")));
         }
         assert_eq!(addresses.all(), ["old:19", "new:1"]);
-        assert!(!addresses.learn(Source::Dialled, "new:1"), "it is known");
-        assert_eq!(addresses.all(), ["new:1", "old:19"], "it has answered there");
+        assert!(!addresses.learn(Source::Dialled, "new:1"), "another source has this address");
+        assert_eq!(addresses.all(), ["new:1", "old:19"], "the address that was reached comes first");
         assert!(addresses.learn(Source::Advertised, "own:1"));
         assert!(addresses.learn(Source::Reported, "reported:1"));
         addresses.learn(Source::Dialled, "new:1");

@@ -41,7 +41,7 @@ impl<T: Into<String>> From<T> for ConnectionEnd {
     }
 }
 
-/// A connection. [`Peers`], the dialer and the connection's tasks share it.
+/// A connection. [`Peers`], the task that dials the peer, and the connection's own tasks share it.
 pub(in crate::transport) struct Connection {
     /// Its number, unique among this node's connections to peers.
     pub number: u64,
@@ -170,7 +170,7 @@ impl Connection {
                         break end;
                     }
                     if outcome == ReadOutcome::BufferFull {
-                        // There may be more to read, but the driver runs first.
+                        // There may be more to read. First let the driver, a task on this thread, handle the events.
                         tokio::task::yield_now().await;
                     }
                 }

@@ -5,17 +5,17 @@
 //! no connection to it is left and one of these holds:
 //!
 //! - The peer has sent Goodbye, the frame with which a closing node ends its connections.
-//! - A later start of the same peer was admitted.
+//! - The peer has restarted, and this node has admitted its new process.
 //! - The address at which this node had dialled that process refuses connections: the operating system there reports
 //!   that no process listens.
 //!
 //! A proxy that accepts and closes connections proves nothing about the process. Neither does an address that does not
-//! answer, or an address at which this node has reached only a different start of the peer. A firewall can refuse
+//! answer, or an address at which this node has reached only another process of the peer. A firewall can refuse
 //! connections while the process still runs. So this event may speed up a failover, but safety must never depend on it.
 
 use std::net::SocketAddr;
 
-/// One run of a peer's process that has connected, and is not known to have ended.
+/// A *start* of a peer: one run of its process. This one has connected, and is not known to have ended.
 #[derive(Debug)]
 pub(in crate::transport) struct PeerStart {
     boot: u64,
@@ -24,8 +24,9 @@ pub(in crate::transport) struct PeerStart {
 }
 
 impl PeerStart {
-    /// Records a connection to the start `boot` of a peer. `endpoint` is the address if this node has dialled, and
-    /// `None` if the peer has. Returns whether the start that was `known` before has ended.
+    /// Records a connection to a peer's start. `boot` is its boot number, which grows with each start. `endpoint` is
+    /// the address if this node has dialled, and `None` if the peer has. Returns whether the start that was `known`
+    /// before has ended.
     pub fn observe(known: &mut Option<Self>, boot: u64, endpoint: Option<SocketAddr>) -> bool {
         let before = known.take();
         let has_ended = before.as_ref().is_some_and(|before| before.boot < boot);

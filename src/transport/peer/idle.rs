@@ -49,7 +49,8 @@ impl IdleTracker {
     }
 
     /// Ends an interval. Returns how long nothing has arrived, if that is too long. This counts ticks instead of
-    /// reading a clock: a process that was suspended must first read the data that has arrived meanwhile.
+    /// reading a clock. If this process was suspended, a clock would show a long silence before the process has read
+    /// the data that arrived meanwhile.
     fn tick(&self, interval: Duration) -> Option<Duration> {
         let silent_ticks = if self.has_received.replace(false) { 0 } else { self.silent_ticks.get().saturating_add(1) };
         self.silent_ticks.set(silent_ticks);
@@ -65,7 +66,8 @@ pub(in crate::transport) async fn run(peers: Rc<Peers>) {
     let interval = peers.options.keepalive_interval;
     loop {
         sleep(interval).await;
-        // While the readers wait for the driver, they receive nothing, so silence says nothing about the peers.
+        // The reader tasks pause while the driver (the node's main loop) has too many bytes left to handle. They then
+        // receive nothing, so silence says nothing about the peers.
         let is_reading = peers.events.unread_bytes() <= peers.options.unread_bytes_max;
         for connection in peers.connections() {
             if connection.idle.peer_interval.is_zero() || peers.is_closing() {
@@ -88,7 +90,7 @@ fn keep_alive(connection: &Connection, interval: Duration, wall_ns: u64) -> Resu
              network drops data"
         ));
     }
-    // Unsent frames serve as keepalive.
+    // If frames are still queued, none is added: their bytes will show the peer that this node is alive.
     match connection.unsent_bytes() {
         0 => connection.send_frame(FrameKind::Alive, &wall_ns.to_le_bytes()),
         _ => Ok(()),

@@ -1,5 +1,8 @@
 //! The peers, their connections and addresses: the state that [`Network`](crate::transport::Network) and its tasks
 //! share.
+//!
+//! A *start* of a peer is one run of its process; each has a higher boot number than the last. The *gate* (`Gate`)
+//! decides which connections are accepted. A *dialer* is the task that dials one peer.
 
 use std::cell::{Cell, RefCell};
 use std::collections::BTreeMap;
@@ -34,7 +37,7 @@ use crate::transport::snapshots::SnapshotTransfers;
 use crate::transport::tls::stream::MaybeTlsStream;
 use crate::transport::wire::WireError;
 
-/// A batch of this size is sent before the driver's round ends.
+/// A batch of this size is sent at once. Smaller ones wait until the driver's round (one pass of its loop) ends.
 const BATCH_BYTES_MAX: usize = 1 << 20;
 
 /// The shared state of one node's network. No cell stays borrowed across an await or a call of the gate.
@@ -54,7 +57,7 @@ pub(in crate::transport) struct Peers {
     closing: Cell<bool>,
 }
 
-/// The state of the other protocols on the node's port.
+/// The state of the other protocols that share the node's TCP port.
 pub(in crate::transport) struct Services {
     pub snapshots: SnapshotTransfers,
     pub tools: Tools,
@@ -203,8 +206,8 @@ impl Peers {
             Rc::clone(&peer.traffic)
         };
         let connection = Rc::new(Connection::new(number, id, hello, dialled, write, session, traffic));
-        // Connections to an earlier start of the peer are closed now, so that the driver gets Down and Up. Those to the
-        // same start are closed after the new one is in use, so that the peer stays connected.
+        // Connections to an earlier start of the peer are closed now, so that the driver gets the events `Down` and
+        // `Up`. Those to the same start are closed after the new one is in use, so that the peer stays connected.
         let (same_boot, other_boot): (Vec<_>, Vec<_>) =
             replaced.into_iter().partition(|other| other.hello.boot == boot);
         for other in other_boot {
@@ -410,8 +413,8 @@ impl Peers {
         let mut peers = self.peers.borrow_mut();
         let peer = peers.entry(id).or_insert_with(|| Peer::new(self.options.frame_bytes_max));
         let is_new = change(&mut peer.addresses);
-        // While there is a connection, the dialer can stay. It reads the addresses when the connection has ended, and
-        // only if it cannot reach the peer at the same one again (`dialer::redial_last_endpoint`).
+        // While there is a connection, the dialer need not be restarted. It reads the new addresses after the
+        // connection has ended, unless it reaches the peer at the old address again (`dialer::redial_last_endpoint`).
         if peer.dialer.is_some() && (!is_new || peer.dialled.is_some()) {
             return None;
         }

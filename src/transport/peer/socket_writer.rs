@@ -92,7 +92,8 @@ impl SocketWriter {
                 Ok(0) => return Err(io::ErrorKind::WriteZero.into()),
                 Ok(count) => {
                     self.backlog.borrow_mut().advance(count);
-                    // The driver runs on the same thread, and must get its turn even if the receiver is fast.
+                    // The driver (the node's main loop) runs on the same thread. It must get its turn even if the peer
+                    // reads so fast that no write has to wait.
                     tokio::task::yield_now().await;
                 }
                 Err(error) if error.kind() == io::ErrorKind::WouldBlock => self.write.writable().await?,

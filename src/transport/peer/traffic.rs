@@ -50,7 +50,7 @@ pub struct PeerTraffic {
     pub sending: Option<Progress>,
     /// The snapshot that it sends to this node.
     pub receiving: Option<Progress>,
-    /// The peer's wall clock at the moment when this machine's boottime was 0, in nanoseconds since the Unix epoch;
-    /// `None` if it has reported none.
+    /// The peer's wall clock minus this machine's monotonic clock (`Now::boottime_ns`), in nanoseconds. Adding the
+    /// monotonic clock to it gives the peer's current Unix time. `None` if the peer has not reported its clock.
     pub epoch_ns: Option<i64>,
 }

@@ -7,8 +7,8 @@
 //! | SnapshotData | CRC-32 of the rest; an offset; bytes of the file |
 //! | SnapshotWait, SnapshotDone | empty |
 //!
-//! These checksums detect damage early, so that another connection can continue. At the end, the checksum of the whole
-//! file, which is in its name, is checked.
+//! These checksums detect damage early, so that the transfer can resume from there on a new connection. At the end, the
+//! receiver checks the checksum of the whole file, which is part of the file's name.
 
 use prost::Message as _;
 use raft::eraftpb::{Message, MessageType, SnapshotMetadata};
@@ -20,8 +20,9 @@ use crate::transport::wire::{
     self, decode_message, frame, put_string, short_frame, Fields, FrameKind, WireError, PROTOCOL_VERSION,
 };
 
-/// The body of a Formation frame that asks the receiver of a snapshot to dial the sender
-/// ([`crate::transport::snapshots`]). It is a Protobuf message with only the field 15, which older builds ignore.
+/// Asks the receiver of a snapshot to dial the sender ([`crate::transport::snapshots`]). It is sent as the body of a
+/// Formation frame, a kind that otherwise carries data about forming the cluster. It is a Protobuf message with only
+/// the field 15, which older builds ignore.
 pub const DIAL_REQUEST: &[u8] = &[15 << 3, 1];
 
 /// The largest body of a SnapshotBegin frame.

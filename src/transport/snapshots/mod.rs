@@ -1,11 +1,12 @@
 //! Transfers of snapshots, each on a connection of its own.
 //!
-//! The sender dials with [`Role::Snapshot`](super::Role::Snapshot) in its Hello. The gate checks this connection like
-//! any other, but it carries only the snapshot. Then these frames of [`crate::transport::snapshots::frames`] follow:
+//! The sender dials with [`Role::Snapshot`](super::Role::Snapshot) in its Hello, the first frame of the handshake. The
+//! gate, which decides who may connect, checks this connection like any other. The connection carries only the
+//! snapshot. Then these frames of [`crate::transport::snapshots::frames`] follow:
 //!
 //! | from | frame | what it means |
 //! |---|---|---|
-//! | sender | SnapshotBegin | the snapshot's Raft message; its data is the file's name |
+//! | sender | SnapshotBegin | the snapshot's Raft message; its `data` field is the file's [`SnapshotName`] |
 //! | receiver | SnapshotOffset | how much of that file the receiver has: all, a part from an earlier connection, or nothing |
 //! | sender | SnapshotData | the pieces of the file from that offset on, in order |
 //! | receiver | SnapshotOffset | after each piece: how much the receiver has now |
@@ -55,8 +56,9 @@ use crate::transport::tls::stream::MaybeTlsStream;
 /// receiver's silence timeout does not expire between two of them.
 const PIECES_PER_S_MIN: u64 = 16;
 
-/// How many snapshots of groups besides the first one are sent to one peer at a time. A receiver accepts a few
-/// connections from each peer, and closes the oldest if there are more ([`NetworkOptions::inbound_per_peer_max`]).
+/// How many snapshots are sent to one peer at a time, not counting that of the first group (the cluster's own log). A
+/// receiver accepts a few connections from each peer, and closes the oldest if there are more
+/// ([`NetworkOptions::inbound_per_peer_max`]).
 const TRANSFERS_PER_PEER: usize = 2;
 
 /// The progress of a snapshot's transfer.

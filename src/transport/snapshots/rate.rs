@@ -4,7 +4,7 @@ use std::time::Duration;
 
 use tokio::time::Instant;
 
-/// Capacity that was unused for up to this long can be used at once.
+/// After an idle time, senders may send as many bytes at once as the rate allows in this time.
 const BURST: Duration = Duration::from_millis(50);
 
 /// A token bucket. A sender reserves bytes, then waits until it may send them. Senders are served in the order of their

@@ -64,7 +64,8 @@ fn receive(peers: &Rc<Peers>, handshake: Handshake, stream: MaybeTlsStream, is_r
     let (number, from) = (peers.services.snapshots.next_number(), handshake.hello.from);
     let (shared_peers, version, body) = (Rc::clone(peers), handshake.version, Vec::new());
     let receiver = Receiver { peers: shared_peers, number, from, version, is_reverse, stream, body };
-    // The new task cannot run until the current task yields, so it is in the list before it can end.
+    // The new task cannot run until the current task yields. So `admit` registers it before it can end and remove its
+    // registration.
     if let Some(task) = peers.tasks.spawn(receiver.run()) {
         peers.services.snapshots.admit(from, number, task, peers.options.inbound_per_peer_max);
     }
@@ -107,7 +108,7 @@ struct OpenFile {
 enum Purpose {
     /// The peer sends a snapshot of this group.
     Begin(GroupId),
-    /// The peer has dialled to receive a snapshot.
+    /// A reverse connection: the peer has dialled to receive a snapshot, not to send one.
     Reverse,
 }
 
@@ -116,7 +117,7 @@ struct Receiver {
     number: u64,
     from: NodeId,
     version: u8,
-    /// Whether this is a reverse connection, which this node has dialled.
+    /// Whether this node, the receiver, has dialled the connection. Usually the sender dials.
     is_reverse: bool,
     stream: MaybeTlsStream,
     /// The body of the last frame.
@@ -295,7 +296,7 @@ impl Receiver {
         done.ok_or_else(|| Refusal::new(RefusalCode::Snapshot, "storing it failed unexpectedly").into())
     }
 
-    /// Waits for `work`, and sends SnapshotWait frames meanwhile.
+    /// Waits for `work`, and sends SnapshotWait frames meanwhile, so that the sender does not time out.
     async fn with_keepalive<T>(&mut self, group: GroupId, work: impl Future<Output = T>) -> Result<T, TransferEnd> {
         let mut work = pin!(work);
         loop {

@@ -94,7 +94,7 @@ struct Sender {
     /// Whether the sender waits for a connection.
     is_connecting: Rc<Cell<bool>>,
     traffic: Rc<TrafficCounters>,
-    /// When `acknowledged` last grew, or the receiver last sent SnapshotWait.
+    /// When `acknowledged` last grew, or the receiver last reported that it is busy (a `SnapshotWait` frame).
     progressed_at: Cell<Instant>,
     /// Why the last connection broke.
     last_error: RefCell<String>,

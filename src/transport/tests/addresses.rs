@@ -25,7 +25,7 @@ fn a_peer_is_found_at_any_of_its_addresses_whatever_is_at_the_others() {
         let started_at = Instant::now();
         one.up(2).await;
         two.up(1).await;
-        assert!(started_at.elapsed() < NetworkOptions::default().handshake_timeout, "the silent one was waited for");
+        assert!(started_at.elapsed() < NetworkOptions::default().handshake_timeout, "the silent address held it up");
         assert_eq!(one.network.last_dialled_address(2), Some(two.address()));
         assert_eq!(one.network.address_of(2), Some(two.address()), "it is tried there first from now on");
     });
@@ -49,7 +49,7 @@ fn the_error_of_an_unreachable_peer_lists_every_address_tried() {
         }
         one.events.take(&mut one.batch);
         let is_refusal = |event: &NetworkEvent| matches!(event, NetworkEvent::Refused { .. });
-        assert!(!one.batch.iter().any(is_refusal), "that another node is at an old address is no news");
+        assert!(!one.batch.iter().any(is_refusal), "another node at an old address is not reported");
     });
 }
 

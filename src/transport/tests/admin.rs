@@ -1,4 +1,5 @@
-//! Operators' tools: some that the test controls frame by frame, and the real one.
+//! Connections from operators' tools, such as the command line. Some tests play the tool frame by frame, and others use
+//! the real one, `ToolCall`.
 
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::thread;
@@ -110,7 +111,7 @@ fn a_tool_is_neither_a_peer_nor_a_route() {
         drop(tool);
         one.tool_disconnected().await;
         two.send_now(1, 5);
-        // No Up, Down or Refused of node 0 came before.
+        // A tool has the node id 0. No Up, Down or Refused event for that id may come before node 2's message.
         let events = with_deadline("a message", async {
             let mut events = Vec::new();
             loop {

@@ -17,7 +17,8 @@ use crate::transport::admin::messages::{
     AdminOperation, Answer, GroupFile, GroupPiece, Member, MemberList, Problem, ProblemKind, Response,
 };
 
-/// The snapshot of `group`. The file of group 9 is longer than one piece.
+/// The snapshot of `group`. Group 1 lists the groups 7 to 9. The file of group 9 is too long for one answer, so it is
+/// sent in pieces.
 fn snapshot(group: GroupId) -> Arc<dyn SnapshotFile> {
     let mut groups = GroupTable::default();
     if group == 1 {
@@ -134,7 +135,7 @@ fn only_a_stale_backup_omits_groups_that_no_node_can_save() {
         };
         let error = download(&file, Scope::All, is_old).await.unwrap_err().to_string();
         assert!(error.starts_with("shops \"north\" cannot be saved: node 1 does not know this"), "{error}");
-        assert_eq!(std::fs::read_dir(directory.path()).unwrap().count(), 0, "nothing is left of it");
+        assert_eq!(std::fs::read_dir(directory.path()).unwrap().count(), 0, "a failed download leaves no file");
         let done = download(&file, Scope::Stale, is_old).await.unwrap();
         let names = ["north", "south", "west"].map(|name| ("shops".to_owned(), name.to_owned()));
         assert_eq!((done.groups, done.groups_without_copy), (0, names.to_vec()));
@@ -188,7 +189,7 @@ fn a_group_that_takes_too_long_ends_the_backup() {
         let directory = tempfile::tempdir().unwrap();
         let is_stuck = |node: NodeId, ask: &AdminOperation| match ask {
             AdminOperation::GroupBackup(_) if node == 1 => refused(ProblemKind::TimedOut, "it has no leader"),
-            AdminOperation::Members(()) => panic!("each member would take as long"),
+            AdminOperation::Members(()) => panic!("no other member is asked after a timeout: each would time out too"),
             _ => None,
         };
         let error = download(&directory.path().join("backup"), Scope::All, is_stuck).await.unwrap_err().to_string();

@@ -129,10 +129,10 @@ fn frames_of_all_sizes_pass_through_tls() {
             // The node must read while the client writes.
             let (_, (connection, received)) =
                 tokio::join!(client.send(std::slice::from_ref(&request)), node.requests());
-            assert!(received == debug_strings(&[request]), "{bytes} bytes there");
+            assert!(received == debug_strings(&[request]), "request of {bytes} bytes");
             let answer = Reply::Outcome { number: 1, index: 1, outcome: &payload };
             node.reply(connection, &[answer]);
-            assert!(client.receive().await == debug_strings(&[answer]), "{bytes} bytes back");
+            assert!(client.receive().await == debug_strings(&[answer]), "answer of {bytes} bytes");
         }
     });
 }
@@ -181,7 +181,8 @@ fn a_cancelled_call_is_not_answered_and_oversized_answers_are_replaced() {
     });
 }
 
-/// A blocked stream keeps only the waker of the last write attempt, so the writer task must poll after each flush.
+/// A blocked stream keeps only the waker of the last write attempt, and a flush writes with a waker that does nothing.
+/// So the writer task must poll the stream again after each flush, or it would never be woken.
 #[test]
 fn long_answers_arrive_without_a_pause_although_more_follow() {
     run(async {

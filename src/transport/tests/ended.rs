@@ -76,12 +76,12 @@ async fn wait_for_process_end(node: &mut Node, peer: NodeId) {
             is_down = true;
             None
         }
-        NetworkEvent::Up { peer: other, .. } if other == peer => panic!("it is up again"),
+        NetworkEvent::Up { peer: other, .. } if other == peer => panic!("the peer has reconnected instead of ending"),
         NetworkEvent::ProcessEnded { peer: other } if other == peer => Some(()),
         _ => None,
     })
     .await;
-    assert!(is_down, "its connections end first");
+    assert!(is_down, "`Down` must be reported before `ProcessEnded`");
 }
 
 #[test]
@@ -113,7 +113,7 @@ fn a_running_process_is_not_reported_as_ended_when_its_connections_fail() {
                 proxy.set_mode(ProxyMode::Forward);
             }
             one.until("another connection", |event| match event {
-                NetworkEvent::ProcessEnded { .. } => panic!("it runs"),
+                NetworkEvent::ProcessEnded { .. } => panic!("a running process was reported as ended"),
                 NetworkEvent::Up { peer: 2, .. } => Some(()),
                 _ => None,
             })

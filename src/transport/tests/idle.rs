@@ -127,7 +127,8 @@ fn a_silent_peer_is_disconnected_unless_its_build_sends_no_keepalive() {
         assert!(reason.starts_with("it is silent"), "{reason}");
         assert!(!node.network.is_connected(3));
         silent_peer.ended().await;
-        // An older build does not know this kind of frame, and would close the connection.
+        // Peer 2 acts as an older build: its Hello has no keepalive interval. It stays connected although it is silent.
+        // It gets no keepalive frames, because an older build does not know them and would close the connection.
         assert!(node.network.is_connected(2));
         node.send_now(2, 7);
         assert_eq!(older.read_frame(PROTOCOL_VERSION).await.0, FrameKind::Raft);
@@ -148,7 +149,7 @@ fn peers_that_send_no_messages_stay_connected() {
             _ => None,
         })
         .await;
-        assert_eq!(one.network.traffic(2).epoch_ns, Some(WALL_NS as i64 - 1), "it has sent its date");
+        assert_eq!(one.network.traffic(2).epoch_ns, Some(WALL_NS as i64 - 1), "peer 2 has sent its wall time");
         one.send_now(2, 1);
         assert_eq!(two.raft(1, 1).await[0].index, 1);
     });

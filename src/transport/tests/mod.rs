@@ -1,4 +1,7 @@
 //! Networks on loopback, several in one runtime. No test sleeps: each waits for an event, with a deadline.
+//!
+//! A `Gate` decides which connections a node admits. A peer's *route* is the connection on which the node sends to it.
+//! The tests play the driver, the thread that takes a network's events.
 
 use std::cell::{Cell, RefCell};
 use std::collections::{HashMap, VecDeque};
@@ -687,7 +690,7 @@ fn a_peer_that_breaks_the_protocol_is_dropped_while_others_go_on() {
             let reason = one.down(3).await;
             assert!(reason.contains(expected), "{reason} instead of {expected}");
             let last_frame = dialer.ended().await;
-            assert_eq!(decode_refusal(&last_frame[HEADER_LEN..]).unwrap().reason, reason, "it is sent as well");
+            assert_eq!(decode_refusal(&last_frame[HEADER_LEN..]).unwrap().reason, reason, "the peer gets it too");
         }
         // Half a frame is not a protocol error. It becomes an event only when the rest has arrived.
         let (mut half, ..) = RawConnection::handshake(&one, 3, 1).await;
@@ -863,7 +866,7 @@ fn a_peer_that_does_not_read_is_dropped_instead_of_buffered_for_ever() {
         while one.send(2, sent, 100_000) {
             one.network.flush();
             sent += 1;
-            assert!(sent < 10_000, "a gigabyte found room somewhere");
+            assert!(sent < 10_000, "a gigabyte was buffered despite the limit");
             tokio::task::yield_now().await;
         }
         let reason = one.down(2).await;
@@ -883,7 +886,7 @@ fn a_round_that_never_flushes_does_not_grow_without_bound() {
         let mut sent = 0;
         while one.send(2, sent, 100_000) {
             sent += 1;
-            assert!(sent < 10_000, "a gigabyte found room somewhere");
+            assert!(sent < 10_000, "a gigabyte was buffered despite the limit");
         }
         one.down(2).await;
     });
@@ -964,7 +967,7 @@ fn connections_of_an_earlier_boot_are_closed() {
         assert!(one.down(2).await.contains("started again"));
         assert_eq!(one.up(2).await.0.boot, 2);
         first.ended().await;
-        // A late connection of the first start does not become the route.
+        // A late connection with the old boot number does not become the route.
         let (mut straggler, ..) = RawConnection::handshake(&one, 2, 1).await;
         straggler.ended().await;
         one.send_now(2, 3);

@@ -1,4 +1,4 @@
-//! A proxy that damages or breaks connections for snapshots.
+//! A proxy that damages or breaks the connections that carry snapshots.
 
 use std::cell::RefCell;
 use std::collections::VecDeque;

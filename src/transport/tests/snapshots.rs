@@ -1,4 +1,5 @@
-//! Transfers of snapshots between networks on loopback, and their faults. Only tests of timeouts wait for time to pass.
+//! Transfers of snapshots over loopback, and their faults. A node in these tests is only a `Network`, the transport
+//! layer. Only tests of timeouts wait for time to pass.
 
 use std::collections::BTreeSet;
 
@@ -250,7 +251,7 @@ fn a_transfer_resumes_after_a_disconnect_between_or_within_frames() {
             one.send_file(2, &file);
             assert_eq!(one.sent().await, (2, index as u64 + 1, Ok(())), "{cut:?}");
             two.receives(1, &file).await;
-            // If the last frame was lost, the receiver reports the snapshot again.
+            // If the receiver's confirmation was lost, the sender retries, and the receiver reports the snapshot again.
             for event in two.take_snapshot_events() {
                 assert!(
                     matches!(event, NetworkEvent::SnapshotReceived { file: again, .. } if again.name() == file.name())
@@ -338,7 +339,7 @@ fn only_a_different_snapshot_replaces_the_transfer_in_progress() {
         assert_eq!((to, index), (2, 70));
         assert!(outcome.is_err_and(|reason| reason.contains("index 80 takes its place")));
         two.store.block_writes(false);
-        // The first one may have been received completely.
+        // Node 2 may have received all of the first snapshot already, so skip an event for that one.
         two.until("the second", |event| match event {
             NetworkEvent::SnapshotReceived { file, .. } if file.name() == second.name() => Some(()),
             _ => None,
@@ -351,7 +352,7 @@ fn only_a_different_snapshot_replaces_the_transfer_in_progress() {
 }
 
 async fn wait_for_blocked_writes(node: &Node, count: usize) {
-    with_deadline("the disk's hanging", async {
+    with_deadline("blocked writes", async {
         while node.store.blocked_writes() != count {
             tokio::task::yield_now().await;
         }
@@ -369,7 +370,7 @@ fn a_leader_in_a_new_term_continues_its_transfer() {
         wait_for_blocked_writes(&two, 1).await;
         one.send_file_in_term(2, 6, &file);
         two.store.block_writes(false);
-        // The earlier message may already have been sent with the whole file.
+        // The whole file may already have been sent with the message of term 5, so skip an event for that message.
         let message = snapshot_message(1, 2, 6, file.name());
         two.until("the new message", |event| match event {
             NetworkEvent::SnapshotReceived { message: received, .. } => (*received == message).then_some(()),
@@ -403,7 +404,8 @@ fn a_receiver_that_cannot_accept_a_snapshot_refuses_it_with_the_reason() {
     });
 }
 
-/// The engine sends a snapshot again as soon as it knows the outcome: many times a second, while the disk is full.
+/// The engine sends a snapshot again as soon as its transfer has failed. So the transport delays the report of the
+/// failure. Otherwise a receiver with a full disk would be sent the snapshot many times a second.
 #[test]
 fn a_snapshot_that_cannot_be_stored_is_sent_again_after_a_pause_only() {
     run(async {
@@ -541,7 +543,7 @@ fn the_sender_waits_for_a_slow_receiver() {
         two.store.block_writes(false);
         two.receives(1, &file).await;
         assert_eq!(one.sent().await, (2, 70, Ok(())));
-        assert_eq!(two.store.transfers_begun(), 1, "its connection has lasted");
+        assert_eq!(two.store.transfers_begun(), 1, "the sender did not reconnect");
     });
 }
 
@@ -557,7 +559,7 @@ fn the_outcome_of_each_transfer_is_reported_once() {
         assert!(one.sent().await.2.is_err_and(|reason| reason.contains("removed")));
         one.network.set_peer(2, &two.address());
         one.send_file(2, &file);
-        with_deadline("the peers' hanging up", one.network.disconnect()).await;
+        with_deadline("the end of all connections", one.network.disconnect()).await;
         assert!(one.sent().await.2.is_err_and(|reason| reason.contains("closes")));
         one.send_file(2, &file);
         assert!(one.sent().await.2.is_err_and(|reason| reason.contains("closes")));
@@ -603,7 +605,8 @@ fn nothing_is_sent_faster_than_the_rate() {
         one.send_file(3, &file);
         two.receives(1, &file).await;
         three.receives(1, &file).await;
-        // The burst of 50 ms comes first, and the last pieces are sent at the beginning of their time.
+        // The limiter allows a burst of 50 ms. It also delays a piece (`rate / 16` bytes) only for the bytes before it,
+        // so the last piece of each transfer is not counted.
         let least = (200_000.0 - 2.0 * rate as f64 / 16.0) / rate as f64 - 0.05;
         assert!(started_at.elapsed().as_secs_f64() >= least, "{:?} is less than {least} s", started_at.elapsed());
     });
@@ -752,7 +755,7 @@ fn a_silent_or_slow_sender_is_dropped() {
             taken += 1;
             tokio::time::sleep(Duration::from_millis(25)).await;
         }
-        assert!(taken < frame.len(), "all of it was waited for");
+        assert!(taken < frame.len(), "the receiver waited for the whole frame");
         assert!(one.store.is_empty());
     });
 }
@@ -917,7 +920,7 @@ fn a_receiver_that_cannot_be_dialled_dials_the_sender() {
             two.receives(1, &file).await;
             assert_eq!(one.sent().await, (2, index, Ok(())));
         }
-        assert!(one.network.is_connected(2) && two.network.is_connected(1), "its route stays");
+        assert!(one.network.is_connected(2) && two.network.is_connected(1), "the peers stay connected");
     });
 }
 
@@ -942,7 +945,7 @@ fn a_node_counts_as_unreachable_until_a_peer_dials_it() {
         };
         let (mut one, two) = one_way(without_delay(1), without_delay(2)).await;
         assert!(two.network.is_unreachable());
-        assert!(!one.network.is_unreachable(), "it was dialled, and that it cannot dial is another matter");
+        assert!(!one.network.is_unreachable(), "node 1 cannot dial, but it was dialled, so it is reachable");
         one.network.learn_address(2, Source::Advertised, &two.address());
         with_deadline("dialled", async {
             while two.network.is_unreachable() {

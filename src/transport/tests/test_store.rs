@@ -171,7 +171,7 @@ impl TestFile {
         Self { name, head: Head { group, index, term, form: SnapshotForm::Bytes, meta: Vec::new() }, bytes }
     }
 
-    /// A file with a correct name, for this index in term 3 of group 1.
+    /// A file for this index in term 3 of group 1. Its `SnapshotName` has the right length and checksum.
     pub fn of(index: u64, bytes: usize) -> Arc<Self> {
         Self::in_group(1, index, bytes)
     }

@@ -1,4 +1,4 @@
-//! TLS between networks on loopback. The certificate of node n is for 127.0.0.n, its address.
+//! TLS between nodes on loopback. The certificate of node n is for 127.0.0.n, its address.
 
 use std::net::IpAddr;
 use std::path::{Path, PathBuf};
@@ -149,7 +149,7 @@ fn an_untrusted_peer_is_refused_with_a_reason_on_both_sides() {
             Some(of_another),
             ["is not from a CA that is trusted", "is not from a CA that it trusts"],
         ),
-        ("all of another CA", Some(foreign.files(2)), ["is not from a CA that", "is not from a CA that"]),
+        ("a wholly foreign CA", Some(foreign.files(2)), ["is not from a CA that", "is not from a CA that"]),
         ("expired", Some(authority.files_for("127.0.0.2", expired)), ["has expired: renew it", "has expired, or"]),
         ("too early", Some(authority.files_for("127.0.0.2", early)), ["not valid yet", "or is not valid yet"]),
         ("another name", Some(authority.files(3)), [other_names, other_names]),
@@ -182,7 +182,7 @@ fn a_node_cannot_impersonate_another_with_its_own_certificate() {
         let (peer, by_us, code, reason) = third.refused().await;
         assert_eq!((peer, by_us, code), (1, false, RefusalCode::Certificate));
         assert!(reason.contains("the certificate of node 2 is for 127.0.0.3"), "{reason}");
-        assert_eq!(one.gate.admit_calls.get(), 0, "the gate was not even asked");
+        assert_eq!(one.gate.admit_calls.get(), 0, "the node is refused before its membership is checked");
     });
 }
 
@@ -259,7 +259,8 @@ fn new_certificates_apply_to_new_connections_and_open_connections_stay() {
         let authority = Authority::new();
         let files = authority.files(1);
         let (mut one, mut two) = pair(start(1, files.clone()), start(2, authority.files(2))).await;
-        // The other node does not trust the new certificate, so its use becomes visible.
+        // The new certificate is from a CA that the operator's tool does not trust. So the tool's calls fail once node
+        // 1 uses it.
         let foreign = Authority::new();
         let (cert, key): (PathBuf, PathBuf) = (files.cert.clone().unwrap(), files.key.clone().unwrap());
         let valid = [std::fs::read(&cert).unwrap(), std::fs::read(&key).unwrap()];
@@ -300,7 +301,7 @@ fn new_certificates_apply_to_new_connections_and_open_connections_stay() {
         until(&|answer| answer.is_ok() && reload_counts(&log) == (0, 1)).await;
         foreign.write("127.0.0.1", &cert, &key, |_| {});
         until(&|answer| matches!(answer, Err(CallError::Unreachable(why)) if why.contains("not from a CA"))).await;
-        assert_eq!(reload_counts(&log), (1, 1), "what is broken is said once");
+        assert_eq!(reload_counts(&log), (1, 1), "the unusable key is logged only once");
         std::fs::write(&cert, &valid[0]).unwrap();
         std::fs::write(&key, &valid[1]).unwrap();
         until(&Result::is_ok).await;

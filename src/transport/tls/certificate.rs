@@ -62,8 +62,8 @@ impl Rights {
         }
     }
 
-    /// Checks that these rights include `role`. `certificate` names the certificate in the error, for people on both
-    /// sides.
+    /// Checks that these rights include `role`. `certificate` describes the certificate in the error. Both sides of the
+    /// connection show that error, so the description must make sense on both.
     ///
     /// # Errors
     /// The rights do not include `role`.
@@ -143,8 +143,8 @@ pub fn is_chain_complete(chain: &[CertificateDer<'_>], trusted: &[CertificateDer
     false
 }
 
-/// Checks that a certificate is for the host of `address`, "host:port". `owner` names the certificate in the error, for
-/// people on both sides.
+/// Checks that a certificate is for the host of `address`, "host:port". `owner` describes the certificate in the error.
+/// Both sides of the connection may show that error, so the description must make sense on both.
 ///
 /// # Errors
 /// It is for other hosts.

@@ -1,4 +1,4 @@
-//! TLS 1.3 for the port of a node, and for nodes, clients and tools that dial one.
+//! TLS 1.3 for the connections that a node accepts, and for nodes, clients and tools that dial a node.
 //!
 //! Nodes present certificates signed by the same CA. Sessions are never resumed: each connection is checked with the
 //! certificates that are valid when it begins.
@@ -7,7 +7,7 @@
 //! |---|---|
 //! | `pem` | reads certificate and key files |
 //! | [`certificate`] | the names, roles and dates in a certificate |
-//! | `secure` | TLS handshakes, and their errors for people |
+//! | `secure` | TLS handshakes, and readable messages for their errors |
 //! | `session`, `stream` | encrypted connections |
 
 pub mod certificate;
@@ -168,8 +168,8 @@ impl TlsFiles {
 
 type ChainAndKey = (Vec<CertificateDer<'static>>, PrivateKeyDer<'static>);
 
-/// The provider is ring, because it needs only a C compiler. It is deprecated, because it has no key exchange that
-/// resists quantum computers (docs/security.md).
+/// The cryptography comes from the `ring` crate, because building it needs only a C compiler. rustls has deprecated
+/// this provider, because it has no key exchange that resists quantum computers (docs/security.md).
 #[allow(deprecated)]
 fn provider() -> Arc<rustls::crypto::CryptoProvider> {
     Arc::new(rustls::crypto::ring::default_provider())

@@ -8,7 +8,7 @@ use rustls::pki_types::{CertificateDer, PrivateKeyDer};
 
 const DASHES: &str = "-----";
 
-/// The sections of a file, each normalised to three lines for `rustls`.
+/// The sections of a file, each normalised for `rustls` to three lines: BEGIN, the base64 text, END.
 struct Sections {
     text: String,
     /// Their labels.
@@ -57,7 +57,7 @@ fn damaged(what: &str) -> String {
 
 impl Sections {
     fn read(file: &[u8]) -> Result<Self, String> {
-        // Removes byte order marks, and the zero bytes of UTF-16. Only text outside the sections is not ASCII.
+        // Removes byte order marks, and the zero bytes of UTF-16. The sections are ASCII, so they lose nothing.
         let text = file.iter().filter(|byte| byte.is_ascii() && **byte != 0).map(|byte| char::from(*byte));
         let text = text.collect::<String>().replace("\\\\", "\\").replace("\\r", "").replace("\\n", "\n");
         let text = text.replace('\r', "\n").split_inclusive('\n').filter(|line| !is_comment(line)).collect::<String>();

@@ -24,8 +24,8 @@ const CHECK_INTERVAL: Duration = Duration::from_secs(30);
 /// The answer of a node without TLS to a TLS handshake: a fatal alert, `protocol_version`.
 pub(in crate::transport) const NO_TLS_ALERT: [u8; 7] = [21, 3, 3, 0, 2, 2, 70];
 
-/// Whether a connection that begins with these bytes uses TLS. No valid frame begins with them: its length would be too
-/// large for a handshake.
+/// Whether a connection that begins with these bytes uses TLS. A connection without TLS begins with the length of
+/// aioraft's own handshake frame. Read as that length, the first bytes of TLS would exceed its limit.
 pub(in crate::transport) fn is_tls(prefix: &[u8]) -> bool {
     matches!(prefix, [22, 3, 1..=4, ..])
 }
@@ -70,7 +70,7 @@ impl From<io::Error> for TlsHandshakeError {
 fn explain_certificate(problem: &CertificateError) -> String {
     use CertificateError as CertError;
     match problem {
-        // BadSignature: another CA has the same name.
+        // `BadSignature` occurs if the issuer is not the trusted CA, but has the same name.
         CertError::UnknownIssuer | CertError::BadSignature => {
             "its certificate is not from a CA that is trusted here, or an intermediate CA's is missing: all \
              certificates must be signed by the same CA, which must be in ca= everywhere; put an intermediate CA's \
@@ -201,7 +201,7 @@ pub(in crate::transport) async fn dial_with(
     }
 }
 
-/// Waits until the other side has read the alert, then closes the connection.
+/// Closes the connection after a failed handshake. First gives the other side time to read the TLS alert that says why.
 async fn close(socket: TcpStream, error: io::Error) -> TlsHandshakeError {
     linger(&mut MaybeTlsStream::Plain(socket)).await;
     error.into()

@@ -37,7 +37,7 @@ impl TlsSession {
     }
 
     /// Decrypts `ciphertext`, the next bytes from the socket, and appends the result to `into`. Returns `true` if TLS
-    /// has to answer: then call [`encrypt`](Self::seal), even without a frame.
+    /// has to answer: then call [`encrypt`](Self::encrypt), even without a frame.
     pub fn decrypt(&mut self, mut ciphertext: &[u8], into: &mut Vec<u8>) -> io::Result<bool> {
         loop {
             self.tls.process_new_packets().map_err(|error| io::Error::new(io::ErrorKind::InvalidData, error))?;
@@ -107,13 +107,13 @@ mod tests {
             sent.extend_from_slice(&buffer);
             one.tls.refresh_traffic_keys().unwrap();
             one.encrypt(&mut buffer).unwrap();
-            assert!(length < 32 || !buffer.windows(32).any(|part| sent.ends_with(part)), "nothing of it is seen");
+            assert!(length < 32 || !buffer.windows(32).any(|part| sent.ends_with(part)), "the plaintext is visible");
             for piece in buffer.chunks(1 + round * 1000) {
                 if two.decrypt(piece, &mut received).unwrap() {
                     let (mut answer, mut nothing) = (Vec::new(), Vec::new());
                     two.encrypt(&mut answer).unwrap();
                     one.decrypt(&answer, &mut nothing).unwrap();
-                    assert_eq!(nothing, b"", "an answer of TLS itself");
+                    assert_eq!(nothing, b"", "TLS's own answer must carry no data");
                 }
             }
         }

@@ -7,7 +7,7 @@
 //! | 0 | 4 | length of the body |
 //! | 4 | 1 | protocol version: [`HANDSHAKE_FORMAT`] in a handshake, then the version agreed on |
 //! | 5 | 1 | kind, [`FrameKind`] |
-//! | 6 | 8 | group, 0 where a frame belongs to no group |
+//! | 6 | 8 | id of the Raft group, 0 where a frame belongs to no group |
 //! | 14 | length | body |
 //!
 //! The input is not trusted. A decoder returns a value or a [`WireError`] for any bytes. Its allocations are bounded by
@@ -72,7 +72,7 @@ pub enum FrameKind {
     Formation = 7,
     /// The sender is a closing node, which ends the connection. No body.
     Goodbye = 8,
-    /// Why the sender of this frame drops messages from its receiver: one sentence.
+    /// The sender of this frame discards messages that it gets from the other side. The body says why, in one sentence.
     Dropped = 9,
     /// An index: everything committed up to it is durable on the sender.
     Durable = 10,
@@ -85,7 +85,7 @@ pub enum FrameKind {
     SnapshotOffset = 13,
     /// A piece of the snapshot's file.
     SnapshotData = 14,
-    /// The snapshot's receiver is busy. Also its first frame on a connection that it has dialled. No body.
+    /// The snapshot's receiver is busy. If the receiver has dialled, it also sends this as its first frame. No body.
     SnapshotWait = 15,
     /// The whole file is durable on the receiver. No body.
     SnapshotDone = 16,
@@ -250,7 +250,7 @@ pub(super) fn frame(
 
 /// Encodes a whole frame with this short body.
 pub(super) fn short_frame(kind: FrameKind, group: GroupId, body: &[u8]) -> Vec<u8> {
-    // A short body always fits.
+    // This cannot fail: the limit is the body's own length.
     frame(PROTOCOL_VERSION, kind, group, body.len(), |buffer| buffer.extend_from_slice(body)).unwrap_or_default()
 }
 
@@ -407,7 +407,7 @@ pub fn decode_propose(body: &[u8], weight_max: usize) -> Result<ProposeBody, Wir
         if proposed.weight > weight_max {
             return Err(WireError::TooHeavy { limit: weight_max });
         }
-        // Checked first, because invalid bytes need no copy.
+        // `decode` checks the bytes first, so that invalid ones are not copied.
         match command::decode(bytes).and_then(|_| Command::from_bytes(bytes.to_vec())) {
             Ok(command) => proposed.commands.push(command),
             Err(error) => proposed.unreadable = Some(error),
@@ -419,7 +419,7 @@ pub fn decode_propose(body: &[u8], weight_max: usize) -> Result<ProposeBody, Wir
 /// Forwarded commands that were refused before they entered the log. This attempt is not committed, and never will be.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct Rejected {
-    /// The boot number (rule S2) of the node that proposed them.
+    /// The boot number of the node that proposed them, which grows with each restart of that node (rule S2).
     pub boot: u64,
     /// Their sequence numbers.
     pub numbers: Vec<u64>,
@@ -433,8 +433,8 @@ pub struct Rejected {
     pub advice: RetryAdvice,
 }
 
-/// The numbers of a Rejected frame may be followed by this value with a [`RetryAdvice`] in its least significant byte.
-/// No proposal has such a number, so older builds ignore it.
+/// The sequence numbers in a Rejected frame may be followed by one more word: this marker, with a [`RetryAdvice`] in
+/// its least significant byte. Older builds read that word as a sequence number, and ignore it: no proposal has it.
 const RETRY_ADVICE_MARKER: u64 = u64::MAX << 8;
 
 fn retry_advice_byte(advice: RetryAdvice) -> Option<u8> {

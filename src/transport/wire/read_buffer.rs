@@ -14,7 +14,7 @@ pub(in crate::transport) struct ReadBuffer {
 
 impl ReadBuffer {
     /// Makes room for a read of about `read_bytes` bytes. The buffer grows with the data that has arrived, not with the
-    /// announced length.
+    /// length that a frame's header announces.
     pub fn make_room(&mut self, read_bytes: usize) {
         if self.start >= self.bytes.len() {
             self.bytes.clear();

@@ -1,4 +1,7 @@
-"""Replicated objects used through a client, which has no copy of their state."""
+"""Replicated objects used through a client, which has no copy of their state.
+
+Before a client sends a command, it asks its node in an *admission query* whether every voter knows that command.
+"""
 
 from __future__ import annotations
 
@@ -80,7 +83,7 @@ async def test_commands_that_would_stop_the_nodes_do_not_enter_the_log(cluster: 
 async def test_concurrent_commands_share_one_admission_query(cluster: Cluster[Any]) -> None:
     async with connect(cluster) as client:
         hits = Counter.on(client, "hits")
-        await hits.add(0)  # every voter has reported its commands
+        await hits.add(0)  # waits until every voter has reported which commands it knows
         before = client.metrics().reads.answered
         assert sorted(await asyncio.gather(*(hits.add() for _ in range(100)))) == list(range(1, 101))
         assert client.metrics().reads.answered == before + 1
@@ -89,7 +92,7 @@ async def test_concurrent_commands_share_one_admission_query(cluster: Cluster[An
 async def test_concurrent_commands_keep_their_order_whatever_their_size_and_timeout(cluster: Cluster[Any]) -> None:
     async with connect(cluster) as client:
         jobs = Queue[str].on(client, "jobs")
-        await jobs.clear()  # every voter has reported its commands
+        await jobs.clear()  # waits until every voter has reported which commands it knows
         await asyncio.gather(jobs.put("a"), jobs.put("b" * 70_000), jobs.put("c", timeout=None), jobs.put("d"))
         assert [(await jobs.get()).item[0] for _ in range(4)] == ["a", "b", "c", "d"]
 
@@ -108,7 +111,7 @@ async def test_an_invalid_command_does_not_fail_concurrent_ones(cluster: Cluster
 async def test_long_commands_and_cancelled_ones_hold_up_no_others(cluster: Cluster[Any]) -> None:
     async with connect(cluster) as client:
         jobs = Queue[str].on(client, "jobs")
-        # Together, these commands exceed the size limit of one query.
+        # Together, these commands exceed the size limit of one admission query.
         items = ["x" * 60_000] * 200 + ["y" * 100_000]
         cancelled, *puts = (asyncio.create_task(jobs.put(item)) for item in ["never", *items])
         await asyncio.sleep(0)
@@ -237,7 +240,7 @@ async def test_clients_through_a_rolling_upgrade(tmp_path: pathlib.Path) -> None
 
 
 async def until_sent(it: New, most: int) -> None:
-    """Call `limit` until it is sent. The last voter may not have reported its commands yet."""
+    """Call `limit` until it is sent. The last voter may not have reported which commands it knows yet."""
     async with asyncio.timeout(DEADLINE):
         while True:
             try:

@@ -100,7 +100,8 @@ async def test_a_stalled_commits_reader_does_not_buffer_entries_in_memory(tmp_pa
             assert (await anext(reader)).data == b"first"
         before = resident_bytes()
         await fill(node)
-        # The log's index takes a twentieth of the data's size. A queue for even one reader would hold all the data.
+        # Some growth is expected: the log's in-memory index takes a twentieth of the data's size. A queue for even one
+        # reader would hold all the data.
         assert resident_bytes() - before < count * size / 4
         for reader in readers:
             assert (await anext(reader)).data == bytes(size)

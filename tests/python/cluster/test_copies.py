@@ -29,7 +29,7 @@ def compare_at_each_entry(monkeypatch: pytest.MonkeyPatch) -> None:
 
 
 class Doubling(Adder):
-    """A newer build with different results, which only one node runs."""
+    """A newer version of the state machine, with different results. Only one node runs it."""
 
     def apply(self, entry: aioraft.Entry) -> int:
         return super().apply(entry) and super().apply(entry)
@@ -262,6 +262,6 @@ async def test_a_difference_is_no_longer_reported_once_the_replicas_are_equal_ag
     async with Cluster(3, kinds, data_dir=tmp_path) as cluster:
         while not all(node.status().difference for node in cluster.nodes):
             await cluster.nodes[0].propose(b"1")
-        await cluster.restart(3)  # it now runs the same build as the others, and replays the whole log
+        await cluster.restart(3)  # it now runs the same code as the others, and replays the whole log
         while any(node.status().difference for node in cluster.nodes):
             await cluster.nodes[0].propose(b"1")

@@ -44,7 +44,7 @@ async def test_each_kind_and_name_has_its_own_state(raft_cluster: RaftCluster) -
         assert await lobby.state.say("hello") == 1
         assert await cellar.state.say("who is there?") == 1
         assert await total.propose(b"5") == 5
-        assert await cluster.nodes[0].propose(b"7") == 7  # the first group has its own state as well
+        assert await cluster.nodes[0].propose(b"7") == 7  # the node's own state machine is separate as well
         assert (lobby.kind, lobby.name, total.kind, total.name) == ("rooms", "lobby", "sums", "lobby")
         assert (sorted(rooms[1]), list(sums[1])) == (["cellar", "lobby"], ["lobby"])
         longest = "é" * 127 + "x"  # 255 bytes
@@ -225,7 +225,7 @@ async def test_a_group_continues_if_its_factory_fails_on_one_node(raft_cluster: 
 
 
 class Breaking(Kept):
-    """Its `apply` raises an `OSError`. Such an error may differ between replicas, so it stops the copy."""
+    """Its `apply` raises an `OSError`. Other replicas might not get such an error, so it stops this replica."""
 
     def apply(self, entry: aioraft.Entry) -> int:
         if entry.data == b"break":

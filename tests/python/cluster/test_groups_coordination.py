@@ -1,4 +1,4 @@
-"""Node.groups: locks, elections, timers and replicated time of each group."""
+"""Node.groups: each group has its own locks, elections, timers and replicated time (the timestamps in its log)."""
 
 from __future__ import annotations
 

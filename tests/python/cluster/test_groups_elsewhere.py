@@ -1,4 +1,7 @@
-"""Using a group without a local copy: from a client, or from a node when `replicas` limits the number of copies."""
+"""Using a group without a local copy: from a client, or from a node when `replicas` limits the number of copies.
+
+A group is a further Raft log on the cluster's nodes, and a copy is one node's replica of it.
+"""
 
 from __future__ import annotations
 
@@ -85,7 +88,7 @@ async def test_a_client_keeps_its_lock_in_a_group_when_its_host_ends(raft_cluste
             )
             assert not grant.lost
             async with client.lock("door", timeout=DEADLINE_S):
-                pass  # a different lock, which belongs to the first group
+                pass  # a different lock, which belongs to the cluster's own log
 
 
 async def test_a_client_learns_that_a_group_was_removed(raft_cluster: RaftCluster) -> None:
@@ -131,7 +134,8 @@ async def test_a_command_of_a_client_does_not_wait_for_a_node_that_is_lost(raft_
         first, *others = cluster.nodes
         here = await first.groups("rooms", Room).open("lobby")
         await here.ready()
-        # `lost` is a follower, so its crash causes no election, which would add an entry.
+        # Commands wait for `lost`, which never calls `groups`. It is a follower, so that its crash causes no election,
+        # which would add an entry to the log.
         lost, other = sorted(others, key=lambda node: node.id == here.status().leader)
         groups_of([other], "rooms", Room)
         lobby = await client.groups("rooms", Room).open("lobby")

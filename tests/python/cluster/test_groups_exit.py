@@ -1,4 +1,4 @@
-"""Node.groups: a copy whose state machine ends the program while its node closes."""
+"""`Node.groups`: the state machine of a group raises `SystemExit` while its node closes."""
 
 from __future__ import annotations
 

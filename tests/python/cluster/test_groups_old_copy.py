@@ -49,7 +49,7 @@ async def test_an_older_directory_that_lacks_entries_of_a_group_is_refused(
         shutil.copytree(data_dir, older)
         await opened[2].propose(b"1")
         await last.aclose()  # by now the other nodes know how much this node has written
-        assert first.status().commit == index  # the first group's log alone would not show that the copy is old
+        assert first.status().commit == index  # only the group's log has grown since the copy, not the cluster's
 
         for _ in range(3):  # each start adds to the old copy's log, but it must still be refused
             async with with_data_dir(last, older, members) as copy:

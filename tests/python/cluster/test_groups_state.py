@@ -29,7 +29,7 @@ COMPACTING = dataclasses.replace(TEST_CONFIG, snapshot_entries=50, snapshot_trai
 
 
 async def leader_of(copies: Sequence[aioraft.Group[Any]]) -> int:
-    """Wait until all copies of a group know the same leader, and return its id."""
+    """Wait until all copies of a group (its replicas, one per node) know the same leader, and return its id."""
     known: set[int | None] = set()
 
     def agree() -> bool:
@@ -145,7 +145,7 @@ async def test_a_copy_starts_from_its_last_snapshot(raft_cluster: RaftCluster, t
 async def test_a_node_that_was_away_catches_up_in_every_group(
     raft_cluster: RaftCluster, tmp_path: pathlib.Path
 ) -> None:
-    """The node catches up even if the groups' logs, including the first group's, are compacted past its last entry."""
+    """The node catches up even if the groups' logs and the cluster's own log are compacted past its last entries."""
     async with raft_cluster(3, Kept, data_dir=tmp_path, config=COMPACTING) as cluster:
         rooms, sums = groups_of(cluster.nodes, "rooms", Room), groups_of(cluster.nodes, "sums", Counting)
         for name in ("one", "two", "removed", "again"):

@@ -1,4 +1,7 @@
-"""aioraft.Leadership and Term: iterators yield only the newest leadership, and a term's end cancels its body."""
+"""aioraft.Leadership and Term: iterators yield only the newest leadership, and a term's end cancels its body.
+
+The body is the code inside `async with term`.
+"""
 
 from __future__ import annotations
 

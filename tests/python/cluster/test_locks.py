@@ -1,4 +1,7 @@
-"""Node.lock and Node.semaphore: the order of grants, and that abandoned waits leave no claims behind."""
+"""Node.lock and Node.semaphore: the order of grants, and that abandoned waits leave no claims behind.
+
+A claim is a node's request for a lock, which waits or holds. A body is the code inside the lock's `async with`.
+"""
 
 from __future__ import annotations
 
@@ -22,7 +25,7 @@ from waiting import until
 pytestmark = pytest.mark.asyncio
 
 LONG_S = 1000.0
-"""A lease longer than any test: a lock that becomes free was released, and has not expired."""
+"""A `ttl` longer than any test. So if a lock becomes free, it was released, and has not expired."""
 
 
 async def hold(node: aioraft.Node[int], place: Place) -> None:
@@ -323,7 +326,8 @@ async def test_a_restart_frees_no_lock_that_the_same_process_may_still_use(
         again._metadata = {"start": "2"}
         monkeypatch.setattr(cluster, "_make_node", lambda _: again)
         await cluster.restart(1)
-        # The node proposes its metadata at its start. If it freed the lock, it would do so before that.
+        # A restarted node proposes the release of its old locks, if at all, before it proposes its new metadata. So
+        # once the metadata are applied, no release is still to come.
         await until(lambda: again.status().metadata == {"start": "2"}, "the node to describe itself")
         assert [holder.token for holder in await again.locks()] == [token]
 
@@ -405,7 +409,7 @@ async def test_a_lock_is_handed_on_within_50_ms(raft_cluster: RaftCluster) -> No
 async def test_listings_and_timeouts_name_the_holder_and_its_note(raft_cluster: RaftCluster) -> None:
     async with raft_cluster(3, Adder) as cluster:
         one, other, _ = cluster.nodes
-        await one.propose(b"1")  # replicated time begins with the first entry
+        await one.propose(b"1")  # the log's clock, which measures `held_s`, begins with the first entry
         async with one.lock("one", note="import of 2026-12-20"), cluster.connect(other.address) as client:
             await other.read_barrier()
             for asked in (other, client):

@@ -1,4 +1,6 @@
-"""Lost locks: the body is cancelled, as by `asyncio.timeout`, before another holder gets the lock.
+"""Lost locks: the body of `async with` is cancelled, as by `asyncio.timeout`, before another holder gets the lock.
+
+A claim is a request for a lock. It expires by replicated time, the clock that the timestamps of log entries form.
 
 Tests rule L1 of docs/internals.md.
 """
@@ -165,7 +167,8 @@ async def test_a_waiter_keeps_its_place_while_no_majority_answers(raft_cluster: 
 
     async with raft_cluster(3, Adder) as cluster:
         one, other, third = cluster.nodes
-        # Replicated time advances only when the leader appends. So make the node without claims the leader.
+        # Replicated time advances only with the leader's entries. Make the node without claims the leader, so that it
+        # can stay isolated until the end, and its later entries are never committed.
         leader = await cluster.leader()
         await leader.transfer_leader(third.id)
         with pytest.raises(aioraft.LockLostError):

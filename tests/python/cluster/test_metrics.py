@@ -78,7 +78,8 @@ async def test_proposals_are_counted_by_outcome() -> None:
 
 @pytest.mark.asyncio
 async def test_reads_and_proposals_that_time_out_are_counted() -> None:
-    # With `STEADY` the isolated leader does not step down, so its proposal's outcome is unknown.
+    # `STEADY` has a long election timeout, so the isolated leader does not step down. It appends the proposal, whose
+    # outcome is then unknown.
     async with Cluster(3, Adder, config=STEADY) as cluster:
         leader = await cluster.leader()
         await leader.read_barrier()

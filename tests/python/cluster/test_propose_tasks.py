@@ -1,4 +1,4 @@
-"""A task that awaits `propose` behaves as with an `asyncio.Future`, although the tasks of a batch resume together."""
+"""A task that awaits `propose` behaves as with an `asyncio.Future`, although one callback resumes many such tasks."""
 
 from __future__ import annotations
 
@@ -17,7 +17,7 @@ from aioraft.testing import Cluster
 from core_help import DEADLINE
 from machines import Adder
 
-TASKS = 50  # enough that several tasks share a batch
+TASKS = 50  # enough that one callback of the event loop resumes several tasks
 number_of_task = contextvars.ContextVar[int]("number_of_task")
 
 

@@ -266,4 +266,4 @@ async def test_payloads_are_not_shown(all_logs: pytest.LogCaptureFixture) -> Non
             assert "secret" not in str(refused.value)
     decimals = ", ".join(map(str, b"secret"))
     raft = [record.getMessage() for record in all_logs.records if record.name == "aioraft.raft"]
-    assert decimals not in "".join(raft)  # raft-rs logs its messages only in a debug build
+    assert decimals not in "".join(raft)  # can fail only in a debug build, where raft-rs logs whole Raft messages

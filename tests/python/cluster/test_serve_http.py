@@ -141,7 +141,7 @@ async def test_a_request_that_waits_for_a_majority_does_not_block_shutdown(monke
 async def test_an_unknown_outcome_is_explained_in_terms_of_http() -> None:
     @web.middleware
     async def pass_deadline(request: web.Request, handler: Handler) -> web.StreamResponse:
-        # This `key` is an idempotency key, which HTTP users would mistake for a key of the store.
+        # The server must replace this message: HTTP users would take its `key`, an idempotency key, for one in /keys.
         raise aioraft.OutcomeUnknownError("only a proposal with a `key` can be repeated")
 
     node = aioraft.Node[Any](id=1, members={1: "127.0.0.1:0"}, data_dir=None, objects=make_objects({}))

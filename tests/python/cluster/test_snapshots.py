@@ -185,7 +185,7 @@ async def test_every_node_takes_its_own_snapshots(tmp_path: pathlib.Path) -> Non
 @pytest.mark.parametrize("kind", [Counting, InChunks, InThread])
 @pytest.mark.asyncio
 async def test_a_follower_that_was_away_too_long_is_sent_the_state(kind: type[Counting]) -> None:
-    """A running follower installs the snapshot. Its read barrier returns, and its reader gets `Compacted`."""
+    """A running follower installs a snapshot. Its read barrier returns, and its `commits()` raises `Compacted`."""
     config = dataclasses.replace(TEST_CONFIG, snapshot_entries=100, snapshot_trail=10)
     async with Cluster(3, kind, config=config) as cluster:
         leader = await cluster.leader()
@@ -214,7 +214,7 @@ async def test_a_follower_that_was_away_too_long_is_sent_the_state(kind: type[Co
 
 @pytest.mark.asyncio
 async def test_a_proposal_that_arrives_in_a_snapshot_is_applied_without_a_result() -> None:
-    # `STEADY` prevents the election of another leader, which would still have the whole log.
+    # `STEADY` prevents the election of another leader, which would send entries instead of a snapshot.
     config = dataclasses.replace(STEADY, snapshot_entries=None, snapshot_trail=0)
     async with Cluster(3, Counting, config=config) as cluster:
         leader = await cluster.leader()
@@ -238,7 +238,7 @@ async def test_a_proposal_that_arrives_in_a_snapshot_is_applied_without_a_result
 
 @pytest.mark.asyncio
 async def test_a_new_node_does_not_need_the_commands_from_before_the_last_snapshot(tmp_path: pathlib.Path) -> None:
-    """Simulates a release that has dropped a command which the log still contains."""
+    """Simulates a new release of an application, whose `apply` ignores a command that older entries contain."""
 
     class DropsACommand(Counting):
         is_old = True
@@ -265,7 +265,8 @@ def total(node: aioraft.Node[int]) -> int:
 
 LOG_MIB = 64
 MOST_MIB = LOG_MIB + 2 * LOG_MIB // 4
-"""`LOG_MIB` plus two log files of `LOG_MIB / 4` each, because old files are deleted only once the log has `LOG_MIB`."""
+"""The most disk space that the test allows. Old log files are deleted only once the log has reached `LOG_MIB`, so this
+adds a margin of two files, of `LOG_MIB / 4` each."""
 
 
 @pytest.mark.asyncio

@@ -112,7 +112,8 @@ async def test_the_longest_drain_includes_apply() -> None:
     async with Cluster(1, lambda: machine) as cluster:
         (node,) = cluster.nodes
         await cluster.leader()
-        # Take longer than any earlier drain, which a busy machine may have prolonged.
+        # A drain is one stretch of time in which aioraft blocks the event loop. Make `apply` take longer than any
+        # earlier drain, which a busy machine may have prolonged.
         machine.seconds = APPLY_S + node.status().longest_drain_ns / 1e9
         await node.propose(b"1")
         assert machine.seconds * 1e9 <= node.status().longest_drain_ns < DEADLINE_S * 1e9

@@ -379,7 +379,7 @@ def _connects(client: aioraft.sync.Client) -> bool:
 
 
 def test_calls_work_inside_a_running_event_loop(client: aioraft.sync.Client) -> None:
-    """As in a notebook."""
+    """A Jupyter notebook, for example, runs its cells inside an event loop."""
 
     async def cell() -> Any:
         return client.propose(b"0")

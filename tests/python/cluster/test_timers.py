@@ -140,7 +140,7 @@ async def test_leaving_the_loop_does_not_count_as_a_lost_lock(
 
 
 async def test_the_last_tick_is_remembered_until_the_next_one_is_due() -> None:
-    """So a timer never ticks early because the cluster has forgotten its last tick."""
+    """If the cluster forgot the last tick sooner, the timer would count as new and tick early."""
     for seconds in (0.001, 3600.0, 1e9):
         interval_ns = round(seconds * 1e9)
         keep_ns = _timer._keep_ns(Interval(seconds), runs_missed=False)

@@ -153,7 +153,7 @@ async def restart_and_measure(processes: Processes, one: Process) -> tuple[float
     """Close node `one` and start it again.
 
     Return two durations, measured on the two other nodes until `one` has caught up: the longest pause between answers,
-    and the longest stall that the machine caused.
+    and the longest stall of an event loop or a disk.
     """
     others = [process for process in processes.all if process is not one]
     await processes.ask(others, "pauses")

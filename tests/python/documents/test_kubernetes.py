@@ -106,7 +106,7 @@ def test_the_documents_snippet_is_part_of_the_program() -> None:
 
 
 def test_the_admin_address_defaults_to_loopback() -> None:
-    """The first released manifest does not set `ADMIN_LISTEN`."""
+    """The program must also work with the first released manifest, which does not set `ADMIN_LISTEN`."""
     admin_address = runpy.run_path(str(ROOT / "examples/kubernetes/app.py"))["admin_address"]
     assert admin_address({}) == ("127.0.0.1", 9400)
     assert admin_address({"ADMIN_LISTEN": "0.0.0.0:9500"}) == ("0.0.0.0", 9500)

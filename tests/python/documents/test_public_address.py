@@ -1,4 +1,4 @@
-"""`.ci/public_address.py`: what a package index shows of the README and the project."""
+"""`.ci/public_address.py` puts the repository's URL into the README and the metadata that a package index shows."""
 
 from __future__ import annotations
 

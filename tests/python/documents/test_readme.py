@@ -21,7 +21,7 @@ COMMANDS = commands("README.md")
 
 def test_every_command_is_known_and_tested() -> None:
     demo, from_clone, from_git = COMMANDS[:3]
-    assert demo == "make demo"  # test_examples.py runs what it starts
+    assert demo == "make demo"  # test_examples.py tests the program that this command starts
     assert from_clone == "pip install '.[aiohttp,objects]'"  # as `make wheel` does
     assert from_git == from_clone.replace(".[", "aioraft[").replace("]", "] @ git+https://ADDRESS-OF-THIS-REPOSITORY")
     *processes, put, get = COMMANDS[3:]

@@ -1,4 +1,4 @@
-"""docs/recipes.md: its programs work, also when the working node is killed, and the names in its tables exist."""
+"""docs/recipes.md: its programs work, also if the node that does the job is killed; the names in its tables exist."""
 
 from __future__ import annotations
 
@@ -43,7 +43,7 @@ async def test_what_becomes_of_a_report_when_the_node_that_writes_it_is_killed(t
         await processes.start()
         await first.ask("lock")
         after = {way: await answer for way, answer in asked.items()}
-        assert after.pop("timer") not in (None, begun.pop("timer"))  # the timer's next tick
+        assert after.pop("timer") not in (None, begun.pop("timer"))  # it writes the report of a later tick
         assert after == begun | {"claim": None}
         assert await third.ask("write", way="lock", stays=False) is None  # the report is already written
 

@@ -1,7 +1,8 @@
 """docs/reliability.md: the tests that show the effect of each fault.
 
-`grep -rn NAME src tests` finds them. `node:` and `core:` are programs in `tests/python/support`, and a final `*` stands
-for all tests with that prefix, or for all tests of a module.
+To find a test, run `grep -rn NAME src tests` with the last part of its name. A name with `::` is a Rust test. A name
+after `node:` or `core:` is a program in `tests/python/support`, which a test runs. A final `*` stands for all tests
+with that prefix, or for all tests of a module.
 """
 
 from __future__ import annotations

@@ -40,7 +40,7 @@ def here(text: str, served: list[Served]) -> str:
 @pytest.mark.skipif(shutil.which("curl") is None, reason="curl is not installed here")
 def test_the_commands_are_answered(served: list[Served]) -> None:
     install, serve, *rest = commands(DOCUMENT)
-    assert (install, serve) == ("pip install '.[cli]'", "aioraft serve --id 1")  # the nodes that run have the same file
+    assert (install, serve) == ("pip install '.[cli]'", "aioraft serve --id 1")  # not run: `served` has the nodes
     assert rest.pop(-2) == "aioraft serve --config node.toml"  # tested below
     said: list[str] = []
     for line in rest:

@@ -43,7 +43,7 @@ def test_the_programs_in_the_tutorial_pass_mypy(tmp_path: pathlib.Path) -> None:
 
 def test_its_other_commands_are_those_that_are_run_here() -> None:
     installing = ["mkdir seats && cd seats", "python3 -m venv .venv && . .venv/bin/activate"]
-    installing += ["pip install '../aioraft[aiohttp]' pytest"]  # as `make wheel` does, without a network
+    installing += ["pip install '../aioraft[aiohttp]' pytest"]  # not run here: `make wheel` tests the installation
     assert INSTALLING.splitlines() == installing
     assert TESTING == "pytest test_seats.py\n"
 

@@ -43,7 +43,8 @@ async def running(
         yield process
     finally:
         if process.returncode is None:
-            # Ctrl-C reaches gunicorn's workers only through a terminal, and this test has none.
+            # Gunicorn gets SIGTERM instead of SIGINT. In a terminal, Ctrl-C sends SIGINT to its workers too, but this
+            # test signals only the main process.
             process.send_signal(signal.SIGTERM if "gunicorn" in arguments else signal.SIGINT)
         await asyncio.wait_for(process.wait(), DEADLINE_S)
 

@@ -137,7 +137,7 @@ async def test_a_node_that_has_moved_advertises_its_new_address(tmp_path: pathli
                 )
             with pytest.raises(ConnectionRefusedError):  # nothing listens at node 3's address in `members`
                 await asyncio.open_connection(*members[3].rsplit(":", 1))
-            # Both ends of a connection dial. After a restart, node 1 must reconnect to node 3, which has moved.
+            # Any two nodes dial each other. After a restart, node 1 must reconnect to node 3, which has moved.
             await nodes[0].aclose()
             async with make(1, members, tmp_path) as again:
                 await add_everywhere([again, *nodes[1:]])
@@ -145,7 +145,7 @@ async def test_a_node_that_has_moved_advertises_its_new_address(tmp_path: pathli
 
 
 async def test_a_cluster_works_after_a_restart_with_all_addresses_changed(tmp_path: pathlib.Path) -> None:
-    # Publishing metadata also writes the addresses to the log, so later starts find outdated ones there.
+    # Publishing metadata also writes the addresses to the log, so after a restart the log has outdated addresses.
     for _ in range(3):
         with reserved_addresses(3) as members:
             async with contextlib.AsyncExitStack() as stack:

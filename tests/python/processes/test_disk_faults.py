@@ -99,7 +99,8 @@ async def test_a_log_read_error_stops_the_node_and_is_reported_as_a_disk_failure
         behind, other = chance.sample([process for process in processes.all if process is not leader], 2)
         await behind.kill()
         await processes.ask([leader, other], "propose", count=200)
-        # raft-engine caches the last block that it has read. That must not be the block which `behind` needs.
+        # raft-engine caches the last block that it has read. One more proposal replaces that block, so that the entries
+        # which `behind` needs are not cached.
         await leader.ask("propose", count=1)
         leader = await processes.leader()  # on a busy machine `other` may be the leader by now
         disks.fail(f"node-{leader.number}", f"read {errno.EIO} 0 raftlog")

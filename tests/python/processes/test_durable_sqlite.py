@@ -40,7 +40,7 @@ def test_effect_and_position_are_stored_together(tmp_path: pathlib.Path) -> None
     assert accounts.durable_applied() is None
     assert accounts.apply(entry(5, "alice", 3)) == 3
     for wrong in (b"[1]", b"no json", b'["alice", "much"]', b'["alice", 1e99]'):
-        # These errors are results: the database is unchanged, and later entries are applied.
+        # These errors do not stop the node: the database is unchanged, and later entries are applied.
         with pytest.raises((ValueError, OverflowError)):
             accounts.apply(aioraft.Entry(6, 1, wrong))
     assert Accounts(tmp_path / "db").durable_applied() == (5, 1)

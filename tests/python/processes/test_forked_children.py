@@ -37,7 +37,10 @@ def node(address: str, folder: pathlib.Path) -> aioraft.Node[int]:
 async def node_with_forked_child(
     address: str, folder: pathlib.Path, how: str, end: str
 ) -> AsyncIterator[tuple[asyncio.subprocess.Process, int]]:
-    """Run a node whose process forks. Yield the process and the child's pid, and kill both at the end."""
+    """Run a node whose process forks. Yield the process and the child's pid, and kill both at the end.
+
+    `how` is "by Python" for `os.fork`, or "beside Python" for libc's `fork`, which skips Python's at-fork hooks.
+    """
     process = await asyncio.create_subprocess_exec(
         *(sys.executable, str(HERE / "forking_node.py"), address, str(folder / "data"), str(folder / "clients")),
         *(how, end),
@@ -52,7 +55,8 @@ async def node_with_forked_child(
         yield process, child
     finally:
         if child:
-            with open(os.pidfd_open(child), closefd=True) as ended:  # a pidfd, because `wait` works only for children
+            # A pidfd, because `wait` does not work for a grandchild of this process.
+            with open(os.pidfd_open(child), closefd=True) as ended:
                 os.kill(child, signal.SIGKILL)
                 assert select.select([ended], [], [], DEADLINE_S)[0]
         if process.returncode is None:

@@ -49,7 +49,10 @@ asyncio.run(main(*json.loads(sys.argv[1])))
 async def holder(
     name: str, where: object, data_dir: pathlib.Path | None = None, **config: Any
 ) -> AsyncIterator[asyncio.subprocess.Process]:
-    """Run a process that holds the lock `name` in the cluster and in a group: node 3 with `data_dir`, else a client."""
+    """Run a process that holds the lock `name` in the cluster and in a group.
+
+    The process is node 3 if `data_dir` is given, and otherwise a client.
+    """
     arguments = json.dumps([name, where, data_dir and str(data_dir), config])
     process = await asyncio.create_subprocess_exec(
         sys.executable, "-c", HOLDER, arguments, stdout=asyncio.subprocess.PIPE
@@ -66,7 +69,7 @@ async def holder(
 
 @contextlib.asynccontextmanager
 async def nodes_of(members: dict[int, str], ids: list[int], folder: pathlib.Path, **options: Any) -> AsyncIterator[Any]:
-    """Start these nodes. Yield two objects that have locks: the first node, and its copy of a group."""
+    """Start these nodes. Yield two objects that have locks: the first node, and its replica of a group."""
     async with contextlib.AsyncExitStack() as stack:
         nodes = [aioraft.Node(id=id, members=members, data_dir=folder / str(id), **options) for id in ids]
         await asyncio.gather(*map(stack.enter_async_context, nodes))

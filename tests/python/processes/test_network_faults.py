@@ -339,7 +339,7 @@ async def test_connections_that_silently_drop_all_data_are_replaced(nodes: Nodes
             tunnel.forget()
         one, *_ = nodes.running
         assert await one.propose(b"1", timeout=DEADLINE_S) == 1
-        # Only the first of two nodes to notice the silence may log it, because it replaces their connection.
+        # The first of two nodes to notice the silence replaces their connection, so the other may never log it.
         await until(
             lambda: any(nodes.said(number, "it is silent: nothing came for") for number in listening),
             "one to notice it",
@@ -387,7 +387,7 @@ async def test_a_suspended_process_is_reported_as_silent_and_disconnected(tmp_pa
             for node in others:
                 lost = f"connection to node {frozen.number} lost: it is silent"
                 await until(functools.partial(node.said, lost), f"node {node.number} to say so")
-                # The status is published at the end of the round that has logged the line.
+                # The node logs the line first, and updates its status only at the end of that turn of its loop.
                 async with asyncio.timeout(DEADLINE_S):
                     while (peer := await status_of_peer(node, frozen.number))["connected"]:
                         pass
@@ -512,7 +512,7 @@ async def frame(reader: asyncio.StreamReader) -> bytes:
 async def test_a_lost_formation_message_is_sent_again(tmp_path: pathlib.Path) -> None:
     """A proxy drops all that node 1 sends to node 2 after the handshake, and later closes that connection.
 
-    Node 1 must then send its formation message again.
+    Node 1 must then repeat its message about forming the cluster.
     """
     swallowed: list[asyncio.StreamWriter] = []
     passing = asyncio.Event()

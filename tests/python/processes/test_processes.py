@@ -128,7 +128,7 @@ async def test_a_leader_keeps_leading_while_the_application_blocks_its_event_loo
 
         assert (at_first["role"], at_last["role"]) == ("leader", "leader")
         assert at_first["term"] == at_last["term"] == before[leader.number].term
-        # The engine committed and applied entries while Python was blocked.
+        # The engine (the Rust core) committed and applied entries while Python was blocked.
         assert at_last["commit"] >= at_first["commit"] + 1000
         assert at_last["applied"] >= at_first["applied"] + 1000
         assert at_last["python_applied"] == at_first["python_applied"]

@@ -150,7 +150,7 @@ async def test_wrong_arguments(changes: dict[str, Any], expected: str) -> None:
     with pytest.raises(aioraft.ConfigError) as caught:
         aioraft.Node(**(RIGHT | changes), data_dir=None, state_machine=machine)
     assert expected in str(caught.value)
-    aioraft.Node(**RIGHT, data_dir=None, state_machine=machine)  # the failed call has not claimed `machine`
+    aioraft.Node(**RIGHT, data_dir=None, state_machine=machine)  # the failed call has left `machine` free for use
 
 
 async def test_a_named_node_has_no_id_before_it_is_started() -> None:
@@ -298,7 +298,7 @@ async def test_an_unused_id_is_removed_once_a_member_with_the_same_name_votes(
 
 
 async def test_a_member_without_a_name_is_known_by_its_address(tmp_path: pathlib.Path, addresses: list[str]) -> None:
-    """This occurs if a founder loses its disk before the log has its name, or if a cluster switches to names."""
+    """A member has no name if it was started with `id=`, or if it lost its disk before its name was in the log."""
     listed = dict(enumerate(addresses[:3], start=1))
     async with clusters(tmp_path, addresses) as cluster:
         static = [

@@ -24,7 +24,7 @@ CHUNK_BYTES = 256 * 1024
 STALL_MAX_S = 0.010
 GROWTH_MAX_BYTES = 64 * MIB
 ATTEMPTS = 5
-"""Stalls that a busy machine causes can be subtracted only roughly.
+"""How often to measure at most: the measurement can subtract the stalls of a busy machine only roughly.
 
 A stall that aioraft causes recurs in each attempt.
 """

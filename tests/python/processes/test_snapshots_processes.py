@@ -108,7 +108,7 @@ async def kill_and_compact(processes: Snapshotting, late: Process) -> int:
     others = processes.others(late)
     last: int = (await processes.status(others[0]))["last_index"]
     await late.kill()
-    # The log of `late` may extend a little beyond `last`.
+    # The log of `late` may extend a little beyond `last`, so compact well past that index.
     await processes.more(others, 100)
     await processes.compact_beyond(late, last + 100 * IN_FLIGHT)
     return last

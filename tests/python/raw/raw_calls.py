@@ -61,7 +61,7 @@ messages = st.builds(
 )
 progress = st.builds(raw.Progress, small, small)
 readies = st.builds(raw.Ready, number=small, entries=consecutive_entries, messages=st.lists(messages, max_size=1))
-"""Readies that no node has returned, so every node refuses them."""
+"""Made-up `Ready` objects. They do not come from a node's `ready()`, so every node refuses them."""
 
 ARGUMENTS: Final[dict[str, st.SearchStrategy[Any]]] = {
     "acked": st.dictionaries(small, unsigned, max_size=4),
@@ -106,7 +106,7 @@ ARGUMENTS: Final[dict[str, st.SearchStrategy[Any]]] = {
     "vote": st.booleans(),
     "votes": st.dictionaries(small, st.booleans(), max_size=4),
 }
-"""A strategy for each parameter name. A missing name means a new method that this test does not cover yet."""
+"""A strategy for each parameter name. If a new method has a parameter that is not listed, `_methods` fails."""
 
 GIVEN: Final = {"ready", "change of a tracker", "context of entries"}
 """The kinds of arguments that come from earlier calls, and have no strategy in `ARGUMENTS`."""

@@ -54,7 +54,7 @@ def test_the_new_names_in_the_guide_exist() -> None:
 
 
 def test_the_names_that_the_guide_calls_unchanged_exist() -> None:
-    """A row with "the same names" stands for all names that have no row of their own."""
+    """The guide says "the same names" for the names of rraft-py that have no row of their own: they must exist."""
     lines = (ROOT / "docs/raw.md").read_text().partition("## If you come from rraft-py")[2].splitlines()
     rows_of_their_own = [line for line in lines if line.startswith("| ") and "the same names" not in line]
     others = [pattern for line in rows_of_their_own for pattern in spans(line.split("|")[1])]

@@ -115,14 +115,14 @@ def test_an_explicit_joint_configuration_stays_until_it_is_left() -> None:
 
 
 def test_a_node_without_members_refuses_to_become_the_only_voter() -> None:
-    """Otherwise the node would become a second leader."""
+    """Otherwise it would take itself for the whole cluster, elect itself, and become a second leader."""
     node = raw.RawNode(raw.Config(id=2), raw.MemStorage())
     with pytest.raises(raw.ConfChangeError, match="who the members were"):
         node.apply_conf_change(raw.ConfChange(change_type=ADD, node_id=2))
 
 
 def test_the_loop_of_the_documentation_leaves_a_joint_configuration_once() -> None:
-    """The loop uses `advance`, which treats committed entries as applied."""
+    """The loop reports applied entries with `advance` and `advance_apply`. Only one leave entry must be appended."""
     shown: dict[str, Any] = {"__name__": __name__}
     (program,) = blocks("docs/raw.md", "python")
     exec(compile(program, "docs/raw.md", "exec", dont_inherit=True), shown)
@@ -182,7 +182,7 @@ def test_a_joint_commit_takes_both_majorities() -> None:
     config = raw.JointConfig([1, 2, 3], [3, 4, 5])
     assert config.committed_index({1: 9, 2: 9, 3: 5, 4: 4}) == 4
     assert config.committed_index({1: 9, 2: 9}) == 0
-    # With commit groups: the lesser of the index that all groups have and the index that a majority has.
+    # With commit groups (sets of voters, such as data centres), an entry needs a majority and members of two groups.
     three = raw.MajorityConfig([1, 2, 3])
     assert three.committed_index({1: 9, 2: 8, 3: 2}, groups={1: 1, 2: 1, 3: 2}) == 2
 

@@ -56,7 +56,7 @@ def test_a_followers_log_converges_to_the_leaders_log(terms: tuple[int, ...]) ->
     logs = {
         1: [entry(index, term) for index, term in enumerate(LEADER, start=1)],
         2: [entry(index, term) for index, term in enumerate(terms, start=1)],
-        3: [entry(1, 1)],  # its vote is enough
+        3: [entry(1, 1)],  # node 3 votes for node 1, which then has a majority whatever node 2's log is
     }
     cluster = Cluster(3, logs=logs)
     for memory in cluster.memories.values():

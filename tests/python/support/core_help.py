@@ -1,4 +1,7 @@
-"""Helpers for tests of the bridge: cores with an echo driver instead of Raft, scripted state machines, event loops."""
+"""Helpers for tests of the bridge between Python and Rust: cores, scripted state machines, event loops.
+
+A core (`aioraft._core.Core`) is the Rust object behind a `Node`. Here it runs the echo driver, a stand-in for Raft.
+"""
 
 from __future__ import annotations
 

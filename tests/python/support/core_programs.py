@@ -1,4 +1,7 @@
-"""Programs that use `aioraft._core.Core` with the echo driver, and exit without cleaning up; see `programs.py`."""
+"""Programs that use `aioraft._core.Core` with the echo driver, and exit without cleaning up; see `programs.py`.
+
+A core is the Rust object behind a `Node`. The echo driver answers its proposals without Raft.
+"""
 
 from __future__ import annotations
 
@@ -82,7 +85,7 @@ def under_load(kind: str) -> None:
 @PROGRAMS.add
 def loop_stopped_in_between(kind: str) -> None:
     """The loop is neither run to its end nor closed."""
-    warnings.simplefilter("ignore", ResourceWarning)  # the program's own fault
+    warnings.simplefilter("ignore", ResourceWarning)  # the program leaves its loop open on purpose
     loop = LOOPS[kind]()
 
     async def main() -> None:
@@ -104,7 +107,7 @@ def loop_closed_first(kind: str) -> None:
         return core
 
     core = run(kind, main())
-    # Its futures can no longer be resolved, but nothing breaks.
+    # The loop is closed, so the core's futures can no longer be resolved, but nothing breaks.
     assert core.status()["id"] == 1
     kept.extend(core.propose(b"x", None) for _ in range(3))
     kept.append(core.close(0))
@@ -320,7 +323,7 @@ def with_snapshots_under_way(kind: str) -> None:
 
 @PROGRAMS.add
 def loop_stopped_with_snapshots_under_way(kind: str) -> None:
-    warnings.simplefilter("ignore", ResourceWarning)  # the program's own fault
+    warnings.simplefilter("ignore", ResourceWarning)  # the program leaves its loop open on purpose
     loop = LOOPS[kind]()
     loop.run_until_complete(begin_snapshots())
     kept.append(loop)

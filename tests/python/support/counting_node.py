@@ -60,7 +60,7 @@ class Counts(aioraft.StateMachine[int]):
 
 
 class Sequence:
-    """Digests entries in their order, with everything that must be the same on all replicas."""
+    """A hash chain over entries in their order. It covers each field of an entry that all replicas must agree on."""
 
     def __init__(self, length: int = 0, chain: bytes = b"") -> None:
         """Continue a sequence of `length` entries, whose digest is `chain`."""
@@ -201,7 +201,7 @@ class Program:
         return dataclasses.asdict(self._node.status())
 
     async def _commits(self, through: int) -> list[str]:
-        """Read the log from its beginning, entry by entry and in batches; return each sequence's digest."""
+        """Read the log from its beginning twice, entry by entry and in batches; return the digest of each reading."""
         single, batched = Sequence(), Sequence()
         async for entry in self._node.commits(after=0):
             single.add(entry)

@@ -1,6 +1,6 @@
 """A node with the state machine of `examples/durable_sqlite.py`, which tests kill.
 
-Usage: `python durable_node.py FOLDER START PORT`.
+Usage: `python durable_node.py FOLDER START PORT`. START is a label for this run of the program.
 
 It credits accounts "START-0", "START-1" and so on with 1 each, so that a command that is applied twice shows as a
 balance of 2. Each line that it prints is a JSON list: `["holds", position]`, `["applies", index]` for the first entry

@@ -77,7 +77,7 @@ async def until_signalled(node: aioraft.Node[int]) -> None:
             tasks += await work(node)
             await asyncio.gather(
                 *map(asyncio.shield, tasks)
-            )  # so that their calls are in flight when the node is closed
+            )  # `shield` keeps the tasks running, so that their calls are in flight when the node is closed
     finally:
         await asyncio.gather(*tasks)  # each proposing task prints its last outcome
 

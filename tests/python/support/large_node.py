@@ -83,7 +83,7 @@ class LargeReplica(Replica):
         return latencies_s
 
     async def _take(self, watch: bool) -> dict[str, Any]:
-        """Take a snapshot. If `watch` is true, measure the loop's longest stall, without the state machine's time."""
+        """Take a snapshot. With `watch`, measure the loop's longest stall, minus the time spent making chunks."""
         begun = time.perf_counter()
         snapshot = asyncio.ensure_future(self._node.snapshot())
         stall_s = await longest_stall_s(self._large, snapshot) if watch else 0.0

@@ -1,6 +1,6 @@
 """A replica in a web server, which tests end with a signal.
 
-Usage: `python leaving_node.py SERVER LOOP ID MEMBERS DATA_DIR [quick]`.
+Usage: `python leaving_node.py SERVER LOOP ID MEMBERS DATA_DIR [quick]`. `quick` selects a short election timeout.
 """
 
 from __future__ import annotations

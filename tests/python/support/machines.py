@@ -48,7 +48,7 @@ class Kept(Adder):
 
 
 class Stopping(Kept):
-    """Like `Kept`, but `b"0"` stops this copy, as if its disk were full."""
+    """Like `Kept`, but `b"0"` stops the node that applies it, as if its disk were full."""
 
     def apply(self, entry: aioraft.Entry) -> int:
         if entry.data == b"0":

@@ -42,7 +42,7 @@ async def read(make: Callable[[], AsyncIterator[Any]]) -> None:
 
 
 def awaits(node: aioraft.Node[int]) -> dict[str, Call]:
-    """Return the calls that wait on a node without a majority, except `start` and `aclose`."""
+    """Return the calls that keep waiting while the node has no majority, except `start` and `aclose`."""
     return {
         "ready": node.ready,
         "propose": lambda: node.propose(b"1", timeout=None),

@@ -65,8 +65,8 @@ def reserved_addresses(count: int) -> Iterator[dict[int, str]]:
 def reserved_ports(count: int) -> Iterator[int]:
     """Reserve `count` consecutive ports, for programs that derive their ports from a base. Yield the first.
 
-    The ports lie below the system's ephemeral range. Each socket sets SO_REUSEADDR only after `bind`. So a concurrent
-    reservation of the same port fails, but a program can still listen there.
+    The ports lie below the system's ephemeral range. Each socket binds without SO_REUSEADDR, so a concurrent
+    reservation of the same port fails. It sets the option afterwards, so that a program can still listen there.
     """
     with contextlib.ExitStack() as stack:
         while True:
@@ -374,7 +374,7 @@ class Processes:
                 assert name not in counts, f"{name} was said to be committed never, and is applied"
             else:
                 assert fate == UNKNOWN, f"what became of {name}: {fate}"
-        # Only a process that has ended can have applied commands without a reported outcome.
+        # An applied command may lack a reported outcome only if the process that proposed it has ended.
         living = tuple(f"{process.incarnation}." for process in self.all)
         unanswered = [name for name in counts if name not in self.fates and name.startswith(living)]
         assert not unanswered, f"applied, while the process that awaits them was told nothing: {unanswered}"

@@ -101,7 +101,7 @@ def assert_it_ends(module: str | None, name: str, *, runs: int, within_s: float)
 
 
 _parents: dict[tuple[str, str], _Parent] = {}
-"""The parent processes, by module and kind of loop. Each exits when the test run ends and so closes its input."""
+"""The parent processes, by module and kind of loop. When pytest exits, their standard input closes and they exit."""
 
 
 class _Parent:

@@ -35,7 +35,7 @@ class Writer(Program):
         self._skills |= {"write": self._write, "lock": self._lock}
 
     async def _lock(self) -> None:
-        """Take any lock. This frees the locks that the previous process of this node held."""
+        """Take any lock: the first lock command after a restart frees the locks that the node held before."""
         async with self._node.lock("another"):
             pass
 

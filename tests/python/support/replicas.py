@@ -32,7 +32,7 @@ class Replicas:
         return ends[0]
 
     def pass_time(self, seconds: float) -> None:
-        """Apply a time entry, which a leader appends when an alarm is due."""
+        """Apply an entry that only advances the time. A leader appends one when an object's deadline is due."""
         self.apply(b"", after=seconds, kind=TIME)
 
     def restart(self) -> None:

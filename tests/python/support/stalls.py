@@ -14,7 +14,7 @@ from typing import Any, NamedTuple, Protocol
 
 
 class Now(NamedTuple):
-    """A reading of this thread's clocks. Reading takes time, in which the thread may be preempted."""
+    """A reading of this thread's clocks. It has a begin and an end, because the thread may be preempted meanwhile."""
 
     begun_s: float
     ended_s: float

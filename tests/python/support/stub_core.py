@@ -1,4 +1,7 @@
-"""A fake core that a test drives step by step, to reach orders of events that a real cluster shows only by chance."""
+"""A fake of `Core`, the Rust object behind a `Node`.
+
+A test drives it step by step, to reach orders of events that a real cluster shows only by chance.
+"""
 
 from __future__ import annotations
 

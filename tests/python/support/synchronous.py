@@ -65,7 +65,8 @@ def forks_holders(cluster: aioraft.sync.Client) -> None:
                 held.set()
                 threading.Event().wait()
 
-        ThreadPoolExecutor(1).submit(int)  # left open, as many programs do: its thread ends with the process
+        # Many programs never shut down their executors. The idle thread of this one must not block the child's exit.
+        ThreadPoolExecutor(1).submit(int)
         threading.Thread(target=hold, daemon=True).start()
         held.wait()
 

@@ -1,4 +1,4 @@
-"""Web servers in the test's own process, for what `aioraft.aiohttp` and `aioraft.asgi` have in common."""
+"""Web servers in the test's own process, for tests that run with both `aioraft.aiohttp` and `aioraft.asgi`."""
 
 from __future__ import annotations
 

@@ -60,7 +60,8 @@ async def test_all_groups_are_restored_and_replicated_to_new_members(
     assert set(restored) == set(Restored.__annotations__)
     assert (restored["groups"], restored["groups_without_copy"]) == (13, [])
     with reserved_addresses(3) as members:
-        # The new members reuse the ids of the former founders, but must not act as founders of the groups.
+        # Nodes 2 and 3 are new, but have the ids of two founders (initial voters) of the groups. They must join the
+        # restored groups as new members, not as founders.
         async with (
             node_of(1, members, tmp_path / "new-1", Kept()) as first,
             node_of(2, members, tmp_path / "new-2", Kept()) as second,

@@ -25,7 +25,7 @@ from waiting import until
 
 
 async def wait_for_leaders(groups: Iterable[aioraft.Group[Any]]) -> None:
-    """Wait until all these copies know the leader of their group."""
+    """Wait until all these copies know the leader of their group. A copy is one node's replica of a group."""
     found = list(groups)
     await until(lambda: all(copy.status().leader is not None for copy in found), "all groups have leaders")
 
@@ -202,7 +202,7 @@ async def test_locks_of_a_group_are_listed_and_released(raft_cluster: RaftCluste
                 await holding
                 await lobby[1].read_barrier()
             await other.read_barrier()
-            assert len((await as_json(*asked))["locks"]) == 1  # the cluster's own lock of this name
+            assert len((await as_json(*asked))["locks"]) == 1  # the lock "mail" outside any group is still held
         refused = await complaint(*asked, "--group", "rooms/attic", status=Status.REFUSED)
         assert 'knows of no group "attic" of "rooms": `aioraft groups` lists all' in refused
 

@@ -98,7 +98,7 @@ async def test_many_groups_are_counted_by_kind(raft_cluster: RaftCluster, tmp_pa
 
 
 async def test_a_killed_nodes_groups_are_listed(tmp_path: pathlib.Path) -> None:
-    """The creation of a group may be committed before the commit index on the disk covers it."""
+    """After a kill, the commit index on the disk may be below the entry that created a group. The group is listed."""
     program = f"""
 import asyncio, os, aioraft
 from aioraft.objects import Counter
@@ -160,7 +160,7 @@ async def test_a_group_on_another_node_is_shown_as_having_no_copy_here(
     for data_dir in [path.parent for path in tmp_path.rglob("FORMAT")]:
         groups = by_name(looked(data_dir))
         assert set(groups) == {"sums/a", "sums/b"}
-        # A node keeps the log of a copy that has moved away, so select the groups that have no log here.
+        # If a group's replica has moved to another node, its log stays here. So select only the groups without a log.
         for lacking in [name for name, it in groups.items() if it["last_index"] is None]:
             count += 1
             assert re.search(rf"\n +{lacking} .*no copy here\n", f"\n{shown(data_dir)}".replace("groups ", "\n  "))

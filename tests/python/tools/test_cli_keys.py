@@ -139,7 +139,7 @@ async def test_clients_are_shown_with_their_nodes_and_what_they_hold(
             client.lock("backup", note="nightly"),
             client.election("boss", note="nightly"),
         ):
-            await other.read_barrier()  # a node lists only the holders that it has applied
+            await other.read_barrier()  # `other` lists a lock only after it has applied the grant
             printed = (await run.said("clients")).splitlines()
             assert re.split("  +", printed[0]) == [
                 *("client", "node", "comes from", "connected for", "idle for", "holds", "note")

@@ -147,7 +147,7 @@ async def test_the_command_and_all_that_it_has_started_end_when_the_lock_is_lost
 WITHOUT_GUARD = (
     "import aioraft._cli._locks as m, aioraft; m._stand_guard = lambda *_: m.os._exit(0); aioraft._cli.run()"
 )
-"""Runs `aioraft` as if its guard process had been killed too."""
+"""Runs `aioraft` without its guard, the helper process that ends the locked command if `aioraft` is killed."""
 
 
 @pytest.mark.parametrize(
@@ -261,7 +261,7 @@ async def test_the_nodes_see_the_winner_of_elect(raft_cluster: RaftCluster) -> N
 
 
 async def test_an_operator_sees_who_holds_a_lock_and_releases_it(raft_cluster: RaftCluster) -> None:
-    """A node loses only the released lock. A client loses all its locks."""
+    """If the holder is a node, it loses only the released lock. If it is a client, it loses all its locks."""
     ttl = 2.0
 
     async def hold(holder: aioraft.Calls[Any], name: str) -> None:

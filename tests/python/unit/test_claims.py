@@ -1,6 +1,6 @@
 """aioraft.coordination._holders: how long a node treats its claims as held, with a fake clock and a fake core.
 
-Tests rule L1 of docs/internals.md.
+A claim is a lock that a node holds or waits for. Tests rule L1 of docs/internals.md.
 """
 
 from __future__ import annotations
@@ -125,7 +125,7 @@ async def test_a_lease_counts_from_before_it_was_asked_for(clock: Clock) -> None
     assert claim.token == 7
     clock.now += 3.9
     assert not claim.is_lost
-    clock.now += 0.1  # a tenth of the ttl before the lease ends, less the margin for clock drift
+    clock.now += 0.1  # 9 s after the request: the lease is nine tenths of the ttl, less a margin for clock drift
     assert claim.is_lost
     await claim.release()
 
@@ -254,7 +254,7 @@ async def watched(core: TableCore, clock: Clock) -> tuple[Claims, Claim]:
     claims, claim = await held(core)
     clock.now += 4
     claims._check()
-    assert [verb for verb, _ in core.asked] == ["renew"]  # no "wait_lost" yet: short holds do without it
+    assert [verb for verb, _ in core.asked] == ["renew"]  # "wait_lost" is called only after a renewal
     core.answer("renew")
     await settle()
     for _ in range(2):
@@ -301,7 +301,7 @@ async def test_a_grant_that_may_have_lapsed_is_asked_for_again(clock: Clock) -> 
     await settle()
     core.answer("wait_granted", aioraft.LockLostError("it has"))
     await settle()
-    core.answer("release")  # harmless
+    core.answer("release")  # of the lost claim, which is harmless
     core.answer("acquire", 9)
     claim = await acquiring
     assert (claim.number, claim.token) == (2, 9)
@@ -359,7 +359,7 @@ async def test_a_grant_that_later_renewals_have_overtaken_is_asked_for_again(clo
     core.answer("acquire", 6)
     acquiring = acquire(claims)
     await settle()
-    clock.now += 4 * TTL_S  # the answer waits for a backlog of the state machine
+    clock.now += 4 * TTL_S  # the answer to `acquire` is late, as if the state machine had a backlog
     claims._check()
     core.answer("renew")
     await settle()

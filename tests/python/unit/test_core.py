@@ -1,4 +1,7 @@
-"""aioraft._core.Core on the echo driver: arguments, results, backpressure, contexts, logging and garbage collection."""
+"""aioraft._core.Core on the echo driver: arguments, results, backpressure, contexts, logging and garbage collection.
+
+The echo driver has no Raft. With one member, it commits every proposal at once. With several, it never has a majority.
+"""
 
 from __future__ import annotations
 
@@ -231,7 +234,7 @@ async def test_other_tasks_run_while_a_backlog_is_applied() -> None:
     while not backlog.done():
         await asyncio.sleep(0)
         since_tick = 0
-    # uvloop may call a reader twice between two turns of a task.
+    # Entries are applied in a callback of `add_reader`, which uvloop may run twice between two turns of a task.
     assert longest <= 8
     assert core.status()["longest_drain_ns"] > 1_000_000
     await core.close(0)
@@ -654,7 +657,7 @@ def test_a_core_with_calls_in_flight_is_collected_with_its_loop(kind: str) -> No
         core = runner.run(main())
     del runner
     end = time.monotonic() + DEADLINE
-    while core() is not None:  # a thread that was just waking the loop may hold it for a moment
+    while core() is not None:  # a thread that was just waking the loop may keep the core alive for a moment
         assert time.monotonic() < end
         gc.collect()
     if sys.platform == "linux":

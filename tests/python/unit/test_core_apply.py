@@ -1,4 +1,7 @@
-"""aioraft._core.Core on the echo driver: what `apply` and `apply_batch` may do, and how that affects the node."""
+"""aioraft._core.Core: what `apply` and `apply_batch` may do, and how that affects the node.
+
+The core runs on the echo driver, a stand-in for a node that answers proposals without Raft.
+"""
 
 from __future__ import annotations
 
@@ -113,7 +116,7 @@ async def test_an_exception_that_may_differ_between_replicas_stops_the_node(erro
     machine = Scripted(raises(error))
     core = await started(machine)
     assert await core.propose(b"before", None) == b"before"
-    calls = core.propose(b"raise", None), core.propose(b"after", None)  # the first one is sent at once
+    calls = core.propose(b"raise", None), core.propose(b"after", None)  # only the second waits for a batch
     many = core.propose_many([b"after", b"after"], None)
     waits = core.wait_applied(100), core.wait_leadership(core.leadership[0]), core.read_barrier(None)
     await asyncio.wait([*calls, *waits])
@@ -252,7 +255,7 @@ async def test_other_tasks_run_between_two_slow_entries() -> None:
     while not backlog.done():
         await asyncio.sleep(0)
         since_tick = 0
-    assert longest <= 2  # uvloop may call a reader twice between two turns of a task
+    assert longest <= 2  # uvloop may run the core's callback twice between two turns of a task
     await core.close(0)
 
 
@@ -434,7 +437,7 @@ def test_no_entry_is_skipped_if_ctrl_c_comes_between_two_slices() -> None:
 
     def slowly(_: aioraft.Entry) -> None:
         loop.interrupts = len(machine.seen) == 1
-        time.sleep(0.001)  # longer than a slice
+        time.sleep(0.001)  # longer than a slice, the time for which one call of `_drain` may apply entries
 
     async def propose() -> None:
         proposed.append(core.propose_many([b""] * 20, None))

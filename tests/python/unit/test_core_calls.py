@@ -1,4 +1,7 @@
-"""aioraft._core.Core on the echo driver: every call can be cancelled, time out, or be ended by `close`."""
+"""aioraft._core.Core on the echo driver: every call can be cancelled, time out, or be ended by `close`.
+
+The echo driver has no Raft. With one member, it commits every proposal at once. With several, it never has a majority.
+"""
 
 from __future__ import annotations
 

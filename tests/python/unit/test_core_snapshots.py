@@ -1,6 +1,6 @@
 """aioraft._core.Core on the echo driver: what `snapshot` may return and raise, and what `restore` gets and may do.
 
-Tests rule C3 of docs/internals.md.
+The echo driver has no Raft: it commits every proposal at once. Tests rule C3 of docs/internals.md.
 """
 
 from __future__ import annotations
@@ -92,7 +92,7 @@ async def test_every_form_of_snapshot_data_is_restored(form: str, tmp_path: path
 
 @on_every_loop
 async def test_a_snapshot_is_the_state_between_two_entries() -> None:
-    """This holds for a generator too, which is started at once, and while more commands are proposed."""
+    """This holds even if `snapshot` is a generator and more commands are proposed: the core starts it at once."""
     captured: list[list[int]] = []
 
     def state() -> Iterator[bytes]:
@@ -252,7 +252,7 @@ def test_keyboard_interrupt_and_system_exit_propagate(error: BaseException, plac
 
     with asyncio.Runner(loop_factory=LOOPS[kind]) as runner:
         assert refusal(lambda: runner.run(main())) is error
-        # Uvloop keeps a stop request from the interrupted run, even without a core.
+        # After an interrupted run, uvloop stops the next run early, with or without aioraft. This run absorbs that.
         with contextlib.suppress(RuntimeError):
             runner.run(asyncio.sleep(0.001))
         runner.run(close())

@@ -564,7 +564,7 @@ async def test_a_client_that_closes_while_a_cancelled_get_takes_an_item_gives_it
 
 
 class Books(aioraft.Replicated):
-    """Has a private field. The application may choose any name for it."""
+    """Has a private field. Whatever its name, a closing node must not take it for one of aioraft's own."""
 
     _returning: list[str]
 
@@ -768,7 +768,7 @@ def test_an_item_that_fails_too_often_is_set_aside() -> None:
 
 
 def test_version_1_of_the_queue_commands_behaves_as_before(caplog: pytest.LogCaptureFixture) -> None:
-    """Commands in the former build's log, and from its clients, have the same results as in that build."""
+    """Commands of version 1, from an older release's log or clients, have the same results as in that release."""
     replicas = alone(lambda: Queue[str](maxsize=1, attempts=1))
 
     def former(command: str, *arguments: object) -> Any:

@@ -214,7 +214,7 @@ def test_an_int_assigned_to_a_float_field_becomes_a_float() -> None:
     assert replicas.apply(Careless.show.encode("it", 1)) == "1.0"
     replicas.apply(Careless.take.encode("it", 7))
     replicas.restart()
-    assert replicas.apply(Careless.show.encode("it", 2)) == "3.0"  # an int would have made it 3 on one of them
+    assert replicas.apply(Careless.show.encode("it", 2)) == "3.0"  # a replica that kept the int would say "3"
 
 
 def test_a_state_that_no_node_could_restore_makes_no_snapshot() -> None:
@@ -339,7 +339,8 @@ def test_a_command_that_nests_too_deeply_stops_no_node(levels: int) -> None:
 
 
 def test_a_stack_overflow_in_a_command_is_no_result() -> None:
-    with pytest.raises(RecursionError):  # other nodes may have had more stack left
+    # Other nodes may have more stack left and succeed, so the error must not become the command's result.
+    with pytest.raises(RecursionError):
         alone(Nested).apply(Nested.use_up_the_stack.encode("it"))
 
 
@@ -412,7 +413,7 @@ class Stock(aioraft.Replicated):
 
 
 class LargeStock(aioraft.Replicated):
-    """A later build of `Stock`, whose dictionary has grown."""
+    """A later build of `Stock`, whose dict has become a `Table`."""
 
     items: Table[str, int]
 
@@ -476,7 +477,7 @@ def test_an_object_with_two_names_is_restored_once(names_before: str) -> None:
 
 def test_an_object_with_a_second_name_keeps_the_initial_values_of_the_first() -> None:
     old, replayed, restored = Store(), Store(), Store()
-    replayed.count = restored.count = 2  # another default
+    replayed.count = restored.count = 2  # as if a later build had another default
     machines = [Objects({"a": old}), *(Objects(dict.fromkeys("ab", store)) for store in (replayed, restored))]
     notes = [machine._known_commands.note(1, asks=False) for machine in machines[:2]]
     for machine in machines[:2]:

@@ -188,7 +188,8 @@ def test_a_wake_that_changes_does_so_at_the_same_entry_everywhere() -> None:
         replicas.pass_time(1)
         return [machine.targets["it"].total for machine in replicas.machines]  # type: ignore[attr-defined]
 
-    assert tick() == [1, 1]  # one of them is upgraded
+    assert tick() == [1, 1]
+    # Upgrade the first replica, which still runs `Ticking`.
     upgraded = replicas.make()
     upgraded.restore(iter(snapshot(replicas.machines[0])))
     replicas.machines[0] = upgraded

@@ -49,7 +49,7 @@ def test_exceptions_that_every_client_knows(error: Exception) -> None:
     ("error", "name"),
     [
         (Unspeakable(), "Unspeakable"),
-        (TimeoutError("at the node"), "builtins.TimeoutError"),  # raised at a client, an OSError would end it
+        (TimeoutError("at the node"), "builtins.TimeoutError"),  # an OSError would look like the client's own
         (RecursionError(), "builtins.RecursionError"),
         (aioraft.ReadTimeoutError("m"), "aioraft._errors.ReadTimeoutError"),
         (ExceptionGroup("all", [ValueError("no")]), "builtins.ExceptionGroup"),

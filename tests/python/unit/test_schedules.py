@@ -39,7 +39,7 @@ def test_newest_returns_the_latest_due_tick() -> None:
         for waited_s, expected_s in ((0, 300), (299.9, 300), (300, 300), (599, 300), (600, 600), (100_000, 99_900)):
             now = last + round(waited_s * 1e9)
             assert schedule.newest(last, now) == last + expected_s * 10**9, waited_s
-        assert schedule.newest(last, minute) == schedule.after(last)  # the next node's clock is behind
+        assert schedule.newest(last, minute) == schedule.after(last)  # `now` is before `last`: a slow clock
 
 
 def test_cron_says_what_is_wrong(monkeypatch: pytest.MonkeyPatch) -> None:

@@ -110,7 +110,7 @@ async def test_a_stopped_node_reports_the_outcome_of_each_call() -> None:
         ends = await asyncio.gather(*calls, return_exceptions=True)
         assert [type(end) for end in ends] == [aioraft.FatalError] * 3
         outcomes = [getattr(end, "outcome", "-") for end in ends]
-        # The first call was in flight, the second waited for room in the queue, and the third was no proposal.
+        # The first call was in flight, the second waited for room in the queue, and the third was only a read.
         assert outcomes == [aioraft.Outcome.UNKNOWN, aioraft.Outcome.NOT_COMMITTED, None]
         with pytest.raises(aioraft.FatalError) as late:
             await one.propose(b"3")

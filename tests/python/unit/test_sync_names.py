@@ -31,7 +31,7 @@ PAIRS: dict[type, type] = {
     coordination.Tick: aioraft.sync.Tick,
 }
 OTHERWISE = {"aclose": "close", "objects": "object", "__aenter__": "__enter__", "__anext__": "__next__"}
-"""Names that differ in `aioraft.sync`. `object` replaces `objects`, whose values only an event loop can use."""
+"""Names that differ in `aioraft.sync`. It has `object` instead of `objects`, whose values need an event loop."""
 
 
 def names(kind: type) -> set[str]:

@@ -55,7 +55,7 @@ function show() {
   for (const plot of plots) plot.update(data, marks);
   const origin = shown.reporters.length ? `As reported by ${shown.names.all(shown.reporters)} at ${clock(now_s())}.` : "";
   text(byId("sources"), `aioraft ${shown.version}. ${origin}`);
-  byId("figures").hidden = false; // all at once, so that nothing moves down later
+  byId("figures").hidden = false; // show them only when all are filled, so that the layout does not jump
 }
 
 // Returns a cell with the node's name and id, or only the id if it has no name.
@@ -114,7 +114,8 @@ function showLocks({ locks: listed, clients, names }) {
 
   const holding = new Map();
   for (const lock of locks.filter(({ holder }) => isClient(holder))) {
-    const id = lock.holder_text ?? lock.holder; // the number is rounded, and older nodes send no text
+    // JavaScript rounds the 64-bit number `holder`, so the text is preferred. Older nodes send only the number.
+    const id = lock.holder_text ?? lock.holder;
     if (!holding.has(id)) holding.set(id, { note: lock.note, names: [] });
     holding.get(id).names.push(lock.name);
   }

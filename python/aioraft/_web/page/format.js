@@ -1,4 +1,4 @@
-// Formats numbers and times for people: the same width for the same kind, and no meaningless digits.
+// Formats numbers and times for people. Values of one kind have a similar width, and no meaningless digits.
 
 const grouped = new Intl.NumberFormat("en", { maximumFractionDigits: 0 });
 

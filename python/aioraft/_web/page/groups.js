@@ -1,5 +1,5 @@
 // The groups of the cluster. There may be thousands, so the page requests only the first hundred. It asks one node, or
-// all nodes if some groups have no copy on that one.
+// all nodes if some groups have no replica on that node.
 
 import { choose } from "./choices.js";
 import { bytes, count } from "./format.js";
@@ -22,7 +22,8 @@ export class Groups {
     setInterval(() => { if (!document.hidden) this.refresh(); }, REFRESH_MS);
   }
 
-  // `counts` are those of a node's status; a client and older nodes have none. Without groups there is no table.
+  // `counts` are the group counts in a node's status; a client and older nodes have none. Without groups there is no
+  // table.
   show(counts, names) {
     const wasHidden = this.section.hidden;
     this.section.hidden = !counts?.known;
@@ -61,7 +62,7 @@ export class Groups {
   }
 }
 
-// Merges the nodes' answers. For each group it prefers a node with a copy: only such a node has the group's figures.
+// Merges the nodes' answers. For each group it prefers a node with a replica: only such a node has the group's figures.
 function mergeAnswers(answers, sortField) {
   const rows = new Map();
   for (const group of answers.flatMap(({ groups }) => groups)) {

@@ -1,5 +1,5 @@
-// Who holds locks. The nodes always send the first hundred. If there are more, or the user searches, the page asks
-// one of the nodes.
+// The dashboard's list of held locks. The nodes' event streams always contain the first hundred. If there are more, or
+// the user searches, the page requests the list from one of the nodes.
 
 const LISTED_MAX = 100;
 const REFRESH_MS = 3000;

@@ -23,7 +23,7 @@ export class Plot {
     new ResizeObserver(() => this.draw()).observe(parent);
   }
 
-  // `marks` are {at, name}, the newest first.
+  // `marks` are events to draw as named vertical lines: {at, name}, the newest first.
   update(data, marks) {
     Object.assign(this, { data, marks });
     this.draw();

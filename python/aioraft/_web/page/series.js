@@ -9,7 +9,7 @@ const CLIENT_WINDOW_S = 5; // a client learns the commit index only now and then
 // Returns {span_s, until_s, points}. Each of `points` is {at, rate, p50, p99}; null means not known.
 export function series(received, span_s, until_s) {
   const width_s = Math.max(1, span_s / POINTS);
-  // Each point is at a round time, so it keeps its values while it moves to the left.
+  // Points are at multiples of `width_s`, so a point keeps its values while the plot scrolls to the left.
   const last = Math.floor(until_s / width_s);
   const first = last - Math.floor(span_s / width_s);
   const nodes = [...received.values()].map(({ samples }) => samples);
@@ -48,7 +48,7 @@ function commitAt(samples, at) {
 function latencies(nodes, bounds_s, first, last, width_s) {
   const counts = Array.from({ length: last - first + 1 }, () => new Array(bounds_s.length + 1).fill(0));
   for (const sample of nodes.flat()) {
-    // A sample covers the second before it. If the points are one second apart, it counts for two of them.
+    // A sample covers the second before it. If the points are one second apart, it is added to two adjacent points.
     const begin = Math.ceil(sample.at / width_s) - first;
     for (let place = begin; place <= begin + (width_s > 1 ? 0 : 1); place += 1) {
       sample.latencies.forEach((count, bucket) => { if (counts[place]) counts[place][bucket] += count; });

@@ -11,7 +11,8 @@ const ENDED = ["closed", "stopped"];
 // The time of this browser's clock, to which the times of all nodes are converted.
 export const now_s = () => Date.now() / 1000;
 
-// The URL of a member's dashboard: `admin` in its metadata, or the path of this one at its HTTP address.
+// The URL of a member's dashboard: `admin` in its metadata, or else `http` in its metadata followed by `mount`, the
+// path of this dashboard.
 export function pageOf({ metadata: { admin, http } }, mount) {
   const [url, path] = admin ? [admin, "/"] : [http, mount];
   return /^https?:\/\//.test(url) ? url.replace(/\/+$/, "") + path : null;
@@ -26,7 +27,7 @@ export class Streams {
     this.received = new Map(); // by node: its last state, when it came, and its samples, oldest first
     this.open("");
     // A browser opens at most six connections to one address, for all its tabs. So a hidden page keeps none open, and
-    // only asks for the status now and then, for its title.
+    // only asks for the status now and then, to keep the tab's title up to date.
     document.addEventListener("visibilitychange", () => {
       for (const stream of this.streams.values()) {
         stream.end();
@@ -37,7 +38,8 @@ export class Streams {
 
   // The state of a node, or null if it does not answer.
   live(id) {
-    // A URL may reach another node than before, behind a load balancer, or a process whose node has not started yet.
+    // Look at which node each stream delivers now. Behind a load balancer, a URL may reach another node than before. It
+    // may also reach a process whose node has not started yet.
     const isSent = [...this.streams.values()].some(({ liveId }) => liveId === id);
     return (isSent && this.received.get(id)?.state) || null;
   }
@@ -166,8 +168,8 @@ export class Streams {
 
 export const hasEnded = ({ node }) => ENDED.includes(node.role);
 
-// Returns what a node knows of the others, with null for what it cannot know: a client is connected to one node only, and
-// does not know who votes; a closed node is connected to none.
+// Returns what a node knows of the others, with null for what it cannot know: a client is connected to one node only,
+// and does not know who votes; a closed node is connected to none.
 function peersOf({ role, peers }) {
   if (role === "client") return peers.map((peer) => ({ ...peer, votes: null, connected: peer.connected || null }));
   return ENDED.includes(role) ? peers.map((peer) => ({ ...peer, connected: null })) : peers;

@@ -16,7 +16,7 @@ export function verdict(cluster, members) {
 function withoutLiveNodes({ streams }) {
   const all = [...streams.values()];
   const last = "The data below is the nodes' last report.";
-  // A web server often starts before its node.
+  // A process often starts its web server before its node, so it may answer although it has no node to report on.
   if (all.some(({ isUp }) => isUp)) {
     return { kind: "bad", headline: "No node has started", detail: `A process answers, but its node is still starting. ${last}` };
   }
@@ -127,8 +127,8 @@ function votersOf(members) {
   return { voters, quorum: Math.floor(voters.length / 2) + 1 };
 }
 
-// Whether a member follows the leader, so that its vote counts. The leader may be cut off from a node that this page
-// can reach.
+// Whether a member follows the leader, so that its vote counts. It is not enough that the member answers this page:
+// the leader may still be cut off from it.
 function follows(id, { streams, leader, lead, reporter }) {
   const own = streams.live(id)?.node;
   if (own && own.leader !== leader) return false;

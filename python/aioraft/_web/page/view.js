@@ -6,7 +6,7 @@ import { hasEnded } from "./streams.js";
 import { verdict } from "./verdict.js";
 
 const DEFAULT_CLUSTER_NAME = "default"; // the name of a cluster by default
-const LAG_OF_A_BUSY_NODE = 5000; // entries; at tens of thousands of proposals a second, so many are in flight
+const LAG_OF_A_BUSY_NODE = 5000; // entries; at tens of thousands of proposals a second, this many are in flight
 
 export function view(streams) {
   const states = [...streams.received.values()].map(({ state }) => state);
@@ -14,7 +14,7 @@ export function view(streams) {
   const known = live.length ? live : states;
   if (!known.length) return null;
 
-  // The newest term counts: a node that is cut off may still know the former leader.
+  // The newest term counts: a node that is cut off may still report the former leader.
   const newest = known.reduce((one, other) => (recency(other) > recency(one) ? other : one));
   const leader = newest.node.leader ?? null;
   const elected = leader == null ? null : streams.live(leader);
@@ -117,7 +117,7 @@ function asReported(peer, reporter, { live, names }) {
 }
 
 // Merges the nodes' lists of leaders: each node remembers only those since its own start. Each leader gets `until`, the
-// time at which the last node lost it as its leader: Infinity if it still leads, null if that is not known.
+// latest time at which any node still took it for the leader: Infinity if it still leads, null if that is not known.
 function leaderships(known, streams) {
   const terms = new Map();
   for (const { node, leaderships: reported } of known) {

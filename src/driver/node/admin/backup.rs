@@ -9,8 +9,9 @@ use crate::engine::{GroupId, Reader, Token, FIRST_GROUP};
 use crate::storage::snapshot::{SnapshotFile, SnapshotName};
 use crate::transport::admin::messages::{Answer, GroupBackup, GroupFile, GroupPiece, Problem, ProblemKind};
 
-/// How many snapshots of other groups stay open for each connection. A tool requests only a few snapshots in advance,
-/// and requests no more while it downloads a large one. So the file that it is reading is never closed.
+/// How many snapshots stay open for each connection, besides that of the first group (the cluster's own log). The
+/// oldest is closed first. A tool requests only a few snapshots in advance, and requests no more while it downloads a
+/// large one. So the file that it is reading is never closed.
 const GROUP_FILES_MAX: usize = 16;
 
 /// Tools that are taking a backup.
@@ -70,7 +71,7 @@ impl Driver {
         self.request_backup(caller, FIRST_GROUP, is_stale, deadline_ns);
     }
 
-    /// Begins a backup of another group, unless this node has no copy of it.
+    /// Begins a backup of another group, unless this node has no copy (replica) of it.
     pub(super) fn back_up_group(&mut self, caller: Caller, request: &GroupBackup, deadline_ns: u64) {
         let GroupBackup { group, is_stale } = *request;
         match self.check_copy(group) {
@@ -92,7 +93,8 @@ impl Driver {
                 "no program uses it on node {me}: try again if the node is starting, or call groups({:?}, ...) there",
                 info.kind
             )),
-            // The id of a group is the index of the entry that has created it (rule G1).
+            // The id of a group is the index of the entry that has created it (rule G1). If this node has applied that
+            // entry and has no such group, the group was removed.
             None if group <= engine.applied() => Ok(false),
             None => refused(format!("node {me} is behind, and does not know the group yet: try again")),
         }
@@ -119,7 +121,8 @@ impl Driver {
         };
         let Some(engine) = self.node.engine_of(group) else { return self.end_backups_of(group) };
         engine.handle_snapshot_call_from(token, index, deadline_ns);
-        // If there is such a snapshot already, the engine has answered at once. The next round takes the answer.
+        // If there is such a snapshot already, the engine has answered at once. Wake the driver's main loop, so that
+        // its next pass takes the answer.
         self.wake.notify_one();
     }
 

@@ -1,4 +1,4 @@
-//! Answers requests for groups besides the first one.
+//! Answers admin requests about Raft groups other than the cluster's own, which is called the first group.
 
 use super::{Caller, Driver};
 use crate::engine::{GroupId, FIRST_GROUP};
@@ -29,7 +29,7 @@ impl Driver {
         }
     }
 
-    /// Returns the id of a group of which this node has a copy.
+    /// Returns the id of a group of which this node has a replica.
     fn find_group(&self, InGroup { kind, name, .. }: &InGroup) -> Result<GroupId, Problem> {
         let me = self.id;
         let table = self.node.replica.engine.groups();

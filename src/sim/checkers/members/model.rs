@@ -39,7 +39,8 @@ impl EntryEffect {
     fn of_command(bytes: &[u8], single_changes: Vec<(NodeId, ConfChangeType)>) -> Self {
         match decode(bytes) {
             Err(_) => Self::Nothing,
-            // The leader appends such an entry only to advance replicated time.
+            // The leader appends such an entry only to advance replicated time, the clock that the entries' timestamps
+            // form.
             Ok(header) if header.kind == CommandKind::Note && header.number == 0 => Self::Nothing,
             Ok(header) if header.kind != CommandKind::Membership => Self::Command(header),
             Ok(header) => {
@@ -83,7 +84,7 @@ impl ModelMembers {
         Self { voters: members.keys().copied().collect(), members, incarnation, version, ..Default::default() }
     }
 
-    /// The members after a recovery.
+    /// The members after a recovery, in which an operator restarts the cluster from one surviving node.
     pub fn recovered(membership: &Membership) -> Self {
         let retired = membership.retired.intervals().iter().flat_map(|(first, last)| *first..=*last).collect();
         Self { retired, ..Self::founded(membership) }
@@ -264,7 +265,7 @@ impl Draft {
             }
             // Only a recovery writes this, and the model is rebuilt after a recovery.
             Change::Recover(_) => return None,
-            // These changes never occur in the first group.
+            // These changes never occur in the first group (the cluster's own), which this model follows.
             Change::Withdraw(_) | Change::PlacementVersion(_) => return None,
         }
         Some(())
@@ -290,7 +291,8 @@ impl Draft {
     }
 }
 
-/// The sequence numbers of a node that were applied, and the lowest one that it still waits for.
+/// The sequence numbers of a node's applied commands, and the lowest number that the node still waits for (`floor`).
+/// `start` identifies one run of the node, by its boot number and a random nonce.
 #[derive(Debug)]
 struct ModelSession {
     start: (u64, u64),

@@ -1,4 +1,4 @@
-//! The end of a backup with groups: the names of its snapshot files, in their order.
+//! The list at the end of a backup that has several Raft groups: the names of its snapshot files, in their order.
 //!
 //! The list is a Protobuf message, followed by its length (8 bytes) and the CRC-32 of both (4 bytes), little-endian. So
 //! a reader finds it from the end of the file, and notices if the file is truncated.
@@ -16,12 +16,12 @@ const FOOTER_LEN: usize = 12;
 /// The maximum length of the message. With as many groups as a cluster can have, it needs less than a tenth of this.
 const MESSAGE_BYTES_MAX: u64 = 8 << 20;
 
-/// Groups that are in the first group's table of groups, but have no snapshot in the backup.
+/// Groups that have no snapshot in the backup, although the first group (the log of `Node` itself) lists them.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct MissingGroups {
     /// Groups that were removed while the backup was made.
     pub removed: Vec<GroupId>,
-    /// Groups of which no node could send a copy. In a backup of only the first group: all other groups.
+    /// Groups of which no node could send a snapshot. In a backup of only the first group: all other groups.
     pub without_copy: Vec<GroupId>,
 }
 
@@ -34,7 +34,8 @@ impl MissingGroups {
 
 #[derive(Clone, PartialEq, Message)]
 pub(super) struct BackupContents {
-    /// The format version of the first snapshot file. In that file's head, the backup's version has replaced it.
+    /// The original format version of the first snapshot file. It is kept here because the backup overwrites it in that
+    /// file's header with `BACKUP_VERSION`.
     #[prost(uint32, tag = "1")]
     pub format: u32,
     #[prost(message, repeated, tag = "2")]

@@ -18,7 +18,7 @@ use crate::storage::StorageError;
 /// An open backup, whose snapshot files were all checked.
 #[derive(Debug)]
 pub struct Backup {
-    /// The first group's snapshot.
+    /// The snapshot of the first group: the Raft group of which every node has a replica.
     pub first: Arc<dyn SnapshotFile>,
     /// The groups that the backup lists as missing. Empty if the backup is just the first group's snapshot file.
     pub missing: MissingGroups,

@@ -14,7 +14,8 @@ pub(super) struct Section {
     pub start: u64,
     /// Its length; `u64::MAX` while it is being written.
     pub bytes: u64,
-    /// Bytes that reads return in place of the section's first bytes: the original head of the first snapshot file.
+    /// Bytes that reads return in place of the section's first bytes. A backup with groups changes the format
+    /// version in the head of its first snapshot file, so that file's section has the original head here.
     pub original_head: Vec<u8>,
 }
 
@@ -47,7 +48,7 @@ impl Blob for Section {
         self.file.write_at(bytes, self.start.saturating_add(offset))
     }
 
-    /// Unsupported: only a receiver that resumes a file truncates it, and a backup is never resumed.
+    /// Unsupported: a file is truncated only to resume an interrupted download, and a backup is never resumed.
     fn truncate(&self, _: u64) -> io::Result<()> {
         Err(io::ErrorKind::Unsupported.into())
     }

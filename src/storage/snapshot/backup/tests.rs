@@ -149,7 +149,7 @@ fn a_second_concurrent_backup_to_one_path_is_refused() {
     let (dir, first) = (tempfile::tempdir().unwrap(), snapshot());
     let file = dir.path().join("monday");
     let mut writer = BackupWriter::begin(&file).unwrap();
-    let Err(error) = BackupWriter::begin(&file) else { panic!("it is let in") };
+    let Err(error) = BackupWriter::begin(&file) else { panic!("the second backup was not refused") };
     assert!(error.to_string().contains("another backup is being written"), "{error}");
     add(&mut writer, &first);
     writer.finish(MissingGroups::default()).unwrap();

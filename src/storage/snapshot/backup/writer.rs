@@ -1,4 +1,5 @@
-//! Writes a backup.
+//! Writes a backup: one file with the snapshot of the first group (the cluster's own log), followed by the snapshots of
+//! the other Raft groups, if there are any.
 
 use std::fs::{self, File};
 use std::io;
@@ -67,8 +68,8 @@ impl BackupWriter {
         Ok(FileWriter { backup: self, receiver })
     }
 
-    /// Completes the backup. It is durable and at its path when this returns. Without groups, it is the unchanged file
-    /// of the first group's snapshot.
+    /// Completes the backup. It is durable and at its path when this returns. If the cluster has no other groups, the
+    /// backup is identical to the first group's snapshot file.
     ///
     /// # Errors
     /// The file cannot be written.

@@ -40,7 +40,7 @@ fn assert_detected(name: &SnapshotName, bytes: &[u8], written: &[Vec<u8>]) {
                     (got, expected) => panic!("{got:?} was read, not {expected:?}"),
                 }
             }
-            assert!(all.next().is_none(), "it goes on behind the damage");
+            assert!(all.next().is_none(), "the iterator must end after the error");
         }
     }
 }
@@ -136,7 +136,8 @@ fn swapped_pieces_are_detected() {
     }
 }
 
-/// This would fail if the checksums followed the data that they cover.
+/// This would fail if the checksums followed the data that they cover: a CRC-32 over data followed by their own CRC-32
+/// does not depend on the data.
 #[test]
 fn the_checksum_of_the_file_depends_on_all_of_it() {
     let store = in_memory();

@@ -12,7 +12,8 @@ use crate::storage::snapshot::folder::Folder;
 /// Long enough for several writes to the file.
 const LENGTHS: [usize; 4] = [257 << 10, 0, 256 << 10, 10];
 
-/// A directory with an older snapshot, and that snapshot's name. The tests treat it as the one that the log names.
+/// A directory with an older snapshot, and that snapshot's name. It stands for the snapshot that the node's log refers
+/// to, which must never be lost.
 fn folder_with_snapshot() -> (FaultyFolder, SnapshotName) {
     let folder = FaultyFolder::default();
     let name = *write(&FolderStore::new(folder.clone()), &head(3, SnapshotForm::Chunks), &chunks(&[50])).name();
@@ -43,7 +44,8 @@ fn check_complete_files(folder: &FaultyFolder, older: &SnapshotName) -> usize {
     names.map(|name| read(&store.open(&name).unwrap()).len()).filter(|chunks| *chunks == LENGTHS.len()).count()
 }
 
-/// Runs `f` with a crash at each of its steps. Checks the files that a kill and several power losses leave.
+/// Runs `f` with a crash at each of its steps (file operations). Checks the files that remain if the crash was a kill
+/// of the process, and if it was a power loss, with several random outcomes.
 fn crash_at_each_step(
     f: impl Fn(&FolderStore) -> Result<(), StorageError>,
     check: impl Fn(&FaultyFolder, &SnapshotName, bool, &str),
@@ -94,11 +96,11 @@ fn d1_receiving_can_resume_after_a_crash_at_any_step() {
             let complete = check_complete_files(left, older);
             assert!(complete == 1 || !is_finished, "{case}: it was durable, and is gone");
             let store = FolderStore::new(left.clone());
-            // A partly received file is kept while its index is the highest.
+            // `retain` keeps a partly received file as long as no other snapshot has a higher index.
             store.retain(&[*older]).unwrap();
             resumed.set(resumed.get() + u64::from(store.receive(&name).unwrap().offset() > 0));
             try_receive(&store, &name, &bytes).unwrap();
-            // The receiver syncs the existing file again.
+            // The file now survives a power loss. If the crash had left it complete, the receiver has synced it again.
             let left = left.after_crash(true, &mut Rng::with_seed(1));
             assert!(bytes_of(&FolderStore::new(left).open(&name).unwrap()) == bytes, "{case}");
         },
@@ -117,7 +119,7 @@ fn fail_at_each_step(
             folder.inject_fault(step, Fault::Error(kind));
             match f(&FolderStore::new(folder.clone())) {
                 Ok(()) if !folder.has_fault_fired() => return assert!(step > 5),
-                Ok(()) => panic!("step {step}: a failure was passed over"),
+                Ok(()) => panic!("step {step}: a disk error was ignored"),
                 Err(StorageError::SnapshotDiskFull { path, .. }) if kind == ErrorKind::StorageFull => {
                     assert!(path.to_string_lossy().contains("rough/0000"), "{}", path.display());
                 }
@@ -139,7 +141,7 @@ fn a_failure_at_any_step_of_writing_damages_nothing_and_a_retry_succeeds() {
         |store| try_write(store, &new_head).map(drop),
         |folder, older, step| {
             let parts = folder.names().iter().filter(|name| name.ends_with(".part")).count();
-            assert_eq!(parts, 0, "step {step}: the room is not given back");
+            assert_eq!(parts, 0, "step {step}: the partial file was not removed");
             let store = FolderStore::new(folder.clone());
             let name = try_write(&store, &new_head).unwrap();
             // A finished snapshot is durable, even after earlier errors.
@@ -188,11 +190,11 @@ fn after_a_failed_step_a_file_is_never_finished() {
         folder.inject_fault(step - 1, Fault::Error(ErrorKind::Other));
         bytes.chunks(50_000).for_each(|slice| drop(receiver.write(slice)));
         assert!(receiver.finish().is_err(), "step {step}");
-        assert_eq!(folder.names().len(), 1, "step {step}: what may not be on the disk was kept");
+        assert_eq!(folder.names().len(), 1, "step {step}: the file was kept, but may lack data");
     }
 }
 
-/// The file must stay, because the log may already name a snapshot with the same content.
+/// The file must stay. Snapshots with the same content have the same file name, so the log may already refer to it.
 #[test]
 fn a_failure_after_the_rename_leaves_the_file() {
     let (folder, older) = folder_with_snapshot();
@@ -222,7 +224,7 @@ fn retain_removes_the_other_files_if_one_cannot_be_removed() {
     assert_eq!(folder.names().len(), 1);
 }
 
-/// Without the check, each attempt would fill the disk, and the log needs it too.
+/// The receiver checks the free space first. Otherwise each attempt would fill the disk, which the log needs too.
 #[test]
 fn a_snapshot_that_does_not_fit_on_the_disk_is_not_begun() {
     let (folder, older) = folder_with_snapshot();

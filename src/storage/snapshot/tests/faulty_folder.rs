@@ -1,4 +1,5 @@
-//! A directory on a simulated disk that fails, or loses its power, at a chosen step.
+//! A directory on a simulated disk that fails, or loses its power, at a chosen step. A step is one operation that
+//! changes or syncs a file or the directory.
 
 use std::collections::BTreeMap;
 use std::ffi::OsString;
@@ -103,8 +104,8 @@ impl FaultyFolder {
         self.0.lock().names.keys().cloned().collect()
     }
 
-    /// The directory that the next start finds: complete after a kill; after power loss, all that was synced and some
-    /// of the rest.
+    /// The directory that a restarted process finds. After a kill it has all that was written. After a power loss it
+    /// has all that was synced, and some of the rest.
     pub fn after_crash(&self, power_fails: bool, rng: &mut Rng) -> Self {
         let state = self.0.lock();
         let mut names = state.names.clone();
@@ -163,7 +164,7 @@ impl State {
 
     fn change(&mut self, change: Change) -> io::Result<()> {
         if !self.step()? {
-            // The last step may have been carried out.
+            // A change that a crash interrupts may or may not take effect. The step's number decides.
             if self.steps % 2 == 0 {
                 change.apply(&mut self.names);
                 self.unsynced.push(change);
