@@ -17,9 +17,10 @@ use crate::driver::options::JoinOptions;
 use crate::driver::persister::{batch_tasks, PersistReport};
 use crate::driver::start::{resume, Resumed};
 use crate::driver::{Listen, NodeOptions};
+use crate::engine::formation::FormationStage;
 use crate::engine::{Origin, BOOTSTRAP, FIRST_GROUP};
 use crate::node::gate::Gate;
-use crate::node::identity::{self, StartNonces};
+use crate::node::identity::{self, NodeRecord, StartNonces};
 use crate::node::AdminFrom;
 use crate::node::{Node, NodeSettings, Replica};
 use crate::port::results::Results;
@@ -76,8 +77,14 @@ impl World {
     fn resume(&mut self, pid: ProcessId, wrong_list: Option<BTreeMap<u64, String>>) -> Result<Box<Process>, String> {
         let (machine, id) = (pid.machine, self.machines[pid.machine].node);
         let kept = self.machines[machine].storage.saved_state.clone();
-        let listed = wrong_list.unwrap_or_else(|| self.machines[machine].launch.listed.clone());
         let mut opened = self.machines[machine].storage.disk.open().map_err(|error| error.to_string())?;
+        let launch = &mut self.machines[machine].launch;
+        let more_members = std::mem::take(&mut launch.listed_if_formed);
+        let record = opened.node_records.get(identity::KEY).and_then(|record| NodeRecord::read(record).ok());
+        if record.is_some_and(|record| matches!(record.stage, FormationStage::Formed(_))) {
+            launch.listed = more_members.into_iter().chain(std::mem::take(&mut launch.listed)).collect();
+        }
+        let listed = wrong_list.unwrap_or_else(|| launch.listed.clone());
         opened.snapshots = self.machines[machine].storage.snapshots.clone();
         let mut nonces = StartNonces { identity: self.rng.u128(..), nonce: self.rng.u64(..), seed: self.rng.u64(..) };
         // An existing data directory keeps its identity.

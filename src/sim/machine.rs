@@ -77,6 +77,8 @@ impl MachineStorage {
 pub struct Launch {
     /// The list of members.
     pub listed: BTreeMap<NodeId, String>,
+    /// Members that the operator adds to `listed` at the next start, if the data directory's cluster is formed by then.
+    pub listed_if_formed: BTreeMap<NodeId, String>,
     /// A wrong list of members, for the next start only.
     pub wrong_members: Option<BTreeMap<NodeId, String>>,
     /// If the node joins by name: that name, and the identity of the new data directory.
@@ -101,7 +103,13 @@ impl Machine {
             start_count: 0,
             starts_at: None,
             faults: MachineFaults::default(),
-            launch: Launch { listed: BTreeMap::new(), wrong_members: None, joins: None, port: PORT },
+            launch: Launch {
+                listed: BTreeMap::new(),
+                listed_if_formed: BTreeMap::new(),
+                wrong_members: None,
+                joins: None,
+                port: PORT,
+            },
             should_run: true,
             is_written_off: false,
             has_old_disk: false,

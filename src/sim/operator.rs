@@ -471,15 +471,15 @@ impl World {
             lost.into_iter().chain(kept).map(|machine| (self.machines[machine].node, self.address(machine)));
         let addresses = addresses.collect::<BTreeMap<_, _>>();
         let members = self.newest_members().membership.members;
+        let members = members.into_keys().filter_map(|id| Some((id, addresses.get(&id)?.clone())));
+        let members = members.collect::<BTreeMap<_, _>>();
         for machine in machines {
-            let machine_state = &self.machines[machine];
-            // A node whose cluster is not formed yet takes its list for the founders, so no ids are added to that list.
-            let is_formed = machine_state.process.as_ref().is_some_and(|process| process.is_formed());
-            let listed = machine_state.launch.listed.keys().chain(members.keys().filter(|_| is_formed)).copied();
-            let with_address =
-                |id| Some((id, addresses.get(&id).or_else(|| machine_state.launch.listed.get(&id))?.clone()));
-            let listed = listed.filter_map(with_address).collect();
-            self.machines[machine].launch.listed = listed;
+            let launch = &mut self.machines[machine].launch;
+            for (id, address) in &mut launch.listed {
+                addresses.get(id).into_iter().for_each(|new| address.clone_from(new));
+            }
+            // The list of a founder must not change until it has formed the cluster.
+            launch.listed_if_formed.clone_from(&members);
             self.kill(machine, down);
         }
     }
