@@ -62,7 +62,7 @@ async def measure(load: Load, calls: Sequence[Call]) -> dict[str, float]:
 
 
 async def loop_lag(begin: float, end: float) -> list[float]:
-    """Return samples of the duration of a loop iteration, which is the longest delay for other callbacks."""
+    """Return how long iterations of the event loop took. A callback may have to wait for a whole iteration."""
     iterations_s = []
     await asyncio.sleep(begin - time.perf_counter())
     while (start := time.perf_counter()) < end:

@@ -97,7 +97,7 @@ async def kill_at_random(seconds: float, rng: random.Random) -> str:
     done = {token: scheduled for process in replicas for what, token, scheduled in process.messages if what == "done"}
     times = [done[token] for token in sorted(done)]
     steps = {round((later - earlier) / INTERVAL_S, 3) for earlier, later in itertools.pairwise(times)}
-    assert steps == {1.0}, f"ticks are so many intervals apart: {steps}"
+    assert steps == {1.0}, f"ticks must be one interval apart, not {steps}"
     repeated = len(begun) - len(set(begun))
     return f"{len(done)} ticks, one for each interval; {kills} kills; repeated: {repeated}"
 

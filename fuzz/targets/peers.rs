@@ -32,8 +32,9 @@ struct MessageFields {
     reject_hint: u8,
     context: Vec<u8>,
     entries: Vec<(u8, u8, Vec<u8>)>,
-    /// The type of all entries. `changes` is the content of those that change the members.
+    /// The type of all entries.
     entry_type: u8,
+    /// The content of the entries, if their type is a membership change.
     changes: Vec<(u8, u8)>,
     is_explicit: bool,
     /// Whether the entries have the indexes and the term that a correct leader would give them.

@@ -74,10 +74,11 @@ class Config:
     close_timeout: float = 5.0
     """How long `aclose()` waits for pending calls; half of that is for the transfer of leadership."""
     release_locks_on_exit: bool = True
-    """If this process is killed, its locks are released at once, not after their `ttl`. For that the leader (for a
-    client: the node that it is connected to) must run on the same Linux machine, as the same user and in the same PID
-    namespace. Set it to False if work under a lock can outlive the process, for example in a subprocess. In any case,
-    a restarted node releases the locks of its former process when it first uses a lock, election or timer."""
+    """If this process is killed, its locks are released at once, not after their `ttl`. The leader must see the exit,
+    so it must run on the same Linux machine, as the same user and in the same PID namespace. A client's exit must be
+    seen by the node that serves the client. Set this option to False if work under a lock can outlive the process, for
+    example in a subprocess. In any case, a restarted node releases the locks of its former process when it first uses a
+    lock, election or timer."""
     max_entry_bytes: int = 8 * _MIB
     """The longest command; a longer one is refused with `ProposalTooLargeError`."""
     max_pending_proposals: int = 65_536
@@ -91,11 +92,11 @@ class Config:
     max_uncommitted_bytes: int = 256 * _MIB
     """A leader accepts no more commands while its uncommitted entries have this many bytes."""
     max_unapplied_bytes: int = 64 * _MIB
-    """How many bytes of committed entries wait in memory for `apply`; the node reads the others from the log again. The
-    node's own log has this limit, and all its groups share a second one of the same size."""
+    """How many bytes of committed entries wait in memory for `apply`; the node reads the others from the log again. If
+    you use `Node.groups`, all groups together may use the same amount again."""
     entry_cache_bytes: int = 64 * _MIB
-    """How many bytes of the log's newest entries are kept in memory. The node's own log has this limit, and all its
-    groups share a second one of the same size."""
+    """How many bytes of the log's newest entries are kept in memory. If you use `Node.groups`, all groups together
+    may use the same amount again."""
     snapshot_entries: int | None = 100_000
     """A node takes a snapshot when it has applied this many entries since the last one, and these entries are together
     at least as large as the last snapshot. The second condition keeps a large state from being written too often. None:
@@ -107,8 +108,9 @@ class Config:
     """How many entries before a snapshot stay in the log, up to a size of about `snapshot_bytes`. A follower that lacks
     only these gets them, and not the whole snapshot."""
     log_bytes: int = 256 * _MIB
-    """When the log's files have this many bytes, the node removes those that a snapshot replaces. `log_bytes`,
-    `snapshot_bytes` and `max_uncommitted_bytes` are each capped at an eighth of the data directory's volume."""
+    """When the log's files have this many bytes, the node deletes the files whose entries are all in a
+    snapshot. `log_bytes`, `snapshot_bytes` and `max_uncommitted_bytes` are each capped at an eighth of the data
+    directory's volume."""
     snapshot_rate: int = 64 * _MIB
     """A node sends at most this many bytes of snapshots per second, to all followers together."""
     max_clients: int = 4096

@@ -162,7 +162,7 @@ class LockMetrics:
     waiting: int = 0
     """Calls that wait for a lock, semaphore, election or timer."""
     lost: int = 0
-    """Lost since the start while the code under them ran."""
+    """How many locks were lost while the code that they protect was running."""
 
 
 @dataclasses.dataclass(frozen=True, slots=True, kw_only=True)

@@ -23,7 +23,7 @@ pub struct ApplicationMetrics {
     pub leader_changes: u64,
     /// Calls that the driver has not taken yet.
     pub inbox: usize,
-    /// Completions that the loop has not handled yet.
+    /// Completions that the asyncio loop has not handled yet.
     pub completions: usize,
     /// The application's applied index.
     pub applied: u64,

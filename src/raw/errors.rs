@@ -33,8 +33,8 @@ pub fn to_py(error: Error) -> PyErr {
             StepPeerNotFoundError::new_err("the message comes from a node that is no longer a member: ignore it")
         }
         Error::ProposalDropped => ProposalDroppedError::new_err(
-            "the proposal was dropped: there is no leader, it transfers its leadership or was removed, or too much is \
-             uncommitted; try again later",
+            "the proposal was dropped: there is no leader, the leader is transferring its leadership or was removed, \
+             or too much is uncommitted; try again later",
         ),
         Error::ConfigInvalid(reason) => ConfigInvalidError::new_err(reason),
         Error::ConfChangeError(reason) => ConfChangeError::new_err(reason),

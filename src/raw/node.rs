@@ -138,7 +138,7 @@ impl RawNode {
             return Err(PyValueError::new_err("this is another node's Ready, or a copy"));
         }
         if self.outstanding != Some(number) {
-            return Err(PyValueError::new_err(format!("Ready {number} is not the last one")));
+            return Err(PyValueError::new_err(format!("Ready {number} is not the outstanding one")));
         }
         if let Some(last) = ready.last_index {
             let stored = self.read(|node| node.store().last_index())?.map_err(errors::to_py)?;

@@ -138,7 +138,7 @@ fields! {
         paused, set_paused: bool,
         /// Index of the snapshot that is being sent, or 0.
         pending_snapshot, set_pending_snapshot: u64,
-        /// The lowest index of the snapshot that the member has requested, or 0.
+        /// If the member has requested a snapshot: the lowest index that this snapshot may have. Otherwise 0.
         pending_request_snapshot, set_pending_request_snapshot: u64,
         /// Whether the member has answered since the leader's last quorum check.
         recent_active, set_recent_active: bool,

@@ -313,12 +313,13 @@ impl std::fmt::Display for RunFigures {
             f,
             "{hours:.1} h of virtual time, {events} events, {calls} calls ({answered} answered), {applied} \
              applied ({of_groups} in other groups), {starts} starts, {leaders} leaders ({transferred} handed over, \
-             {succeeded} times a follower noticed an end), {changes} changes of the members ({joined} joined, {named} \
-             by name), {recovered} recovered ({forgotten} entries lost), {refused} connections refused, \
-             {lost} packets lost, {late} late, {repeated} repeated, {snapshots} snapshots ({installed} installed, \
-             {restored} restored, {compacted} readers overtaken), {remote_calls} calls of clients beside the machines \
-             ({remote_calls_of_groups} answered by groups, {second_copies} second copies skipped, {expired} sessions \
-             expired), {histories} histories judged ({undecided} undecided)"
+             {succeeded} times a follower detected its leader's exit), {changes} changes of the members \
+             ({joined} joined, {named} by name), {recovered} recovered ({forgotten} entries lost), \
+             {refused} connections refused, {lost} packets lost, {late} late, {repeated} repeated, \
+             {snapshots} snapshots ({installed} installed, {restored} restored, {compacted} reads of compacted \
+             entries), {remote_calls} calls of clients beside the machines ({remote_calls_of_groups} answered by \
+             groups, {second_copies} second copies skipped, {expired} sessions expired), \
+             {histories} histories judged ({undecided} undecided)"
         )
     }
 }

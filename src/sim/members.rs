@@ -93,7 +93,7 @@ impl World {
         let newest = self.newest_members();
         let is_removed = |id| newest.membership.retired.contains(id);
         let is_available = |id| is_available(id) && !is_removed(id);
-        // A recorded seed is replayed under the rules (the edition) with which it was found. Those before 27 considered
+        // A recorded seed is replayed under the `plan::EDITION` with which it was found. Editions before 27 considered
         // only running nodes, and also trusted changes that were not durable yet.
         let is_lenient = self.plan.edition < 27;
         let agrees = |known: &KnownVoters| {
@@ -107,8 +107,8 @@ impl World {
             })
     }
 
-    /// Lets a machine take part again if its disk was lost before the cluster formed, and the cluster has formed with
-    /// its new disk.
+    /// Lets a founder take part again whose disk was lost before the cluster formed, if the cluster has then formed
+    /// with the new, empty disk.
     pub(super) fn readmit(&mut self, machine: MachineId, process: &Process) {
         let machine_state = &mut self.machines[machine];
         if machine_state.is_written_off && !machine_state.has_old_disk {
@@ -124,7 +124,7 @@ impl World {
         machines.filter(|machine| machine.should_run && !machine.is_written_off).any(|machine| machine.node == id)
     }
 
-    /// Members that joined by name and, according to their own state, still wait to become voters.
+    /// Members that have joined through `Node.join`, and according to their own state still wait to become voters.
     pub(super) fn members_awaiting_vote(&self, newest: &NewestMembers) -> Vec<NodeId> {
         let machines = self.machines[..self.plan.machines()].iter().filter(|machine| !machine.is_written_off);
         let named = machines.filter_map(|machine| machine.process.as_ref()).filter(|process| process.name.is_some());

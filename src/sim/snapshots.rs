@@ -42,8 +42,8 @@ impl World {
         Some(connection.ends[1 - connection.end_of(process.pid)])
     }
 
-    /// A snapshot arrives if its sender is still connected and the links work. Its sender gets a confirmation, unless
-    /// the links have failed since.
+    /// A snapshot arrives if its sender is still connected and the links work. Its sender gets a confirmation, which
+    /// may be lost.
     pub(super) fn snapshot_arrives(
         &mut self,
         from: ProcessId,
@@ -109,6 +109,6 @@ pub(super) fn copy_snapshot(file: &dyn SnapshotFile, to: &dyn SnapshotStore) -> 
         if bytes.is_empty() {
             return receiver.finish().expect("all of it is there");
         }
-        receiver.write(&bytes).expect("the file is what it was");
+        receiver.write(&bytes).expect("the bytes of an intact snapshot are accepted");
     }
 }

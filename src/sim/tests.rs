@@ -148,7 +148,7 @@ fn deliberate_bugs_are_found() {
         (Mutant::ForgetSkipped, "commits() is what was applied"),
         (Mutant::CountLearnersVote, "the members are what the log says"),
         (Mutant::PromoteStaleLearner, "only voters count"),
-        (Mutant::RecoverDropsTail, "one incarnation follows another"),
+        (Mutant::RecoverDropsTail, "a recovered cluster supersedes the former one"),
         (Mutant::ApplySecondCopies, "exactly once"),
         (Mutant::LoseClaimAnswers, "one holder at a time"),
         (Mutant::ForgetLostLeader, "no needless election"),

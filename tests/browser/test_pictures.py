@@ -45,6 +45,6 @@ def test_the_pictures(cluster: Cluster, open_page: OpenPage) -> None:
         expect(page.locator("#nodes .health.well")).to_have_count(3, timeout=DEADLINE_S * 1000)
         assert page.evaluate("document.documentElement.scrollWidth") == PICTURES[name][0]
         picture = Image.open(io.BytesIO(page.screenshot(full_page=True))).convert("RGB")
-        picture = picture.crop((0, 0, picture.width, picture.height - 2))  # a page may end within the last pixel
+        picture = picture.crop((0, 0, picture.width, picture.height - 2))  # a page's last row may be partial
         picture.quantize(256, dither=Image.Dither.NONE).save(DOCS / f"{name}.png", optimize=True)
     assert sum((DOCS / f"{name}.png").stat().st_size for name in PICTURES) < BYTES_MAX

@@ -91,7 +91,7 @@ def report(*applied: str, doubled: tuple[str, ...] = ()) -> dict[str, Any]:
 
 
 @pytest.mark.parametrize(
-    ("ends", "said", "problem"),
+    ("ends", "replica_report", "problem"),
     [
         (["ok", "applied"], report(f"{A}.0", f"{A}.1"), None),
         (["ok", "applied"], report(f"{A}.0"), f"1 calls are acknowledged and lost: {A}.1"),
@@ -102,7 +102,7 @@ def report(*applied: str, doubled: tuple[str, ...] = ()) -> dict[str, Any]:
         (["unknown"], report(f"{A}.0"), None),
         (["ok"], report(f"{A}.0", doubled=(f"{A}.0",)), f"1 calls are applied twice: {A}.0"),
         (["ok"], report(f"{A}.0", "2.1.0"), "1 calls are applied and never asked for: 2.1.0"),
-        (["none"], report(), f"1 calls are without an end, though nobody killed their process: {A}.0"),
+        (["none"], report(), f"1 calls are unfinished, though their process was not killed: {A}.0"),
     ],
 )
 def test_call_outcomes_are_compared_with_the_applied_commands(

@@ -74,7 +74,7 @@ async def test_a_slow_clock_is_slow_for_python_and_for_the_core(
 
 @pytest.mark.asyncio
 @pytest.mark.parametrize(
-    ("share", "slewed", "is_found"), [(clocks.DRIFT, False, False), (TOO_SLOW, False, True), (SLEWED, True, False)]
+    ("fraction", "slewed", "is_found"), [(clocks.DRIFT, False, False), (TOO_SLOW, False, True), (SLEWED, True, False)]
 )
 async def test_two_holders_overlap_if_a_clock_is_slower_than_locks_tolerate(
     tmp_path: pathlib.Path, monkeypatch: pytest.MonkeyPatch, fraction: float, slewed: bool, is_found: bool

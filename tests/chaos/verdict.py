@@ -58,7 +58,7 @@ def check_calls(
         "refused and applied": refused & applied,
         "applied twice": report["doubled"],
         "applied and never asked for": applied - known,
-        "without an end, though nobody killed their process": unfinished,
+        "unfinished, though their process was not killed": unfinished,
     }
     return outcomes, [
         f"{len(calls)} calls are {what}: {', '.join(calls[:MAX_CALLS_SHOWN])}"

@@ -183,7 +183,7 @@ def test_after_the_demotion_the_store_answers_again() -> None:
         assert refused
         assert not patroni.store.touch_member({})
         patroni.cycle()
-        assert not patroni.is_primary, "only now Patroni's loop knows"
+        assert not patroni.is_primary, "Patroni's loop must detect the expiry in this cycle"
         patroni.cycle()
         assert patroni.is_primary
 

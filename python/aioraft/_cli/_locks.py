@@ -189,10 +189,10 @@ async def _acquire_and_run(kind: str, arguments: argparse.Namespace, config: Con
 
 _DESCRIPTION_END = """
 The exit status is that of the command, or 128 plus the number of the signal that has ended it. If the lock is lost, the
-command gets SIGTERM, then SIGKILL. Signals to `aioraft lock` are passed on to it. After SIGTERM or SIGINT without a
-terminal, processes that it leaves behind have --ttl seconds to end under the lock, and are then killed. AIORAFT_TOKEN
-in its environment is the fencing token, which grows from one holder to the next: let the system that it writes to
-refuse smaller ones.
+command gets SIGTERM, then SIGKILL. Signals to `aioraft lock` are passed on to it. If standard input is not a terminal,
+then after SIGTERM or SIGINT, processes that the command leaves behind have --ttl seconds to end under the lock, and are
+then killed. AIORAFT_TOKEN in its environment is the fencing token, which grows from one holder to the next: let the
+system that it writes to refuse smaller ones.
 """
 
 

@@ -212,8 +212,8 @@ impl Driver {
             let others = engine.coordination().claim_count(owner).saturating_sub(1);
             if others > 0 && !with_others {
                 return refused(format!(
-                    "the client that holds {name:?} holds or waits for {others} more, and would lose all of them \
-                     (--with-others)"
+                    "the client that holds {name:?} holds or waits for {others} other locks, and would lose them too: \
+                     add --with-others to confirm"
                 ));
             }
             return Ok(Command::of(CommandKind::Client, &clients::SessionAction::Close { client: owner }.encode()));

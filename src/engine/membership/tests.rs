@@ -99,7 +99,7 @@ fn m1_a_known_directory_cannot_join_under_another_id() {
     let plan = plan.unwrap();
     assert_eq!((plan.ids.as_slice(), plan.is_noop), (&[2][..], true), "node 2 repeats its request to join");
     let reason = refusal_reason(&three, &conf, &[add(4, 20)]);
-    assert!(reason.contains("node 2's"), "{reason}");
+    assert!(reason.contains("belongs to node 2"), "{reason}");
     let reason = refusal_reason(&three, &conf, &[add(2, 21)]);
     assert!(reason.contains("wiped or replaced"), "{reason}");
 }

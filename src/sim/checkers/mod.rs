@@ -8,7 +8,7 @@
 //! | `election`, `append_only`, `matching`, `completeness`, `safety` | the five properties of figure 3 |
 //! | `followers`, `voters`, `deposed` | the leader's record of its followers, majorities, and needless elections |
 //! | `exactly_once`, `outcomes`, `acknowledged`, `awaits` | a call ends, acts at most once, and reports its outcome |
-//! | `linearizability`, `linearizable` | the history of each object, and the search that decides it |
+//! | `linearizability`, `linearizable` | the history of each object, and the search for a linearization of it |
 //! | `digests`, `commits`, `time` | equal state on all replicas, `commits()`, and the timestamps of entries |
 //! | `members`, `incarnations` | membership changes, and `aioraft recover` |
 //! | `locks`, `groups` | locks and timers, and the Raft groups besides the cluster's own log |
@@ -88,7 +88,7 @@ pub struct Recovered<'a> {
     pub machine: MachineId,
     /// The node on it.
     pub id: NodeId,
-    /// The (index, term) after which its log began.
+    /// The (index, term) of the last entry that was compacted out of its log.
     pub begin: (u64, u64),
     /// The entries of its log.
     pub log: &'a [Entry],
@@ -100,7 +100,7 @@ pub struct Recovered<'a> {
     pub removed: RetiredIds,
     /// All other machines.
     pub outsiders: BTreeSet<MachineId>,
-    /// The lowest key of objects that no client has used yet.
+    /// Simulated objects are numbered by keys. No client has used this key, or a higher one.
     pub first_unused_key: Key,
 }
 
@@ -190,7 +190,7 @@ impl Checkers {
             ("nothing acknowledged is lost", Box::<acknowledged::Acknowledged>::default()),
             ("time never runs back", Box::<time::TimeChecker>::default()),
             ("the members are what the log says", Box::<members::MembersChecker>::default()),
-            ("one incarnation follows another", Box::<incarnations::Incarnations>::default()),
+            ("a recovered cluster supersedes the former one", Box::<incarnations::Incarnations>::default()),
             ("no needless election", Box::new(deposed::Deposed::new(plan))),
             ("only voters count", Box::new(voters::Voters::new(&plan.tuning))),
             ("replicas agree", Box::<digests::Digests>::default()),

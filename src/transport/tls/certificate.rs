@@ -262,7 +262,7 @@ mod tests {
             let names = "is for app-1.example.net, *.kv.default.svc.cluster.local, 10.0.0.1, fd00::1, and";
             assert!(refusal.reason.starts_with(&format!("the certificate of node 1 {names}")), "{refusal}");
         }
-        assert!(check("a b:1").unwrap_err().reason.contains("not a name that a certificate can be for"));
+        assert!(check("a b:1").unwrap_err().reason.contains("not a valid name for a certificate"));
         assert!(check("").is_err());
     }
 }

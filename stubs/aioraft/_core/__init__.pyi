@@ -26,7 +26,7 @@ class AdminClient:
         Write a backup to `file`. It contains everything that was committed before this call or, with `stale`, only what
         nodes have applied. Without `groups`, it contains only the cluster's own state and that of `group`. Once the
         backup is complete and durable, return its index, size, CRC-32, number of groups, and the kind and name of each
-        group that it lacks. `timeout` limits each snapshot, and then the transfer of each piece.
+        group that it lacks. `timeout` applies separately to taking each snapshot, and to transferring each piece of it.
         """
     def change(self, /, changes: "list[tuple[str, int, str, dict[str, str] | None]]", timeout: "float", force: "bool" = False) -> tuple[int, list[int]]:
         """
@@ -46,14 +46,14 @@ class AdminClient:
     def groups(self, /, kind: "str", name: "str", timeout: "float") -> list[tuple[int, str, str, list[int], tuple[int | None, int, int, float, bool] | None]]:
         """
         Return all groups of this kind whose names contain `name`; empty strings match all. Each group is (id, kind,
-        name, ids of the members, this node's copy or None). The copy is (id of the leader or None, bytes of its log,
-        bytes of its snapshot, recent rate of applied commands per second, whether its state machine has failed on this
-        node).
+        name, ids of the members, this node's replica or None). The replica is (id of the leader or None, bytes of its
+        log, bytes of its snapshot, recent rate of applied commands per second, whether its state machine has failed on
+        this node).
         """
     def join(self, /, name: "str", identity: "int", address: "str", metadata: "dict[str, str]", timeout: "float") -> tuple[int, dict[int, str]]:
         """
-        Ask the cluster to admit the node with this name, whose new data directory has this identity. Return the node's
-        id, and the addresses of the members by id. Repeated requests return the same id.
+        Ask the cluster to admit the node with this name, whose new data directory has this identity (a random number).
+        Return the node's id, and the addresses of the members by id. Repeated requests return the same id.
         """
     def locks(self, /, most: "int", name: "str", timeout: "float", group: "tuple[str, str] | None" = None) -> tuple[list[tuple[str, int, int, int | None, int, str]], bool]:
         """
@@ -183,8 +183,9 @@ class Claims:
         """
         Claim `name`, which may have `permits` holders. The future resolves with the fencing token, or with 0 if the
         claim has to wait. The claim expires when this node has called neither `acquire` nor `renew` for `ttl` seconds
-        of replicated time. Raises ValueError if `name` is empty or longer than 1,024 bytes, or `permits` or `ttl` is 0.
-        `note` says who holds the lock and why; it has at most 1,024 bytes.
+        of replicated time (the clock that the leaders' timestamps in the log define). Raises ValueError if `name` is
+        empty or longer than 1,024 bytes, or `permits` or `ttl` is 0. `note` says who holds the lock and why; it has at
+        most 1,024 bytes.
         """
     def finish_tick(self, /, claim: "int", at: "int") -> Future[None]:
         """
@@ -192,8 +193,9 @@ class Claims:
         """
     def keep_session(self, /) -> None:
         """
-        Keep a client's locks after it has closed, as if it were killed, because work under them goes on. Without this
-        call, closing frees them at once. On a node this does nothing: closing keeps its remaining locks anyway.
+        Keep a client's locks after it has closed, as if it were killed. Call this if work under the locks goes on.
+        Without this call, closing frees them at once. On a node this does nothing: closing keeps its remaining locks
+        anyway.
         """
     def release(self, /, claim: "int") -> Future[None]:
         """
@@ -207,11 +209,11 @@ class Claims:
     def tick(self, /, claim: "int", at: "int", replicated: "bool", done: "bool" = False, keep: "int" = 0) -> Future[tuple[int, int, bool, int, bool]]:
         """
         Claim a tick, one run of a timer, which is due at `at` (nanoseconds). `claim` must hold the timer's name. This
-        succeeds if `at` is later than the last claimed tick and, with `replicated`, replicated time has reached it. The
-        future resolves with the last claimed tick: (at, fencing token, done, replicated time in nanoseconds, whether
-        this call has claimed it). It fails with `LockLostError` if the claim does not hold the name. With `done`, the
-        tick is also marked as done. The cluster remembers the last tick for `keep` nanoseconds of replicated time after
-        the name's last claim has ended; 0 means for ever.
+        succeeds if `at` is later than the last claimed tick. If `replicated` is true, replicated time must also have
+        reached `at`. The future resolves with the last claimed tick: (at, fencing token, done, replicated time in
+        nanoseconds, whether this call has claimed it). It fails with `LockLostError` if the claim does not hold the
+        name. With `done`, the tick is also marked as done. The cluster remembers the last tick for `keep` nanoseconds
+        of replicated time after the name's last claim has ended; 0 means for ever.
         """
     def wait_granted(self, /, claim: "int") -> Future[int]:
         """
@@ -253,7 +255,7 @@ class Core:
     def __new__(cls, /, *, loop: AbstractEventLoop, node_id: "int", members: "dict[int, str]", cluster: "str", data_dir: "str | None", listen: "str | int", advertise: "str | None", config: Any, state_machine: Any, batch: "bool" = False, snapshots: "bool" = False, objects: "bool" = False, durable_applied: "tuple[int, int] | None" = None, faults: "Faults | None" = None, joins: "tuple[str, int | None] | None" = None, client_socket: "str | None" = None, metadata: "dict[str, str] | None" = None, own_socket: "bool" = False) -> Core: ...
     def _drain(self, /) -> None:
         """
-        Handle the driver's completions. Called by the event loop.
+        Handle the driver's completions: committed entries and the results of calls. Called by the event loop.
         """
     def _flush(self, /) -> None:
         """
@@ -265,7 +267,7 @@ class Core:
         """
     def _use_echo(self, /) -> None:
         """
-        Makes `start` run the echo driver instead of a node.
+        Makes `start` run the echo driver instead of a node. It has no Raft, and is for tests and benchmarks.
         """
     @property
     def applied(self, /) -> int:
@@ -380,8 +382,9 @@ class Core:
         """
     def set_alarm(self, /, at: "int | None") -> None:
         """
-        Make the leader append an entry when replicated time reaches `at` (nanoseconds), even if nothing is proposed.
-        None cancels this. All nodes must set the same alarm, so compute the time in `apply`, which may call this.
+        Make the leader append an entry when replicated time (the timestamps that leaders write into entries) reaches
+        `at` nanoseconds, even if nothing is proposed. None cancels this. All nodes must set the same alarm, so compute
+        the time in `apply`, which may call this.
         """
     def set_difference(self, /, peer: "int", difference: "str | None") -> None:
         """
@@ -395,15 +398,16 @@ class Core:
         """
     def start(self, /) -> Future[str]:
         """
-        Start the driver. The future resolves with the bound "host:port" once the node listens. It fails with
-        `FatalError`, for example if the log cannot be opened, or `ConfigError`, for example if the directory belongs to
-        another node. Raises RaftError if the node was started before. Cancelling does not stop the start; `close` does.
+        Start the driver, the thread that runs the node. The future resolves with the bound "host:port" once the node
+        listens. It fails with `FatalError`, for example if the log cannot be opened, or `ConfigError`, for example if
+        the directory belongs to another node. Raises RaftError if the node was started before. Cancelling does not stop
+        the start; `close` does.
         """
     def status(self, /) -> dict[str, Any]:
         """
-        Return the fields of `aioraft.Status`, as of the driver's last round. Never waits. The role of a node is
-        "stopped" after it has stopped by itself, and "closed" after it was closed; then it reports no leader and no
-        connections.
+        Return the fields of `aioraft.Status`, as of the last iteration of the driver's loop. Never waits. The role of a
+        node is "stopped" after it has stopped by itself, and "closed" after it was closed; then it reports no leader
+        and no connections.
         """
     @property
     def stopped(self, /) -> BaseException | None:
@@ -422,7 +426,8 @@ class Core:
         """
     def wait_capture_room(self, /, capture: Capture) -> Future[None]:
         """
-        Wait until `capture` has room for a chunk, or has ended. The future never fails.
+        Wait until `capture`, a snapshot that is being written, has room for a chunk, or has ended. The future never
+        fails.
         """
     def wait_leadership(self, /, version: "int") -> Future[None]:
         """
@@ -556,8 +561,8 @@ class Groups:
     def follow(self, /, follower: Any) -> None:
         """
         Call `follower` for each group that exists or is created, with its id, kind and name, whether this node has a
-        copy, and whether that is moving away. It is called again when these change. For a removed group, kind and name
-        are None. Call this once.
+        copy (a replica), and whether that copy is moving to another node. `follower` is called again when these change.
+        For a removed group, kind and name are None. Call `follow` only once.
         """
     def offer(self, /, kind: "str", replicas: "int") -> None:
         """
@@ -578,7 +583,7 @@ class Groups:
     def table(self, /, kind: "str", name: "str", order: "str", most: "int") -> Future[tuple[list[tuple[int, str, str, list[int], tuple[int | None, int, int, float, bool] | None]], int]]:
         """
         List the groups of this kind whose names contain `name`; empty strings match all. The future resolves with at
-        most `most` rows, as `AdminClient.groups` has them, and the number of all that were found. `order` is "name",
+        most `most` rows, like those of `AdminClient.groups`, and the total number of matches. `order` is "name",
         "size" or "rate": the largest or busiest groups come first.
         """
 
@@ -606,7 +611,7 @@ class RowDigest:
 @final
 class World:
     """
-    A simulated minute of a cluster. Private: use `aioraft.testing.Simulation`.
+    A simulation of a cluster, for about a minute of virtual time. Private: use `aioraft.testing.Simulation`.
 
     Raises ValueError unless there are 2 to 9 nodes.
     """
@@ -616,14 +621,15 @@ class World:
         Run the simulation, and return figures about it.
 
         `guest` provides the commands and the state machines. `guest.command(now)` returns the next command, as bytes;
-        `now` is virtual time in nanoseconds. `guest.start(now, node)` returns the state machine of a node that starts,
-        the `replica`. Before the simulation applies entries, it sets `replica.now`. Like a node, it calls
-        `replica.apply(entry)`, or `replica.apply_batch(entries)` if `replica.is_batch`. `replica.settle(value, error)`
-        gets the result of each entry, in order. `replica.refuse(message, error)` is called if the node stops because it
-        could not apply the next entry.
+        `now` is virtual time in nanoseconds. `guest.start(now, node)` is called when a node starts, and returns its
+        state machine, called `replica` below. Before the simulation applies entries, it sets `replica.now`. Like a
+        node, it calls `replica.apply(entry)`, or `replica.apply_batch(entries)` if `replica.is_batch`.
+        `replica.settle(value, error)` gets the result of each entry, in order. `replica.refuse(message, error)` is
+        called if the node stops because it could not apply the next entry.
 
-        Exceptions of `guest`, `settle`, `refuse` and signal handlers end the simulation and are raised here. So does a
-        BaseException of `apply` that is not an Exception. Raises RaftError for a fault of aioraft itself.
+        Exceptions of `guest`, `settle`, `refuse` and signal handlers end the simulation and are raised here. The same
+        holds if `apply` raises a BaseException that is not an Exception, such as KeyboardInterrupt. Raises RaftError
+        for a fault of aioraft itself.
         """
     @property
     def seed(self, /) -> int:
@@ -639,8 +645,8 @@ class World:
 def inspect(data_dir: "str", group: "tuple[str, str] | None" = None) -> dict[str, Any]:
     """
     Return what a data directory contains, under the keys of `aioraft._cli._data_dir.Report`. Private: use `aioraft
-    inspect`. `group` is a group's kind and name. If the directory has that group, the report describes its log instead
-    of the cluster's own log.
+    inspect`. `group` selects a group (a further Raft log) by its kind and name. If the directory has that group, the
+    report describes its log instead of the cluster's own log.
 
     Changes nothing, keeps no lock, and releases the GIL while it reads the whole directory. Raises RaftError if it is
     not a data directory or cannot be read; damage is part of the report.
@@ -654,8 +660,11 @@ def listeners(port: SupportsIndex) -> str:
 
 def read_backup(file: "str", other: "bool" = False) -> Chunks:
     """
-    Check every byte of a backup, and return the chunks of the application's state in the first group. With `other`,
-    return those of the next group in the backup instead. Private: use `aioraft export`.
+    Check every byte of a backup, and return the chunks of the application's state in one group. Private: use
+    `aioraft export`.
+
+    By default this is the first group, which every cluster has. With `other`, it is the group that follows it in the
+    file: for `--group`, `aioraft export` takes a backup of only these two groups.
 
     Releases the GIL. Raises RaftError if the backup is incomplete or damaged, or has no other group.
     """

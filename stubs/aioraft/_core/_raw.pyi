@@ -25,7 +25,7 @@ class Changer:
         """
     def simple(self, /, changes: Iterable[ConfChangeSingle]) -> ConfigChange:
         """
-        Return a change of at most one voter and any learners.
+        Return a change that affects at most one voter, and any number of learners.
         """
 
 @final
@@ -135,8 +135,8 @@ class ConfChangeSingle:
 @final
 class ConfChangeV2:
     """
-    A change of any number of members, with joint consensus if it needs that (section 6). Without changes, and with
-    `AUTO`, it leaves a joint configuration.
+    A change of any number of members, with joint consensus if it needs that (section 6). If `changes` is empty and
+    `transition` is `AUTO`, it makes the cluster leave its joint configuration.
     """
     def __eq__(self, other: object, /) -> bool:
         """
@@ -572,8 +572,8 @@ class MajorityConfig:
     def committed_index(self, /, acked: "dict[int, int]", groups: "dict[int, int] | None" = None) -> int:
         """
         Return the highest index that a majority has. `acked` maps each voter to the highest index that it has, and
-        `groups` maps each voter to its commit group. If there are two groups or more, members of two groups must have
-        the index as well.
+        `groups` maps each voter to its commit group, such as its data centre. If there are two groups or more, the
+        index must also have reached voters in at least two of them.
         """
     def vote_result(self, /, votes: "dict[int, bool]") -> VoteResult:
         """
@@ -886,7 +886,7 @@ class Progress:
     @property
     def pending_request_snapshot(self, /) -> int:
         """
-        The lowest index of the snapshot that the member has requested, or 0.
+        If the member has requested a snapshot: the lowest index that this snapshot may have. Otherwise 0.
         """
     @pending_request_snapshot.setter
     def pending_request_snapshot(self, /, value: SupportsIndex) -> None: ...
@@ -1486,8 +1486,8 @@ class RawNode:
 
     The constructor raises `ConfigInvalidError`, exceptions of `storage`, and `PanickedError` if raft-rs cannot start
     from the stored state. All methods raise exceptions of `storage` unchanged, except the `StorageError`s that raft-rs
-    handles, and `PanickedError` if raft-rs finds an invalid state. If a method that changes the node raises one of
-    these, the node has stopped, and each further call raises `PanickedError`: create another node with the same
+    handles. They raise `PanickedError` if raft-rs finds an invalid state. If a method that changes the node raises one
+    of these, the node has stopped, and each further call raises `PanickedError`: create another node with the same
     storage, as after a crash. A node is not for use by several threads at the same time.
     """
     def __new__(cls, /, config: Config, storage: Storage) -> RawNode: ...
@@ -1945,6 +1945,7 @@ def check_config(config: Config) -> None:
 
 def restore(conf_state: ConfState, *, next_idx: "int" = 1, max_inflight: "int" = 256) -> ProgressTracker:
     """
-    Return the tracker of a node that starts with the members in `conf_state`. A leader sends each member the entries
-    from `next_idx` on. Raises `ConfChangeError` if no changes can lead to these members.
+    Return the tracker of a node that starts with the members in `conf_state`. `next_idx` is the index of the first
+    entry that this node, as the leader, would send to each member. Raises `ConfChangeError` if no changes can lead to
+    these members.
     """

@@ -268,7 +268,7 @@ async def test_an_expired_session_loses_its_locks_and_fails_its_calls(
             relay.cut()
         async with cluster.nodes[1].lock("one", timeout=DEADLINE) as grant:  # free when the session has ended
             assert grant.token > held.result().token
-            assert held.result().lost, "which was known before that"
+            assert held.result().lost, "the client must detect the loss before the lock is granted again"
             with pytest.raises(aioraft.LockLostError):
                 await asyncio.wait_for(holding, DEADLINE)
         relay.heal()

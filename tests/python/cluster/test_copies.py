@@ -124,7 +124,7 @@ async def test_all_nodes_report_a_replica_whose_state_differs(
     said = [record for record in caplog.records if record.name == "aioraft.copies"]
     assert {record.levelno for record in said} == {logging.ERROR}
     assert f"the copies of the state differ: {part} is not the same on node" in said[0].getMessage()
-    assert len(said) <= 6, "each node says it once of another"
+    assert len(said) <= 6, "each node must log a difference at most once per peer"
 
 
 class Odd(Kept):
@@ -217,7 +217,7 @@ async def test_a_differing_row_is_named_only_if_it_is_the_only_one() -> None:
     one, other = (it.prices for it in prices)
 
     def name() -> str:
-        copies = _copies.StateComparison(lambda node, told: b"", lambda part, row: one._key_of(row))
+        copies = _copies.StateComparison(lambda node, note: b"", lambda part, row: one._key_of(row))
         return copies._describe_part("it.prices", (0, *one._digest()), (0, *other._digest()))
 
     other["7"] = 8

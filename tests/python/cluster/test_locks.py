@@ -116,7 +116,7 @@ async def test_without_a_majority_no_lock_is_granted(raft_cluster: RaftCluster) 
         await until(lambda: alone.status().leader is None, "the node to lose its leader")
         with pytest.raises(aioraft.LockTimeoutError, match="there was no leader"):
             async with alone.lock("one", ttl=LONG_S, timeout=0.05):
-                pytest.fail("nobody can have granted it")
+                pytest.fail("the lock was granted without a majority")
         cluster.heal()
         await assert_free(cluster.nodes[1])
 

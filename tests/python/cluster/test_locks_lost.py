@@ -177,7 +177,7 @@ async def test_a_waiter_keeps_its_place_while_no_majority_answers(raft_cluster: 
                 await until(lambda: other._held is not None and len(other._held._claims) == 1, "it to stand in line")
                 cluster.partition([1], [2], [3])
                 await for_ever()
-        await until(lambda: third.status().role != "leader", "nobody to lead")
+        await until(lambda: third.status().role != "leader", "the old leader to step down")
         # The old leader has appended entries with later timestamps. If it led again, they would expire the claim.
         cluster.partition([1, 2], [3])
         assert await asyncio.wait_for(waiting, DEADLINE) == 1

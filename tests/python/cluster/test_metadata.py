@@ -62,9 +62,9 @@ async def test_a_node_publishes_its_metadata_and_restores_it_after_a_change() ->
             return all({number: info.metadata for number, info in one.members().items()} == expected for one in nodes)
 
         said = {1: own[1], 2: own[2], 3: {}}
-        await until(lambda: known(said), "all know what two of them say")
+        await until(lambda: known(said), "all nodes to have the metadata of nodes 1 and 2")
         await nodes[2].update_member(3, metadata={"rack": "7"})
-        await until(lambda: known(said | {3: {"rack": "7"}}), "who says nothing leaves it to others")
+        await until(lambda: known(said | {3: {"rack": "7"}}), "node 3, which sets no metadata, to keep the update")
         change = await nodes[2].update_member(1, metadata={"rack": "8"})
-        await until(lambda: known(said | {3: {"rack": "7"}}), "who says something says it again")
+        await until(lambda: known(said | {3: {"rack": "7"}}), "node 1 to restore its own metadata")
         await until(lambda: nodes[0].status().applied > change.index, "the change, and what follows it, to be applied")

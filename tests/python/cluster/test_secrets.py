@@ -67,8 +67,8 @@ class Secret:
         # Skip the beginning, which names the curve and is the same in every key.
         self._parts = {body[at : at + 12] for at in range(48, len(body) - 12)}
         self._parts |= {der[at : at + 6].hex() for at in range(36, len(der) - 6)}
-        for told in (body.encode(), der):
-            self._parts |= {", ".join(map(str, told[at : at + 5])) for at in range(48, len(told) - 5)}
+        for encoded in (body.encode(), der):
+            self._parts |= {", ".join(map(str, encoded[at : at + 5])) for at in range(48, len(encoded) - 5)}
 
     def check(self, *said: str) -> None:
         for text in said:
@@ -77,7 +77,7 @@ class Secret:
             assert not found, text
 
 
-def told(error: BaseException) -> str:
+def error_text(error: BaseException) -> str:
     return "".join(traceback.format_exception(error)) + repr(error)
 
 
@@ -169,11 +169,11 @@ async def test_an_unreadable_key_is_refused_with_the_cause_and_does_not_leak(
         for tls in (good, dataclasses.replace(good, cert=path), dataclasses.replace(good, ca=path)):
             with pytest.raises(aioraft.ConfigError) as refused:
                 await node(tls).start()
-            said.append(told(refused.value))
+            said.append(error_text(refused.value))
             client = aioraft.connect(listener, config=aioraft.Config(tls=tls), timeout=0.1)
             with pytest.raises(aioraft.RaftError) as lost:
                 await client.start()
-            said += [told(lost.value), repr(tls)]
+            said += [error_text(lost.value), repr(tls)]
             assert await command("status", "--node", listener, *options(tls)) != 0
         if way == "cut off":  # one case is enough: `aioraft serve` starts a node, as this test does
             said.append(await run_failing_serve(tmp_path, good))
@@ -187,7 +187,7 @@ async def test_an_unreadable_key_is_refused_with_the_cause_and_does_not_leak(
         for tls in (dataclasses.replace(good, cert=path), dataclasses.replace(good, ca=path)):
             with pytest.raises(aioraft.ConfigError, match="but a private key: are cert= and key= mixed up") as refused:
                 await node(tls).start()
-            secret.check(all_logs.text, told(refused.value))
+            secret.check(all_logs.text, error_text(refused.value))
 
 
 def test_the_leak_check_detects_a_leaked_key(tmp_path: pathlib.Path) -> None:
@@ -231,7 +231,7 @@ def test_a_key_given_instead_of_its_path_does_not_leak(
         ):
             with pytest.raises(aioraft.ConfigError) as refused:
                 make(text)
-            said.append(told(refused.value))
+            said.append(error_text(refused.value))
         if isinstance(text, str):
             arguments = ["status", "--node", listener, "--tls-cert", "a", "--tls-ca", "b"]
             for wrong in ([*arguments, "--tls-key", text], [*arguments, "--tls-key", *text.split()], [text]):
@@ -249,7 +249,7 @@ def test_tokens_are_not_shown() -> None:
     text = f"[node]\nid = 1\ndata_dir = 'x'\n[http]\ntoken = '{token}'"
     with pytest.raises(aioraft.ConfigError) as refused:
         read_settings(text)
-    assert "nobody-guesses" not in told(refused.value)
+    assert "nobody-guesses" not in error_text(refused.value)
     assert "nobody-guesses" not in repr(Http(token=token))
 
 

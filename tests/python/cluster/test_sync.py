@@ -227,7 +227,7 @@ def test_ctrl_c_ends_a_wait_for_a_lock_and_leaves_no_claim(
 ) -> None:
     lock = client.lock("one", timeout=None)
     with node.lock("one"), interrupted_when(lambda: client.metrics().locks.waiting == 1), lock:
-        pytest.fail("somebody else has it")
+        pytest.fail("the lock was granted while the node held it")
     until(lambda: client.metrics().locks.waiting == 0, "the line is empty")
     at_work = threading.Event()
     with lock, interrupted_when(at_work.is_set):  # Ctrl-C also interrupts the body of a lock
@@ -407,7 +407,7 @@ def test_a_daemon_thread_that_calls_during_interpreter_shutdown_exits_silently(
         calling = threading.Thread(target=client.ready, daemon=True)
         calling.start()
         calling.join(DEADLINE)
-    assert ends == [SystemExit], "of which a thread says nothing"
+    assert ends == [SystemExit], "the thread must end with SystemExit, which prints no traceback"
     with pytest.raises(aioraft.NodeClosedError):
         client.ready()
 

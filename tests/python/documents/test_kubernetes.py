@@ -238,7 +238,7 @@ async def test_the_pods_form_a_cluster_scale_up_restart_and_lose_a_volume(pods: 
             await pods[ordinal].start()
             await pods[ordinal].wait_ready()
             assert pods[ordinal].ip != before
-        assert sorted(await settled(pods[0], votes(4))) == sorted(members), "nobody became somebody else"
+        assert sorted(await settled(pods[0], votes(4))) == sorted(members), "a restart must not change the members"
         await clients.wait_for_writes(50)
     await clients.check()
     assert warned(pods) == {}

@@ -92,4 +92,4 @@ async def test_no_hit_is_lost_when_a_worker_and_a_node_are_killed(server: str, t
         seen += [await hit() for _ in range(20)]
         totals = [one["hits"] for one in seen]
         assert totals == sorted(set(totals))
-        assert totals[-1] in (60, 61), "a hit whose worker was killed may count without having been told"
+        assert totals[-1] in (60, 61), "a hit whose worker was killed may be counted without a response"

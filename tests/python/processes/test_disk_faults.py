@@ -382,7 +382,9 @@ async def opens_whole_or_is_refused(folder: pathlib.Path, stopped: Stopped) -> s
         assert found[0]["path"].startswith(str(folder)), sentence
         return sentence
     held = len(machine.seen)
-    assert held >= stopped.guarded, f"lost in silence: {stopped.guarded - held} of what the guard vouches for"
+    assert held >= stopped.guarded, (
+        f"{stopped.guarded - held} commands that the guard covers were lost without an error"
+    )
     assert machine.seen == stopped.acknowledged[:held], "other commands than those that were acknowledged"
     return None
 

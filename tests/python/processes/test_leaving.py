@@ -61,14 +61,16 @@ async def test_a_leader_hands_over_while_requests_are_answered(server: str, kind
             with contextlib.suppress(ClientError):
                 while True:
                     seen.append(await readiness_and_role(session, url))
-            assert any(node.status().role == "leader" for node in others), "another one led before the listener closed"
+            assert any(node.status().role == "leader" for node in others), (
+                "another node must lead before the listener closes"
+            )
             assert await process.wait() in (0, -signal.SIGTERM)  # uvicorn re-raises the signal
             assert process.stderr is not None
             assert await process.stderr.read() == b""
             events.close()
         ready = [status for status, _ in seen]
         assert ready == sorted(ready)
-        assert (503, "leader") in seen, "it led on while load balancers could notice"
+        assert (503, "leader") in seen, "the node must report 503 while it is still the leader"
 
 
 @pytest.mark.asyncio
@@ -109,7 +111,7 @@ async def test_a_proxied_response_is_aborted_when_the_leader_freezes(
             with pytest.raises(ClientPayloadError):
                 await response.read()
         async with session.get(f"{url}/raft/events") as response:
-            assert response.status in (200, 307, 503), "another one leads, or is about to"
+            assert response.status in (200, 307, 503), "another node must be the leader, or an election under way"
 
 
 @pytest.mark.asyncio

@@ -57,7 +57,7 @@ def read(notes: pathlib.Path) -> list[Span]:
     spans: dict[int, Span] = {}
     for token, incarnation, what, at in lines_in(notes):
         if what == "in":
-            assert token not in spans, "two have had one token"
+            assert token not in spans, "two grants have the same token"
             spans[token] = Span(token, incarnation, at)
         else:
             spans[token].end = at
@@ -144,7 +144,7 @@ async def test_every_tick_is_run_and_claimed_once_while_processes_are_killed(tmp
     for timer, interval in (("every", 0.1), ("cron", 1.0)):
         moments = [ticks[timer][token] for token in sorted(ticks[timer])]
         steps = {round((later - one) / interval, 3) for one, later in itertools.pairwise(moments)}
-        assert steps == {1.0}, f"{timer}: ticks are so many intervals apart"
+        assert steps == {1.0}, f"{timer}: ticks must be one interval apart, not {steps}"
 
 
 ALONE = """

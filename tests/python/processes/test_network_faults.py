@@ -87,10 +87,10 @@ async def test_foreign_connections_are_refused_with_a_reason_and_use_few_resourc
                     stranger.sendall(says)
                     if answer is None:
                         continue  # this stranger stays silent, and gets no reply
-                    heard = await asyncio.to_thread(read_until_closed, stranger)
-                    if what != "garbage" or heard:
-                        assert HEADER.unpack_from(heard)[2] == REFUSE, (what, heard)
-                        assert answer.encode() in heard, (what, heard)
+                    received = await asyncio.to_thread(read_until_closed, stranger)
+                    if what != "garbage" or received:
+                        assert HEADER.unpack_from(received)[2] == REFUSE, (what, received)
+                        assert answer.encode() in received, (what, received)
             after = resource_usage(one)
             await until(
                 functools.partial(one.said, "a connection that did not finish its handshake"), "the silence to end"
@@ -109,11 +109,11 @@ async def test_foreign_connections_are_refused_with_a_reason_and_use_few_resourc
 
 
 def read_until_closed(stranger: socket.socket) -> bytes:
-    heard = b""
+    received = b""
     with contextlib.suppress(ConnectionError):  # the node may close with unread data, which resets the connection
         while part := stranger.recv(4096):
-            heard += part
-    return heard
+            received += part
+    return received
 
 
 @pytest.mark.skipif(not sys.platform.startswith("linux"), reason="reads /proc")

@@ -375,7 +375,7 @@ async def test_the_seeds_are_of_another_cluster(
 
         def said() -> list[logging.LogRecord]:
             # The seed also logs why it refuses the stranger, and does so first. Select only the stranger's records.
-            return [record for record in caplog.records if "'app-3' got no place" in record.getMessage()]
+            return [record for record in caplog.records if "'app-3' could not join" in record.getMessage()]
 
         await until(lambda: said() != [], "the stranger to say so")
         assert [record.levelno for record in said()] == [logging.WARNING]
@@ -413,7 +413,7 @@ async def test_a_start_that_ends_early_leaves_nothing_open(
         if number == 0:
             await until(lambda: not is_free(addresses[0]), "it listens")
         else:
-            await until(lambda: "'app-3' got no place" in caplog.text, "it asks")
+            await until(lambda: "'app-3' could not join" in caplog.text, "it asks")
         if way == "cancelled":
             starting.cancel()
             with pytest.raises(asyncio.CancelledError):
@@ -424,7 +424,7 @@ async def test_a_start_that_ends_early_leaves_nothing_open(
             with pytest.raises(aioraft.NodeClosedError, match=r"^node ('app-3'|1) was closed while it started$"):
                 await starting
         assert is_free(addresses[number])
-        await until(has_no_request_threads, "nobody is asked any more")
+        await until(has_no_request_threads, "no seed is asked any more")
         if (number, way) != (3, "cancelled"):
             with pytest.raises(aioraft.NodeClosedError):
                 await node.start()
@@ -541,8 +541,8 @@ async def test_a_disk_that_is_lost_during_formation_never_makes_two_clusters(
                 await asyncio.sleep(1)  # time in which a faulty cluster would form
                 assert "formed" not in [stage(cluster.directory(number)) for number in range(3)]
                 continue
-            heard = await asyncio.gather(*(process.read_message() for process in processes))
-            assert heard[lost]["id"] == (4 if "formed" in stages else lost + 1)
+            messages = await asyncio.gather(*(process.read_message() for process in processes))
+            assert messages[lost]["id"] == (4 if "formed" in stages else lost + 1)
             await asyncio.gather(*(process.read_message() for process in processes))
         formed = [founders(cluster.directory(number)) for number in range(3)]
         assert formed[0] == formed[1] == formed[2]

@@ -219,7 +219,7 @@ async def test_all_certificates_and_their_ca_are_renewed_under_load(
         assert await cluster[0].propose(b"0") == sum(counts)
         assert all(count > 0 for count in counts)
         assert ended() == [], "no connection was dropped for it"
-    assert ended(), "it would have been heard of"
+    assert ended(), "closing the nodes must log ended connections, or the check above proves nothing"
 
 
 async def test_a_certificate_that_is_about_to_expire_is_warned_of_until_it_is_renewed(

@@ -85,5 +85,5 @@ def test_one_node_in_a_coroutine() -> None:
 
 def test_three_nodes_on_sqlite_resume_after_a_restart(tmp_path: pathlib.Path) -> None:
     for commands in (3, 6):
-        told = example("raw_sqlite.py", str(tmp_path))
-        assert told == [f"node {number} has applied {commands} commands" for number in (1, 2, 3)]
+        printed = example("raw_sqlite.py", str(tmp_path))
+        assert printed == [f"node {number} has applied {commands} commands" for number in (1, 2, 3)]

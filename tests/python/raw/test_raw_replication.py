@@ -47,7 +47,7 @@ LEADER = (1, 1, 1, 4, 4, 5, 5, 6, 6, 6)
         pytest.param((1, 1, 1, 4, 4, 5, 5, 6, 6), id="a lacks an entry"),
         pytest.param((1, 1, 1, 4), id="b lacks many"),
         pytest.param((1, 1, 1, 4, 4, 5, 5, 6, 6, 6, 6), id="c has one that was never committed"),
-        pytest.param((1, 1, 1, 4, 4, 5, 5, 6, 6, 6, 7, 7), id="d has two of a leader's own term"),
+        pytest.param((1, 1, 1, 4, 4, 5, 5, 6, 6, 6, 7, 7), id="d has two uncommitted entries of a later term"),
         pytest.param((1, 1, 1, 4, 4, 4, 4), id="e lacks some and has others"),
         pytest.param((1, 1, 1, 2, 2, 2, 3, 3, 3, 3, 3), id="f led twice without committing anything"),
     ],

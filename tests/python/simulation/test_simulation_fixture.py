@@ -120,8 +120,8 @@ def test_a_failure_reports_the_entry_and_a_seed_that_reproduces_it(pytester: pyt
             "*aioraft seed*",
         ]
     )
-    told = next(line for line in first.stdout.str().splitlines() if line.startswith("pytest "))
-    seed = told.rpartition(" ")[2]
+    command = next(line for line in first.stdout.str().splitlines() if line.startswith("pytest "))
+    seed = command.rpartition(" ")[2]
     again = run(pytester, FAILS, "--raft-seed", seed)
     again.assert_outcomes(failed=1)
 
@@ -149,8 +149,8 @@ def test_the_command_that_repeats_a_failure_names_its_parameters(pytester: pytes
         raft_simulation(3, Counter, command=word).run(seconds=5)
         assert n == 1
 """
-    told = run(pytester, test, "--raft-seeds", "1", "--raft-once").stdout.str()
-    (command,) = (line for line in told.splitlines() if line.startswith("pytest "))
+    output = run(pytester, test, "--raft-seeds", "1", "--raft-once").stdout.str()
+    (command,) = (line for line in output.splitlines() if line.startswith("pytest "))
     again = pytester.runpytest_subprocess(*shlex.split(command)[1:], *PLAIN)
     again.assert_outcomes(failed=1)
 
@@ -161,8 +161,8 @@ def test_the_command_that_repeats_a_failure_is_for_the_folder_where_pytest_was_s
     pytester.makeini("[pytest]")
     monkeypatch.chdir(pytester.mkdir("inside"))
     (pytester.path / "inside" / "test_it.py").write_text(textwrap.dedent(MACHINES + FAILS))
-    told = pytester.runpytest_subprocess(*PLAIN).stdout.str()
-    (command,) = (line for line in told.splitlines() if line.startswith("pytest "))
+    output = pytester.runpytest_subprocess(*PLAIN).stdout.str()
+    (command,) = (line for line in output.splitlines() if line.startswith("pytest "))
     assert command.startswith("pytest test_it.py::test_rare --raft-seed ")
 
 

@@ -25,7 +25,7 @@ async def for_ever() -> None:
 
 
 class Place:
-    """A critical section that admits at most `room` holders. It needs no clock, because all nodes share one process."""
+    """A critical section that admits at most `room` holders. All nodes that use it must run in this process."""
 
     def __init__(self, room: int = 1) -> None:
         self.room = room

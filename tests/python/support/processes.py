@@ -377,7 +377,7 @@ class Processes:
         # An applied command may lack a reported outcome only if the process that proposed it has ended.
         living = tuple(f"{process.incarnation}." for process in self.all)
         unanswered = [name for name in counts if name not in self.fates and name.startswith(living)]
-        assert not unanswered, f"applied, while the process that awaits them was told nothing: {unanswered}"
+        assert not unanswered, f"applied, but the process that awaits them received no outcome: {unanswered}"
 
 
 @contextlib.asynccontextmanager

@@ -138,7 +138,7 @@ class _Parent:
             output.append(line)
         else:
             del _parents[self._key]
-            self._errors.write(f"not within {within_s} s, or its parent has ended\n")
+            self._errors.write(f"the program did not end within {within_s} s, or its parent process has ended\n")
         watchdog.cancel()
         self._errors.seek(0)
         errors = self._errors.read()

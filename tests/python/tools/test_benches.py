@@ -59,7 +59,7 @@ def test_side_by_side_measures_aioraft_and_the_disk_in_turns(tmp_path: pathlib.P
 
 def test_threads_are_measured_beside_tasks(tmp_path: pathlib.Path) -> None:
     printed = run("threads.py", "--dir", str(tmp_path))
-    assert printed.count("threads, aioraft.sync") == 2  # one at a time, and many
+    assert printed.count("threads, aioraft.sync") == 2  # with one call in flight, and with many
 
 
 def test_locks_are_measured_beside_plain_proposals(tmp_path: pathlib.Path) -> None:

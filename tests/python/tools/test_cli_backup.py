@@ -16,7 +16,7 @@ from aioraft.testing import TEST_CONFIG
 from aioraft.testing.plugin import RaftCluster
 from machines import Adder, Kept
 from processes import reserved_addresses
-from test_cli_nodes import CLUSTER, followers, nobody
+from test_cli_nodes import CLUSTER, followers, refusing_address
 from typed import Typed
 from waiting import until
 
@@ -137,7 +137,7 @@ async def test_a_failed_backup_or_restore_reports_why_and_leaves_existing_files_
             assert reason in await typed(*asked, status=Status.UNREADABLE)
         asked = ("backup", str(tmp_path / "new"), "--node", node.address)
         assert "has no snapshot()" in await typed(*asked, status=Status.REFUSED)
-    with nobody() as address:
+    with refusing_address() as address:
         await typed("backup", str(tmp_path / "new"), "--node", address, status=Status.UNREACHABLE)
     new = await typed("restore", str(letter), str(tmp_path / "data"), status=Status.UNREADABLE)
     assert "is not a complete backup" in new

@@ -87,7 +87,7 @@ async def complaint(*arguments: str, status: Status, cluster: tuple[str, ...] = 
 
 
 @contextlib.contextmanager
-def nobody() -> Iterator[str]:
+def refusing_address() -> Iterator[str]:
     """Yield an address that refuses connections."""
     with socket.socket() as reserved:
         reserved.bind(("127.0.0.1", 0))
@@ -168,7 +168,7 @@ async def test_the_keys_are_the_documented_ones(raft_cluster: RaftCluster) -> No
 
 
 async def test_status_without_a_leader_reports_a_problem_and_the_missing_node(tmp_path: pathlib.Path) -> None:
-    with nobody() as missing, socket.socket() as own:
+    with refusing_address() as missing, socket.socket() as own:
         own.bind(("127.0.0.1", 0))
         address = f"127.0.0.1:{own.getsockname()[1]}"
         members = {1: address, 2: missing}
@@ -197,8 +197,8 @@ async def test_transfer_asks_the_leader_whichever_node_is_named(raft_cluster: Ra
         assert (await cluster.leader()).id == first.id
         assert await as_json("transfer", str(second.id), "--node", leader.address) == {"leader": second.id}
         # Without an id, the leader chooses its successor.
-        anybody = await as_json("transfer", "--node", second.address)
-        assert anybody["leader"] in {1, 2, 3} - {second.id}
+        transferred = await as_json("transfer", "--node", second.address)
+        assert transferred["leader"] in {1, 2, 3} - {second.id}
         refused = await complaint("transfer", "9", "--node", second.address, status=Status.REFUSED)
         assert "node 9 is not a voting member: name one of [1, 2, 3]" in refused
 
@@ -311,7 +311,7 @@ async def test_the_outcome_is_unknown_if_the_node_ends_during_the_call(raft_clus
 async def test_the_first_reachable_node_is_asked(raft_cluster: RaftCluster) -> None:
     async with raft_cluster(1, Adder) as cluster:
         leader = await cluster.leader()
-        with nobody() as missing:
+        with refusing_address() as missing:
             for nodes in ((f"{missing}, {leader.address}",), (missing, "--node", leader.address)):
                 assert (await as_json("status", "--node", *nodes))["id"] == 1
             refused = await complaint("status", "--node", missing, status=Status.UNREACHABLE)

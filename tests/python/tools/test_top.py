@@ -191,8 +191,8 @@ def test_a_node_that_refuses_commands_is_shown_with_data_from_its_peers() -> Non
 
 
 def test_an_address_that_has_never_answered_has_its_own_row() -> None:
-    nobody = PolledNode("elsewhere:1", trouble="connecting to elsewhere:1 failed")
-    cluster = overview([polled_node(1, node_answer(1)), nobody], NOW)
+    unreachable = PolledNode("elsewhere:1", trouble="connecting to elsewhere:1 failed")
+    cluster = overview([polled_node(1, node_answer(1)), unreachable], NOW)
     assert (cluster.rows[-1].id, cluster.rows[-1].health) == (None, "no answer")
     assert "elsewhere:1: connecting" in shown(cluster)
 

@@ -52,10 +52,10 @@ def test_a_value_without_a_json_form_is_refused(value: object) -> None:
         ({"$bytes": "a"}, "base64|padding|characters"),
         ({"$bytes": 5}, "of another type"),
         ({"$time": "yesterday"}, "yesterday"),
-        ({"$float": "5"}, "is not a form"),
-        ({"$price": 5}, "is not a form"),
+        ({"$float": "5"}, "an unknown tag, or has a wrong value"),
+        ({"$price": 5}, "an unknown tag, or has a wrong value"),
         ({"$dict": 5}, "of another type"),
-        ({"$bytes": "aGk=", "a": 1}, "beside other keys"),
+        ({"$bytes": "aGk=", "a": 1}, "must be the only key"),
     ],
 )
 def test_a_malformed_tagged_value_is_refused(written: Any, reason: str) -> None:

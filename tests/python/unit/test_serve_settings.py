@@ -95,7 +95,7 @@ def test_the_nodes_name_replaces_the_placeholder() -> None:
         (f"{NODE}[log]\nlevel = 'loud'", "log.level = 'loud': it must be debug, info"),
         (f"{NODE}[objects]\nhits = 'counter'", "objects.hits = 'counter': did you mean Counter?"),
         (f"{NODE}[objects]\nhits = 5", "objects.hits = 5: there are Counter, Dict, List, Queue, Set"),
-        (f"{NODE}[objects]\nkeys = 'Dict'", "objects.keys is there always"),
+        (f"{NODE}[objects]\nkeys = 'Dict'", "objects.keys is reserved"),
         (f"{NODE}[objects]\n'a/b' = 'Dict'", "objects has the name 'a/b': use letters"),
     ],
 )

@@ -1,4 +1,5 @@
-//! A crash or a disk error at each step of writing, receiving and removing.
+//! A crash or a disk error at each step of writing, receiving and removing snapshots. `d1` in a test's name is
+//! rule D1 of docs/internals.md.
 
 use std::io::ErrorKind;
 
@@ -105,7 +106,7 @@ fn d1_receiving_can_resume_after_a_crash_at_any_step() {
             assert!(bytes_of(&FolderStore::new(left).open(&name).unwrap()) == bytes, "{case}");
         },
     );
-    assert!(steps >= 6 && resumed.get() > 15, "{steps} steps, {} times something was left", resumed.get());
+    assert!(steps >= 6 && resumed.get() > 15, "{steps} steps, {} resumed a partial file", resumed.get());
 }
 
 /// Runs `f` with a disk error at each of its steps.
@@ -194,7 +195,7 @@ fn after_a_failed_step_a_file_is_never_finished() {
     }
 }
 
-/// The file must stay. Snapshots with the same content have the same file name, so the log may already refer to it.
+/// The file must stay: the log may refer to it, because an earlier snapshot with the same content has the same name.
 #[test]
 fn a_failure_after_the_rename_leaves_the_file() {
     let (folder, older) = folder_with_snapshot();
