@@ -282,7 +282,7 @@ impl std::fmt::Display for RunFigures {
             lost,
             late,
             repeated,
-            leader_ends_detected: succeeded,
+            leader_ends_detected,
             transferred,
             snapshots,
             installed,
@@ -290,35 +290,20 @@ impl std::fmt::Display for RunFigures {
             compacted,
             ..
         } = self;
-        let Self {
-            remote_calls,
-            remote_calls_of_groups,
-            resent_commands: second_copies,
-            expired,
-            applied_in_groups: of_groups,
-            ..
-        } = self;
-        let Self {
-            histories,
-            undecided,
-            changes,
-            joined,
-            joined_by_name: named,
-            recovered,
-            lost_in_recovery: forgotten,
-            ..
-        } = self;
+        let Self { remote_calls, remote_calls_of_groups, resent_commands, expired, applied_in_groups, .. } = self;
+        let Self { histories, undecided, changes, joined, joined_by_name, recovered, lost_in_recovery, .. } = self;
         let hours = (runs * END) as f64 / SECOND as f64 / 3600.0;
         write!(
             f,
             "{hours:.1} h of virtual time, {events} events, {calls} calls ({answered} answered), {applied} \
-             applied ({of_groups} in other groups), {starts} starts, {leaders} leaders ({transferred} handed over, \
-             {succeeded} times a follower detected its leader's exit), {changes} changes of the members \
-             ({joined} joined, {named} by name), {recovered} recovered ({forgotten} entries lost), \
+             applied ({applied_in_groups} in other groups), {starts} starts, {leaders} leaders \
+             ({transferred} handed over, {leader_ends_detected} times a follower detected its leader's exit), \
+             {changes} changes of the members \
+             ({joined} joined, {joined_by_name} by name), {recovered} recovered ({lost_in_recovery} entries lost), \
              {refused} connections refused, {lost} packets lost, {late} late, {repeated} repeated, \
              {snapshots} snapshots ({installed} installed, {restored} restored, {compacted} reads of compacted \
              entries), {remote_calls} calls of clients beside the machines ({remote_calls_of_groups} answered by \
-             groups, {second_copies} second copies skipped, {expired} sessions expired), \
+             groups, {resent_commands} second copies skipped, {expired} sessions expired), \
              {histories} histories judged ({undecided} undecided)"
         )
     }

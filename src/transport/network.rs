@@ -209,7 +209,7 @@ impl Network {
         self.client_listener = self.peers.tasks.spawn(socket::run(Rc::clone(&self.peers), socket));
     }
 
-    /// Adds an answer to this round's frames for a client ([`NetworkEvent::Client`](super::NetworkEvent::Client)). Does
+    /// Adds an answer to this round's frames for a client ([`super::NetworkEvent::ClientRequests`]). Does
     /// nothing if the client has disconnected.
     pub fn send_to_client(&self, connection: u64, answer: Reply<'_>) {
         self.peers.services.clients.add_answer(connection, answer);
