@@ -10,6 +10,7 @@ from typing import Any
 import pytest
 
 import aioraft
+from aioraft import _core
 from aioraft._cli._command import ExitStatus as Status
 from aioraft._cli._data_dir import Backup, Restored
 from aioraft.testing import TEST_CONFIG
@@ -155,3 +156,16 @@ async def test_restore_refuses_a_directory_that_has_data(
         refused = await typed("restore", str(file), str(tmp_path / "node-1"), status=Status.REFUSED)
         assert "into an empty or a new directory" in refused
         assert await node.propose(b"1") == 1
+
+
+@pytest.mark.asyncio
+async def test_a_backup_without_other_groups_does_not_report_one_as_removed(
+    raft_cluster: RaftCluster, typed: Typed, tmp_path: pathlib.Path
+) -> None:
+    file = str(tmp_path / "backup")
+    async with raft_cluster(1, Kept) as cluster:
+        node = await cluster.leader()
+        await node.propose(b"1")
+        await typed("backup", file, "--node", node.address)
+    with pytest.raises(aioraft.RaftError, match="contains no other group"):
+        _core.read_backup(file, other=True)
