@@ -59,6 +59,6 @@ pub fn release_files(files: impl IntoIterator<Item = PathBuf>) -> io::Result<()>
 /// The files that a node has open in its data directory.
 pub fn files_in(data_dir: &Path) -> Vec<PathBuf> {
     let list = |dir: &str| fs::read_dir(data_dir.join(dir)).into_iter().flatten().flatten().map(|entry| entry.path());
-    let own = ["LOCK", "guard"].map(|name| data_dir.join(name));
+    let own = ["LOCK", "guard", crate::driver::work_mark::FILE_NAME].map(|name| data_dir.join(name));
     own.into_iter().chain(list("log")).chain(list("snapshots")).collect()
 }

@@ -199,12 +199,18 @@ pub enum Mutant {
     RemoveFromClusterFirst,
     /// A replica of an idle group, which gets no ticks (rule G3), still gets none after an event should have woken it.
     RestThroughEvents,
+    /// A group is removed from the table without a seal in its own log (rule G6).
+    RemoveWithoutSeal,
+    /// A new group begins its log at the same index as a removed one did (rule G7).
+    GroupsReuseIndexes,
+    /// A node frees the locks of its earlier run, although work under them goes on (rule L4).
+    FreeEarlierLocks,
 }
 
 #[cfg(feature = "mutants")]
 impl Mutant {
     /// All bugs.
-    pub const ALL: [Self; 88] = [
+    pub const ALL: [Self; 91] = [
         Self::AcknowledgeBeforeFsync,
         Self::AnswerEmptyReadyAtOnce,
         Self::PersistOutOfOrder,
@@ -293,6 +299,9 @@ impl Mutant {
         Self::GroupsStartAnew,
         Self::RemoveFromClusterFirst,
         Self::RestThroughEvents,
+        Self::RemoveWithoutSeal,
+        Self::GroupsReuseIndexes,
+        Self::FreeEarlierLocks,
     ];
 }
 

@@ -14,7 +14,7 @@ mod status;
 
 use std::collections::{BTreeSet, VecDeque};
 use std::sync::atomic::{AtomicBool, AtomicU64, AtomicUsize, Ordering};
-use std::sync::Arc;
+use std::sync::{Arc, OnceLock, Weak};
 use std::time::Duration;
 
 use parking_lot::Mutex;
@@ -321,6 +321,9 @@ pub struct Port {
     pub status: Arc<Mutex<Status>>,
     /// The groups for which the driver was woken. Only the first group's port uses this set.
     pub woken_groups: Arc<Mutex<BTreeSet<GroupId>>>,
+    /// Set once a node with a data directory has started. While the application holds this, the node's next run does not
+    /// free the locks of this one (rule L4).
+    pub work_mark: Arc<OnceLock<Weak<dyn Send + Sync>>>,
 }
 
 impl Port {
@@ -334,6 +337,7 @@ impl Port {
             results: Arc::default(),
             status: Arc::new(Mutex::new(Status { id: node, role: "follower", ..Default::default() })),
             woken_groups: Arc::default(),
+            work_mark: self.work_mark.clone(),
         }
     }
 }

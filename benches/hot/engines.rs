@@ -130,7 +130,14 @@ fn engine(id: NodeId, voters: &[NodeId]) -> Engine {
     };
     let mut state = GroupState { truncated: BOOTSTRAP, last_index: BOOTSTRAP.0, ..Default::default() };
     (state.hard_state.term, state.hard_state.commit) = (BOOTSTRAP.1, BOOTSTRAP.0);
-    let initial_state = InitialState { group: FIRST_GROUP, state, snapshot: None, durable: None, is_new_cluster: true };
+    let initial_state = InitialState {
+        group: FIRST_GROUP,
+        start: Default::default(),
+        state,
+        snapshot: None,
+        durable: None,
+        is_new_cluster: true,
+    };
     let logger = slog::Logger::root(slog::Discard, slog::o!());
     Engine::new(&settings, initial_state, Arc::new(NoLog), &logger).expect("an engine starts on an empty log")
 }

@@ -39,6 +39,7 @@ from ._status import Status, from_core, why_no_leader
 from .coordination._holders import (
     DEFAULT_TTL,
     Claims,
+    Leftovers,
     LockHolder,
     check_name,
     check_seconds,
@@ -64,7 +65,8 @@ class CoordinationCalls(abc.ABC):
     - `ttl`: seconds. A node without contact to the cluster for this long loses its locks and its places in their
       queues. So does a node whose event loop is blocked, since the loop renews them. Choose a `ttl` longer than a
       change of leader, which takes about twice `Config.election_timeout`. Locks of a process that has died are free
-      after `ttl`, or as soon as its node has started again. A client's `session_ttl` replaces `ttl` if it is shorter.
+      after `ttl`, or as soon as its node has started again (see `Config.release_locks_on_exit`). A client's
+      `session_ttl` replaces `ttl` if it is shorter.
     - If a lock is lost while the body of its `async with` runs, the body is cancelled before another node can get the
       lock. A body cannot be cancelled while its process or machine is suspended, or if it does not await. It can then
       run at the same time as the next holder's: let the protected resource check the fencing token. If a suspended
@@ -244,8 +246,13 @@ class CoordinationCalls(abc.ABC):
     def _claims(self) -> Claims:
         core = self._running_core()
         if self._held is None:
-            self._held = Claims(core, _core.Claims(core), self._config.propose_timeout, self._session_ttl)
+            timeout = self._config.propose_timeout
+            self._held = Claims(core, _core.Claims(core), timeout, self._session_ttl, self._leftovers())
         return self._held
+
+    def _leftovers(self) -> Leftovers | None:
+        """Return the claims that this node's earlier copies have left, if this is a node's copy of a group."""
+        return None
 
     def _lock_metrics(self) -> LockMetrics:
         return LockMetrics() if self._held is None else self._held.metrics()
@@ -649,6 +656,10 @@ class ReplicaCalls(Calls[R]):
         group, it need not wait for these nodes: see `Caller._voters`.
         """
         return ()
+
+    def _nodes_below(self, level: int) -> list[int]:
+        """Return the other members of the cluster that are not known to run a release of this level (rule R1)."""
+        return self._core.peers_below(level)
 
     async def snapshot(self, *, timeout: float | None = None) -> int:
         """Take a snapshot of the state machine on this node now, and return its index once it is durable.

@@ -77,8 +77,8 @@ class Config:
     """If this process is killed, its locks are released at once, not after their `ttl`. The leader must see the exit,
     so it must run on the same Linux machine, as the same user and in the same PID namespace. A client's exit must be
     seen by the node that serves the client. Set this option to False if work under a lock can outlive the process, for
-    example in a subprocess. In any case, a restarted node releases the locks of its former process when it first uses a
-    lock, election or timer."""
+    example in a subprocess: then its locks always wait for their `ttl`. Otherwise a restarted node also releases them,
+    unless the former process still works under them."""
     max_entry_bytes: int = 8 * _MIB
     """The longest command; a longer one is refused with `ProposalTooLargeError`."""
     max_pending_proposals: int = 65_536

@@ -35,6 +35,7 @@ __all__ = [
     "Data",
     "as_items",
     "encode_key",
+    "epoch_of",
     "propose_slices",
     "wait_for_room",
 ]
@@ -55,6 +56,11 @@ that its replicated objects have."""
 # A long list is proposed in slices, so that the limits on pending proposals also hold within one call.
 _SLICE_ITEMS = 1024
 _SLICE_BYTES = 1024 * 1024
+
+
+def epoch_of(index: int) -> int:
+    """Return the upper bits of an index, which grow with each `aioraft recover` and `aioraft restore`."""
+    return index >> 48
 
 
 def encode_key(key: str, lifetime: float) -> bytes:
@@ -164,7 +170,8 @@ class Commits(AsyncIterator["Entry"]):
     `asyncio.timeout`) the iteration can continue without a gap.
 
     The iteration ends when the node is closed. It raises `FatalError` if the node stops by itself, and `Compacted` if
-    the log no longer has the next entries. Only one task may iterate at a time.
+    the log no longer has the next entries, or if the position is from entries that a recovery has lost, or from a
+    removed group. Only one task may iterate at a time.
     """
 
     def __init__(self, core: Core, after: int) -> None:
@@ -216,7 +223,12 @@ class Commits(AsyncIterator["Entry"]):
         try:
             if self._core.applied <= self._fetched_index:
                 await self._core.wait_applied(self._fetched_index)
+            applied = self._core.applied
             entries, through = await self._core.read_applied(self._fetched_index, _READ_BYTES)
+            if epoch_of(self._core.applied) != epoch_of(applied):
+                return []  # the read did not know of the recovery yet, so the position was not checked
+            if through == self._fetched_index and epoch_of(through) < epoch_of(applied):
+                await self._core.wait_applied(applied)  # this node has yet to replay the entries before a recovery
         except NodeClosedError:
             raise StopAsyncIteration from None
         finally:

@@ -34,6 +34,7 @@ from ._metrics import GroupMetrics
 from ._pacing import JobQueue, paced_calls
 from ._state_machine import ComparedMachine, StateMachine, _overrides, claim, has_batch, has_snapshot, is_claimed
 from ._status import ORDERS, GroupInfo, GroupOrder, group_info_from_core
+from .coordination._holders import Leftovers
 from .objects._objects import Objects
 from .objects._remote import Remote
 from .objects._replicated import UNATTACHED, Replicated
@@ -87,10 +88,13 @@ class Group(ReplicaCalls[Any], Generic[S]):
 
     _is_group = True
 
-    def __init__(self, node: Node[Any], kind: str, name: str, state: S) -> None:
+    def __init__(self, node_groups: NodeGroups, group_id: int, kind: str, name: str, state: S) -> None:
         """See `Groups.open`."""
+        node = node_groups.node
         super().__init__(node.config)
         self._node = node
+        self._node_groups = node_groups
+        self._group_id = group_id
         self._cluster = node.cluster
         self._kind = kind
         self._name = name
@@ -141,11 +145,17 @@ class Group(ReplicaCalls[Any], Generic[S]):
             if node_id in group
         }
 
+    def _leftovers(self) -> Leftovers | None:
+        return self._node_groups.leftovers.setdefault(self._group_id, Leftovers())
+
     def _leads(self) -> bool:
         return self._core.leads
 
     def __repr__(self) -> str:
         return f"<aioraft.Group {self._name!r} of {self._kind!r}: {self._repr_state()}>"
+
+    def _nodes_below(self, level: int) -> list[int]:
+        return self._node._nodes_below(level)
 
     def _unreachable_nodes(self) -> set[int]:
         return {peer.id for peer in self._node.status().peers if not peer.connected}
@@ -190,6 +200,7 @@ class Groups(Generic[S]):
         Raises:
         - `ConfigError`: the name is not valid, there are too many groups (10,000), or `make` has raised.
         - `OutcomeUnknownError` (also a TimeoutError): the deadline passed; the group may be created. Call `open` again.
+        - `NotCommittedError`: this would be the cluster's first group, and a member runs a release without groups.
         - `NodeClosedError`, `FatalError`.
         """
         self._check_name(name)
@@ -208,19 +219,30 @@ class Groups(Generic[S]):
                 with contextlib.suppress(AppliedWithoutResultError):
                     check_group_id(await core.create(self._kind, name, self._replicas))
 
-    async def remove(self, name: str, *, timeout: Timeout = DEFAULT_TIMEOUT) -> None:
+    async def remove(self, name: str, *, force: bool = False, timeout: Timeout = DEFAULT_TIMEOUT) -> None:
         """Remove the group called `name` with its whole state, on all nodes. Does nothing if there is none.
 
-        Pending calls to it raise `FatalError`. A later `open` creates a new group without any state. On another node,
-        `open` may still return the removed group for a moment. Its calls raise `FatalError`: call `open` again.
+        Once this returns, no later call to the group succeeds, on any node. That needs a majority of the group's
+        copies. Pending calls to it raise `FatalError`. On another node, `open` may still return the removed group for a
+        moment. Its calls raise `FatalError`: call `open` again.
 
-        `timeout` and errors are as with `open`.
+        A later `open` creates a new group without any state. Its indexes and fencing tokens are higher than those of
+        the removed group. A lock that was held at the removal stays taken until its `ttl` has passed.
+
+        `force`: do not wait for the group's majority, because it is lost for good. Copies that are only cut off go on
+        acknowledging writes, which are lost, and granting locks that a new group of this name grants too.
+
+        `timeout`: seconds, by default `Config.propose_timeout`; None waits for ever.
+
+        Raises:
+        - `OutcomeUnknownError` (also a TimeoutError): the deadline passed. The group may still be removed, as soon as
+          it has a majority again.
+        - `NotCommittedError`: the members that it names must be upgraded first.
+        - `ConfigError`, `NodeClosedError`, `FatalError`.
         """
         self._check_name(name)
         seconds = resolve_timeout(timeout, self._node_groups.node.config.propose_timeout)
-        async with outcome_timeout(seconds, f"{self._kind} {name!r} may still be removed: call remove() again"):
-            with contextlib.suppress(AppliedWithoutResultError):
-                await self._node_groups.core.remove(self._kind, name)
+        await _remove(self._node_groups.core, self._kind, name, seconds, force=force)
 
     def __getitem__(self, name: str) -> Group[S]:
         """Return the group called `name`. Raises KeyError if this node has no copy of it."""
@@ -290,7 +312,7 @@ class Groups(Generic[S]):
         if group_id is None:
             return
         try:
-            group = Group(self._node_groups.node, self._kind, name, make_state(self._make))
+            group = Group(self._node_groups, group_id, self._kind, name, make_state(self._make))
             self._open[name] = self._node_groups.start(group, group_id)
         except (NodeClosedError, FatalError):
             pass  # the node has ended: its next call raises the error
@@ -327,6 +349,8 @@ class NodeGroups:
         self._kinds: dict[str, Groups[Any]] = {}
         self._table: dict[int, _TableRow] = {}
         """This node's view of the cluster's table of groups, by their ids."""
+        self.leftovers: dict[int, Leftovers] = {}
+        """For the groups in which this node has used locks, by their ids."""
         self._has_caught_up = False
 
     def attach(self, core: Core) -> None:
@@ -438,8 +462,23 @@ class NodeGroups:
             self._table[group_id] = _TableRow(kind, name, has_copy, is_leaving)
             if kind in self._kinds:
                 self._make_states(self._kinds[kind]._record(group_id, self._table[group_id]))
-        elif (row := self._table.pop(group_id, None)) is not None and row.kind in self._kinds:
+            return
+        self.leftovers.pop(group_id, None)
+        if (row := self._table.pop(group_id, None)) is not None and row.kind in self._kinds:
             self._kinds[row.kind]._forget(row.name)
+
+
+async def _remove(table: _core.Groups, kind: str, name: str, seconds: float | None, *, force: bool) -> None:
+    """Remove a group, and wait until it is gone."""
+    advice = "call remove() again, with force=True if a majority of its copies is lost for good"
+    async with outcome_timeout(seconds, f"{kind} {name!r} may still be removed: {advice}"):
+        removing = table.remove(kind, name, force)
+        while True:
+            with contextlib.suppress(AppliedWithoutResultError):
+                await removing
+                return
+            # The removal has begun. A second `remove` could hit a group that was created since.
+            removing = table.wait_removed(kind, name)
 
 
 def check_group_id(group_id: int) -> int:
@@ -588,6 +627,9 @@ class RemoteGroup(Group[S]):
     def members(self) -> dict[int, MemberInfo]:
         raise self._no_copy_error("members()")
 
+    def _leftovers(self) -> None:
+        """Return None: the claims end with the session."""
+
     def _no_copy_error(self, what: str) -> ConfigError:
         return ConfigError(
             f"{what}: this process has no copy of {self._display_name}; call query(), or ask a node that has one"
@@ -632,7 +674,7 @@ class Connections(Generic[S]):
         """
         async with self._opening.setdefault(name, asyncio.Lock()):
             group = self.get_open(name)
-            if group is None or group.group_id < group_id:  # a lower id belongs to a removed group
+            if group is None or group.group_id < group_id:  # a lower id belongs to a removed or lost group
                 state = make_state(self._make)
                 check_state(state)
                 group = RemoteGroup(self._home, self._ttl, self._kind, name, group_id, state, self.forget)
@@ -691,16 +733,14 @@ class ClientGroups(Generic[S]):
                     if group is not None:
                         return group
 
-    async def remove(self, name: str, *, timeout: Timeout = DEFAULT_TIMEOUT) -> None:
+    async def remove(self, name: str, *, force: bool = False, timeout: Timeout = DEFAULT_TIMEOUT) -> None:
         """Remove the group called `name` with its whole state: see `Groups.remove`."""
         check_text("the name of a group", name)
         seconds = resolve_timeout(timeout, self._client.config.propose_timeout)
-        async with outcome_timeout(seconds, f"{self._kind} {name!r} may still be removed: call remove() again"):
-            former = self._connections.get_open(name)
-            with contextlib.suppress(AppliedWithoutResultError):
-                await _core.Groups(self._client._running_core()).remove(self._kind, name)
-            if former is not None:  # it can still look open, because its node may report the removal later
-                self._connections.forget(former)
+        former = self._connections.get_open(name)
+        await _remove(_core.Groups(self._client._running_core()), self._kind, name, seconds, force=force)
+        if former is not None:  # it can still look open, because its node may report the removal later
+            self._connections.forget(former)
 
     def __repr__(self) -> str:
         return f"<aioraft.ClientGroups {self._kind!r}>"

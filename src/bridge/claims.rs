@@ -1,5 +1,8 @@
 //! `Claims`: locks, elections and timers.
 
+use std::sync::Arc;
+
+use parking_lot::Mutex;
 use pyo3::exceptions::PyValueError;
 use pyo3::prelude::*;
 use pyo3::PyTraverseError;
@@ -21,7 +24,7 @@ type TickRow = (u64, u64, bool, u64, bool);
 /// `aioraft.Node.election` and `aioraft.Node.every`.
 ///
 /// A claim is a request to hold the name of a lock, an election or a timer. The caller chooses its number, which must
-/// be unique since the node's start. The node repeats a command until it is applied; there is no deadline. A future
+/// be unique since the node's start, also across the copies of a group that the node has had. The node repeats a command until it is applied; there is no deadline. A future
 /// resolves when the state machine on this node has applied everything up to the answer. So the new holder of a lock
 /// sees what earlier holders have written. Cancelling stops the waiting, not the work. Concurrent calls can take effect
 /// in any order.
@@ -32,13 +35,22 @@ type TickRow = (u64, u64, bool, u64, bool);
 #[pyclass(frozen, module = "aioraft._core")]
 pub struct Claims {
     core: Py<Core>,
+    /// See [`crate::port::Port::work_mark`].
+    work_mark: Mutex<Option<Arc<dyn Send + Sync>>>,
 }
 
 #[pymethods]
 impl Claims {
     #[new]
     fn new(core: Py<Core>) -> Self {
-        Self { core }
+        let work_mark = core.get().port.get().and_then(|port| port.work_mark.get()?.upgrade());
+        Self { core, work_mark: Mutex::new(work_mark) }
+    }
+
+    /// Call this once the node has ended, and all work under its locks too. Until then, or until this process exits, a
+    /// node that starts in the same data directory lets these locks expire instead of freeing them.
+    fn finish(&self) {
+        self.work_mark.lock().take();
     }
 
     /// Claim `name`, which may have `permits` holders. The future resolves with the fencing token, or with 0 if the

@@ -38,7 +38,8 @@ use super::state::{CursorResult, CursorWaiter, State};
 use super::{drain, payload, status};
 use crate::client::{self, Address, ClientDialer};
 use crate::engine::command::{Command, CommandKind};
-use crate::ids::GroupId;
+use crate::engine::epoch;
+use crate::ids::{GroupId, NodeId};
 use crate::measures::Limit;
 use crate::port::{now_ns, Fatal, Port, Proposal, Request, Status, Token, Wake};
 use crate::python::exit::PythonCall;
@@ -163,7 +164,7 @@ impl Core {
             tuning: core.settings.tuning.clone(),
             takes_snapshots: snapshots,
             has_objects: objects,
-            durable_applied,
+            durable_applied: durable_applied.map(|(index, term)| (epoch::plain(index), term)),
             logger: slog::Logger::root(RaftDrain(Arc::clone(&core.logs.queue)), slog::o!()),
             dispatch: tracing::Dispatch::new(Subscriber(Arc::clone(&core.logs.queue))),
             metadata,
@@ -548,6 +549,9 @@ impl Core {
         max_bytes: u64,
     ) -> PyResult<FutureOf<'py, (Vec<Entry>, u64)>> {
         let port = self.port_for_call(py)?;
+        let after = after.min(epoch::IS_QUALIFIED - 1);
+        // Until the first recovery, a client's host may run a release that knows no epochs.
+        let after = if self.qualify(1) > 1 { after | epoch::IS_QUALIFIED } else { after };
         self.call(py, Call::Read, |token| port.inbox.request(Request::ReadApplied { token, after, max_bytes }))
     }
 
@@ -555,19 +559,25 @@ impl Core {
     #[getter]
     fn applied(&self) -> PyResult<u64> {
         self.check_owner()?;
-        Ok(self.port.get().map_or(0, |port| port.cursor.applied()))
+        Ok(self.port.get().map_or(0, |port| self.qualify(port.cursor.applied())))
     }
 
-    /// Wait until `applied` is greater than `beyond`.
+    /// Wait until `applied` is greater than `beyond`, or until this node or client learns of a recovery of the cluster.
     #[pyo3(signature = (beyond: "int"))]
     fn wait_applied<'py>(&self, py: Python<'py>, beyond: u64) -> PyResult<FutureOf<'py, Nothing>> {
         let port = self.port_for_call(py)?;
-        if port.cursor.applied() > beyond {
+        if self.qualify(port.cursor.applied()) > beyond {
             return Ok(self.futures.resolved(py, py.None())?.into());
         }
         if self.identity.is_client {
             port.inbox.request(Request::Follow);
         }
+        // The cursor of a client is qualified, and that of a node is not.
+        let beyond = match epoch::of_index(beyond).cmp(&epoch::of_index(self.qualify(1))) {
+            std::cmp::Ordering::Less => 0,
+            std::cmp::Ordering::Equal if !self.identity.is_client => epoch::plain(beyond),
+            _ => beyond,
+        };
         self.wait_until(py, beyond.saturating_add(1), |state| &mut state.cursor_waiters)
     }
 
@@ -586,6 +596,13 @@ impl Core {
         self.check_process()?;
         let state = self.state.lock();
         Ok(state.lifecycle.phase == Phase::Running && state.leadership.view().3.is_some())
+    }
+
+    /// The peers that are not known to run a release of this level or a higher one.
+    #[pyo3(signature = (level: "int"))]
+    fn peers_below(&self, level: u64) -> PyResult<Vec<NodeId>> {
+        self.check_process()?;
+        Ok(self.last_status().peers.iter().filter(|peer| peer.level < level).map(|peer| peer.id).collect())
     }
 
     /// Wait until the version of `leadership` differs from `version`.
@@ -997,6 +1014,11 @@ impl Core {
         let token = self.state.lock().calls.waiters.insert(Waiter::Call(future.clone().unbind(), call));
         send(token);
         Ok(future.into())
+    }
+
+    /// An index of the log as the application sees it: qualified with the current epoch (rule N1).
+    pub(super) fn qualify(&self, index: u64) -> u64 {
+        epoch::qualify(index, self.state.lock().leadership.view().1)
     }
 
     /// Creates a future, and adds it to `waiters` under `index`. Occasionally removes the cancelled futures from

@@ -48,8 +48,14 @@ impl<T> CursorWaiters<T> {
         let is_expired = |waiting: &TimedWaiter<T>| waiting.deadline_ns.is_some_and(|deadline| deadline <= now_ns);
         let expired: Vec<_> =
             self.waiting.iter().filter(|(_, waiting)| is_expired(waiting)).map(|(key, _)| *key).collect();
-        self.deadline_count -= expired.len();
-        expired.iter().filter_map(|key| self.waiting.remove(key)).map(|waiting| waiting.waiter).collect()
+        expired.into_iter().filter_map(|key| self.remove(key)).collect()
+    }
+
+    /// Removes and returns the waiters that `is_wanted` selects, given their index.
+    pub fn take_where(&mut self, is_wanted: impl Fn(u64, &T) -> bool) -> Vec<T> {
+        let wanted = self.waiting.iter().filter(|((index, _), waiting)| is_wanted(*index, &waiting.waiter));
+        let keys: Vec<_> = wanted.map(|(key, _)| *key).collect();
+        keys.into_iter().filter_map(|key| self.remove(key)).collect()
     }
 
     /// All waiters.

@@ -26,6 +26,7 @@ use super::locks;
 use super::machine::{self, ApplyFailed, ApplyOutcome, BATCH};
 use super::state::{Backlog, CursorResult, CursorWaiter, UnappliedEntries};
 use super::task_future::{Resolver, TaskFuture};
+use crate::engine::epoch;
 use crate::port::capture::Capture;
 use crate::port::{
     now_ns, ApplicationAnswer, AppliedCommand, CallEnd, ClaimAnswer, Completion, Failure, Port, Request, Token,
@@ -223,7 +224,11 @@ impl Drain<'_> {
                 Completion::Range { token, result } => self.handle_range(py, token, result),
                 Completion::Leadership(newest) => {
                     let applied = self.port.cursor.applied();
+                    let before = self.core.qualify(1);
                     let has_changed = self.core.state.lock().leadership.set(newest, applied);
+                    if self.core.qualify(1) != before {
+                        self.wake_index_waiters(py);
+                    }
                     if has_changed {
                         self.core.resolve_leadership_waiters(py);
                     }
@@ -247,9 +252,13 @@ impl Drain<'_> {
                 }
                 Completion::Capture(capture) => self.capture(this, capture),
                 Completion::Restore { file } => self.restore(py, file)?,
-                Completion::Ended(token, CallEnd::Snapshot(index)) => self.end_call(py, token, index),
+                Completion::Ended(token, CallEnd::Snapshot(index)) => {
+                    self.end_call(py, token, self.core.qualify(index))
+                }
                 Completion::Ended(token, CallEnd::Transferred(leader)) => self.end_call(py, token, leader),
-                Completion::Ended(token, CallEnd::Changed { index, ids }) => self.end_call(py, token, (index, ids)),
+                Completion::Ended(token, CallEnd::Changed { index, ids }) => {
+                    self.end_call(py, token, (self.core.qualify(index), ids))
+                }
                 Completion::Locks { token, held, now_ns } => self.end_call(py, token, locks::rows(held, now_ns)),
                 Completion::Groups { token, groups, found } => {
                     self.end_call(py, token, (group_rows::rows(groups), found));
@@ -265,6 +274,14 @@ impl Drain<'_> {
             }
         }
         Ok(())
+    }
+
+    /// The epoch has changed, and with it the meaning of the indexes that `Core.wait_applied` waits for.
+    fn wake_index_waiters(&self, py: Python<'_>) {
+        let is_index_waiter =
+            |index, waiter: &CursorWaiter| index < u64::MAX && matches!(waiter.result, CursorResult::Nothing);
+        let waiting = self.core.state.lock().cursor_waiters.take_where(is_index_waiter);
+        self.core.futures.resolve_all(py, waiting.into_iter().map(|waiter| waiter.future));
     }
 
     /// Resolves the call of `token`.
@@ -355,7 +372,11 @@ impl Drain<'_> {
             }
             (_, outcome) => {
                 self.resolver = Resolver::default();
-                self.core.resolve(py, waiter, outcome.map_err(|error| machine::apply_error(py, index, error)));
+                self.core.resolve(
+                    py,
+                    waiter,
+                    outcome.map_err(|error| machine::apply_error(py, epoch::qualify(index, applied.term), error)),
+                );
             }
         }
     }
@@ -414,6 +435,12 @@ impl Drain<'_> {
         }
         let waiter = self.core.state.lock().end_waiter(token, CallOutcome::of_failure(&failure), self.slice.now_ns);
         let Some(waiter) = waiter else { return };
+        let failure = match failure {
+            Failure::AppliedWithoutResult { index } => {
+                Failure::AppliedWithoutResult { index: self.core.qualify(index) }
+            }
+            failure => failure,
+        };
         let error = match &waiter {
             Waiter::Item { .. } | Waiter::Call(_, Call::Proposal(_) | Call::ClaimAnswer) => {
                 errors::of_proposal(failure)
@@ -438,7 +465,7 @@ impl Drain<'_> {
         }
         state.stats.record_read(begun_ns, CallOutcome::Done, self.slice.now_ns);
         drop(state);
-        self.core.futures.resolve(py, future.bind(py), index);
+        self.core.futures.resolve(py, future.bind(py), self.core.qualify(index));
     }
 
     /// Handles the completions of calls whose token has `URGENT_TOKEN`, before other completions can delay them.
@@ -482,7 +509,7 @@ impl Drain<'_> {
                 PyList::new(py, entries).and_then(|list| (list, through).into_pyobject(py)).map(Bound::into_any)
             }
             Err(begin) => Err(Compacted::new_err((
-                format!("the log now begins after {begin}: read the state machine, then call commits(after={begin})"),
+                format!("the log now begins after {begin}, or has lost that position: read the state machine, then call commits(after={begin})"),
                 begin,
             ))),
         };
@@ -520,7 +547,7 @@ impl Drain<'_> {
             };
             let Some(CursorWaiter { future, result }) = reached else { break };
             let result = match result {
-                CursorResult::Barrier(index, _) => index.into_bound_py_any(py),
+                CursorResult::Barrier(index, _) => self.core.qualify(index).into_bound_py_any(py),
                 CursorResult::Nothing => Ok(py.None().into_bound(py)),
                 CursorResult::ClaimAnswer(answer) => claims::to_python(py, answer),
             };

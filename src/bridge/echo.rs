@@ -48,6 +48,7 @@ pub fn spawn(options: NodeOptions, application: Box<dyn Wake>) -> Result<Spawned
         results: Arc::default(),
         status: Arc::new(Mutex::new(Status { id: options.id, role: "follower", boot: 1, ..Status::default() })),
         woken_groups: Arc::default(),
+        work_mark: Arc::default(),
     };
     let echo = Echo {
         port: port.clone(),

@@ -7,6 +7,7 @@ use pyo3::prelude::*;
 use pyo3::types::{PyBytes, PyDict, PyTuple};
 
 use crate::engine::command::CommandKind;
+use crate::engine::epoch;
 use crate::port::AppliedCommand;
 
 const NANOS_PER_SECOND: f64 = 1e9;
@@ -19,7 +20,8 @@ const NANOS_PER_SECOND: f64 = 1e9;
 #[pyclass(frozen, module = "aioraft")]
 pub struct Entry {
     /// The entry's index in the log. Indexes grow from entry to entry, with gaps: the log also contains entries of the
-    /// cluster itself.
+    /// cluster itself. An index is never used again: it jumps after `aioraft recover` and `aioraft restore`, and a group
+    /// that is created again begins beyond the removed one.
     #[pyo3(get)]
     index: u64,
     /// The term of the leader that appended the entry.
@@ -49,7 +51,7 @@ impl Entry {
         // State machines do not see whether a proposal had a key.
         let kind = if header.kind.is_for_application() { CommandKind::Application } else { header.kind };
         Self {
-            index: applied.index,
+            index: epoch::qualify(applied.index, applied.term),
             term: applied.term,
             data: PyBytes::new(py, applied.command.payload()).unbind(),
             timestamp_ns: header.timestamp_ns,

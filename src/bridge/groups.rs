@@ -180,11 +180,20 @@ impl Groups {
         self.propose(py, &TableAction::Create { kind, name, replicas })
     }
 
-    /// Remove the group of this kind and name with its state. The future resolves with its id, or with 0 if there is no
-    /// such group.
+    /// Remove the group of this kind and name with its state. Without `force`, that needs the group's majority. The
+    /// future resolves with its id once it is gone, or with 0 if there is no such group.
+    #[pyo3(signature = (kind: "str", name: "str", force: "bool" = false))]
+    fn remove<'py>(&self, py: Python<'py>, kind: String, name: String, force: bool) -> PyResult<FutureOf<'py, u64>> {
+        self.propose(
+            py,
+            &if force { TableAction::ForceRemoval { kind, name } } else { TableAction::RemoveNamed { kind, name } },
+        )
+    }
+
+    /// If the group of this kind and name is being removed, wait until it is gone.
     #[pyo3(signature = (kind: "str", name: "str"))]
-    fn remove<'py>(&self, py: Python<'py>, kind: String, name: String) -> PyResult<FutureOf<'py, u64>> {
-        self.propose(py, &TableAction::RemoveNamed { kind, name })
+    fn wait_removed<'py>(&self, py: Python<'py>, kind: String, name: String) -> PyResult<FutureOf<'py, u64>> {
+        self.propose(py, &TableAction::AwaitRemoval { kind, name })
     }
 
     /// List the groups of this kind whose names contain `name`; empty strings match all. The future resolves with at

@@ -4,6 +4,7 @@ use pyo3::prelude::*;
 use pyo3::types::PyDict;
 
 use crate::clock;
+use crate::engine::epoch;
 use crate::port::{PeerStatus, Status};
 use crate::python::hints::dict;
 use crate::transport::peer::traffic::PeerTraffic;
@@ -36,18 +37,19 @@ pub fn clear_connections(status: &mut Status, role: &'static str) {
 /// The status as a dict, whose keys are the field names of `aioraft.Status`.
 pub fn to_dict<'py>(py: Python<'py>, status: &Status, application: &ApplicationStatus) -> PyResult<Bound<'py, PyDict>> {
     let connected = status.peers.iter().filter(|peer| peer.connected);
-    let peers = status.peers.iter().map(|peer| peer_to_dict(py, peer)).collect::<PyResult<Vec<_>>>()?;
+    let peers = status.peers.iter().map(|peer| peer_to_dict(py, peer, status.term)).collect::<PyResult<Vec<_>>>()?;
+    let qualify = |index| epoch::qualify(index, status.term);
     Ok(dict!(py, {
         id: status.id,
         role: status.role,
         term: status.term,
         leader: status.leader,
-        commit: status.commit,
-        applied: status.applied,
-        python_applied: application.python_applied,
-        first_index: status.first_index,
-        last_index: status.last_index,
-        snapshot_index: status.snapshot_index,
+        commit: qualify(status.commit),
+        applied: qualify(status.applied),
+        python_applied: qualify(application.python_applied),
+        first_index: qualify(status.first_index),
+        last_index: qualify(status.last_index),
+        snapshot_index: qualify(status.snapshot_index),
         snapshot_bytes: status.snapshot_bytes,
         timestamp_ns: status.timestamp_ns,
         identity: format!("{:032x}", status.identity),
@@ -74,7 +76,7 @@ pub fn to_dict<'py>(py: Python<'py>, status: &Status, application: &ApplicationS
     }))
 }
 
-fn peer_to_dict<'py>(py: Python<'py>, peer: &PeerStatus) -> PyResult<Bound<'py, PyDict>> {
+fn peer_to_dict<'py>(py: Python<'py>, peer: &PeerStatus, term: u64) -> PyResult<Bound<'py, PyDict>> {
     Ok(dict!(py, {
         id: peer.id,
         address: &peer.address,
@@ -82,7 +84,7 @@ fn peer_to_dict<'py>(py: Python<'py>, peer: &PeerStatus) -> PyResult<Bound<'py, 
         metadata: &peer.metadata,
         connected: peer.connected,
         trouble: peer.trouble.as_deref(),
-        matched: peer.matched,
+        matched: peer.matched.map(|index| epoch::qualify(index, term)),
         state: peer.state,
     }))
 }

@@ -142,20 +142,31 @@ impl Client {
     /// Called when the session has expired. Commands that were sent may or may not have been applied, and the client's
     /// locks are released.
     fn on_session_expired(&mut self) {
-        self.session.id = 0;
         let ttl = self.options.session_ttl;
-        tracing::warn!(
-            "this client's session has expired, and its locks are released: no node has received anything from it for \
-             {ttl:?}, or an operator has released one of its locks"
-        );
+        self.end_session(&format!(
+            "no node has received anything from it for {ttl:?}, or an operator has released one of its locks"
+        ));
+    }
+
+    /// Gives the session up if the cluster was recovered since it was opened. The recovered log may lack the release of a
+    /// lock, which this client would then renew for ever, or the grant of one (rule N1).
+    pub(super) fn check_recoveries(&mut self, recoveries: u64) {
+        let known = self.session.recoveries;
+        self.session.recoveries = known.max(recoveries);
+        if recoveries > known && self.session.id != 0 {
+            self.links.host = None;
+            self.end_session("the cluster was recovered or restored");
+        }
+    }
+
+    fn end_session(&mut self, cause: &str) {
+        self.session.id = 0;
+        tracing::warn!("this client's session has expired, and its locks are released: {cause}");
         // Claims (requests for locks) end with their session, so repeating a command about a claim does no harm. Such
         // commands stay pending, and are proposed again in the next session.
         let is_claim = |command: &Command| CommandKind::Coordination.is_kind_of(command.as_bytes());
         for proposal in self.proposals.take_where(|it| it.attempts > 0 && !is_claim(&it.command)) {
-            let reason = format!(
-                "this client's session has expired, because no node has received anything from it for {ttl:?}, or an \
-                 operator has released one of its locks"
-            );
+            let reason = format!("this client's session has expired, because {cause}");
             self.fail(proposal.token, Failure::Unknown { reason });
         }
         for (_, call) in self.calls.take_where(|call| matches!(call.question, Question::WatchClaim { .. })) {
@@ -218,6 +229,7 @@ impl Client {
         if newest != self.leadership {
             self.leadership = newest;
             self.complete(Completion::Leadership(newest));
+            self.deliveries.set_term(term);
         }
         let is_other_node = leader.is_some_and(|leader| leader != host.id) && !address.is_empty();
         // A client that is connected through a local socket keeps its host.

@@ -1,5 +1,6 @@
 //! The results and other completions that the application gets at the end of a round of the client's loop.
 
+use crate::engine::epoch;
 use crate::port::{AppliedCommand, Completion};
 
 /// Results and other completions, in order.
@@ -9,8 +10,10 @@ pub struct Deliveries {
     /// Results for the next [`Completion::Apply`], and their size.
     results: Vec<AppliedCommand>,
     result_bytes: usize,
-    /// The index up to which the results are complete.
+    /// The index up to which the results are complete. It is qualified, so it also grows across a recovery (rule N1).
     through: u64,
+    /// The last index and the highest term that a host has sent.
+    latest: (u64, u64),
     /// The value of `through` in the last [`Completion::Apply`].
     delivered_through: u64,
 }
@@ -23,7 +26,14 @@ impl Deliveries {
 
     /// Advances the index up to which the results are complete.
     pub fn advance(&mut self, index: u64) {
-        self.through = self.through.max(index);
+        self.latest.0 = index;
+        self.through = self.through.max(epoch::qualify(index, self.latest.1));
+    }
+
+    /// Records the host's term, which it sends after the first index of a session.
+    pub fn set_term(&mut self, term: u64) {
+        self.latest.1 = term;
+        self.advance(self.latest.0);
     }
 
     /// Adds a result.

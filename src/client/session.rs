@@ -41,7 +41,7 @@ pub struct Client {
     pub(super) options: ClientOptions,
     pub(super) application: ApplicationPort,
     pub(super) session: SessionState,
-    links: Links,
+    pub(super) links: Links,
     pub(super) hosts: Hosts,
     pub(super) proposals: Proposals,
     pub(super) calls: Calls,
@@ -73,6 +73,8 @@ pub(super) struct SessionState {
     pub has_started: bool,
     /// Whether the session outlives the client. See [`Request::KeepSession`].
     pub outlives_client: bool,
+    /// The highest number of the cluster's recoveries that a host has reported.
+    pub recoveries: u64,
 }
 
 /// The state of a client's failed attempts to reach a node.
@@ -326,6 +328,7 @@ impl Client {
             }
             Ok(reached) => {
                 self.hosts.add_addresses([address.clone()]);
+                self.check_recoveries(reached.recoveries);
                 let mut link = Link::new(reached, address, now);
                 self.request_session(&mut link);
                 self.failures.consecutive_refusals = 0;

@@ -185,8 +185,14 @@ impl Report {
             let created = log.groups.keys().next_back().copied().filter(|group| *group <= state.last_index);
             state.hard_state.commit = state.hard_state.commit.max(created.unwrap_or(0));
             if let Some(record @ NodeRecord { stage: FormationStage::Formed(founders), .. }) = &self.node {
-                let opening =
-                    InitialState { group: FIRST_GROUP, state, snapshot, durable: None, is_new_cluster: false };
+                let opening = InitialState {
+                    group: FIRST_GROUP,
+                    start: Default::default(),
+                    state,
+                    snapshot,
+                    durable: None,
+                    is_new_cluster: false,
+                };
                 match replay_committed(record, founders, opening, log.reader.clone()) {
                     Ok(replicated) => self.replicated = Some(replicated),
                     Err(error) => self.damage.push(error),

@@ -8,6 +8,7 @@
 //! | `start` | opens the data directory, and listens |
 //! | `node` | the driver's loop: each round handles one batch. It also publishes the status, and serves operators |
 //! | `persister` | the persist thread, which writes the log |
+//! | `work_mark` | whether the process of an earlier run still works under locks |
 //! | [`inspect`] | reports what a data directory contains, without a node |
 //! | [`recover`] | continues a cluster that has lost its majority for good, from one data directory |
 //! | [`restore`] | starts a new cluster with the state in a backup |
@@ -22,6 +23,7 @@ pub mod restore;
 pub(crate) mod start;
 #[cfg(test)]
 mod tests;
+pub(crate) mod work_mark;
 
 /// Decodes a `NodeRecord`, in which a node stores its identity, for fuzzing.
 #[cfg(fuzzing)]

@@ -9,7 +9,6 @@ mod groups;
 mod round;
 mod status;
 
-use std::collections::BTreeSet;
 use std::hash::Hash;
 use std::ops::ControlFlow;
 use std::panic::{catch_unwind, AssertUnwindSafe};
@@ -17,7 +16,6 @@ use std::rc::Rc;
 use std::sync::Arc;
 use std::time::Duration;
 
-use parking_lot::Mutex;
 use tokio::sync::Notify;
 use tokio::time::Instant;
 
@@ -32,7 +30,6 @@ use super::options::NodeOptions;
 use super::persister::{Persister, PersisterEnd};
 use super::port::{Completion, Exclusion, Fatal, InboxBatch, Port, Request};
 use super::start::{self, ListenGuard, Resumed, StartError, Started};
-use crate::engine::formation::Identity;
 use crate::engine::{Fault, NodeId};
 use crate::ids::LED_GROUPS;
 use crate::node::gate::Gate;
@@ -52,9 +49,6 @@ use crate::transport::{self, Events, LogLimiter, Network, NetworkEvent};
 const NETWORK_STOP_TIMEOUT: Duration = Duration::from_millis(500);
 /// How long to wait until the peers have closed their connections, after this node has announced that it closes.
 const DISCONNECT_TIMEOUT: Duration = Duration::from_millis(200);
-
-/// Identities of the data directories that this process has opened.
-static OPENED_DIRECTORIES: Mutex<BTreeSet<Identity>> = Mutex::new(BTreeSet::new());
 
 /// Why the node stops without being asked to.
 #[derive(Debug, thiserror::Error)]
@@ -151,6 +145,8 @@ struct Driver {
     log_limiter: LogLimiter,
     /// Pending calls of operators' tools.
     admin_calls: AdminCalls,
+    /// Held while the node runs. An application that uses locks holds it too ([`Port::work_mark`]).
+    _work_mark: Option<Arc<dyn Send + Sync>>,
 }
 
 /// The port of the first group, with the driver's buffers for it.
@@ -189,6 +185,7 @@ impl Driver {
             listening,
             client_socket,
             tls,
+            work_mark,
         } = started;
         let name = format!("aioraft-log-{}", options.id);
         let listen_error = |source| StartError::Listen { address: "the node's address".into(), source };
@@ -212,10 +209,11 @@ impl Driver {
             faults.take_crash_request(options.id);
         }
         let NodeRecord { boot, identity, .. } = members.borrow().record.clone();
-        let mut settings = options.node_settings();
-        // A restarted node normally frees the locks that it held before. But if this same process ran it before, the
-        // application may still be working under those locks, so they are not freed.
-        settings.frees_earlier_locks &= OPENED_DIRECTORIES.lock().insert(identity);
+        let settings = options.node_settings();
+        let work_mark = work_mark.map(|mark| Arc::new(mark) as Arc<dyn Send + Sync>);
+        if let Some(mark) = &work_mark {
+            port.work_mark.get_or_init(|| Arc::downgrade(mark));
+        }
         let captures =
             Captures::new(options.id, snapshots.clone(), Box::new(DriverWaker(wake.clone())), options.dispatch.clone());
         let started_at = Instant::now();
@@ -244,6 +242,7 @@ impl Driver {
             reported: StatusState::default(),
             log_limiter: LogLimiter::default(),
             admin_calls: AdminCalls::default(),
+            _work_mark: work_mark,
             options,
         };
         driver.publish_status();

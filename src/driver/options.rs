@@ -79,7 +79,6 @@ impl NodeOptions {
             tuning: self.tuning.clone(),
             session_ttl_min: SESSION_TTL_MIN,
             load_warm_up: LOAD_WARM_UP,
-            frees_earlier_locks: self.tuning.release_locks_on_exit,
         }
     }
 }

@@ -3,7 +3,8 @@
 //! All entries in the log count as committed, and two new ones are appended. The first enters a joint configuration in
 //! which this node is the only voter that stays, and the second leaves it. They are ordinary entries, so every node
 //! that applies them later gets the same members. They also increase the cluster's incarnation, a counter of removals
-//! and recoveries. A former member that returns learns from this number that it no longer belongs to the cluster.
+//! and recoveries. A former member that returns learns from this number that it no longer belongs to the cluster. Their
+//! term is the first of a new [`epoch`].
 //!
 //! This describes the log of the first group, the cluster's own. All other Raft groups are recovered in the same way,
 //! in the same atomic write.
@@ -21,8 +22,9 @@ use super::restore::LOST_AND_FOUND;
 use super::start::{open_snapshot, StartError};
 use crate::engine::command::{self, Command, CommandKind};
 use crate::engine::formation::{FormationStage, Identities};
+use crate::engine::group_table::{GroupStart, TableAction};
 use crate::engine::membership::{encode_changes, Change, Member};
-use crate::engine::{GroupId, InitialState, NodeId, PersistRequest, ReplicatedState, FIRST_GROUP};
+use crate::engine::{epoch, level, GroupId, InitialState, NodeId, ReplicatedState, FIRST_GROUP};
 use crate::mutants::{self, Mutant};
 use crate::node::identity::{self, NodeRecord};
 use crate::storage::{self, GroupState, GroupWrite, LogReader, OpenLog, StorageError, WriteBatch};
@@ -133,7 +135,7 @@ pub(crate) fn replay_log(dir: &Path, opened: &OpenLog) -> Result<ReplayedLog, Re
     let record = NodeRecord::read(stored).map_err(|source| StartError::Record { dir: dir_text(), source })?;
     let FormationStage::Formed(founders) = &record.stage else { return Err(unformed()) };
     let state = opened.groups.get(&FIRST_GROUP).cloned().ok_or_else(|| StartError::NoLog(dir_text()))?;
-    let (state, replicated) = apply_all(&record, opened, FIRST_GROUP, founders, state)?;
+    let (state, replicated) = apply_all(&record, opened, (FIRST_GROUP, GroupStart::default()), founders, state)?;
     Ok(ReplayedLog { record, state, replicated })
 }
 
@@ -141,7 +143,7 @@ pub(crate) fn replay_log(dir: &Path, opened: &OpenLog) -> Result<ReplayedLog, Re
 fn apply_all(
     record: &NodeRecord,
     opened: &OpenLog,
-    group: GroupId,
+    (group, start): (GroupId, GroupStart),
     founders: &Identities,
     mut state: GroupState,
 ) -> Result<(GroupState, ReplicatedState), RecoverError> {
@@ -150,7 +152,7 @@ fn apply_all(
     state.hard_state.commit = state.hard_state.commit.max(snapshot.as_ref().map_or(0, |(name, _)| name.index));
     let mut all_committed = state.clone();
     all_committed.hard_state.commit = state.last_index;
-    let opening = InitialState { group, state: all_committed, snapshot, durable: None, is_new_cluster: false };
+    let opening = InitialState { group, start, state: all_committed, snapshot, durable: None, is_new_cluster: false };
     let replicated = replay_committed(record, founders, opening, opened.reader.clone()).map_err(RecoverError::Log)?;
     Ok((state, replicated))
 }
@@ -177,26 +179,28 @@ pub(crate) fn plan_recovery(
     // The recovery takes the next boot number (which counts the node's runs) for its commands. Its nonce can be 0: a
     // nonce distinguishes two runs with the same boot number, and no node runs with this one.
     let next = record.clone().for_next_start(0, opened.writer.stats().found_batch);
-    let mut groups = vec![recovery_write(&next, FIRST_GROUP, &state, &replicated, wall_ns)?];
-    let mut groups_without_copy = Vec::new();
-    let recoveries = replicated.membership.recoveries();
+    let (mut others, mut groups_without_copy) = (Vec::new(), Vec::new());
     for (group, info) in replicated.groups.iter() {
         let founders = info.founders.iter().map(|founder| (*founder, 0)).collect();
         let stored = opened.groups.get(&group).cloned();
-        let first_write = stored.is_none().then(|| PersistRequest::bootstrap().truncated).flatten();
-        let stored = stored.unwrap_or_else(GroupState::bootstrap);
-        let (state, replicated) = apply_all(&record, opened, group, &founders, stored)?;
-        let members = &replicated.membership.members;
-        if first_write.is_some() || !info.has_replica_on(id) || !members.contains_key(&id) {
+        let first_write = stored.is_none().then(|| info.start.log_id());
+        let stored = stored.unwrap_or_else(|| GroupState::bootstrap(info.start.log_id()));
+        let (state, replicated) = apply_all(&record, opened, (group, info.start.clone()), &founders, stored)?;
+        if first_write.is_some() || !info.has_replica_on(id) || !replicated.membership.members.contains_key(&id) {
             groups_without_copy.push((info.kind.clone(), info.name.clone()));
         }
-        if !members.keys().eq([&id]) || first_write.is_some() {
-            let mut write = recovery_write(&next, group, &state, &replicated, wall_ns)?;
-            if first_write.is_some() {
-                repeat_recovery(&mut write, &next, &replicated, recoveries, wall_ns);
-            }
-            groups.push(GroupWrite { truncated: first_write, ..write });
-        }
+        others.push((group, first_write, state, replicated));
+    }
+    // All groups continue in one epoch, above that of any. A group whose only member is this node is no exception: the
+    // lost entries may have removed it, and created another one of its name (rules M4, N1).
+    let epoch_of = |state: &GroupState, replicated: &ReplicatedState| {
+        epoch::of_term(state.hard_state.term).max(replicated.membership.recoveries())
+    };
+    let epochs = others.iter().map(|(_, _, state, replicated)| epoch_of(state, replicated));
+    let epoch = epochs.fold(epoch_of(&state, &replicated), u64::max) + 1;
+    let mut groups = vec![recovery_write(&next, FIRST_GROUP, &state, &replicated, epoch, wall_ns)?];
+    for (group, truncated, state, replicated) in others {
+        groups.push(GroupWrite { truncated, ..recovery_write(&next, group, &state, &replicated, epoch, wall_ns)? });
     }
     let recovery = Recovery {
         id,
@@ -212,15 +216,23 @@ pub(crate) fn plan_recovery(
     Ok((WriteBatch { groups, node_records: vec![next.as_stored()], sync: true }, recovery))
 }
 
-/// Returns the entries to append to the log of a group. They carry the boot number of `record`.
+/// Returns the entries to append to the log of a group. They carry the boot number of `record`, and begin `epoch`.
 fn recovery_write(
     record: &NodeRecord,
     group: GroupId,
     state: &GroupState,
     replicated: &ReplicatedState,
+    epoch: u64,
     wall_ns: u64,
 ) -> Result<GroupWrite, RecoverError> {
-    let term = state.hard_state.term.max(state.term(state.last_index).unwrap_or(0)) + 1;
+    let term = epoch::term(epoch, 1);
+    let command = |kind, payload: &[u8], (origin, boot, number)| {
+        let mut command = Command::of(kind, payload);
+        command.set_origin(origin, boot, number);
+        command.set_floor(1);
+        command.set_time(replicated.timestamp_ns, wall_ns);
+        command.into_bytes()
+    };
     let known = &replicated.membership.members;
     let has_copy = known.get(&record.id).is_some_and(|member| !member.is_former);
     let add_self = (group != FIRST_GROUP && !has_copy).then(|| {
@@ -234,8 +246,9 @@ fn recovery_write(
     let substitute_origin = known.keys().next().filter(|_| is_non_member);
     let (origin, boot) = substitute_origin.map_or((record.id, record.boot), |member| (*member, u64::MAX >> 8));
     let follow_placement = (group != FIRST_GROUP).then_some(Change::PlacementVersion(replicated.membership.placement));
-    let recovery = follow_placement.into_iter().chain(add_self).chain([Change::Recover(record.id)]).collect::<Vec<_>>();
-    let command = membership_command(&recovery, (origin, boot, 1), replicated, wall_ns);
+    let recovery =
+        follow_placement.clone().into_iter().chain(add_self).chain([Change::Recover(record.id)]).collect::<Vec<_>>();
+    let context = command(CommandKind::Membership, &encode_changes(&recovery, false), (origin, boot, 1));
     let leave = ConfChangeV2::default();
     let mut changes = Vec::new();
     let mut members = replicated.membership.clone();
@@ -250,52 +263,28 @@ fn recovery_write(
     }
     // This fails if the unfinished change was removing this node.
     let plan = members.plan(&conf, &recovery).map_err(|_| RecoverError::Removed(record.id))?;
-    changes.extend([plan.conf_change(command.into_bytes()), leave]);
-    let entries = changes.into_iter().zip(state.last_index + 1..).map(|(change, index)| {
-        let mut entry = Entry { term, index, data: change.encode_to_vec(), ..Default::default() };
-        entry.set_entry_type(EntryType::EntryConfChangeV2);
-        entry
+    changes.extend([plan.conf_change(context), leave]);
+    let changes = changes.iter().map(|change| (EntryType::EntryConfChangeV2, change.encode_to_vec()));
+    // A fencing token contains the number of recoveries, which must reach the epoch (rule M4).
+    let again =
+        encode_changes(&follow_placement.into_iter().chain([Change::Recover(record.id)]).collect::<Vec<_>>(), false);
+    let repetitions = (replicated.membership.recoveries() + 1..epoch).map(|_| (CommandKind::Membership, again.clone()));
+    let groups_lost = (group == FIRST_GROUP).then(|| (CommandKind::Group, TableAction::GroupsLost.encode()));
+    let commands = repetitions.chain(groups_lost).zip(2..).map(|((kind, payload), number)| {
+        (EntryType::EntryNormal, command(kind, &payload, (record.id, record.boot, number)))
+    });
+    let entries = changes.chain(commands).zip(state.last_index + 1..).map(|((kind, data), index)| Entry {
+        entry_type: kind as i32,
+        term,
+        index,
+        data,
+        ..Default::default()
     });
     let entries = entries.collect::<Vec<_>>();
     let mut hard_state = state.hard_state.clone();
     (hard_state.term, hard_state.vote) = (term, record.id);
     hard_state.commit = entries.last().map_or(state.last_index, |last| last.index);
-    Ok(GroupWrite { group, entries, hard_state: Some(hard_state), ..GroupWrite::default() })
-}
-
-/// The command for these changes. `from` is its origin: node id, boot number and sequence number.
-fn membership_command(
-    changes: &[Change],
-    from: (NodeId, u64, u64),
-    replicated: &ReplicatedState,
-    wall_ns: u64,
-) -> Command {
-    let mut command = Command::of(CommandKind::Membership, &encode_changes(changes, false));
-    command.set_origin(from.0, from.1, from.2);
-    command.set_floor(1);
-    command.set_time(replicated.timestamp_ns, wall_ns);
-    command
-}
-
-/// Appends `times` more recoveries to a group that begins with an empty log. `times` is the first group's number of
-/// earlier recoveries, and the group's lost replicas had seen at most as many. A fencing token contains the number of
-/// recoveries, so the new tokens are higher than all tokens that those replicas have issued (rule M4).
-fn repeat_recovery(
-    write: &mut GroupWrite,
-    record: &NodeRecord,
-    replicated: &ReplicatedState,
-    times: u64,
-    wall_ns: u64,
-) {
-    let Some(last) = write.entries.last().cloned() else { return };
-    let recovery = [Change::PlacementVersion(replicated.membership.placement), Change::Recover(record.id)];
-    for (number, index) in (1..=times).zip(last.index + 1..) {
-        let command = membership_command(&recovery, (record.id, record.boot, number + 1), replicated, wall_ns);
-        write.entries.push(Entry { term: last.term, index, data: command.into_bytes(), ..Default::default() });
-    }
-    if let (Some(hard_state), Some(last)) = (&mut write.hard_state, write.entries.last()) {
-        hard_state.commit = last.index;
-    }
+    Ok(GroupWrite { group, entries, hard_state: Some(hard_state), format: level::EPOCHS, ..GroupWrite::default() })
 }
 
 fn last_wall_ns(reader: &dyn LogReader, state: &GroupState) -> Result<u64, StorageError> {
@@ -406,6 +395,8 @@ mod tests {
             nonce: 1,
             earlier_nonces: Vec::new(),
             found_batches: Vec::new(),
+            levels: Default::default(),
+            lingering_boot: 0,
             stage: FormationStage::Formed(founders.into()),
             peers: BTreeMap::new(),
             reached_addresses: BTreeMap::new(),
@@ -428,6 +419,8 @@ mod tests {
             nonce: 1,
             earlier_nonces: Vec::new(),
             found_batches: Vec::new(),
+            levels: Default::default(),
+            lingering_boot: 0,
             stage: stage.clone(),
             peers: BTreeMap::new(),
             reached_addresses: BTreeMap::new(),
@@ -436,8 +429,8 @@ mod tests {
         let membership = Membership::from_founders(&[1, 2, 3], &BTreeMap::new());
         let replicated = ReplicatedState { index: 5, conf_state, membership, ..Default::default() };
         let state = GroupState { truncated: (1, 1), last_index: 5, ..Default::default() };
-        let write = |id| recovery_write(&record(id), FIRST_GROUP, &state, &replicated, 0);
+        let write = |id| recovery_write(&record(id), FIRST_GROUP, &state, &replicated, 1, 0);
         assert!(matches!(write(3), Err(RecoverError::Removed(3))));
-        assert_eq!(write(1).unwrap().entries.len(), 3, "an extra entry first ends the joint configuration");
+        assert_eq!(write(1).unwrap().entries.len(), 4, "an extra entry first ends the joint configuration");
     }
 }

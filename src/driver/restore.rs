@@ -175,11 +175,12 @@ fn write(
     nonces: &StartNonces,
     wall_ns: u64,
 ) -> Result<Restored, RestoreError> {
-    let params = RestoreParams { file, id: founder.id, identity: nonces.identity, wall_ns };
+    let params = RestoreParams::new(file, backup.first.as_ref(), founder.id, nonces.identity, wall_ns);
     let mut first = params.plan_group(backup.first.as_ref(), FIRST_GROUP)?;
     let former = first.former.members.into_keys().collect();
     let (table, groups_without_copy) = groups::table(file, backup, &first.groups, founder.id)?;
     first.new.meta.groups = table;
+    first.new.meta.groups.former = first.groups.former.after_restore(wall_ns);
     let begin = first.new.begin;
     let mut opened = storage::disk::open(dir)?;
     if !opened.groups.is_empty() || !opened.node_records.is_empty() {

@@ -7,9 +7,12 @@ use std::rc::Rc;
 use std::sync::Arc;
 
 use super::options::{Listen, NodeOptions};
+use super::work_mark::WorkMark;
 use crate::engine::formation::FormationStage;
 use crate::engine::snapshot::{Meta, MetaError};
-use crate::engine::{Engine, EngineSettings, Fault, InitialState, NodeId, PersistRequest, SnapshotPolicy, FIRST_GROUP};
+use crate::engine::{
+    Engine, EngineSettings, Fault, InitialState, NodeId, PersistRequest, SnapshotPolicy, BOOTSTRAP, FIRST_GROUP,
+};
 use crate::holders::MULTIPLE_WORKERS_ADVICE;
 use crate::inherited;
 use crate::node::gate::Members;
@@ -118,6 +121,8 @@ pub struct Started {
     pub client_socket: Option<ClientSocket>,
     /// The certificates for all connections.
     pub tls: Option<Tls>,
+    /// Shows later runs that this one may work under locks; `None` without a data directory.
+    pub work_mark: Option<WorkMark>,
 }
 
 /// Reads the certificates, opens the data directory, makes the next boot number durable, then binds the address (rule
@@ -135,10 +140,15 @@ pub fn start(options: &mut NodeOptions) -> Result<Started, StartError> {
     if let Some(identity) = options.joins.as_ref().and_then(|joins| joins.identity) {
         nonces.identity = identity;
     }
+    let (work_mark, is_earlier_run_working) = options.data_dir.as_deref().map(WorkMark::take).transpose()?.unzip();
     let resumed = resume(options, opened, &nonces)?;
+    if is_earlier_run_working == Some(true) {
+        let record = &mut resumed.members.borrow_mut().record;
+        record.lingering_boot = record.lingering_boot.max(record.boot - 1);
+    }
     let (listener, listening) = listen(options)?;
     let client_socket = options.client_socket.as_deref().map(ClientSocket::bind).transpose()?;
-    Ok(Started { resumed, listener, listening, client_socket, tls })
+    Ok(Started { resumed, listener, listening, client_socket, tls, work_mark })
 }
 
 /// A node's state from its data directory. No other node can connect yet.
@@ -173,14 +183,17 @@ pub fn resume(options: &NodeOptions, opened: OpenLog, nonces: &StartNonces) -> R
         // The new record can have the same identity as the old one, so its boot number must be higher (rule S2).
         record.boot += NodeRecord::read(former).map_err(damaged)?.boot;
     }
+    if !options.tuning.release_locks_on_exit {
+        record.lingering_boot = record.boot;
+    }
     check_members(options, &record.stage)?;
     let mut batch = WriteBatch { sync: true, node_records: vec![record.as_stored()], ..Default::default() };
     let state = match groups.remove(&FIRST_GROUP) {
         Some(state) => state,
         None if stored.is_some() => return Err(StartError::NoLog(dir())),
         None => {
-            batch.groups.push(PersistRequest::bootstrap().into_write(FIRST_GROUP));
-            GroupState::bootstrap()
+            batch.groups.push(PersistRequest::bootstrap(BOOTSTRAP).into_write(FIRST_GROUP));
+            GroupState::bootstrap(BOOTSTRAP)
         }
     };
     let snapshot = open_snapshot(&state, snapshots.as_ref())?;
@@ -203,8 +216,14 @@ pub fn resume(options: &NodeOptions, opened: OpenLog, nonces: &StartNonces) -> R
     // If the cluster has yet to be formed, it elects its first leader as soon as it is.
     let is_new_cluster = !matches!(record.stage, FormationStage::Formed(_));
     let settings = engine_settings(options, &record, nonces);
-    let opening =
-        InitialState { group: FIRST_GROUP, state, snapshot, durable: options.durable_applied, is_new_cluster };
+    let opening = InitialState {
+        group: FIRST_GROUP,
+        start: Default::default(),
+        state,
+        snapshot,
+        durable: options.durable_applied,
+        is_new_cluster,
+    };
     let engine = Engine::new(&settings, opening, reader.clone(), &options.logger)?;
     // The other groups get no logger: raft-rs would repeat a message, such as that a majority is out of reach, for each
     // of thousands of groups.

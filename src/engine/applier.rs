@@ -10,12 +10,12 @@ use super::application_queue::{ApplicationQueue, SnapshotMarker};
 use super::clients::{self, ClientSessions};
 use super::command::{Command, CommandKind, Header};
 use super::coordination::{ClaimAnswer, Coordination, CoordinationAction, CoordinationEvent, LogPosition};
-use super::group_table::{self, Group};
+use super::group_table::{Group, GroupStart, TableAction};
 use super::keys::Keys;
-use super::membership::{ChangePlan, Membership};
+use super::membership::{ChangePlan, Membership, RECOVERY_SHIFT};
 use super::replicated::ReplicatedState;
 use super::session::{Sessions, Verdict};
-use super::{AppliedCommand, Fault, GroupId, NodeId, Token, BOOTSTRAP};
+use super::{epoch, AppliedCommand, Fault, GroupId, NodeId, Token, BOOTSTRAP};
 use crate::mutants::{self, Mutant};
 use crate::storage::snapshot::SnapshotName;
 
@@ -44,6 +44,9 @@ pub struct Applier {
     /// The number of commands that were skipped since the node started: most were applied before, and the others were
     /// refused.
     pub skipped_commands: u64,
+    /// Whether the group is sealed for its removal (rule G6). No snapshot contains this: the node closes the group's
+    /// application, which takes the snapshots, before it gets the seal.
+    pub is_sealed: bool,
 }
 
 impl Applier {
@@ -55,6 +58,12 @@ impl Applier {
             queue: ApplicationQueue::new(index, buffered_bytes_max),
             ..Self::default()
         }
+    }
+
+    /// Gives a group the state with which it begins. Call this before [`Self::resume`].
+    pub fn begin_group(&mut self, start: &GroupStart) {
+        self.state.membership.incarnation = start.recoveries << RECOVERY_SHIFT;
+        self.state.coordination = Coordination::with_taken_locks(self.position(start.log_id().0), &start.locks);
     }
 
     /// Continues from a snapshot on this node's disk. The application may have stored its own state, through index
@@ -170,44 +179,68 @@ impl Applier {
         })
     }
 
-    /// Carries out an accepted command about groups. Returns the id of the group that the command creates, finds or
-    /// removes, and the changed groups. The id is 0 for other commands, for the removal of an unknown name, and if
-    /// there are too many groups. `voters` are those of the first group, which every cluster has, and which stores the
-    /// table of groups.
+    /// Carries out an accepted command about groups, whose entry has the qualified index `entry`. Returns the id of the
+    /// group that the command creates, finds or removes, and the changed groups. The id is 0 for other commands, for the
+    /// removal of an unknown name, and if there are too many groups. `voters` are those of the first group, which every
+    /// cluster has, and which stores the table of groups.
     pub fn apply_group(
         &mut self,
-        index: u64,
+        entry: u64,
         command: &Command,
         voters: Vec<NodeId>,
     ) -> Result<(GroupId, Vec<GroupId>), Fault> {
-        let action = group_table::TableAction::decode(command.payload());
-        let groups = &mut self.state.groups;
-        Ok(match action.ok_or(Fault::Unknown { what: "a command about groups", index })? {
-            group_table::TableAction::Create { kind, name, replicas } => {
-                let eligible = eligible(&self.state.membership, &voters);
-                let group = Group { kind, name, founders: voters, placement: None };
-                let group = groups.create(index, group, replicas, &eligible).unwrap_or(0);
-                (group, if group == index { vec![group] } else { Vec::new() })
+        let (index, action) = (epoch::plain(entry), TableAction::decode(command.payload()));
+        let ReplicatedState { groups, membership, timestamp_ns, .. } = &mut self.state;
+        let (group, is_changed) = match action.ok_or(Fault::Unknown { what: "a command about groups", index })? {
+            TableAction::Create { kind, name, replicas } => {
+                let eligible = eligible(membership, &voters);
+                let start = groups.former.start_of(&kind, &name, membership.recoveries(), *timestamp_ns);
+                let group =
+                    groups.create(entry, Group { start, ..Group::new(&kind, &name, voters) }, replicas, &eligible);
+                (group.unwrap_or(0), group == Some(entry))
             }
-            group_table::TableAction::Remove { group } => {
-                (group, groups.remove(group).then_some(group).into_iter().collect())
+            TableAction::Remove { group } => (group, groups.remove(group)),
+            TableAction::RemoveNamed { kind, name } => {
+                let group = groups.find(&kind, &name).unwrap_or(0);
+                (group, groups.remove(group))
             }
-            group_table::TableAction::RemoveNamed { kind, name } => match groups.find(&kind, &name) {
-                Some(group) => (group, groups.remove(group).then_some(group).into_iter().collect()),
-                None => (0, Vec::new()),
+            TableAction::BeginRemoval { kind, name } => match groups.find(&kind, &name) {
+                Some(group) if mutants::on(Mutant::RemoveWithoutSeal) => (group, groups.remove(group)),
+                Some(group) => (group, groups.begin_removal(group)),
+                None => (0, false),
             },
-            group_table::TableAction::FinishMoves(settled) => {
-                let changed = settled.into_iter().filter(|(group, version)| groups.finish_move(*group, *version));
-                (0, changed.map(|(group, _)| group).collect())
+            TableAction::AwaitRemoval { kind, name } => (groups.find(&kind, &name).unwrap_or(0), false),
+            TableAction::Seal => {
+                self.is_sealed = true;
+                (0, false)
             }
-            group_table::TableAction::Absent { node, is_absent } => {
+            TableAction::FinishRemoval { group, last_index, locks } => {
+                (group, groups.finish_removal(group, last_index, locks, *timestamp_ns))
+            }
+            TableAction::ForceRemoval { kind, name } => {
+                let group = groups.find(&kind, &name).unwrap_or(0);
+                if group != 0 {
+                    groups.former.note_lost_group(command.header().wall_ns);
+                }
+                (group, groups.remove(group))
+            }
+            TableAction::GroupsLost => {
+                groups.former.note_lost_group(command.header().wall_ns);
+                (0, false)
+            }
+            TableAction::FinishMoves(settled) => {
+                let changed = settled.into_iter().filter(|(group, version)| groups.finish_move(*group, *version));
+                return Ok((0, changed.map(|(group, _)| group).collect()));
+            }
+            TableAction::Absent { node, is_absent } => {
                 match is_absent {
                     true => groups.absent.insert(node),
                     false => groups.absent.remove(&node),
                 };
-                (0, groups.rebalance(&eligible(&self.state.membership, &voters), index))
+                return Ok((0, groups.rebalance(&eligible(membership, &voters), index)));
             }
-        })
+        };
+        Ok((group, is_changed.then_some(group).into_iter().collect()))
     }
 
     /// Ends the claims and sessions that have expired at the entry at `index`. They expire by replicated time: the
@@ -292,7 +325,9 @@ impl Applier {
             return Ok(Verdict::Apply);
         }
         let is_member = self.state.membership.members.contains_key(&header.origin);
-        if !is_member && !mutants::on(Mutant::ApplyStrangersCommands) {
+        // A sealed group still changes its members: `aioraft recover` must be able to make it a group of one.
+        let is_after_seal = self.is_sealed && header.kind != CommandKind::Membership;
+        if is_after_seal || !is_member && !mutants::on(Mutant::ApplyStrangersCommands) {
             self.skipped_commands += 1;
             return Ok(Verdict::Skip);
         }

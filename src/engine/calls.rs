@@ -6,10 +6,11 @@
 use std::collections::VecDeque;
 
 use super::applier::Origin;
+use super::command::Command;
 use super::proposals::Proposals;
 use super::reads::Reads;
 use super::watches::Watches;
-use super::{Failure, NodeId, Token};
+use super::{Failure, GroupId, NodeId, Token};
 
 /// A pending call.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -57,6 +58,11 @@ impl<T> WaitingCalls<T> {
             !is_finished
         });
         taken
+    }
+
+    /// Drops the calls that no caller waits for any more.
+    pub fn drop_abandoned(&mut self, is_abandoned: impl Fn(Token) -> bool) {
+        self.calls.retain(|(waiter, _)| !is_abandoned(waiter.token));
     }
 
     /// Drops calls from the front of the list, up to the first one whose event has not occurred.
@@ -123,6 +129,10 @@ pub struct WaitReasons {
 pub struct Calls {
     /// Commands, until they are applied here.
     pub proposals: Proposals,
+    /// Commands that may not be proposed yet (`core/held.rs`).
+    pub held: WaitingCalls<Command>,
+    /// Calls about a group that is being removed, until it is gone.
+    pub removals: WaitingCalls<GroupId>,
     /// Reads, until a ReadIndex round answers them.
     pub reads: Reads,
     /// Calls for a snapshot, each with the lowest index that the snapshot may have.
@@ -152,13 +162,17 @@ impl Calls {
         let proposals_and_reads = self.proposals.next_deadline_ns().min(self.reads.next_deadline_ns());
         let others =
             self.snapshots.next_deadline_ns.min(self.transfers.next_deadline_ns).min(self.changes.next_deadline_ns);
-        proposals_and_reads.min(others).min(self.application.next_deadline_ns)
+        proposals_and_reads
+            .min(others)
+            .min(self.application.next_deadline_ns)
+            .min(self.held.next_deadline_ns.min(self.removals.next_deadline_ns))
     }
 
     /// Whether the number of pending proposals exceeds `proposals`, or a call of another kind is pending. Transfers of
-    /// leadership and waits for locks do not count.
+    /// leadership, and waits for locks or for the removal of a group, do not count.
     pub fn has_pending_beyond(&self, proposals: usize) -> bool {
-        let others = [self.snapshots.is_empty(), self.changes.is_empty(), self.application.is_empty()];
+        let others =
+            [self.snapshots.is_empty(), self.changes.is_empty(), self.application.is_empty(), self.held.is_empty()];
         self.proposals.len() > proposals || !self.reads.is_empty() || others.contains(&false)
     }
 
@@ -172,8 +186,9 @@ impl Calls {
     pub fn close(&mut self, failed: &mut impl FnMut(Token, Failure)) {
         self.proposals.close(failed);
         self.reads.close(failed);
+        self.held.close().into_iter().for_each(|token| failed(token, Failure::ClosedUnsent));
         let tokens = [self.snapshots.close(), self.transfers.close(), self.changes.close(), self.application.close()];
-        let tokens = tokens.into_iter().flatten().chain(self.watches.take_all());
+        let tokens = tokens.into_iter().flatten().chain(self.watches.take_all()).chain(self.removals.close());
         tokens.for_each(|token| failed(token, Failure::Closed));
     }
 }

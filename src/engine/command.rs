@@ -216,6 +216,12 @@ impl Command {
         Self(bytes)
     }
 
+    /// A command of the same kind and client, with another payload. Its header must not have been filled in yet.
+    pub fn with_payload(&self, payload: &[u8]) -> Self {
+        let header_and_extension = &self.0[..self.0.len() - self.payload().len()];
+        Self([header_and_extension, payload].concat())
+    }
+
     /// The client's part of the header, if a node proposed it for a client.
     pub fn client_header(&self) -> Option<ClientHeader> {
         client_header(&self.0)
@@ -224,6 +230,11 @@ impl Command {
     /// Whether it changes the members.
     pub fn is_membership(&self) -> bool {
         CommandKind::Membership.is_kind_of(&self.0)
+    }
+
+    /// Whether it is about locks or groups.
+    pub fn is_about_locks_or_groups(&self) -> bool {
+        CommandKind::Coordination.is_kind_of(&self.0) || CommandKind::Group.is_kind_of(&self.0)
     }
 
     /// Checks that `bytes` hold a command of a known format.
@@ -309,6 +320,11 @@ impl Command {
 fn client_header(bytes: &[u8]) -> Option<ClientHeader> {
     let block = bytes.get(HEADER_LEN..HEADER_LEN + CLIENT_HEADER_LEN).filter(|_| bytes[4] != 0)?;
     Some(ClientHeader { client: read_u64(block, 0), number: read_u64(block, 8), floor: read_u64(block, 16) })
+}
+
+/// [`Command::body`] of a command that has not been checked; empty if it is too short.
+pub fn body_of(bytes: &[u8]) -> &[u8] {
+    bytes.get(4).and_then(|extension_len| bytes.get(HEADER_LEN + usize::from(*extension_len)..)).unwrap_or_default()
 }
 
 fn read_u64(bytes: &[u8], at: usize) -> u64 {

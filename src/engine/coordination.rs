@@ -12,6 +12,7 @@
 //! same entry share a token. The protected resource should refuse lower ones: the process of a former holder may be
 //! suspended, and act as a holder when it continues.
 
+mod orphans;
 mod stored;
 #[cfg(test)]
 mod tests;
@@ -21,16 +22,12 @@ use std::ops::Bound;
 
 pub use self::stored::StoredCoordination;
 use super::command::Header;
+use super::epoch::INDEX_BITS;
 use super::{GroupId, NodeId};
 use crate::mutants::{self, Mutant};
 
-/// Id of a claim. Its owner chooses it, and uses each only once.
+/// Id of a claim. Its owner chooses it, and uses each only once, also if its replica moves away and back.
 pub type ClaimId = u64;
-
-/// The number of low bits of a fencing token that contain an entry's index. The higher bits count the recoveries of the
-/// cluster from a lost majority (rule M4). So a token also grows if an index is used again after a recovery. A token
-/// fits a signed 64-bit column of a database.
-const INDEX_BITS: u32 = 48;
 
 /// How long an idle cluster may keep a timer's last tick after the tick has expired. With this delay, the leader
 /// appends one entry to drop many ticks, not one for each.
@@ -79,6 +76,9 @@ pub enum CoordinationAction {
         /// The tick.
         at_ns: u64,
     },
+    /// The locks of the sender's earlier run stay held until they expire, because work under them may go on (rule L4).
+    /// Any other action ends them.
+    Disown,
 }
 
 /// The last tick that was claimed under a name (rule L2).
@@ -158,7 +158,8 @@ pub struct LogPosition {
 }
 
 impl LogPosition {
-    /// A number that is unique to this position, also after a recovery, and only grows.
+    /// A number that is unique to this position, and only grows. Its upper bits count the recoveries of the cluster, so
+    /// it also grows if an index is used again after a recovery (rule M4).
     pub fn token(self) -> u64 {
         (self.recoveries << INDEX_BITS) | self.index
     }
@@ -277,9 +278,12 @@ impl Coordination {
         let mut changes = EntryChanges::default();
         self.expire(position, &mut changes);
         let owner = header.origin;
-        // A higher boot number ends the claims of the node's earlier run. That run is over: otherwise the new one could
-        // not have locked the data directory.
+        // A higher boot number ends the claims of the node's earlier run. If work under them may go on, the new run
+        // disowns them first.
         if self.owners.get(&owner).is_some_and(|known| known.boot < header.boot) {
+            if action == CoordinationAction::Disown {
+                self.disown(position, owner, &mut changes);
+            }
             self.remove_all(owner, u64::MAX, &mut changes);
         }
         let acquired = match &action {
@@ -347,9 +351,10 @@ impl Coordination {
                 // holder claims ticks, so this holder has claimed it.
                 ClaimAnswer::Tick { tick, now_ns, is_claimed: tick.at_ns == at_ns && tick.token > token }
             }
-            CoordinationAction::Release { .. } | CoordinationAction::Renew | CoordinationAction::FinishTick { .. } => {
-                ClaimAnswer::Done
-            }
+            CoordinationAction::Release { .. }
+            | CoordinationAction::Renew
+            | CoordinationAction::FinishTick { .. }
+            | CoordinationAction::Disown => ClaimAnswer::Done,
         }
     }
 
@@ -430,6 +435,7 @@ impl Coordination {
                 self.remove(owner, claim, changes);
                 ClaimAnswer::Done
             }
+            CoordinationAction::Disown => ClaimAnswer::Done,
             CoordinationAction::Renew => {
                 self.update_owner(owner, |owner| owner.renewed_ns = now_ns);
                 ClaimAnswer::Done

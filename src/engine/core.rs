@@ -2,6 +2,7 @@
 
 mod claims;
 mod elections;
+mod held;
 #[cfg(feature = "sim")]
 mod inspect;
 mod installs;
@@ -21,6 +22,7 @@ use raft::eraftpb::{Entry, EntryType, Message, MessageType};
 use raft::{RawNode, StateRole};
 
 use self::elections::Elections;
+use self::held::EarlierRuns;
 use self::rest::Rest;
 use super::admission::{self, DropReason};
 use super::application_queue::ApplicationStep;
@@ -28,12 +30,13 @@ use super::applier::{Applier, Origin};
 use super::calls::{Calls, Waiter};
 use super::command::{Command, CommandKind};
 use super::leader_state::LeaderState;
+use super::level::{self, KnownLevels};
 use super::log_view::LogView;
 use super::persist::{PersistQueue, PersistRequest};
 use super::snapshots::Snapshots;
 use super::time::Now;
 use super::transfer::Transfers;
-use super::{AppliedCommand, CallEnd, Effect, Fault, GroupId, NodeId, BOOTSTRAP};
+use super::{epoch, AppliedCommand, CallEnd, Effect, Fault, GroupId, NodeId};
 use crate::mutants::{self, Mutant};
 use crate::storage::snapshot::SnapshotName;
 use crate::storage::StorageError;
@@ -84,6 +87,8 @@ struct Peers {
     /// For each peer, the latest of its processes that is known to have exited. A leader releases the locks of that
     /// process (rule L3).
     pub exited: Vec<Origin>,
+    /// What each peer can read (rule R1).
+    pub levels: KnownLevels,
 }
 
 /// One node's part in one Raft group.
@@ -105,6 +110,8 @@ pub struct Engine {
     writes: Writes,
     peers: Peers,
     rest: Rest,
+    /// Set until it is certain that no earlier run of this node holds a lock whose work may go on (rule L4).
+    earlier_runs: Option<EarlierRuns>,
     has_more: bool,
     effects: Vec<Effect>,
 }
@@ -126,6 +133,7 @@ impl Engine {
                 self.publish_members(number);
             }
             self.continue_transfer();
+            self.release_held();
             self.send_proposals(now)?;
             let ended = self.calls.proposals.take_ended().into_iter();
             self.effects.extend(ended.map(|(token, failure)| Effect::Ended(token, CallEnd::Failed(failure))));
@@ -159,6 +167,21 @@ impl Engine {
     /// The index up to which the engine has applied the log.
     pub fn applied(&self) -> u64 {
         self.applier.state.index
+    }
+
+    /// The term of the last applied entry.
+    fn applied_term(&self) -> u64 {
+        self.term_at(self.applied())
+    }
+
+    /// The term of an entry that is in the log, or just before it; otherwise 0.
+    fn term_at(&self, index: u64) -> u64 {
+        raft::Storage::term(self.raw.store(), index).unwrap_or(0)
+    }
+
+    /// Whether this qualified index is that of an applied entry, or of an entry that a recovery has lost (rule N1).
+    pub fn has_passed(&self, qualified: u64) -> bool {
+        qualified <= epoch::qualify(self.applied(), self.applied_term())
     }
 
     /// Records that the persist thread has written every Ready up to this number.
@@ -228,7 +251,9 @@ impl Engine {
                 hard_state.vote = 0;
             }
             let (truncated, snapshot) = (installed, name);
-            let persist = PersistRequest { number, entries, hard_state, truncated, snapshot, sync: true };
+            let levels = entries.iter().map(|entry| level::needed_for(&entry.data));
+            let format = levels.fold(self.groups().level(), u64::max);
+            let persist = PersistRequest { number, entries, hard_state, truncated, snapshot, sync: true, format };
             self.effects.push(Effect::Persist(persist));
         }
         // An installed snapshot may add or remove groups. Report them after the effect that writes the snapshot, so
@@ -273,7 +298,7 @@ impl Engine {
                 Some(EntryType::EntryNormal)
                     if CommandKind::of(&entry.data).is_some_and(CommandKind::is_for_engine) =>
                 {
-                    self.apply_engine_command(index, entry.data)?;
+                    self.apply_engine_command(index, entry.term, entry.data)?;
                 }
                 Some(EntryType::EntryNormal) => {
                     let calls = &mut self.calls;
@@ -375,10 +400,26 @@ impl Engine {
     }
 
     /// Commands after index `after` that the application has applied, and the index through which they are complete. If
-    /// the log no longer has them, the inner `Err` is the lowest valid value of `after`.
+    /// the log does not continue after `after`, the inner `Err` is the lowest valid value of `after`. If `after` is
+    /// marked with [`epoch::IS_QUALIFIED`], the two returned indexes are qualified too.
     pub fn read_applied(&self, after: u64, max_bytes: u64) -> Result<Result<(Vec<AppliedCommand>, u64), u64>, Fault> {
-        let begin = self.raw.store().truncated_index();
-        if after < begin && begin > BOOTSTRAP.0 {
+        let Some(after) = after.checked_sub(epoch::IS_QUALIFIED) else {
+            return self.read_applied_plain(after, max_bytes);
+        };
+        let (index, log) = (epoch::plain(after), self.raw.store());
+        let qualify = |index| epoch::qualify(index, self.term_at(index));
+        // The reader has seen an entry that a recovery has lost (rule N1).
+        if index > 0 && epoch::of_term(self.term_at(index.min(log.end()))) > epoch::of_index(after) {
+            return Ok(Err(qualify(log.truncated_index())));
+        }
+        let read = self.read_applied_plain(index, max_bytes)?;
+        Ok(read.map(|(commands, through)| (commands, qualify(through).max(after))).map_err(qualify))
+    }
+
+    fn read_applied_plain(&self, after: u64, max_bytes: u64) -> Result<Result<(Vec<AppliedCommand>, u64), u64>, Fault> {
+        let (origin, begin) = (self.raw.store().origin, self.raw.store().truncated_index());
+        // 0 stands for the origin. Any other index before the origin is from a removed group (rule G7).
+        if after < begin && (begin > origin || after > 0) {
             return Ok(Err(begin));
         }
         let after = after.max(begin);

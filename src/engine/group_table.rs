@@ -4,12 +4,18 @@
 //!
 //! The *hosts* of a group are the members that, according to the table, should have a replica of it.
 
+mod action;
+mod removal;
+
 use std::collections::{BTreeMap, BTreeSet};
 
 use prost::Message;
 use raft::eraftpb::ConfState;
 
-use super::{GroupId, NodeId};
+pub use self::action::TableAction;
+pub use self::removal::{FormerGroups, GroupStart, HeldLock, StoredFormerGroups};
+use super::level::{self, Level};
+use super::{epoch, GroupId, NodeId};
 use crate::mutants::{self, Mutant};
 
 /// The highest number of groups, without the first one. All replicas must use the same limit.
@@ -31,106 +37,6 @@ pub fn check_kind_and_name(kind: &str, name: &str) -> Result<(), String> {
     }
 }
 
-/// A change of the table.
-#[derive(Clone, Debug, PartialEq, Eq)]
-pub enum TableAction {
-    /// Create the group of this kind and name, unless it exists.
-    Create {
-        /// The kind.
-        kind: String,
-        /// The name.
-        name: String,
-        /// The wanted number of replicas; 0 for one on every member.
-        replicas: u64,
-    },
-    /// Remove a group with its whole state, if it exists.
-    Remove {
-        /// The group.
-        group: GroupId,
-    },
-    /// Record that the replicas of these groups have finished moving: only their hosts vote. Each pair is a group and
-    /// the [`Placement::version`] that it has reached.
-    FinishMoves(Vec<(GroupId, u64)>),
-    /// Mark a member as unreachable (absent), or as reachable again. An absent member gets no replicas.
-    Absent {
-        /// The member.
-        node: NodeId,
-        /// Whether it is unreachable.
-        is_absent: bool,
-    },
-    /// Remove the group of this kind and name, if it exists.
-    RemoveNamed {
-        /// The kind.
-        kind: String,
-        /// The name.
-        name: String,
-    },
-}
-
-#[derive(Clone, PartialEq, Message)]
-struct WireTableAction {
-    #[prost(uint32, tag = "1")]
-    verb: u32,
-    #[prost(string, tag = "2")]
-    kind: String,
-    #[prost(string, tag = "3")]
-    name: String,
-    #[prost(uint64, tag = "4")]
-    group: u64,
-    #[prost(uint64, tag = "5")]
-    replicas: u64,
-    #[prost(uint64, repeated, tag = "6")]
-    settled: Vec<u64>,
-}
-
-const CREATE: u32 = 1;
-const REMOVE: u32 = 2;
-const REMOVE_NAMED: u32 = 3;
-/// [`CREATE`] with `replicas`. An older build, which would ignore that field, stops with an error at this verb.
-const PLACE: u32 = 4;
-const SETTLE: u32 = 5;
-const ABSENT: u32 = 6;
-const RETURNED: u32 = 7;
-
-impl TableAction {
-    /// Encodes it for a command's payload.
-    pub fn encode(&self) -> Vec<u8> {
-        let action = match self.clone() {
-            Self::Create { kind, name, replicas } => {
-                let verb = if replicas == 0 { CREATE } else { PLACE };
-                WireTableAction { verb, kind, name, replicas, ..Default::default() }
-            }
-            Self::Remove { group } => WireTableAction { verb: REMOVE, group, ..Default::default() },
-            Self::RemoveNamed { kind, name } => {
-                WireTableAction { verb: REMOVE_NAMED, kind, name, ..Default::default() }
-            }
-            Self::FinishMoves(groups) => {
-                let settled = groups.into_iter().flat_map(|(group, version)| [group, version]).collect();
-                WireTableAction { verb: SETTLE, settled, ..Default::default() }
-            }
-            Self::Absent { node, is_absent } => {
-                let verb = if is_absent { ABSENT } else { RETURNED };
-                WireTableAction { verb, group: node, ..Default::default() }
-            }
-        };
-        action.encode_to_vec()
-    }
-
-    /// Decodes [`Self::encode`]; `None` if it is invalid in this build.
-    pub fn decode(bytes: &[u8]) -> Option<Self> {
-        let WireTableAction { verb, kind, name, group, replicas, settled } = WireTableAction::decode(bytes).ok()?;
-        match verb {
-            CREATE => Some(Self::Create { kind, name, replicas: 0 }),
-            PLACE if replicas > 0 => Some(Self::Create { kind, name, replicas }),
-            SETTLE => Some(Self::FinishMoves(settled.chunks_exact(2).map(|pair| (pair[0], pair[1])).collect())),
-            ABSENT | RETURNED => Some(Self::Absent { node: group, is_absent: verb == ABSENT }),
-            REMOVE => Some(Self::Remove { group }),
-            REMOVE_NAMED => Some(Self::RemoveNamed { kind, name }),
-            _ => None,
-        }
-    }
-}
-
 /// A group in the table.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Group {
@@ -143,6 +49,10 @@ pub struct Group {
     pub founders: Vec<NodeId>,
     /// The members that have replicas; `None` if all have.
     pub placement: Option<Placement>,
+    /// How its log and its state begin.
+    pub start: GroupStart,
+    /// Whether its removal has begun.
+    pub is_being_removed: bool,
 }
 
 /// The members on which a group has its replicas.
@@ -186,6 +96,12 @@ pub enum Presence {
 }
 
 impl Group {
+    /// A group with a replica on every member, and the default start.
+    pub fn new(kind: &str, name: &str, founders: Vec<NodeId>) -> Self {
+        let (kind, name) = (kind.to_owned(), name.to_owned());
+        Self { kind, name, founders, placement: None, start: GroupStart::default(), is_being_removed: false }
+    }
+
     /// Whether this member is a host of the group, is leaving it, or has no replica.
     pub fn presence(&self, member: NodeId) -> Presence {
         match self.placement.as_ref().filter(|placement| !placement.hosts.contains(&member)) {
@@ -214,6 +130,10 @@ pub struct StoredGroup {
     founders: Vec<u64>,
     #[prost(message, optional, tag = "5")]
     placement: Option<Placement>,
+    #[prost(message, optional, tag = "6")]
+    start: Option<GroupStart>,
+    #[prost(bool, tag = "7")]
+    is_being_removed: bool,
 }
 
 /// All groups besides the first one.
@@ -226,6 +146,8 @@ pub struct GroupTable {
     pub absent: BTreeSet<NodeId>,
     /// The number of replicas on each member. Only groups with a [`Placement`] count.
     loads: BTreeMap<NodeId, usize>,
+    /// What is remembered of the groups that are gone.
+    pub former: FormerGroups,
 }
 
 impl GroupTable {
@@ -249,13 +171,22 @@ impl GroupTable {
         !self.absent.is_empty() || !self.loads.is_empty()
     }
 
+    /// The level that a node needs to read this table (rule R1).
+    pub fn level(&self) -> Level {
+        match (self.former.last_index, self.is_empty()) {
+            (0, true) => level::FIRST,
+            (0, false) => level::GROUPS,
+            _ => level::EPOCHS,
+        }
+    }
+
     /// Whether the table has no groups.
     pub fn is_empty(&self) -> bool {
         self.groups.is_empty()
     }
 
     /// Returns the id of the group of this kind and name. If there is none, creates it with the id `index`, which is
-    /// the index of the entry, so that no id is ever used again (rule G1). `None` if there are too many groups. If
+    /// the qualified index of the entry, so that no id is ever used again (rule G1). `None` if there are too many groups. If
     /// `replicas` is not 0, the group gets that many hosts: the `eligible` members with the fewest replicas.
     pub fn create(
         &mut self,
@@ -279,7 +210,7 @@ impl GroupTable {
             if eligible.is_empty() {
                 eligible.extend(&group.founders);
             }
-            let mut placement = Placement { replicas, version: index, ..Placement::default() };
+            let mut placement = Placement { replicas, version: epoch::plain(index), ..Placement::default() };
             add_missing_hosts(&mut placement, &eligible, &mut self.loads);
             group.founders.clone_from(&placement.hosts);
             group.placement = Some(placement);
@@ -350,8 +281,9 @@ impl GroupTable {
     /// Encodes it for a snapshot.
     pub fn to_stored(&self) -> Vec<StoredGroup> {
         let stored = self.groups.iter().map(|(id, group)| {
-            let Group { kind, name, founders, placement } = group.clone();
-            StoredGroup { id: *id, kind, name, founders, placement }
+            let Group { kind, name, founders, placement, start, is_being_removed } = group.clone();
+            let start = Some(start).filter(|start| *start != GroupStart::default());
+            StoredGroup { id: *id, kind, name, founders, placement, start, is_being_removed }
         });
         stored.collect()
     }
@@ -359,13 +291,14 @@ impl GroupTable {
     /// Decodes [`Self::to_stored`]; `None` if it is invalid.
     pub fn from_stored(stored: Vec<StoredGroup>, absent: Vec<NodeId>) -> Option<Self> {
         let mut table = Self { absent: absent.into_iter().collect(), ..Self::default() };
-        for StoredGroup { id, kind, name, founders, placement } in stored {
+        for StoredGroup { id, kind, name, founders, placement, start, is_being_removed } in stored {
             for host in placement.iter().flat_map(|placement| &placement.hosts) {
                 *table.loads.entry(*host).or_default() += 1;
             }
             let is_new = table.ids.insert((kind.clone(), name.clone()), id).is_none();
             let is_valid = is_new && !founders.is_empty();
-            if !is_valid || table.groups.insert(id, Group { kind, name, founders, placement }).is_some() {
+            let group = Group { kind, name, founders, placement, start: start.unwrap_or_default(), is_being_removed };
+            if !is_valid || table.groups.insert(id, group).is_some() {
                 return None;
             }
         }
@@ -377,6 +310,7 @@ impl GroupTable {
     pub fn digest(&self) -> u64 {
         use super::core::mix_digest;
         let bytes = self.to_stored().into_iter().flat_map(|group| group.encode_to_vec());
+        let bytes = bytes.chain(self.former.to_stored().into_iter().flat_map(|former| former.encode_to_vec()));
         let digest = bytes.fold(0, |digest, byte| mix_digest(digest, u64::from(byte)));
         self.absent.iter().fold(digest, |digest, id| mix_digest(digest, *id))
     }
@@ -420,7 +354,7 @@ mod tests {
     use super::*;
 
     fn room(name: &str) -> Group {
-        Group { kind: "rooms".into(), name: name.into(), founders: vec![1, 2, 3], placement: None }
+        Group::new("rooms", name, vec![1, 2, 3])
     }
 
     /// Creates a group with a replica on each member.
@@ -538,8 +472,18 @@ mod tests {
         assert_eq!(table.difference(&other), [7, 11]);
         let create = |replicas| TableAction::Create { kind: "a".into(), name: "b".into(), replicas };
         let absent = |is_absent| TableAction::Absent { node: 7, is_absent };
-        let removals =
-            [TableAction::Remove { group: 3 }, TableAction::RemoveNamed { kind: "a".into(), name: "b".into() }];
+        let (kind, name) = (|| "a".to_owned(), || "b".to_owned());
+        let locks = vec![HeldLock { name: name(), left_ns: 8 }];
+        let removals = [
+            TableAction::Remove { group: 3 },
+            TableAction::RemoveNamed { kind: kind(), name: name() },
+            TableAction::BeginRemoval { kind: kind(), name: name() },
+            TableAction::AwaitRemoval { kind: kind(), name: name() },
+            TableAction::ForceRemoval { kind: kind(), name: name() },
+            TableAction::Seal,
+            TableAction::FinishRemoval { group: 3, last_index: 4, locks },
+            TableAction::GroupsLost,
+        ];
         let others =
             [create(0), create(3), TableAction::FinishMoves(vec![(3, 4), (5, 6)]), absent(true), absent(false)];
         for action in removals.into_iter().chain(others) {

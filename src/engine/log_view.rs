@@ -25,10 +25,10 @@ use terms::Terms;
 const CONF_CHANGE_SCAN_BYTES_MAX: u64 = 1 << 20;
 
 impl GroupState {
-    /// The empty log with which every group begins.
-    pub fn bootstrap() -> Self {
-        let hard_state = HardState { term: BOOTSTRAP.1, commit: BOOTSTRAP.0, ..Default::default() };
-        Self { truncated: BOOTSTRAP, last_index: BOOTSTRAP.0, hard_state, ..Default::default() }
+    /// The empty log with which a group begins, after this index and term.
+    pub fn bootstrap((index, term): (u64, u64)) -> Self {
+        let hard_state = HardState { term, commit: index, ..Default::default() };
+        Self { truncated: (index, term), last_index: index, hard_state, ..Default::default() }
     }
 }
 
@@ -36,6 +36,8 @@ impl GroupState {
 pub struct LogView {
     group: GroupId,
     reader: Arc<dyn LogReader>,
+    /// The index after which the log began when its group was created.
+    pub origin: u64,
     /// The newest hard state, durable or not.
     pub hard_state: HardState,
     conf_state: ConfState,
@@ -66,6 +68,7 @@ impl LogView {
         Self {
             group,
             reader,
+            origin: BOOTSTRAP.0,
             hard_state: state.hard_state,
             conf_state,
             terms: Terms { truncated: state.truncated, last_index: state.last_index, runs: state.terms.into() },
@@ -159,7 +162,7 @@ impl Storage for LogView {
     ) -> raft::Result<Vec<Entry>> {
         // Only a new member needs the log from its very first entry. `Compacted` makes raft-rs send it the snapshot
         // instead.
-        let is_in_snapshot = low <= BOOTSTRAP.0 + 1 && self.snapshot.as_ref().is_some_and(|(it, _)| it.index >= low);
+        let is_in_snapshot = low <= self.origin + 1 && self.snapshot.as_ref().is_some_and(|(it, _)| it.index >= low);
         if low <= self.terms.truncated.0 || self.new_members_get_snapshot && is_in_snapshot {
             return Err(raft::Error::Store(StorageError::Compacted));
         }

@@ -12,7 +12,8 @@
 //! | `applier`, `application_queue` | applies committed entries, and queues the commands for the application |
 //! | `replicated`, `session`, `time` | the replicated state, with the sessions of nodes and the timestamps of entries |
 //! | [`membership`], [`coordination`], [`clients`], [`keys`], [`group_table`] | the rest of the replicated state |
-//! | [`command`] | the header of every command in the log |
+//! | [`command`], [`level`] | the header of every command in the log, and which releases can read a command |
+//! | [`epoch`] | indexes that are never used again, also after a recovery |
 //! | `proposals`, `reads`, `calls`, `watches` | pending commands, ReadIndex rounds, and other calls that wait |
 //! | `leader_state`, `changes`, `commit_broadcast`, `snapshot_catch_up` | the state of a leader |
 //! | `election_timeout`, `succession`, `transfer`, `quorum` | when to campaign, leadership transfers, majorities |
@@ -31,10 +32,12 @@ mod commit_broadcast;
 pub mod coordination;
 mod core;
 mod election_timeout;
+pub mod epoch;
 pub mod formation;
 pub mod group_table;
 pub mod keys;
 mod leader_state;
+pub mod level;
 mod log_view;
 pub mod membership;
 mod persist;
@@ -81,7 +84,8 @@ pub mod snapshot {
     pub use super::replicated::{MetaError, ReplicatedState as Meta};
 }
 
-/// Index and term of the empty snapshot with which every log begins (rule M1).
+/// Index and term of the empty snapshot with which a log begins (rule M1), unless its group has a
+/// [`group_table::GroupStart`].
 pub const BOOTSTRAP: (u64, u64) = (1, 1);
 
 /// An action that the engine requests of its node. The node runs effects in the order in which it gets them.

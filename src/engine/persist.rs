@@ -30,12 +30,14 @@ pub struct PersistRequest {
     pub snapshot: Option<SnapshotName>,
     /// Whether the write needs an fsync before it is confirmed.
     pub sync: bool,
+    /// See [`GroupWrite::format`].
+    pub format: u64,
 }
 
 impl PersistRequest {
     /// The first write of a new group: it stores the empty log [`GroupState::bootstrap`].
-    pub fn bootstrap() -> Self {
-        let GroupState { truncated, hard_state, .. } = GroupState::bootstrap();
+    pub fn bootstrap(log_id: (u64, u64)) -> Self {
+        let GroupState { truncated, hard_state, .. } = GroupState::bootstrap(log_id);
         Self { truncated: Some(truncated), hard_state: Some(hard_state), sync: true, ..Self::default() }
     }
 
@@ -49,6 +51,7 @@ impl PersistRequest {
             hard_state: self.hard_state,
             records: name.into_iter().collect(),
             is_removed: false,
+            format: self.format,
         }
     }
 }

@@ -7,17 +7,20 @@ use raft::eraftpb::{ConfState, Entry, EntryType};
 use super::clients::{ClientSessions, StoredClient};
 use super::command::{Command, CommandKind};
 use super::coordination::{Coordination, StoredCoordination};
-use super::group_table::{GroupTable, StoredGroup};
+use super::group_table::{FormerGroups, GroupTable, StoredFormerGroups, StoredGroup};
 use super::keys::{Keys, StoredKeys};
+use super::level;
 use super::log_view::LogView;
 use super::membership::{Membership, StoredMembership};
 use super::session::{Sessions, StoredSession};
 use super::{AppliedCommand, Fault};
 use crate::mutants::{self, Mutant};
 
-/// The newest format, which adds placements: the members that have replicas of each group. An older one is written if
-/// it can hold the whole state, so that older builds can read it.
-const VERSION: u32 = 7;
+/// The newest format, which adds what is remembered of removed and lost groups. An older one is written if it can hold
+/// the whole state, so that older builds can read it.
+const VERSION: u32 = 8;
+/// Adds placements: the members that have replicas of each group.
+const VERSION_OF_PLACEMENTS: u32 = 7;
 /// Adds groups.
 const VERSION_OF_GROUPS: u32 = 6;
 /// Adds idempotency keys.
@@ -83,6 +86,8 @@ struct StoredState {
     /// Members that get no replicas of groups, because they are unreachable.
     #[prost(fixed64, repeated, tag = "11")]
     absent: Vec<u64>,
+    #[prost(message, optional, tag = "12")]
+    former_groups: Option<StoredFormerGroups>,
 }
 
 /// Why a replicated state cannot be decoded.
@@ -106,7 +111,8 @@ impl ReplicatedState {
         let stored = StoredState {
             version: match (&membership, &coordination) {
                 (None, _) => VERSION_OF_FOUNDERS,
-                _ if self.groups.has_placements() => VERSION,
+                _ if self.groups.level() >= level::EPOCHS => VERSION,
+                _ if self.groups.has_placements() => VERSION_OF_PLACEMENTS,
                 _ if !self.groups.is_empty() => VERSION_OF_GROUPS,
                 _ if !self.keys.is_empty() => VERSION_OF_KEYS,
                 _ if !self.clients.is_empty() => VERSION_OF_CLIENTS,
@@ -123,6 +129,7 @@ impl ReplicatedState {
             keys: self.keys.to_stored(),
             groups: self.groups.to_stored(),
             absent: self.groups.absent.iter().copied().collect(),
+            former_groups: self.groups.former.to_stored(),
         };
         stored.encode_to_vec()
     }
@@ -147,7 +154,8 @@ impl ReplicatedState {
         let coordination = coordination.unwrap_or(Some(Coordination::default())).ok_or(MetaError::Damaged)?;
         let clients = ClientSessions::from_stored(stored.clients).ok_or(MetaError::Damaged)?;
         let keys = Keys::from_stored(stored.keys).ok_or(MetaError::Damaged)?;
-        let groups = GroupTable::from_stored(stored.groups, stored.absent).ok_or(MetaError::Damaged)?;
+        let mut groups = GroupTable::from_stored(stored.groups, stored.absent).ok_or(MetaError::Damaged)?;
+        groups.former = FormerGroups::from_stored(stored.former_groups);
         let (index, timestamp_ns, skipped) = (0, stored.timestamp_ns, stored.skipped);
         Ok(Self { index, conf_state, sessions, timestamp_ns, skipped, membership, coordination, clients, keys, groups })
     }
@@ -188,7 +196,7 @@ impl ReplicatedState {
             mix_digest(mix_digest(digest, self.coordination.digest()), self.clients.digest()),
             self.keys.digest(),
         );
-        match self.groups.is_empty() {
+        match self.groups.level() == level::FIRST {
             true => digest,
             false => mix_digest(digest, self.groups.digest()),
         }
@@ -260,12 +268,8 @@ mod tests {
         let mut keys = Keys::default();
         keys.insert(&Key { digest: 6, ttl_ns: 9 }, 77);
         let mut groups = GroupTable::default();
-        groups.create(
-            8,
-            Group { kind: "rooms".into(), name: "lobby".into(), founders: vec![1], placement: None },
-            1,
-            &[1].into(),
-        );
+        groups.create(8, Group::new("rooms", "lobby", vec![1]), 1, &[1].into());
+        groups.begin_removal(8);
         let (timestamp_ns, skipped) = (77, vec![3, 9]);
         let state = ReplicatedState {
             index: 0,
@@ -301,8 +305,8 @@ mod tests {
         }
         let unsorted = ReplicatedState { skipped: vec![9, 3], ..good.clone() };
         assert_eq!(ReplicatedState::decode(&unsorted.encode()), Err(MetaError::Damaged));
-        let newer = StoredState { version: 8, ..Default::default() };
-        assert_eq!(ReplicatedState::decode(&newer.encode_to_vec()), Err(MetaError::Version(8)));
+        let newer = StoredState { version: 9, ..Default::default() };
+        assert_eq!(ReplicatedState::decode(&newer.encode_to_vec()), Err(MetaError::Version(9)));
         assert_eq!(ReplicatedState::decode(b"\xff\xff"), Err(MetaError::Damaged));
     }
 }

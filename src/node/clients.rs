@@ -480,7 +480,9 @@ impl HostedClients {
     /// every node would stop at it.
     fn why_lock_refused(&mut self, context: &mut ClientContext<'_>, client: NodeId, payload: &[u8]) -> Option<String> {
         match coordination::CoordinationAction::decode(payload) {
-            None => Some(format!("node {} does not know this request about a lock: upgrade it", context.host)),
+            None | Some(coordination::CoordinationAction::Disown) => {
+                Some(format!("node {} does not know this request about a lock: upgrade it", context.host))
+            }
             Some(coordination::CoordinationAction::Acquire { name, note, .. })
                 if name.len().max(note.len()) > CLAIM_TEXT_BYTES_MAX =>
             {
@@ -737,7 +739,11 @@ fn check_group_action(
             let replicas = *kinds.get(&kind).ok_or_else(unknown)?;
             Ok(group_table::TableAction::Create { kind, name, replicas })
         }
-        Some(removal @ group_table::TableAction::RemoveNamed { .. }) => Ok(removal),
+        Some(
+            removal @ (group_table::TableAction::RemoveNamed { .. }
+            | group_table::TableAction::AwaitRemoval { .. }
+            | group_table::TableAction::ForceRemoval { .. }),
+        ) => Ok(removal),
         _ => Err(format!("node {host} does not know this request about a group: upgrade it")),
     }
 }

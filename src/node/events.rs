@@ -23,6 +23,7 @@ impl Node {
             NetworkEvent::Up { peer, hello, .. } => {
                 self.closing.closed_peers.remove(&peer);
                 tracing::info!(node = self.id, peer, "connected to node {peer}");
+                self.replica.engine.handle_levels(self.members.borrow().record.levels.clone());
                 self.replica.engine.handle_entry_limit(peer, hello.max_entry_bytes);
                 self.replica.engine.handle_connected(peer);
                 self.groups.wake_each(|replica| {
@@ -36,6 +37,7 @@ impl Node {
                 self.send_reports(peer);
             }
             NetworkEvent::Rerouted { peer, lost, .. } => {
+                self.replica.engine.handle_levels(self.members.borrow().record.levels.clone());
                 self.remember_dialled_address(peer, routes);
                 if lost {
                     self.replica.engine.handle_connected(peer);

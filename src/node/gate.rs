@@ -15,6 +15,7 @@ use tokio::sync::Notify;
 use super::identity::NodeRecord;
 use super::peer_record::PeerRecord;
 use crate::engine::formation::{ClusterMismatch, Formation, FormationReport, Identities};
+use crate::engine::level::{self, Level};
 use crate::engine::membership::Membership;
 use crate::engine::{GroupId, NodeId};
 use crate::mutants::{self, Mutant};
@@ -34,6 +35,8 @@ pub struct Members {
     pub max_entry_bytes: u64,
     /// The Raft groups of which this node has a replica.
     pub groups: BTreeSet<GroupId>,
+    /// The level that a peer needs to read the cluster's log (rule R1).
+    pub level_in_use: Level,
     /// The stage of forming the cluster, and the members.
     pub formation: Formation,
     /// What this node's disk held when it started.
@@ -69,6 +72,7 @@ impl Members {
             advertise,
             max_entry_bytes: 0,
             groups: BTreeSet::new(),
+            level_in_use: level::FIRST,
             durable_state,
             last_submitted_write: 0,
             last_durable_write: 0,
@@ -187,6 +191,7 @@ impl Members {
         let gone = known.copied().filter(|id| *id != me && !after.members.contains_key(id)).collect();
         self.reported_addresses.retain(|id, _| !after.retired.contains(*id));
         self.record.reached_addresses.retain(|id, _| !after.retired.contains(*id));
+        self.record.levels.retain(|id| !after.retired.contains(id));
         gone
     }
 
@@ -253,8 +258,19 @@ impl Members {
     }
 
     fn admit(&mut self, hello: &Hello) -> Result<(), Refusal> {
+        if hello.level() < self.level_in_use {
+            let reason = format!(
+                "node {} runs a release of aioraft that cannot read what this cluster has written: upgrade it",
+                hello.from
+            );
+            return Err(Refusal::new(RefusalCode::Version, reason));
+        }
         let peer_record = self.record.peers.entry(hello.from).or_default();
         peer_record.check(self.record.id, hello)?;
+        let (levels, retired) = (&mut self.record.levels, &self.formation.membership().retired);
+        let mut heard = hello.levels.clone();
+        heard.retain(|id| !retired.contains(id));
+        self.is_changed |= levels.merge(&heard) | levels.set(hello.from, hello.boot, hello.level());
         if peer_record.admit(hello) {
             // The next record is the first that contains this start.
             self.admitted_at.insert(hello.from, self.last_submitted_write + 1);
@@ -297,6 +313,8 @@ impl transport::Gate for Gate {
     fn hello(&self, to: NodeId) -> Hello {
         let members = self.members.borrow();
         let record = &members.record;
+        let mut levels = record.levels.clone();
+        levels.set(record.id, record.boot, level::OWN);
         Hello {
             cluster: record.cluster.clone(),
             lineage: if members.formation.is_formed() { lineage(members.formation.stage().identities()) } else { 0 },
@@ -317,6 +335,7 @@ impl transport::Gate for Gate {
             serves_groups: true,
             process: None,
             found_batches: record.found_batches.clone(),
+            levels,
         }
     }
 
@@ -434,6 +453,20 @@ mod tests {
 
     fn members() -> BTreeMap<NodeId, String> {
         (1..=3).map(|id| (id, format!("host:{id}"))).collect()
+    }
+
+    #[test]
+    fn r1_levels_are_passed_on_and_a_release_that_cannot_read_the_log_is_refused() {
+        let new = |id| gate(id, 1, id, FormationStage::Unformed);
+        let (one, two, three) = (new(1), new(2), new(3));
+        let older = Hello { levels: level::KnownLevels::default(), ..three.hello(2) };
+        two.admit(&older).unwrap();
+        one.admit(&two.hello(1)).unwrap();
+        let stored = NodeRecord::read(&one.members.borrow().record.encode()).unwrap();
+        assert_eq!([2, 3].map(|id| stored.levels.of(id)), [Some(level::OWN), Some(level::GROUPS)]);
+        two.members.borrow_mut().level_in_use = level::EPOCHS;
+        assert_eq!(two.admit(&older).map_err(|refusal| refusal.code), Err(RefusalCode::Version));
+        assert_eq!(two.admit(&three.hello(2)), Ok(()));
     }
 
     /// Returns the gate of a node whose identity is its id times 10.

@@ -150,9 +150,9 @@ impl Node {
 
     fn access_to(&self, group: GroupId) -> GroupAccess {
         let engine = &self.replica.engine;
-        let Some(Group { kind, .. }) = engine.groups().get(group) else {
+        let Some(Group { kind, .. }) = engine.groups().get(group).filter(|_| !self.groups.is_sealed(group)) else {
             // A group's id is the index of the entry that created it.
-            return match group <= engine.applied() {
+            return match engine.has_passed(group) {
                 true => GroupAccess::Refused(ReadFailure::Refused, GROUP_REMOVED_REASON.to_owned(), Vec::new()),
                 false => GroupAccess::Pending,
             };

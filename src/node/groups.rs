@@ -7,6 +7,7 @@
 //! | this one | which replicas get ticks or have work, and how a round of the node's loop polls them |
 //! | `store` | makes a replica from its log |
 //! | `table` | adds and removes replicas when the table changes |
+//! | `removal` | seals a group that is being removed, and then removes it from the table |
 //! | `applications` | serves the application of each group |
 //! | `upkeep` | what a node does for its groups by itself, at each tick |
 //! | `changes` | the next membership changes of a group |
@@ -22,6 +23,7 @@ mod balance;
 mod changes;
 mod list;
 mod load;
+mod removal;
 mod store;
 mod table;
 mod upkeep;
@@ -68,6 +70,10 @@ struct GroupReplica {
     /// Its clients; `None` if there never was one.
     clients: Option<Box<HostedClients>>,
     presence: Presence,
+    /// Whether the table has marked the group for removal.
+    is_being_removed: bool,
+    /// When to remove the group from the table; `None` until it is sealed.
+    remove_at: Option<Duration>,
     load: Load,
     /// What it adds to [`GroupReplicas::counts`].
     counted: GroupCounts,
@@ -159,6 +165,11 @@ impl GroupReplicas {
     /// Whether this node's application has used a group, and has ended or failed there.
     pub(super) fn has_stopped(&self, group: GroupId) -> bool {
         self.replicas.get(&group).is_some_and(|local| local.has_failed())
+    }
+
+    /// Whether this node's replica of a group has applied the seal.
+    pub(super) fn is_sealed(&self, group: GroupId) -> bool {
+        self.replicas.get(&group).is_some_and(|local| local.replica.engine.is_sealed())
     }
 
     /// The clients of a group, with its replica.
@@ -296,6 +307,11 @@ impl GroupReplica {
         self.presence == Presence::NoReplica
     }
 
+    /// Whether the group is marked for removal, or sealed. After a recovery, the table may lack the mark.
+    fn is_ending(&self) -> bool {
+        self.is_being_removed || self.replica.engine.is_sealed()
+    }
+
     fn run_effect(&mut self, effect: Effect, outputs: &mut VecDeque<Output>) {
         match effect.caller() {
             Some(OWN) => self.internal_calls = self.internal_calls.saturating_sub(1),
@@ -393,11 +409,11 @@ impl Node {
         if local.load.update(&local.replica.engine.usage(), now.boottime_ns) {
             self.groups.balance.note_work(group);
         }
-        let wakes_ns = local.replica.wakes_at_ns();
+        let (wakes_ns, is_ending) = (local.replica.wakes_at_ns(), local.is_ending());
         let before_ns = std::mem::replace(&mut local.wake_at_ns, wakes_ns);
         if local.replica.engine.has_more() {
             self.groups.due.insert(group);
-        } else if local.has_moved_away() || local.replica.engine.may_rest() {
+        } else if local.has_moved_away() || local.replica.engine.may_rest() && !is_ending {
             local.replica.engine.free_buffers();
             self.groups.awake.remove(&group);
         }
@@ -408,6 +424,9 @@ impl Node {
         self.groups.recount(group, self.id);
         self.groups.polled.push(group);
         client_effects.into_iter().for_each(|effect| self.answer_client_or_tool(group, effect, routes));
+        if is_ending {
+            self.continue_removal(group);
+        }
         if self.groups.clients(group).is_some() {
             new_leadership.into_iter().for_each(|leadership| self.send_leader_to_clients(group, leadership, routes));
             self.with_clients_no_wake(group, routes, |clients, context| clients.send_due_answers(context));

@@ -7,6 +7,7 @@ use prost::Message;
 
 use super::peer_record::PeerRecord;
 use crate::engine::formation::{decode_identity, FormationStage, Identity};
+use crate::engine::level::KnownLevels;
 use crate::engine::NodeId;
 use crate::mutants::{self, Mutant};
 
@@ -47,6 +48,10 @@ pub struct NodeRecord {
     pub peers: BTreeMap<NodeId, PeerRecord>,
     /// The addresses at which this node has last reached its peers.
     pub reached_addresses: BTreeMap<NodeId, String>,
+    /// What the other nodes can read (rule R1).
+    pub levels: KnownLevels,
+    /// Work under the locks of this node's runs up to this boot number may go on after the run has ended (rule L4).
+    pub lingering_boot: u64,
 }
 
 #[derive(Clone, PartialEq, Message)]
@@ -75,6 +80,10 @@ struct WireRecord {
     reached: BTreeMap<u64, String>,
     #[prost(uint64, repeated, tag = "12")]
     found_batches: Vec<u64>,
+    #[prost(uint64, repeated, tag = "13")]
+    levels: Vec<u64>,
+    #[prost(uint64, tag = "14")]
+    lingering_boot: u64,
 }
 
 #[derive(Clone, PartialEq, Message)]
@@ -186,6 +195,8 @@ impl NodeRecord {
                 stage,
                 peers,
                 reached_addresses,
+                levels: KnownLevels::default(),
+                lingering_boot: 0,
             });
         };
         let record = Self::read(stored)?;
@@ -231,6 +242,8 @@ impl NodeRecord {
             earlier: self.earlier_nonces.clone(),
             reached: self.reached_addresses.clone(),
             found_batches: self.found_batches.clone(),
+            levels: self.levels.to_words(),
+            lingering_boot: self.lingering_boot,
         };
         record.encode_to_vec()
     }
@@ -240,11 +253,13 @@ impl NodeRecord {
         let stage = FormationStage::decode(record.stage, record.identities)?;
         let peers =
             record.peers.into_iter().map(|(id, peer_record)| Some((id, peer_record.read()?))).collect::<Option<_>>()?;
-        let WireRecord { id, cluster, boot, nonce, earlier, reached, found_batches, .. } = record;
+        let WireRecord { id, cluster, boot, nonce, earlier, reached, found_batches, lingering_boot, .. } = record;
         let identity = decode_identity(record.identity)?;
         Some(Self {
             id,
             cluster,
+            levels: KnownLevels::from_words(&record.levels),
+            lingering_boot,
             identity,
             boot,
             nonce,

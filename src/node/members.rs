@@ -5,10 +5,8 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
 
 use super::{Node, Output, Packet, Routes};
-use crate::engine::command::{Command, CommandKind};
-use crate::engine::coordination::CoordinationAction;
 use crate::engine::membership::{Change, Membership};
-use crate::engine::{CallEnd, NodeId, Token};
+use crate::engine::{level, CallEnd, NodeId, Token};
 pub(super) use crate::ids::OWN_TOKEN as OWN;
 use crate::mutants::{self, Mutant};
 use crate::node::auto_changes::AutoChanges;
@@ -16,7 +14,7 @@ use crate::port::{Completion, Exclusion};
 use crate::transport::Source;
 
 /// The timeout of a change that this node requests by itself.
-const INTERNAL_CALL_TIMEOUT: Duration = Duration::from_secs(5);
+pub(super) const INTERNAL_CALL_TIMEOUT: Duration = Duration::from_secs(5);
 /// How long a removed member may stay connected, so that it learns of its removal and disconnects by itself.
 const REMOVED_GRACE: Duration = Duration::from_secs(2);
 
@@ -183,6 +181,7 @@ impl Node {
 
     /// Disconnects removed members, and requests the next change that this node makes by itself ([`AutoChanges`]).
     pub(super) fn tick_members(&mut self, routes: &dyn Routes) {
+        self.members.borrow_mut().level_in_use = self.replica.engine.groups().level();
         let now = self.now.uptime;
         let expired = self.changes.disconnect_at.iter().filter(|(_, until)| **until <= now).map(|(id, _)| *id);
         for gone in expired.collect::<Vec<_>>() {
@@ -192,9 +191,11 @@ impl Node {
         if self.changes.internal_calls > 0 || self.closing.has_begun() {
             return;
         }
-        let has_old_claims = self.settings.frees_earlier_locks && self.replica.engine.has_claims_of_earlier_start();
-        if has_old_claims && self.replica.engine.leader().0.is_some() {
-            return self.free_claims_of_earlier_start();
+        let engine = &self.replica.engine;
+        let for_earlier_claims = engine.command_for_earlier_claims(|| engine.members_below(level::EPOCHS).is_empty());
+        if let Some(command) = for_earlier_claims.filter(|_| engine.leader().0.is_some()) {
+            self.changes.internal_calls += 1;
+            return self.replica.engine.handle_proposal(OWN, command, self.internal_deadline_ns());
         }
         if self.tick_departures() {
             return;
@@ -212,15 +213,6 @@ impl Node {
 
     pub(super) fn internal_deadline_ns(&self) -> u64 {
         self.now.clock.boottime_ns.saturating_add(INTERNAL_CALL_TIMEOUT.as_nanos() as u64)
-    }
-
-    /// Frees the locks that this node held before it was restarted. Any lock command with the new boot number does
-    /// that, so this proposes a renewal. The earlier run has ended: otherwise this process could not have opened the
-    /// data directory.
-    fn free_claims_of_earlier_start(&mut self) {
-        self.changes.internal_calls += 1;
-        let command = Command::of(CommandKind::Coordination, &CoordinationAction::Renew.encode());
-        self.replica.engine.handle_proposal(OWN, command, self.internal_deadline_ns());
     }
 
     pub(super) fn request_internal_change(&mut self, changes: Vec<Change>, is_guarded: bool, deadline_ns: u64) {

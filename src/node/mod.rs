@@ -107,8 +107,6 @@ pub struct NodeSettings {
     pub session_ttl_min: Duration,
     /// [`LOAD_WARM_UP`], or less in the simulator, in which few processes live that long.
     pub load_warm_up: Duration,
-    /// Whether the node assumes that all work under the locks of its earlier runs has ended, and frees these locks.
-    pub frees_earlier_locks: bool,
 }
 
 /// One node of a cluster, with its replicas of all groups.
@@ -177,12 +175,14 @@ impl Node {
     /// Creates a node that starts for the first time, or again. `replica` is the first group's replica.
     pub fn new(
         settings: NodeSettings,
-        replica: Replica,
+        mut replica: Replica,
         groups: GroupReplicas,
         members: Rc<RefCell<Members>>,
         now: ClockReading,
     ) -> Self {
         let next = members.borrow().formation.next_stage();
+        replica.engine.handle_levels(members.borrow().record.levels.clone());
+        replica.engine.protect_locks_through(members.borrow().record.lingering_boot);
         let mut node = Self {
             id: settings.id,
             replica,

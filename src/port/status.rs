@@ -81,6 +81,8 @@ pub struct Status {
 /// The status of a peer.
 #[derive(Clone, Debug, Default, PartialEq)]
 pub struct PeerStatus {
+    /// What its release can read (rule R1); 0 if that is not known.
+    pub level: u64,
     /// The peer's id.
     pub id: NodeId,
     /// The peer's address.

@@ -135,6 +135,7 @@ fn new_port(applied: u64, status: Status, application: Box<dyn Wake>) -> (Port, 
         results: Arc::default(),
         status: Arc::new(Mutex::new(status)),
         woken_groups: Arc::default(),
+        work_mark: Arc::default(),
     };
     (port, wake)
 }

@@ -88,7 +88,10 @@ impl World {
                 self.open_group_application(machine, process, group, name)
             }
             Completion::GroupAdded { group, .. } => self.close_group_application(process, group),
-            Completion::GroupRemoved { group } => self.close_group_application(process, group),
+            Completion::GroupRemoved { group } => {
+                self.report(machine, &MachineEvent::GroupGone { group });
+                self.close_group_application(process, group)
+            }
             Completion::Apply { entries, through, bytes } => {
                 let applied_count = self.apply_to_guest(machine, &entries);
                 for applied in &entries[..applied_count] {

@@ -99,6 +99,12 @@ pub enum MachineEvent<'a> {
     GroupAdded { group: GroupId, name: &'a str },
     /// A client asks for the removal of a group.
     GroupRemoval { group: GroupId },
+    /// A client asks for the removal of the group that has this name when the request is applied.
+    GroupRemovalByName { name: &'a str },
+    /// A call that removes a group without force returns.
+    GroupRemovalAnswered { group: GroupId },
+    /// A node learns that a group is sealed or removed.
+    GroupGone { group: GroupId },
     /// A client proposes a command to a group. In the simulator, such a command is just a number.
     GroupCalled { group: GroupId, number: u64 },
     /// A call to a group ends.

@@ -2,7 +2,7 @@
 //! table of the further groups. A process has an application for each group of which it has a replica. Clients on all
 //! machines create groups by name, propose unique numbers to them, and sometimes remove a group.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 
 use fastrand::Rng;
@@ -15,12 +15,13 @@ use super::plan::{Plan, LAST_CALLS};
 use super::trace::hash_pair;
 use super::world::{ScheduledEvent, World};
 use crate::engine::command::{Command, CommandKind};
+use crate::engine::coordination::ClaimAnswer;
 use crate::engine::group_table::TableAction;
 use crate::engine::{CallEnd, GroupId, Token};
 use crate::port::results::Results;
 use crate::port::{ApplicationAnswer, Completion, Cursor, Proposal};
 
-/// The first token of calls that create and remove groups. Their results are ignored.
+/// The first token of calls that create and remove groups.
 const FIRST_TABLE_TOKEN: Token = 1 << 50;
 
 /// The pause between two calls on one machine, on average.
@@ -89,6 +90,8 @@ pub struct GroupClients {
     pending: BTreeMap<Token, MachineId>,
     /// The machine of each pending call that creates or removes a group.
     pending_table_calls: BTreeMap<Token, MachineId>,
+    /// The calls that remove a group without force.
+    removals: BTreeSet<Token>,
     /// How many calls to create or remove a group were made.
     table_call_count: u64,
 }
@@ -101,6 +104,7 @@ impl GroupClients {
             last_number: 0,
             pending: BTreeMap::new(),
             pending_table_calls: BTreeMap::new(),
+            removals: BTreeSet::new(),
             table_call_count: 0,
         }
     }
@@ -133,7 +137,13 @@ impl World {
         // Calls are rare during a lull, so that groups become idle and stop their ticks and heartbeats (rule G3).
         let is_lull = self.now / LULL % 2 == 1;
         let pause = self.plan.group_pause;
-        let one_in = if pause < PAUSE { 10_000 } else { 100 };
+        let one_in = if pause < PAUSE {
+            10_000
+        } else if self.plan.edition >= 29 {
+            40
+        } else {
+            100
+        };
         let pause = self.callers.group_clients.rng.u64(0..if is_lull { 40 * pause } else { 2 * pause });
         self.schedule(self.now + pause, ScheduledEvent::GroupClient(machine));
         if !self.may_call(machine) {
@@ -159,7 +169,19 @@ impl World {
             _ if self.plan.edition >= 28 && self.callers.group_clients.open_table_calls(machine) >= TABLE_CALLS_MAX => {
             }
             _ => {
+                let token = FIRST_TABLE_TOKEN + self.callers.group_clients.table_call_count;
                 let action = match known {
+                    Some(_) if self.plan.edition >= 29 => {
+                        self.report(machine, &MachineEvent::GroupRemovalByName { name: &name });
+                        let (kind, name) = ("sim".into(), name.clone());
+                        // A removal by force would also end the wait of one without, so each name gets only one kind.
+                        if name == "group-1" {
+                            TableAction::ForceRemoval { kind, name }
+                        } else {
+                            self.callers.group_clients.removals.insert(token);
+                            TableAction::RemoveNamed { kind, name }
+                        }
+                    }
                     Some(group) => {
                         self.report(machine, &MachineEvent::GroupRemoval { group });
                         TableAction::Remove { group }
@@ -170,7 +192,6 @@ impl World {
                 };
                 self.trace.note(self.now, &[51, machine as u64], || format!("machine {machine}: {action:?} ({name})"));
                 let command = Command::of(CommandKind::Group, &action.encode());
-                let token = FIRST_TABLE_TOKEN + self.callers.group_clients.table_call_count;
                 self.callers.group_clients.table_call_count += 1;
                 self.callers.group_clients.pending_table_calls.insert(token, machine);
                 process.queues.inbox.proposals.push(Proposal { token, command, deadline_ns });
@@ -210,8 +231,13 @@ impl World {
     /// Ends a call that creates or removes a group. Returns whether the completion belongs to such a call.
     pub(super) fn end_table_call(&mut self, completion: &Completion) -> bool {
         match completion {
-            Completion::Ended(token, CallEnd::Answered { .. }) | Completion::Ended(token, CallEnd::Failed(_)) => {
-                self.callers.group_clients.pending_table_calls.remove(token).is_some()
+            Completion::Ended(token, end @ (CallEnd::Answered { .. } | CallEnd::Failed(_))) => {
+                let Some(machine) = self.callers.group_clients.pending_table_calls.remove(token) else { return false };
+                let is_removal = self.callers.group_clients.removals.remove(token);
+                if let (true, CallEnd::Answered { answer: ClaimAnswer::Group(group), .. }) = (is_removal, end) {
+                    self.report(machine, &MachineEvent::GroupRemovalAnswered { group: *group });
+                }
+                true
             }
             _ => false,
         }

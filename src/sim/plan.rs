@@ -289,7 +289,7 @@ pub struct Plan {
 /// The edition of the rules by which plans are drawn now. A change that draws something new must increase it, and draw
 /// from a random generator of its own: then a seed in the corpus (`tests/corpus.txt`, seeds that once failed) still
 /// stands for the plan with which it failed.
-pub const EDITION: u32 = 28;
+pub const EDITION: u32 = 29;
 
 impl Plan {
     /// The plan of `seed`.
@@ -437,6 +437,8 @@ impl Plan {
         }
         plan.detects_process_ends = edition >= 20;
         plan.sees_exits = rare(27, 0x27, 2).is_some();
+        // Work under a lock then goes on until its lease ends, even if its process has ended (rule L4).
+        plan.tuning.release_locks_on_exit = plan.sees_exits || rare(29, 0x29, 2).is_none();
         let is_simple = plan.idle_periods.is_empty() && plan.cannot_dial.is_empty();
         if let Some(mut rng) = rare(20, 0x20, 6).filter(|_| is_simple && plan.spares == 0) {
             plan.draw_brief_leader_faults(&mut rng);
@@ -1136,6 +1138,7 @@ mod tests {
         assert_eq!(drawn(26), drawn(25));
         assert_eq!(drawn(27), drawn(25));
         assert_eq!(drawn(28), drawn(25));
-        assert_eq!(EDITION, 28, "a new edition needs a line of its own here");
+        assert_eq!(drawn(29), drawn(25));
+        assert_eq!(EDITION, 29, "a new edition needs a line of its own here");
     }
 }

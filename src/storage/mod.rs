@@ -50,6 +50,8 @@ pub struct GroupWrite {
     pub records: Vec<(Vec<u8>, Vec<u8>)>,
     /// Removes the group with its entries and records. A removed group is never written again.
     pub is_removed: bool,
+    /// The directory gets at least this format first, so that releases that cannot read this write refuse to open it.
+    pub format: u64,
 }
 
 /// An atomic write.

@@ -2,6 +2,7 @@
 
     python tests/formats/make_archive.py format-1
     python tests/formats/make_archive.py format-2-replicas
+    python tests/formats/make_archive.py format-3-replicas
     python tests/formats/make_archive.py backup-2
 
 Run it before a release whose files differ in any way from the last archive's, with a name that identifies the format.
@@ -54,11 +55,13 @@ def node(data_dir: pathlib.Path, stock: Stock) -> aioraft.Node[int]:
     )
 
 
-async def fill(data_dir: pathlib.Path, *shops: str, replicas: int | None = None) -> dict[str, object]:
+async def fill(
+    data_dir: pathlib.Path, *shops: str, replicas: int | None = None, again: bool = False
+) -> dict[str, object]:
     """Start the node twice, with a snapshot in between; return what is in the directory then.
 
     Each shop is a group. The directory has format 1 without groups, and format 2 with groups. With `replicas`, its
-    snapshot contains the groups' placement.
+    snapshot contains the groups' placement. With `again`, each group succeeds a removed one, which makes format 3.
     """
     async with node(data_dir, Stock()) as first:
         for number in range(10):
@@ -66,6 +69,9 @@ async def fill(data_dir: pathlib.Path, *shops: str, replicas: int | None = None)
         snapshot_index = await first.snapshot()
         await first.propose(b'["nut", 7]')
         groups = first.groups("shops", Stock, replicas=replicas)
+        for shop in shops if again else ():
+            await (await groups.open(shop)).propose(b'["gone", 1]')
+            await groups.remove(shop)
         shop_snapshots = {shop: await fill_shop(await groups.open(shop)) for shop in shops}
         if replicas is not None:
             snapshot_index = await first.snapshot()
@@ -127,7 +133,8 @@ def main() -> None:
             content, expected = "backup", asyncio.run(back_up(pathlib.Path(home), "north", "south"))
         else:
             replicas = 1 if sys.argv[1].endswith("replicas") else None
-            content, expected = "data", asyncio.run(fill(pathlib.Path(home) / "data", "north", replicas=replicas))
+            filling = fill(pathlib.Path(home) / "data", "north", replicas=replicas, again="format-3" in sys.argv[1])
+            content, expected = "data", asyncio.run(filling)
         (pathlib.Path(home) / "expected.json").write_text(json.dumps(expected, indent=2) + "\n")
         with tarfile.open(archive, "x:gz", format=tarfile.GNU_FORMAT) as tar:
             for name in (content, "expected.json"):

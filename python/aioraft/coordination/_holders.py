@@ -39,6 +39,7 @@ from typing import TYPE_CHECKING, Any, Final
 from .._errors import (
     AppliedWithoutResultError,
     ConfigError,
+    FatalError,
     LockLostError,
     LockTimeoutError,
     NodeClosedError,
@@ -60,6 +61,7 @@ __all__ = [
     "DEFAULT_TTL",
     "Claim",
     "Claims",
+    "Leftovers",
     "LockHolder",
     "check_name",
     "check_note",
@@ -93,6 +95,10 @@ _HOLDERS_TIMEOUT_S: Final = 0.25
 _CLOCK_DRIFT_MAX: Final = 0.002
 # The fraction at the end of `ttl` in which the cancelled body can end, before another node can hold the lock.
 _GRACE_FRACTION: Final = 0.1
+
+# One series for the whole process: a node's claims in a group can outlive its copy of that group, and meet those that
+# it makes through its next copy.
+_claim_numbers: Final = itertools.count(1)
 
 
 class Lease:
@@ -247,27 +253,69 @@ class Claim:
             self._watching.cancel()
 
 
+class Leftovers:
+    """The claims that a node could not release, because its copy of their group had moved away.
+
+    They would expire. But if a copy comes back, its renewals keep all claims of the node alive. So it releases these.
+    """
+
+    def __init__(self) -> None:
+        self._numbers: set[int] = set()
+        self._table: Table | None = None
+
+    def use(self, table: Table) -> None:
+        """Release the claims through a new copy."""
+        self._table = table
+        numbers, self._numbers = self._numbers, set()
+        for number in numbers:
+            self._release(number, table)
+
+    def add(self, number: int, ended: Table) -> None:
+        """Add a claim that may still be in the cluster's table, and that the copy `ended` can no longer release."""
+        if self._table is None or self._table is ended:
+            self._numbers.add(number)
+        else:
+            self._release(number, self._table)
+
+    def _release(self, number: int, table: Table) -> None:
+        try:
+            table.release(number).add_done_callback(lambda it: _is_applied(it) or self.add(number, table))
+        except RaftError:
+            self._numbers.add(number)
+
+
 class Claims:
     """All claims of one node: acquires them, renews them together, and detects lost ones."""
 
-    def __init__(self, core: Core, table: Table, answer_timeout: float | None, session_ttl: float = math.inf) -> None:
+    def __init__(
+        self,
+        core: Core,
+        table: Table,
+        answer_timeout: float | None,
+        session_ttl: float = math.inf,
+        leftovers: Leftovers | None = None,
+    ) -> None:
         """`answer_timeout`, in seconds, limits how long `acquire` with `timeout=0` waits for the cluster's answer.
 
         The claims of a client end with its session, which expires after `session_ttl` without contact to the cluster.
+        All copies of a group that this node has in turn share their `leftovers`.
         """
         self.table = table
+        self._leftovers = leftovers
+        if leftovers is not None:
+            leftovers.use(table)
         self._core = core
         self._answer_timeout = answer_timeout
         self._session_ttl = session_ttl
         self.loop = asyncio.get_running_loop()
         self._slices = JobQueue(self.loop)
         self._losses = JobQueue(self.loop)  # separate, so that losses never wait for other work (rule L1)
-        self._numbers = itertools.count(1)
         self._claims: dict[int, Claim] = {}
         self._held = 0  # how many of `_claims` have their lock
         self._lost = 0  # how many locks were lost since the start
         self._empty = asyncio.Event()  # set when `_claims` becomes empty
         self._is_closing = False
+        self._has_node_ended = False
         self._leases = Leases()
         self._unrenewed: OrderedDict[int, Claim] = OrderedDict()  # held, and not watched yet; oldest first
         self._renewing: asyncio.Future[None] | None = None
@@ -323,7 +371,7 @@ class Claims:
         return f": held by {' and '.join(held)}" if held else ""
 
     def _new_claim(self, what: str, ttl: float, note: str) -> Claim:
-        return Claim(self, what, next(self._numbers), min(ttl, self._session_ttl), note)
+        return Claim(self, what, next(_claim_numbers), min(ttl, self._session_ttl), note)
 
     async def _acquire(self, claim: Claim, name: str, permits: int, *, may_wait: bool) -> Claim:
         outcome: asyncio.Future[int] = self.loop.create_future()
@@ -378,6 +426,7 @@ class Claims:
             return None  # its `acquire` is under way, or it was dropped before
         self._unrenewed.pop(claim.number, None)
         self._held -= claim.token != 0
+        self._finish_if_idle()
         if claim.lease is not None:
             self._leases.leave(claim.lease, claim)
         if not self._claims:
@@ -464,6 +513,8 @@ class Claims:
         if isinstance(error, OutcomeUnknownError):  # the release makes sure that no claim is left
             error = NotCommittedError(f"{claim.what} was not acquired: {error}")
             self._release(claim)
+        elif isinstance(error, (FatalError, NodeClosedError)):
+            self._leave_over(claim)
         if not claim.is_active:
             self._release(claim)  # only now: a release sent earlier could be applied before the `acquire`
             return
@@ -493,9 +544,20 @@ class Claims:
         try:
             claim.releasing = self.table.release(claim.number)
         except RaftError:
-            return None  # the node has ended: its claims expire, or end when its process exits or it restarts
-        claim.releasing.add_done_callback(_is_applied)
+            self._leave_over(claim)
+            return None
+        claim.releasing.add_done_callback(lambda releasing: _is_applied(releasing) or self._leave_over(claim))
         return claim.releasing
+
+    def _leave_over(self, claim: Claim) -> None:
+        """The node or its copy has ended. The claim expires, unless the node's exit, next run or next copy ends it."""
+        if self._leftovers is not None:
+            self._leftovers.add(claim.number, self.table)
+
+    def _finish_if_idle(self) -> None:
+        """Let the node's next run free these locks, once no work under them goes on (rule L4)."""
+        if self._has_node_ended and not self._held:
+            self.table.finish()
 
     # Leases
 
@@ -591,7 +653,7 @@ class Claims:
             self._losses.add(_loss_jobs(lease))
 
     def _watch_node(self, change: asyncio.Future[None] | None = None) -> None:
-        """Mark all locks as lost when the node ends, because a restart of the node can release them before they expire.
+        """Mark all locks as lost when the node ends, because nothing renews them any more.
 
         This waits for one change of the leadership after another, only because that wait fails when the node ends.
         """
@@ -599,6 +661,8 @@ class Claims:
             with contextlib.suppress(RaftError):
                 self._core.wait_leadership(self._core.leadership[0]).add_done_callback(self._watch_node)
                 return
+        self._has_node_ended = True
+        self._finish_if_idle()
         self._slices.add([claim.mark_lost for claim in self._claims.values() if claim.token])
 
 

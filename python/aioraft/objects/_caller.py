@@ -2,7 +2,7 @@
 
 During a rolling upgrade the nodes run different builds of the application. So each node writes a *note* into the log: a
 list of the commands and versions that its build knows (`KnownCommands`). `Caller` proposes a command in the newest
-version that every voter knows.
+version that every member knows.
 """
 
 from __future__ import annotations
@@ -24,6 +24,7 @@ from .._errors import (
 )
 from .._pacing import Deadline, paced_call, pause_after_failures
 from .._status import why_no_leader
+from ._levels import level_of
 from ._values import command_header, decoder, encoder
 
 if TYPE_CHECKING:
@@ -253,7 +254,7 @@ class Caller:
         try:
             async with asyncio.timeout(seconds):
                 while True:
-                    voters = self._voters()
+                    voters = self._voters(newest)
                     lacking = self._known_commands.lacking(voters, newest)
                     if not lacking:
                         self._known_commands.agreed[target._name, name] = newest
@@ -307,7 +308,7 @@ class Caller:
         key = method.target._name, method.command
         if self._known_commands.agreed.get(key) is method:
             return []
-        voters = self._voters()
+        voters = self._voters(method)
         lacking = self._known_commands.lacking(voters, method)
         if lacking:
             self._loop.call_soon(self._request_notes, voters)
@@ -315,17 +316,25 @@ class Caller:
             self._known_commands.agreed[key] = method
         return lacking
 
-    def _voters(self) -> list[int]:
-        """Return the voters that must know a command before it is sent.
+    def _voters(self, method: Method) -> list[int]:
+        """Return the members that must know a command before it is sent: the voters, and the learners that have written
+        a note (rule R1).
 
         Further Raft groups (`Node.groups`) are created at any time, also while a node is down. So a group's commands do
-        not wait for a node that is not connected and has written no note into the group's log. If that node returns
-        with an older build that does not know a command, its replica of the group stops, until the node runs the newer
-        build.
+        not wait for a node that is not connected and has written no note into the group's log, unless its release of
+        aioraft is too old for the command. If that node returns with an older build of the program that does not know a
+        command, its replica of the group stops, until the node runs the newer build.
         """
-        voters = [node_id for node_id, member in self._node.members().items() if member.votes]
-        unreachable = self._node._unreachable_nodes()
-        return [node_id for node_id in voters if node_id not in unreachable or node_id in self._known_commands.nodes]
+        members, unreachable = self._node.members(), self._node._unreachable_nodes()
+        level = level_of(method.signature.function)
+        too_old = self._node._nodes_below(level) if level else []
+        return [
+            node_id
+            for node_id, member in members.items()
+            if node_id in self._known_commands.nodes
+            or node_id in too_old
+            or (member.votes and node_id not in unreachable)
+        ]
 
     def _request_notes(self, voters: list[int]) -> None:
         """Ask the other nodes to repeat their notes, if this node's note is applied and a voter's note is missing.

@@ -190,7 +190,8 @@ class Dict(Replicated, Generic[V]):
 
         `after` is the `index` of an update, from any node: the iteration continues after it. It starts again with the
         whole content if this is the first `watch` on its node, or if more than 10,000 changes or 16 MiB of them have
-        followed that update. The same happens to a reader that falls this far behind.
+        followed that update. The same happens to a reader that falls this far behind, after `aioraft recover` or
+        `aioraft restore`, and if the update is from a removed group.
         """
         remote = self._home.remote
         return Watch(self._changes if remote is None else RemoteChanges(remote, self), prefix, after)

@@ -15,6 +15,7 @@ from collections import OrderedDict, deque
 from collections.abc import AsyncIterator, Callable, Iterator, Mapping, MutableMapping
 from typing import TYPE_CHECKING, Final, Generic, TypeVar
 
+from .._entries import epoch_of
 from .._errors import NodeClosedError
 from .._pacing import paced_call
 
@@ -191,6 +192,7 @@ class Changes(Generic[V]):
         self._recent: deque[tuple[int, str, V | _Gone, int]] = deque()
         self._bytes = 0
         self._complete_after = 0  # `_recent` has every change after the entry with this index
+        self._first_seen = 0  # the first index of this log that a reader has seen here
 
     def add(self, key: str, value: V | _Gone) -> None:
         """Record the new value of a key, or `DELETED`. Called by commands."""
@@ -237,8 +239,12 @@ class Changes(Generic[V]):
     async def read(self, after: int | None, prefix: str) -> tuple[int, list[Update[V]]]:
         return self._owner.entry.index, self.after(after, prefix)
 
-    async def wait(self, prefix: str) -> None:
-        """Wait for a change of a key that begins with `prefix`. May end earlier."""
+    async def wait(self, prefix: str, after: int) -> None:
+        """Wait for a change of a key that begins with `prefix`, after the entry `after`. May end earlier."""
+        caller = self._owner._home.open_caller
+        if caller is not None and after > self._owner.entry.index:
+            # Either this node lags, or the index is from another history. Any entry can show which.
+            return await caller.core.wait_applied(caller.core.applied)
         readers = self._readers.setdefault(prefix, Waiters(self._owner))
         try:
             await readers.wait()
@@ -250,7 +256,8 @@ class Changes(Generic[V]):
         """Return the updates after the entry `index`, or one with the whole content if some of them are no longer
         known.
         """
-        if index is None or index < self._complete_after:
+        self._first_seen = self._first_seen or self._owner.entry.index
+        if index is None or index < self._complete_after or self._is_foreign(index):
             return [Update(self._owner.entry.index, self._read_all(prefix), frozenset(), is_whole=True)]
         entries: dict[int, dict[str, V | _Gone]] = {}
         for at, key, value, _ in reversed(self._recent):
@@ -259,6 +266,16 @@ class Changes(Generic[V]):
             if key.startswith(prefix):
                 entries.setdefault(at, {}).setdefault(key, value)  # the last change of a key in an entry counts
         return [_update(at, changed) for at, changed in reversed(entries.items())]
+
+    def _is_foreign(self, index: int) -> bool:
+        """Whether a reader's index may be from entries that a recovery has lost, or from a removed group."""
+        last, caller = self._owner.entry.index, self._owner._home.open_caller
+        applied = last if caller is None else max(last, caller.core.applied)
+        if index in (0, last) or index > applied:
+            return False
+        # A removed group's indexes are all lower than those of its successor.
+        may_precede_log = self._complete_after == 0 and (last == 0 or index < self._first_seen)
+        return may_precede_log or epoch_of(index) != epoch_of(applied)
 
 
 def _update(index: int, changed: Mapping[str, V | _Gone]) -> Update[V]:
@@ -283,7 +300,7 @@ class RemoteChanges(Generic[V]):
         """Return the index of the last entry that the node has applied, and the updates after the entry `after`."""
         return await self._poll.query(self._owner, "_changed", prefix, after)
 
-    async def wait(self, prefix: str) -> None:
+    async def wait(self, prefix: str, after: int) -> None:
         """Do nothing: the next `read` waits for a change."""
 
 
@@ -311,7 +328,7 @@ class Watch(AsyncIterator[Update[V]]):
                     # Everything up to `newest` counts as read. The caller's `after` may be higher, if it comes from
                     # another node.
                     self._position = max(self._position or 0, newest)
-                    await self._changes.wait(self._prefix)
+                    await self._changes.wait(self._prefix, self._position)
         except NodeClosedError:
             if not self._changes.has_begun:
                 raise

@@ -79,6 +79,7 @@ impl Gate for ClientsOnlyGate {
             keepalive_interval_ms: 0,
             max_entry_bytes: 0,
             serves_groups: false,
+            levels: Default::default(),
             process: None,
             found_batches: Vec::new(),
         }

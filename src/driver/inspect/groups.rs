@@ -8,7 +8,7 @@ use super::{replay_committed, GroupReport, Report, READ_BYTES};
 use crate::engine::command::{Command, CommandKind};
 use crate::engine::group_table::{GroupTable, TableAction};
 use crate::engine::snapshot::Meta;
-use crate::engine::{GroupId, InitialState, FIRST_GROUP};
+use crate::engine::{epoch, GroupId, InitialState, FIRST_GROUP};
 use crate::storage::disk::LogContents;
 use crate::storage::snapshot::SnapshotName;
 use crate::storage::GroupState;
@@ -61,7 +61,14 @@ impl Report {
             let (Some(state), Some(info), Some(record)) = (state, info, &self.node) else { continue };
             if is_local && self.damage.is_empty() {
                 let founders = info.founders.iter().map(|founder| (*founder, 0)).collect();
-                let opening = InitialState { group, state, snapshot, durable: None, is_new_cluster: false };
+                let opening = InitialState {
+                    group,
+                    start: info.start.clone(),
+                    state,
+                    snapshot,
+                    durable: None,
+                    is_new_cluster: false,
+                };
                 match replay_committed(record, &founders, opening, log.reader.clone()) {
                     Ok(replicated) if is_selected => self.replicated = Some(replicated),
                     Ok(_) => {}
@@ -75,9 +82,10 @@ impl Report {
 /// Returns a group's name from the entry that created the group (rule G1); `None` if the first group's log does not
 /// have that entry any more, or if it cannot be read.
 fn name_from_log(log: &LogContents, group: GroupId) -> Option<GroupName> {
-    let has_entry = |first: &GroupState| group > first.truncated.0 && group <= first.last_index;
-    log.groups.get(&FIRST_GROUP).filter(|first| has_entry(first))?;
-    let entries = log.reader.entries(FIRST_GROUP, group, group.saturating_add(1), READ_BYTES).ok()?;
+    let index = epoch::plain(group);
+    let has_entry = |first: &GroupState| first.term(index).is_some_and(|term| epoch::qualify(index, term) == group);
+    log.groups.get(&FIRST_GROUP).filter(|first| index > first.truncated.0 && has_entry(first))?;
+    let entries = log.reader.entries(FIRST_GROUP, index, index + 1, READ_BYTES).ok()?;
     let data = entries.into_iter().next()?.data;
     let command = Command::from_bytes(data).ok().filter(|command| CommandKind::Group.is_kind_of(command.as_bytes()))?;
     match TableAction::decode(command.payload())? {

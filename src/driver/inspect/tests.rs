@@ -32,6 +32,8 @@ fn record(stage: FormationStage) -> NodeRecord {
         nonce: 9,
         earlier_nonces: Vec::new(),
         found_batches: Vec::new(),
+        levels: Default::default(),
+        lingering_boot: 0,
         stage,
         peers,
         reached_addresses: BTreeMap::new(),

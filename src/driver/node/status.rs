@@ -96,6 +96,7 @@ impl Driver {
         let peers = engine.peers.iter().map(|(id, _)| PeerStatus {
             id: *id,
             address: self.node.address_of(*id, &self.network),
+            level: self.node.members.borrow().record.levels.of(*id).unwrap_or(0),
             votes: votes(id),
             metadata: metadata(id),
             connected: self.network.is_connected(*id),

@@ -103,6 +103,7 @@ impl Rig {
             results: Arc::default(),
             status: Arc::new(Mutex::new(port::Status::default())),
             woken_groups: Arc::default(),
+            work_mark: Arc::default(),
         };
         let mut started = start::start(&mut options).unwrap();
         let (log_fails, log_write_lock) = (Arc::new(AtomicBool::new(false)), Arc::new(Mutex::new(())));
@@ -134,6 +135,7 @@ impl Rig {
             keepalive_interval_ms: 0,
             max_entry_bytes: 0,
             serves_groups: false,
+            levels: Default::default(),
             process: None,
             found_batches: Vec::new(),
         })

@@ -34,7 +34,10 @@ pub(super) fn table(
             // If the former founders stayed, a new node that reuses one of their ids would wrongly count itself as a
             // voter. Members that join later get replicas as usual.
             let replicas = group.placement.as_ref().map_or(0, |placement| placement.replicas);
-            let group = Group { founders: vec![founder], placement: None, ..group.clone() };
+            let group = Group {
+                is_being_removed: group.is_being_removed,
+                ..Group::new(&group.kind, &group.name, vec![founder])
+            };
             table.create(id, group, replicas, &[founder].into());
         } else if !backup.missing.removed.contains(&id) {
             without_copy.push((group.kind.clone(), group.name.clone()));

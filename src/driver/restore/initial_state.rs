@@ -12,26 +12,16 @@ use raft::eraftpb::{ConfState, HardState};
 
 use super::RestoreError;
 use crate::engine::coordination::LogPosition;
+use crate::engine::epoch::{self, FIRST_DATE_S, LAST_DATE_S};
 use crate::engine::formation::Identity;
 use crate::engine::group_table::GroupTable;
 use crate::engine::membership::{Member, Membership, RECOVERY_SHIFT};
 use crate::engine::snapshot::Meta;
-use crate::engine::{GroupId, NodeId};
+use crate::engine::{level, GroupId, NodeId};
 use crate::storage::snapshot::backup::BackupError;
 use crate::storage::snapshot::{self, Head, SnapshotFile, SnapshotForm, SnapshotStore};
 use crate::storage::GroupWrite;
 
-/// 2026-01-01, in seconds since 1970. No backup is older than this.
-pub(super) const EPOCH_S: u64 = 1_767_225_600;
-/// The latest valid date, in 2094: a later clock counts as wrong. The indexes that are derived from later dates would
-/// come close to the limit of fencing tokens.
-const LATEST_S: u64 = EPOCH_S + (1 << 31);
-/// The index that is derived from the date grows by one every 2^14 ns, which is 61,000 a second. No cluster keeps up
-/// that rate for years.
-const NS_PER_ENTRY_BITS: u32 = 14;
-/// How many entries the former cluster may have committed after the backup. The new log begins at least this far after
-/// the backup's index, even if the index that is derived from the date is lower.
-pub(super) const LOST_ENTRIES: u64 = 1 << 24;
 /// How often the former cluster may have been recovered (`aioraft recover`) after the backup.
 const LOST_RECOVERIES: u64 = 4;
 /// Indexes and terms must stay below this, because fencing tokens have no room for more.
@@ -47,6 +37,8 @@ pub(super) struct RestoreParams<'a> {
     pub identity: Identity,
     /// The current time, in nanoseconds since 1970.
     pub wall_ns: u64,
+    /// The epoch in which all groups continue. It is also their number of recoveries.
+    pub epoch: u64,
 }
 
 /// A restored group, with the members and the table of groups that it had in the backup.
@@ -68,7 +60,14 @@ pub(super) struct NewGroup {
     pub meta: Meta,
 }
 
-impl RestoreParams<'_> {
+impl<'a> RestoreParams<'a> {
+    /// The parameters for a backup whose first group has the snapshot `first`.
+    pub fn new(file: &'a Path, first: &dyn SnapshotFile, id: NodeId, identity: Identity, wall_ns: u64) -> Self {
+        // `plan_group` reports a state that cannot be decoded.
+        let recoveries = Meta::decode(&first.head().meta).map_or(0, |meta| meta.membership.recoveries());
+        Self { file, id, identity, wall_ns, epoch: recoveries.saturating_add(LOST_RECOVERIES) }
+    }
+
     /// Determines where the log of a group begins, and with which state of the engine.
     pub fn plan_group(&self, snapshot: &dyn SnapshotFile, expected: GroupId) -> Result<RestoredGroup, RestoreError> {
         let Head { group, index, term, form, meta } = snapshot.head();
@@ -79,7 +78,9 @@ impl RestoreParams<'_> {
             || RestoreError::InvalidPosition { file: self.file.to_path_buf(), index: *index, term: *term };
         let (begin, term) = position.ok_or_else(position_error)?;
         let (former, groups) = (meta.membership.clone(), std::mem::take(&mut meta.groups));
-        let meta = initial_meta(meta, self.id, self.identity, begin);
+        let recoveries = self.epoch.max(former.recoveries().saturating_add(1));
+        let (meta, term) =
+            (initial_meta(meta, self.id, self.identity, begin, recoveries), epoch::term(recoveries, term));
         Ok(RestoredGroup { new: NewGroup { group: *group, begin, term, form: *form, meta }, former, groups })
     }
 }
@@ -102,6 +103,7 @@ impl NewGroup {
             truncated: Some((begin, term)),
             hard_state: Some(HardState { term, vote: 0, commit: begin }),
             records: vec![(snapshot::SNAPSHOT_RECORD_KEY.to_vec(), name.encode_to_vec())],
+            format: level::EPOCHS,
             ..Default::default()
         })
     }
@@ -112,19 +114,17 @@ impl NewGroup {
 /// began. `None` if they are too high for fencing tokens.
 pub(super) fn start_position(index: u64, term: u64, wall_ns: u64) -> Result<Option<(u64, u64)>, RestoreError> {
     let wall_s = wall_ns / 1_000_000_000;
-    if !(EPOCH_S..LATEST_S).contains(&wall_s) {
+    if !(FIRST_DATE_S..LAST_DATE_S).contains(&wall_s) {
         return Err(RestoreError::Clock(wall_s));
     }
-    let index_from_date = (wall_ns - EPOCH_S * 1_000_000_000) >> NS_PER_ENTRY_BITS;
-    let begin = index.saturating_add(LOST_ENTRIES).max(index_from_date);
-    let term = term.saturating_add(1).max(wall_s - EPOCH_S);
+    let begin = epoch::index_beyond_lost_log(index, wall_ns);
+    let term = term.saturating_add(1).max(epoch::term(epoch::of_term(term), wall_s - FIRST_DATE_S));
     Ok((begin < INDEX_AND_TERM_MAX && term < INDEX_AND_TERM_MAX).then_some((begin, term)))
 }
 
 /// Returns the engine's state for a cluster of only this node, without the sessions and locks of the former one.
-pub(super) fn initial_meta(meta: Meta, id: NodeId, identity: Identity, index: u64) -> Meta {
-    let Meta { timestamp_ns, mut coordination, keys, membership, .. } = meta;
-    let recoveries = membership.recoveries().saturating_add(LOST_RECOVERIES);
+pub(super) fn initial_meta(meta: Meta, id: NodeId, identity: Identity, index: u64, recoveries: u64) -> Meta {
+    let Meta { timestamp_ns, mut coordination, keys, .. } = meta;
     let position = LogPosition { index, timestamp_ns, recoveries };
     // Releases all locks. A released lock passes to its next waiter, so the loop runs until no holder is left. The
     // state of timers is kept, so that no firing of a timer is handled a second time (rule L2).

@@ -2,7 +2,7 @@ use std::collections::BTreeMap;
 
 use raft::eraftpb::ConfState;
 
-use super::initial_state::{initial_meta, start_position, EPOCH_S, LOST_ENTRIES};
+use super::initial_state::{initial_meta, start_position};
 use super::*;
 use crate::driver::inspect::inspect;
 use crate::driver::start::resume;
@@ -10,6 +10,7 @@ use crate::driver::tests::options;
 use crate::driver::Listen;
 use crate::engine::command::Command;
 use crate::engine::coordination::{ClaimAnswer, Coordination, CoordinationAction, LogPosition};
+use crate::engine::epoch::{FIRST_DATE_S as EPOCH_S, LOST_ENTRIES};
 use crate::engine::group_table::Group;
 use crate::engine::membership::{Membership, RECOVERY_SHIFT};
 use crate::engine::snapshot::Meta;
@@ -77,7 +78,7 @@ fn backup(home: &Path, meta: &Meta) -> PathBuf {
 fn meta_with_groups() -> Meta {
     let mut meta = meta();
     for (id, name) in [(7, "north"), (8, "south"), (9, "west")] {
-        let group = Group { kind: "shops".into(), name: name.into(), founders: vec![1, 2, 3], placement: None };
+        let group = Group::new("shops", name, vec![1, 2, 3]);
         meta.groups.create(id, group, if id == 8 { 2 } else { 0 }, &[1, 2, 3].into());
     }
     meta
@@ -209,7 +210,7 @@ fn l1_locks_of_the_former_cluster_are_free_and_ticks_are_remembered() {
     command.set_origin(9, 1, 2);
     let position = LogPosition { index: 450, timestamp_ns: 6, recoveries: 2 };
     before.coordination.apply(position, &command.header(), tick.clone());
-    let mut after = initial_meta(before, 5, 50, 9_000).coordination;
+    let mut after = initial_meta(before, 5, 50, 9_000, 6).coordination;
     assert!(after.list_held(usize::MAX, None).is_empty());
     let position = LogPosition { index: 9_001, timestamp_ns: 78, recoveries: 6 };
     assert_eq!(acquire(&mut after, 5, position, "import"), position.token());

@@ -57,8 +57,14 @@ impl CoordinationAction {
                 WireCoordinationAction { verb: 4, claim, at_ns, is_replicated, is_done, ..Default::default() }
             }
             Self::FinishTick { claim, at_ns } => WireCoordinationAction { verb: 5, claim, at_ns, ..Default::default() },
+            Self::Disown => WireCoordinationAction { verb: 6, ..Default::default() },
         };
         [wire.encode_to_vec(), extension.encode_to_vec()].concat()
+    }
+
+    /// Whether this is the payload of [`Self::Disown`]. That has no fields, so longer payloads need not be decoded.
+    pub fn is_disown(bytes: &[u8]) -> bool {
+        bytes.len() <= 2 && Self::decode(bytes) == Some(Self::Disown)
     }
 
     /// Decodes [`Self::encode`]; `None` if it is invalid in this build.
@@ -72,6 +78,7 @@ impl CoordinationAction {
             3 => Self::Renew,
             4 => Self::Tick { claim, at_ns, is_replicated, is_done, keep_ns },
             5 => Self::FinishTick { claim, at_ns },
+            6 => Self::Disown,
             _ => return None,
         })
     }

@@ -8,13 +8,13 @@ use crate::engine::calls::Waiter;
 use crate::engine::clients::{ClientSessions, SessionAction};
 use crate::engine::command::{Command, CommandKind, Header};
 use crate::engine::coordination::{ClaimAnswer, ClaimId, Coordination, CoordinationEvent};
-use crate::engine::group_table::GroupTable;
+use crate::engine::group_table::{GroupTable, TableAction};
 use crate::engine::keys::KEYS_MAX;
 use crate::engine::leader_state::{LeaderState, TimeEntry};
 use crate::engine::session::Verdict;
 use crate::engine::time::Now;
 use crate::engine::watches::{AnsweredCall, WatchUntil};
-use crate::engine::{CallEnd, Effect, Failure, Fault, GroupId, NodeId, Token};
+use crate::engine::{epoch, CallEnd, Effect, Failure, Fault, GroupId, NodeId, Token};
 use crate::ids::waits_for_application;
 use crate::mutants::{self, Mutant};
 
@@ -40,6 +40,7 @@ impl Engine {
 
     /// Drops calls about claims that their callers have given up.
     pub fn handle_abandoned_watches(&mut self, is_abandoned: impl Fn(Token) -> bool) {
+        self.calls.removals.drop_abandoned(&is_abandoned);
         self.calls.watches.drop_abandoned(is_abandoned);
     }
 
@@ -61,7 +62,7 @@ impl Engine {
     }
 
     /// Applies a command about locks, clients or groups ([`CommandKind::is_for_engine`]).
-    pub(super) fn apply_engine_command(&mut self, index: u64, bytes: Vec<u8>) -> Result<(), Fault> {
+    pub(super) fn apply_engine_command(&mut self, index: u64, term: u64, bytes: Vec<u8>) -> Result<(), Fault> {
         let command = Command::from_bytes(bytes).map_err(|source| Fault::Entry { index, source })?;
         let header = command.header();
         let verdict = self.applier.admit(index, &command)?;
@@ -73,9 +74,14 @@ impl Engine {
             }
             (Verdict::Apply, CommandKind::Group) => {
                 let founders = self.sorted_conf_state().voters;
-                let (group, changed) = self.applier.apply_group(index, &command, founders)?;
+                let (group, changed) = self.applier.apply_group(epoch::qualify(index, term), &command, founders)?;
                 // The node adds or removes its replica before the caller learns of the change.
                 self.report_changed_groups(changed);
+                if self.groups().is_being_removed(group) {
+                    if let Some((token, deadline_ns)) = self.calls.proposals.take_applied(&header) {
+                        self.calls.removals.push(Waiter { token, deadline_ns }, group);
+                    }
+                }
                 Some((ClaimAnswer::Group(group), Vec::new()))
             }
             (Verdict::Apply, _) => Some(self.applier.apply_coordination(index, &command)?),
@@ -93,9 +99,30 @@ impl Engine {
         Ok(())
     }
 
-    /// Reports that groups were created, removed or moved, if there are any.
+    /// Reports that groups were created, removed or moved, if there are any. Then ends the calls that wait for their
+    /// removal.
     pub(super) fn report_changed_groups(&mut self, groups: Vec<GroupId>) {
-        self.effects.extend((!groups.is_empty()).then_some(Effect::Groups(groups)));
+        if groups.is_empty() {
+            return;
+        }
+        self.effects.push(Effect::Groups(groups));
+        for (caller, group) in self.calls.removals.take_all() {
+            match self.groups().is_being_removed(group) {
+                true => self.calls.removals.push(caller, group),
+                false => self.answer_calls([(caller.token, ClaimAnswer::Group(group))]),
+            }
+        }
+    }
+
+    /// Whether this replica has applied its group's seal (rule G6).
+    pub fn is_sealed(&self) -> bool {
+        self.applier.is_sealed
+    }
+
+    /// The change of the table that removes this sealed group.
+    pub fn removal_action(&self) -> TableAction {
+        let locks = self.coordination().running_leases(self.applier.state.timestamp_ns);
+        TableAction::FinishRemoval { group: self.group(), last_index: self.applied(), locks }
     }
 
     /// Whether the engine has yet to apply entries that were committed before this node started. During this replay,
@@ -155,11 +182,6 @@ impl Engine {
     /// The locks and timers, at the engine's applied index.
     pub fn coordination(&self) -> &Coordination {
         &self.applier.state.coordination
-    }
-
-    /// Whether an earlier start of this node still has claims. The current start's first command about locks ends them.
-    pub fn has_claims_of_earlier_start(&self) -> bool {
-        self.coordination().boot_of(self.id).is_some_and(|boot| boot < self.settings.boot)
     }
 
     /// Records that the process which ran `start` of a peer has exited. If this node leads, now or later, it ends the

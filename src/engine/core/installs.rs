@@ -114,7 +114,7 @@ impl Engine {
         // already. So the newest snapshot is used, unless it is from another node and not durable yet.
         let newest = self.snapshots.newest.as_ref().map(|(name, _)| *name);
         let snapshot = if self.writes.snapshot_ready.is_some() { self.snapshots.recorded } else { newest };
-        let begin = snapshot.map_or(crate::engine::BOOTSTRAP.0, |name| name.index);
+        let begin = snapshot.map_or(self.raw.store().origin, |name| name.index);
         self.applier.queue.restart(begin, snapshot);
     }
 

@@ -12,12 +12,13 @@ use crate::engine::applier::{Applier, Origin};
 use crate::engine::calls::Calls;
 use crate::engine::election_timeout;
 use crate::engine::formation::Identities;
+use crate::engine::group_table::GroupStart;
 use crate::engine::log_view::LogView;
 use crate::engine::membership::Membership;
 use crate::engine::replicated::ReplicatedState;
 use crate::engine::snapshots::{SnapshotPolicy, Snapshots};
 use crate::engine::transfer::Transfers;
-use crate::engine::{Effect, Fault, GroupId, NodeId, BOOTSTRAP, FIRST_GROUP};
+use crate::engine::{Effect, Fault, GroupId, NodeId, FIRST_GROUP};
 use crate::storage::snapshot::SnapshotName;
 use crate::storage::{GroupState, LogReader};
 
@@ -64,6 +65,8 @@ pub struct EngineSettings {
 pub struct InitialState {
     /// The group's id.
     pub group: GroupId,
+    /// How the group began.
+    pub start: GroupStart,
     /// The state of the group's log: its hard state, and which entries it has.
     pub state: GroupState,
     /// The snapshot that the log refers to, with the replicated state in it.
@@ -83,9 +86,9 @@ impl Engine {
         reader: Arc<dyn LogReader>,
         logger: &slog::Logger,
     ) -> Result<Self, Fault> {
-        let InitialState { group, mut state, snapshot, durable, is_new_cluster } = initial;
-        let begin = state.truncated.0;
-        if begin > BOOTSTRAP.0 && snapshot.as_ref().is_none_or(|(name, _)| name.index < begin) {
+        let InitialState { group, start, mut state, snapshot, durable, is_new_cluster } = initial;
+        let (origin, begin) = (start.log_id().0, state.truncated.0);
+        if begin > origin && snapshot.as_ref().is_none_or(|(name, _)| name.index < begin) {
             return Err(Fault::NoSnapshot { begin });
         }
         // A snapshot and the application's own durable state contain only committed entries. So the commit index is at
@@ -104,6 +107,7 @@ impl Engine {
         let applied = newest.as_ref().map_or(begin, |(name, _)| name.index);
         let mut log = LogView::new(group, state, conf_state, reader, settings.entry_cache_bytes);
         log.snapshot.clone_from(&newest);
+        log.origin = origin;
         let config = raft::Config {
             id: settings.id,
             election_tick: settings.election_ticks,
@@ -129,6 +133,7 @@ impl Engine {
         let own = Origin { id: settings.id, boot: settings.boot, nonce: settings.nonce };
         let founded = Membership::from_founders(&settings.voters, &settings.identities);
         let mut applier = Applier::new(own, begin, settings.max_buffered_bytes, founded);
+        applier.begin_group(&start);
         applier.resume(snapshot, durable.map(|(index, _)| index))?;
         applier.queue.has_objects = settings.has_objects;
         let groups = applier.state.groups.iter().map(|(group, _)| group).collect::<Vec<_>>();
@@ -145,6 +150,7 @@ impl Engine {
             writes: Writes { replays_until: Some(commit), ..Writes::default() },
             peers: Peers::default(),
             rest: Rest::default(),
+            earlier_runs: None,
             has_more: false,
             effects: if groups.is_empty() { Vec::new() } else { vec![Effect::Groups(groups)] },
         })

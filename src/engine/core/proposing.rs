@@ -6,6 +6,7 @@ use raft::eraftpb::{Entry, Message, MessageType};
 use raft::{Progress, ProgressState, StateRole};
 
 use super::{members, Engine};
+use crate::engine::calls::Waiter;
 use crate::engine::command::{self, Command, CommandKind, Header};
 use crate::engine::leader_state::LeaderState;
 use crate::engine::log_view::LogView;
@@ -19,11 +20,16 @@ const LEGACY_TOO_LONG: &str = "the leader's Config.max_entry_bytes is smaller: s
 impl Engine {
     /// Queues a command that this node's application proposes.
     pub fn handle_proposal(&mut self, token: Token, command: Command, deadline_ns: u64) {
-        self.calls.proposals.add(token, command, deadline_ns);
+        match command.is_about_locks_or_groups() {
+            true => self.propose_or_hold(Waiter { token, deadline_ns }, command),
+            false => self.calls.proposals.add(token, command, deadline_ns),
+        }
     }
 
     /// Drops the proposals that no caller waits for any more. They may still be applied.
     pub fn handle_abandoned(&mut self, is_abandoned: impl Fn(Token) -> bool) {
+        self.calls.held.drop_abandoned(&is_abandoned);
+        self.calls.removals.drop_abandoned(&is_abandoned);
         self.calls.proposals.abandon(is_abandoned);
     }
 

@@ -117,12 +117,16 @@ impl Engine {
             _ => Failure::TimedOut,
         };
         self.calls.proposals.expire(now.boottime_ns, reason, timeout_failure, &mut failed);
+        self.calls.held.expire(now.boottime_ns, |token, _| {
+            failed(token, Failure::TimedOutUnsent { reason: proposal_reason.to_string() });
+        });
         self.calls.reads.expire(now.boottime_ns, &read_reason, &mut failed);
         let reason = self.snapshots.timeout_reason();
         self.calls
             .snapshots
             .expire(now.boottime_ns, |token, _| failed(token, Failure::TimedOutUnsent { reason: reason.into() }));
         self.transfers.expire(&mut self.raw, now.boottime_ns, &mut self.calls.transfers, &mut failed);
+        self.calls.removals.expire(now.boottime_ns, |token, _| failed(token, Failure::TimedOut));
         self.calls.changes.expire(now.boottime_ns, |token, _| failed(token, Failure::TimedOut));
         let applied = self.applier.queue.applied;
         self.calls.application.expire(now.boottime_ns, |token, index| {

@@ -6,6 +6,7 @@ use raft::eraftpb::ConfState;
 
 use super::command::CommandKind;
 use super::group_table::TableAction;
+use super::level::{self, KnownLevels};
 use super::membership::Change;
 use super::*;
 
@@ -17,6 +18,8 @@ fn try_rest(world: &mut TestCluster, leader: NodeId) -> bool {
 /// Lets node 1 change the table. Returns the index of that entry.
 fn change_table(world: &mut TestCluster, action: &TableAction) -> u64 {
     let token = 10_000 + world.machine(1).engine.applied();
+    let levels = world.members.iter().flat_map(|id| [*id, 1, level::OWN]).collect::<Vec<_>>();
+    world.machine(1).engine.handle_levels(KnownLevels::from_words(&levels));
     world.machine(1).engine.handle_proposal(token, Command::of(CommandKind::Group, &action.encode()), u64::MAX);
     world.settle();
     world.machine(1).engine.applied()

@@ -13,6 +13,7 @@ mod groups;
 mod hostile;
 mod keys;
 mod leadership;
+mod levels;
 mod locks;
 mod members;
 mod outcomes;
@@ -163,7 +164,14 @@ fn machine_with(
     }
     let logger = slog::Logger::root(slog::Discard, slog::o!());
     let snapshot = recorded_snapshot(&state).map(|name| (name, snapshot::Meta::decode(&files[&name].0).unwrap()));
-    let opening = InitialState { group: FIRST_GROUP, state: state.clone(), snapshot, durable, is_new_cluster: is_new };
+    let opening = InitialState {
+        group: FIRST_GROUP,
+        start: Default::default(),
+        state: state.clone(),
+        snapshot,
+        durable,
+        is_new_cluster: is_new,
+    };
     Machine {
         engine: Engine::new(settings, opening, disk.reader.clone(), &logger).unwrap(),
         disk,
@@ -506,5 +514,12 @@ impl TestCluster {
 
 /// The initial state of an engine whose log has no snapshot.
 pub(super) fn opening(state: GroupState) -> InitialState {
-    InitialState { group: FIRST_GROUP, state, snapshot: None, durable: None, is_new_cluster: false }
+    InitialState {
+        group: FIRST_GROUP,
+        start: Default::default(),
+        state,
+        snapshot: None,
+        durable: None,
+        is_new_cluster: false,
+    }
 }

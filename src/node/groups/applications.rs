@@ -32,7 +32,8 @@ impl Node {
         results: Arc<Results>,
         takes_snapshots: bool,
     ) -> Result<(), String> {
-        let Some(local) = self.groups.replicas.get_mut(&group) else { return Err("the group was removed".into()) };
+        let found = self.groups.replicas.get_mut(&group).filter(|local| !local.replica.engine.is_sealed());
+        let Some(local) = found else { return Err("the group was removed".into()) };
         if local.has_moved_away() {
             return Err("the group has moved to another node".into());
         }

@@ -6,7 +6,7 @@ use raft::eraftpb::ConfState;
 
 use crate::engine::group_table::Placement;
 use crate::engine::membership::{Change, Member, Membership, CHANGES_MAX};
-use crate::engine::{GroupId, NodeId};
+use crate::engine::{epoch, GroupId, NodeId};
 
 /// Returns the next changes that bring a group's members closer to the cluster's; empty if none is needed or possible
 /// now. `group_conf` has the group's voters and learners, and `conf` the cluster's. The cluster's may be outdated on
@@ -21,7 +21,7 @@ pub(super) fn next_changes(
     // id and `leaving_since` are both indexes of the cluster's log, so they can be compared.) A group that never had
     // the member adds it just to remove it, because a removed id can never be added again. Without this, a group's
     // leader that has not yet learned that the member is leaving could add it later.
-    let is_leaving = |member: &Member| group < member.leaving_since;
+    let is_leaving = |member: &Member| epoch::plain(group) < member.leaving_since;
     let is_new = |id: &NodeId| !members.members.contains_key(id) && !members.retired.contains(*id);
     let should_add = |member: &Member| is_leaving(member) || member.leaving_since == 0 && member.identity != 0;
     let added = cluster.members.iter().filter(|(id, member)| is_new(id) && should_add(member));

@@ -41,9 +41,10 @@ impl GroupStore {
         shares: usize,
     ) -> Result<(Replica, Option<PersistRequest>), Fault> {
         let stored = self.stored.remove(&id).filter(|_| !mutants::on(Mutant::GroupsStartAnew));
-        let first_write = stored.is_none().then(PersistRequest::bootstrap);
+        let start = group.start.clone();
+        let first_write = stored.is_none().then(|| PersistRequest::bootstrap(start.log_id()));
         let StoredGroup { state, snapshot } =
-            stored.unwrap_or_else(|| StoredGroup { state: GroupState::bootstrap(), snapshot: None });
+            stored.unwrap_or_else(|| StoredGroup { state: GroupState::bootstrap(start.log_id()), snapshot: None });
         let mut settings = self.settings.clone();
         settings.voters.clone_from(&group.founders);
         settings.identities.clear();
@@ -53,7 +54,8 @@ impl GroupStore {
         settings.entry_cache_bytes /= shares;
         // A snapshot needs the application's state, so none can be taken until an application uses the group.
         settings.snapshots.is_supported = false;
-        let opening = InitialState { group: id, state, snapshot, durable: None, is_new_cluster: first_write.is_some() };
+        let opening =
+            InitialState { group: id, start, state, snapshot, durable: None, is_new_cluster: first_write.is_some() };
         let engine = Engine::new(&settings, opening, self.reader.clone(), &self.logger)?;
         Ok((Replica::new(engine, Arc::default(), APPLY_BATCH_BYTES), first_write))
     }

@@ -22,8 +22,10 @@ impl Node {
                 continue;
             };
             let (presence, is_here) = (info.presence(self.id), info.has_replica_on(self.id));
-            let before =
-                self.groups.replicas.get_mut(group).map(|local| std::mem::replace(&mut local.presence, presence));
+            let before = self.groups.replicas.get_mut(group).map(|local| {
+                local.is_being_removed = info.is_being_removed;
+                std::mem::replace(&mut local.presence, presence)
+            });
             match before {
                 // After a restart the node replays its committed entries. Create no log for a group meanwhile: a later
                 // entry may remove the group, and the node may have deleted its log for that reason (rule G5).
@@ -34,16 +36,18 @@ impl Node {
             }
             // If this node leads the group, it may have to change the group's members to match the table.
             self.groups.wake(*group);
-            if before != Some(presence) {
+            if before != Some(presence) && !self.groups.is_sealed(*group) {
                 let (Group { kind, name, .. }, is_leaving) = (info, presence == Presence::Leaving);
                 self.deliver(Completion::GroupAdded { group: *group, kind, name, is_here, is_leaving });
             }
         }
-        // A group's id is the index of the entry that created it. So if this node has applied that entry, and the group
+        // A group's id is the index of the entry that created it. So if this node has passed that entry, and the group
         // is not in the table, it was removed while the node was down.
-        let (applied, table) = (self.replica.engine.applied(), self.replica.engine.groups());
+        let engine = &self.replica.engine;
         let known = self.groups.store.stored.keys().copied();
-        let removed = known.filter(|group| *group <= applied && table.get(*group).is_none()).collect::<Vec<_>>();
+        let removed = known
+            .filter(|group| engine.has_passed(*group) && engine.groups().get(*group).is_none())
+            .collect::<Vec<_>>();
         removed.into_iter().for_each(|group| self.remove_group(group));
         Ok(())
     }
@@ -53,6 +57,7 @@ impl Node {
         if let Some(persist) = first_write {
             self.push_output(Output::Write(WriteTask::Ready(id, persist)));
         }
+        replica.engine.protect_locks_through(self.members.borrow().record.lingering_boot);
         routes.connected_peers().into_iter().for_each(|peer| replica.engine.handle_connected(peer));
         let added = GroupReplica {
             load: Load::new(replica.engine.status().commit),
@@ -63,6 +68,8 @@ impl Node {
             next_transfer_at: self.now.uptime + LEADER_TRANSFER_INTERVAL,
             clients: None,
             presence: group.presence(self.id),
+            is_being_removed: group.is_being_removed,
+            remove_at: None,
             counted: GroupCounts::default(),
         };
         self.groups.replicas.insert(id, Box::new(added));

@@ -6,12 +6,12 @@ use std::collections::BTreeSet;
 
 use super::balance::TransferCandidate;
 use super::changes::{next_changes, next_moves};
+use super::removal::REMOVAL_TOKEN;
 use super::{GroupReplica, GroupReplicas, LEADER_TRANSFER_INTERVAL};
 use crate::engine::command::{Command, CommandKind};
-use crate::engine::coordination::CoordinationAction;
 use crate::engine::group_table::{self, Placement};
 use crate::engine::membership::Change;
-use crate::engine::{preferred_leader, Engine, GroupId, NodeId, Token};
+use crate::engine::{epoch, level, preferred_leader, Engine, GroupId, NodeId, Token};
 use crate::node::members::OWN;
 use crate::node::{Node, Packet, Routes};
 use crate::port::DRIVER_TOKEN;
@@ -31,7 +31,7 @@ impl Node {
         let has_left = |id: NodeId, since: u64| {
             engine.groups().iter().all(|(group, info)| match (&info.placement, self.groups.replicas.get(&group)) {
                 (Some(_), _) => !info.has_replica_on(id),
-                (None, Some(local)) => group >= since || has_retired(&local.replica.engine, id),
+                (None, Some(local)) => epoch::plain(group) >= since || has_retired(&local.replica.engine, id),
                 (None, None) => false,
             })
         };
@@ -59,14 +59,17 @@ impl Node {
         let (me, now, deadline_ns) = (self.id, self.now.uptime, self.internal_deadline_ns());
         let (cluster, conf) = (self.replica.engine.membership(), self.replica.engine.conf_state());
         let table = self.replica.engine.groups();
+        let may_disown = || self.replica.engine.members_below(level::EPOCHS).is_empty();
         let GroupReplicas { replicas, awake, balance, .. } = &mut self.groups;
         let (mut resting, mut settled) = (Vec::new(), Vec::new());
         for group in &*awake {
-            let Some(local) = replicas.get_mut(group).filter(|local| local.internal_calls == 0) else { continue };
+            let Some(local) = replicas.get_mut(group).filter(|local| local.internal_calls == 0 && !local.is_ending())
+            else {
+                continue;
+            };
             let engine = &mut local.replica.engine;
             let Some(leader) = engine.leader().0 else { continue };
-            if self.settings.frees_earlier_locks && engine.has_claims_of_earlier_start() {
-                let command = Command::of(CommandKind::Coordination, &CoordinationAction::Renew.encode());
+            if let Some(command) = engine.command_for_earlier_claims(may_disown) {
                 local.internal_calls += 1;
                 engine.handle_proposal(OWN, command, deadline_ns);
                 continue;
@@ -194,9 +197,9 @@ impl Node {
         self.replica.engine.handle_proposal(TABLE_CHANGE_TOKEN, command, deadline_ns);
     }
 
-    /// Notes that a call has ended. Returns whether it came from [`Self::change_table`].
+    /// Notes that a call has ended. Returns whether it was an automatic change of the table.
     pub(in crate::node) fn finish_table_change(&mut self, token: Token) -> bool {
         self.groups.is_table_change_pending &= token != TABLE_CHANGE_TOKEN;
-        token == TABLE_CHANGE_TOKEN
+        token == TABLE_CHANGE_TOKEN || token == REMOVAL_TOKEN
     }
 }

@@ -1,5 +1,6 @@
 //! Checks all groups except the first group (the one of which every node has a replica): each is created once, its
-//! replicas agree, and a proposal is applied at most once, and only in the group to which it was made.
+//! replicas agree, and a proposal is applied at most once, and only in the group to which it was made. A removed group
+//! acknowledges nothing (rule G6), and its successor uses none of its indexes (rule G7).
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -15,8 +16,13 @@ const UNANSWERED_CALLS_MIN: u64 = 6;
 
 #[derive(Default)]
 pub struct GroupsChecker {
-    /// The newest group of each name.
-    names: BTreeMap<String, GroupId>,
+    /// All groups that have had each name.
+    names: BTreeMap<String, BTreeSet<GroupId>>,
+    /// How many calls have asked to remove the group of each name.
+    removals: BTreeMap<String, usize>,
+    /// Groups whose removal has returned, and the numbers that were proposed to them afterwards.
+    sealed: BTreeSet<GroupId>,
+    late_numbers: BTreeSet<u64>,
     /// Groups that a client has removed, or may have.
     removed: BTreeSet<GroupId>,
     /// For each proposed number: its group, and how its call has ended.
@@ -33,6 +39,15 @@ pub struct GroupsChecker {
 
 impl GroupsChecker {
     fn check_applied(&mut self, group: GroupId, index: u64, number: u64) -> Verdict {
+        if self.late_numbers.contains(&number) {
+            return Err(format!("group {group} applied command {number}, which was proposed after its removal"));
+        }
+        let same_name = self.names.values().find(|groups| groups.contains(&group)).into_iter().flatten();
+        for earlier in same_name.filter(|earlier| **earlier < group && self.sealed.contains(earlier)) {
+            if self.applied.range((*earlier, index)..=(*earlier, u64::MAX)).next().is_some() {
+                return Err(format!("group {group} has entry {index}, which its predecessor {earlier} had reached"));
+            }
+        }
         let first = *self.applied.entry((group, index)).or_insert(number);
         if first != number {
             return Err(format!("entry {index} of group {group} is {number} here, and {first} elsewhere"));
@@ -58,16 +73,25 @@ impl Checker for GroupsChecker {
             MachineEvent::GroupRemoval { group } => {
                 self.removed.insert(*group);
             }
+            MachineEvent::GroupRemovalByName { name } => *self.removals.entry((*name).to_owned()).or_default() += 1,
+            MachineEvent::GroupRemovalAnswered { group } => {
+                self.sealed.insert(*group);
+            }
+            MachineEvent::GroupGone { group } => {
+                let name = self.names.iter().find(|(_, groups)| groups.contains(group)).map(|(name, _)| name);
+                self.removed.extend(name.is_some_and(|name| self.removals.contains_key(name)).then_some(*group));
+            }
             MachineEvent::GroupAdded { group, name } => {
-                let newest = self.names.entry((*name).to_owned()).or_insert(*group);
-                let older = (*newest).min(*group);
-                *newest = (*newest).max(*group);
-                if older != *newest && !self.removed.contains(&older) {
-                    return Err(format!("there are two groups called {name}: {older} and {newest}"));
+                let groups = self.names.entry((*name).to_owned()).or_default();
+                groups.insert(*group);
+                let older = groups.iter().rev().skip(1).filter(|older| !self.removed.contains(older));
+                if older.count() > self.removals.get(*name).copied().unwrap_or(0) {
+                    return Err(format!("there are several groups called {name}: {groups:?}"));
                 }
             }
             MachineEvent::GroupCalled { group, number } => {
                 self.calls.insert(*number, (*group, None));
+                self.late_numbers.extend(self.sealed.contains(group).then_some(*number));
                 self.late_calls.entry(*group).or_default().0 += u64::from(is_late);
             }
             MachineEvent::GroupApplied { group, index, number } => return self.check_applied(*group, *index, *number),
@@ -94,8 +118,8 @@ impl Checker for GroupsChecker {
     /// A recovery after the loss of the majority may lose entries, and whole groups.
     fn on_recovery(&mut self, _: &RecoveredLog) -> Verdict {
         let calls = std::mem::take(&mut self.calls).into_iter().map(|(number, (group, _))| (number, (group, None)));
-        let removed = std::mem::take(&mut self.removed);
-        *self = Self { calls: calls.collect(), removed, ..Self::default() };
+        let (removed, removals) = (std::mem::take(&mut self.removed), std::mem::take(&mut self.removals));
+        *self = Self { calls: calls.collect(), removed, removals, ..Self::default() };
         Ok(())
     }
 

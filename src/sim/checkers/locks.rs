@@ -8,9 +8,16 @@ use crate::sim::clock::{Time, SECOND};
 use crate::sim::event::{FinalClusterState, MachineEvent};
 use crate::sim::network::{MachineId, FIRST_REMOTE};
 
-#[derive(Default)]
 pub struct LocksChecker {
     locks: BTreeMap<u64, LockState>,
+    /// Whether work under a lock goes on after the process of its node has ended (rule L4).
+    work_outlives_process: bool,
+}
+
+impl LocksChecker {
+    pub fn new(work_outlives_process: bool) -> Self {
+        Self { locks: BTreeMap::new(), work_outlives_process }
+    }
 }
 
 #[derive(Default)]
@@ -19,6 +26,8 @@ struct LockState {
     requested_by: BTreeSet<MachineId>,
     /// Machines that may rely on the lock, and until when: by then they have cancelled their work.
     held_by: BTreeMap<MachineId, Time>,
+    /// Until when work goes on that a process has left behind.
+    lingers_until: Time,
     /// The highest fencing token, and the machine that got it.
     newest: (u64, MachineId),
     /// When each tick was due, by its fencing token. Events do not come in the order of the tokens: a node may learn
@@ -37,7 +46,14 @@ impl Checker for LocksChecker {
     fn on_event(&mut self, context: &EventContext, event: &MachineEvent) -> Verdict {
         let (machine, now) = (context.machine, context.now);
         match event {
-            MachineEvent::Stopped { .. } => self.locks.values_mut().for_each(|lock| lock.remove_machine(machine)),
+            MachineEvent::Stopped { .. } => {
+                for lock in self.locks.values_mut() {
+                    let until =
+                        lock.held_by.get(&machine).filter(|_| self.work_outlives_process && machine < FIRST_REMOTE);
+                    lock.lingers_until = lock.lingers_until.max(until.copied().unwrap_or(0));
+                    lock.remove_machine(machine);
+                }
+            }
             MachineEvent::RequestsLock { name } => {
                 self.locks.entry(*name).or_default().requested_by.insert(machine);
             }
@@ -63,6 +79,9 @@ impl Checker for LocksChecker {
                         return Err(format!(
                             "it holds lock {key}, which machine {other} holds for another {left:.3} s"
                         ));
+                    }
+                    if lock.lingers_until > now {
+                        return Err(format!("it holds lock {key}, under which the work of an ended process goes on"));
                     }
                     lock.newest = (*token, machine);
                 }
@@ -91,6 +110,7 @@ impl Checker for LocksChecker {
             kept.recovered.outsiders.iter().for_each(|machine| lock.remove_machine(*machine));
             // Ticks whose claims the recovered log has lost may be claimed again.
             lock.ticks.clear();
+            lock.lingers_until = 0;
         }
         Ok(())
     }

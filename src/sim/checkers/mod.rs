@@ -199,7 +199,7 @@ impl Checkers {
             ("every await ends", Box::<awaits::Awaits>::default()),
             ("the cluster recovers", Box::new(recovery::Recovery::new(plan.nodes))),
             ("linearizability", Box::<linearizability::Linearizability>::default()),
-            ("one holder at a time", Box::<locks::LocksChecker>::default()),
+            ("one holder at a time", Box::new(locks::LocksChecker::new(!plan.tuning.release_locks_on_exit))),
             ("groups are isolated", Box::<groups::GroupsChecker>::default()),
         ];
         let (logs, applied, outsiders) = (Logs::default(), BTreeMap::new(), BTreeSet::new());

@@ -16,6 +16,8 @@ pub(super) const FORMAT: u64 = 1;
 /// The format version once the log holds further Raft groups, besides the node's own. Builds that know only format 1
 /// would remove the snapshots of such groups, so they must refuse the directory.
 pub(super) const FORMAT_OF_GROUPS: u64 = 2;
+/// The newest format version. The log holds entries or snapshots that builds of format 2 cannot apply.
+const FORMAT_MAX: u64 = 3;
 const FORMAT_PREFIX: &str = "aioraft data directory, format ";
 
 /// raft-engine's two queues of files.
@@ -274,8 +276,8 @@ pub(super) fn read_format(path: &Path) -> Result<Option<u64>, StorageError> {
     let Some(bytes) = bytes else { return Ok(None) };
     let text = String::from_utf8_lossy(&bytes);
     match text.trim_end().strip_prefix(FORMAT_PREFIX).and_then(|number| number.parse().ok()) {
-        Some(found @ FORMAT..=FORMAT_OF_GROUPS) => Ok(Some(found)),
-        Some(found) if found > FORMAT_OF_GROUPS => Err(StorageError::newer_format(path, found, FORMAT_OF_GROUPS)),
+        Some(found @ FORMAT..=FORMAT_MAX) => Ok(Some(found)),
+        Some(found) if found > FORMAT_MAX => Err(StorageError::newer_format(path, found, FORMAT_MAX)),
         _ => {
             let found: String = text.chars().take(2 * FORMAT_PREFIX.len()).collect();
             Err(StorageError::damaged(path, format!("it should say '{FORMAT_PREFIX}{FORMAT}', and says {found:?}")))

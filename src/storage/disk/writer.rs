@@ -45,6 +45,8 @@ pub(super) struct DiskWriter {
     /// The first error. The state of the files is unknown after it, so nothing more is written.
     failure: Option<String>,
     is_abandoned: bool,
+    /// The directory has at least this format version.
+    format: u64,
 }
 
 impl DiskWriter {
@@ -64,6 +66,7 @@ impl DiskWriter {
             figures: LogStats { found_batch: recovered.sequence, ..LogStats::default() },
             failure: None,
             is_abandoned: false,
+            format: directory::FORMAT,
         }
     }
 
@@ -88,9 +91,11 @@ impl DiskWriter {
         for write in &batch.groups {
             check_group(write.group)?;
         }
-        if batch.groups.iter().any(|write| write.group != FIRST_GROUP) {
-            self.upgrade_format()?;
-        }
+        let format_of = |write: &GroupWrite| match write.group {
+            FIRST_GROUP => write.format,
+            _ => write.format.max(directory::FORMAT_OF_GROUPS),
+        };
+        self.upgrade_format(batch.groups.iter().map(format_of).max().unwrap_or(0))?;
         let mut log = LogBatch::default();
         let touched: Vec<GroupId> = batch.groups.iter().map(|write| write.group).collect();
         for write in batch.groups {
@@ -108,13 +113,15 @@ impl DiskWriter {
         Ok(())
     }
 
-    /// Raises the directory's format version, so that builds without support for several groups refuse the directory.
-    fn upgrade_format(&self) -> Result<(), StorageError> {
-        if self.groups.keys().any(|group| *group != FIRST_GROUP) {
-            return Ok(());
+    /// Raises the directory's format version, so that older builds refuse the directory. It is never lowered.
+    fn upgrade_format(&mut self, format: u64) -> Result<(), StorageError> {
+        let Some(dir) = self.store.log_dir.parent().filter(|_| format > self.format) else { return Ok(()) };
+        let path = dir.join("FORMAT");
+        if directory::read_format(&path)? < Some(format) {
+            directory::write_format(&path, format)?;
         }
-        let Some(dir) = self.store.log_dir.parent() else { return Ok(()) };
-        directory::write_format(&dir.join("FORMAT"), directory::FORMAT_OF_GROUPS)
+        self.format = format;
+        Ok(())
     }
 
     fn add_group(&mut self, log: &mut LogBatch, write: GroupWrite) -> Result<(), StorageError> {

@@ -65,6 +65,8 @@ pub struct HostConnection {
     pub endpoint: SocketAddr,
     /// Whether the node lets clients use other Raft groups besides the cluster's own (the first group).
     pub serves_groups: bool,
+    /// How often the node's cluster was recovered.
+    pub recoveries: u64,
     /// The connection.
     pub duplex: Duplex,
 }
@@ -181,6 +183,7 @@ impl ClientDialer {
             host,
             endpoint,
             serves_groups,
+            recoveries: hello.incarnation >> crate::engine::membership::RECOVERY_SHIFT,
             duplex: Duplex::new(stream, version, FrameKind::ClientRequest),
         })
     }

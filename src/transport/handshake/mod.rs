@@ -17,6 +17,7 @@ use super::wire::{
     frame, printable, put_each, put_string, put_words, truncate_reason, Fields, FrameKind, WireError,
     HANDSHAKE_BYTES_MAX, HANDSHAKE_FORMAT, PROTOCOL_VERSION, PROTOCOL_VERSION_MIN,
 };
+use crate::engine::level::{self, KnownLevels, Level};
 use crate::engine::NodeId;
 use crate::storage::snapshot::SnapshotName;
 
@@ -98,9 +99,16 @@ pub struct Hello {
     /// Identifies the sender's process (rule L3). `None` if the sender's locks must not be released when the process
     /// exits, or if its system cannot create a [`ProcessMark`].
     pub process: Option<ProcessMark>,
+    /// What the sender can read, and what it knows of the other nodes (rule R1). Empty in older builds.
+    pub levels: KnownLevels,
 }
 
 impl Hello {
+    /// The level of the node that has sent this.
+    pub fn level(&self) -> Level {
+        self.levels.of(self.from).unwrap_or(if self.serves_groups { level::GROUPS } else { level::FIRST })
+    }
+
     /// The Hello of a client or tool. It is not a node, and accepts any node.
     pub fn for_non_node(cluster: &str, role: Role) -> Self {
         Self { cluster: cluster.to_owned(), role, ..Self::default() }
@@ -304,6 +312,7 @@ pub fn encode_offer(kind: FrameKind, offer: &HandshakeOffer) -> Result<Vec<u8>, 
             buffer.extend_from_slice(&descriptor.to_le_bytes());
             buffer.extend_from_slice(&nonce.to_le_bytes());
         }
+        put_words(buffer, &hello.levels.to_words());
     })
 }
 
@@ -346,6 +355,7 @@ pub fn decode_offer(kind: FrameKind, body: &[u8]) -> Result<HandshakeOffer, Wire
                 true => Some(ProcessMark { id: fields.u32()?, descriptor: fields.u32()?, nonce: fields.u128()? }),
                 false => None,
             },
+            levels: KnownLevels::from_words(&if fields.rest.is_empty() { Vec::new() } else { fields.words()? }),
         };
         Some(Ok(HandshakeOffer { hello, version_min, version_max }))
     };
@@ -484,6 +494,7 @@ mod tests {
                 serves_groups: keepalive_interval_ms % 2 == 1,
                 found_batches: vec![term, vote],
                 process: Some(ProcessMark { id: keepalive_interval_ms, descriptor: 3, nonce: lineage }),
+                levels: KnownLevels::from_words(&[from, boot, level::OWN]),
             },
         )
     }
@@ -498,7 +509,7 @@ mod tests {
             let mut body = frame[HEADER_LEN..].to_vec();
             prop_assert_eq!(decode_offer(FrameKind::Hello, &body), Ok(offer.clone()));
             // A newer build adds fields at the end, and older builds lack the last fields.
-            let mut older = body[..body.len() - 13 - 20 - 25].to_vec();
+            let mut older = body[..body.len() - 13 - 20 - 25 - 28].to_vec();
             body.extend(more);
             prop_assert_eq!(decode_offer(FrameKind::Hello, &body), Ok(offer.clone()));
             let hello = Hello {
@@ -507,6 +518,7 @@ mod tests {
                 serves_groups: false,
                 found_batches: Vec::new(),
                 process: None,
+                levels: KnownLevels::default(),
                 ..offer.hello.clone()
             };
             prop_assert_eq!(decode_offer(FrameKind::Hello, &older), Ok(HandshakeOffer { hello: hello.clone(), ..offer }));

@@ -23,7 +23,7 @@ fn snapshot(group: GroupId) -> Arc<dyn SnapshotFile> {
     let mut groups = GroupTable::default();
     if group == 1 {
         for (id, name) in [(7, "north"), (8, "south"), (9, "west")] {
-            let group = Group { kind: "shops".into(), name: name.into(), founders: vec![1, 2], placement: None };
+            let group = Group::new("shops", name, vec![1, 2]);
             groups.create(id, group, 0, &[1, 2].into());
         }
     }

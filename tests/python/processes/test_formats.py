@@ -29,9 +29,35 @@ def unpacked(archive: pathlib.Path, folder: pathlib.Path, name: str = "data") ->
 @pytest.mark.asyncio
 async def test_there_is_an_archive_of_the_format_that_is_written_now(tmp_path: pathlib.Path) -> None:
     formats = {_core.inspect(str(unpacked(archive, tmp_path / archive.name)[0]))["format"] for archive in ARCHIVES}
-    await make_archive.fill(tmp_path / "new", "north")
+    await make_archive.fill(tmp_path / "new", "north", again=True)
     text = (tmp_path / "new/FORMAT").read_text()
     assert text == f"aioraft data directory, format {max(formats)}\n"
+
+
+@pytest.mark.parametrize(("shops", "number"), [([], 1), (["north"], 2)])
+@pytest.mark.asyncio
+async def test_a_directory_keeps_the_oldest_format_that_can_hold_it(
+    tmp_path: pathlib.Path, shops: list[str], number: int
+) -> None:
+    """Older releases can then open it."""
+    await make_archive.fill(tmp_path, *shops)
+    assert _core.inspect(str(tmp_path))["format"] == number
+
+
+@pytest.mark.asyncio
+async def test_a_directory_of_format_2_gets_format_3_with_the_first_removal_of_a_group(tmp_path: pathlib.Path) -> None:
+    data_dir, expected = unpacked(make_archive.HERE / "format-2.tar.gz", tmp_path)
+    async with make_archive.node(data_dir, make_archive.Stock()) as node:
+        shops = node.groups("shops", make_archive.Stock)
+        async with (await shops.open("north")).lock("stocktaking") as former:
+            pass
+        await shops.remove("north")
+    assert _core.inspect(str(data_dir))["format"] == 3
+    stock = make_archive.Stock()
+    async with make_archive.node(data_dir, stock) as node:
+        async with (await node.groups("shops", make_archive.Stock).open("north")).lock("stocktaking") as grant:
+            assert grant.token > former.token
+        assert stock.items == expected["items"]
 
 
 @pytest.mark.parametrize("archive", ARCHIVES, ids=lambda archive: archive.name)

@@ -63,6 +63,9 @@ class TableCore(StubCore):
     def wait_granted(self, claim: int) -> asyncio.Future[int]:
         return self._ask("wait_granted")
 
+    def finish(self) -> None:
+        pass
+
     def renew(self) -> asyncio.Future[None]:
         return self._ask("renew")
 

@@ -1,0 +1,139 @@
+//! Commands that may not be proposed yet, or not at all: those that a member cannot read (rule R1), and those that would
+//! free the locks of this node's earlier run while work under them may go on (rule L4).
+
+use super::Engine;
+use crate::engine::calls::Waiter;
+use crate::engine::command::{Command, CommandKind};
+use crate::engine::coordination::CoordinationAction;
+use crate::engine::group_table::TableAction;
+use crate::engine::level::{self, KnownLevels, Level};
+use crate::engine::{CallEnd, Effect, Failure, NodeId, FIRST_GROUP};
+use crate::ids::DRIVER_TOKEN;
+use crate::mutants::{self, Mutant};
+
+/// Earlier runs of this node whose work under locks may go on.
+#[derive(Clone, Copy, Debug)]
+pub(super) struct EarlierRuns {
+    /// The highest boot number among them.
+    boot: u64,
+    /// Index and term of the last entry in the log when this run began. They hold no lock that was granted later.
+    last_entry: (u64, u64),
+}
+
+impl Engine {
+    /// Records the levels of the members. Only the first group's engine needs them.
+    pub fn handle_levels(&mut self, levels: KnownLevels) {
+        self.peers.levels = levels;
+    }
+
+    /// The members that cannot read entries of this level, or are not known to. A member that has never connected is
+    /// left out, like a node that joins later: its handshake is refused if its release is too old by then.
+    pub fn members_below(&self, level: Level) -> Vec<NodeId> {
+        if level <= self.groups().level() {
+            return Vec::new();
+        }
+        let others = self.membership().members.iter().filter(|(id, _)| **id != self.id);
+        let below = others.filter(|(id, member)| match self.peers.levels.of(**id) {
+            Some(known) => known < level,
+            None => member.identity != 0 || !self.knows_members(),
+        });
+        below.map(|(id, _)| *id).collect()
+    }
+
+    /// Whether the members at the applied index are probably the current ones.
+    fn knows_members(&self) -> bool {
+        self.leader().0.is_some() && !self.is_replaying() && self.raw.raft.commit_to_current_term()
+    }
+
+    /// Records that work may go on under the locks of this node's runs up to the boot number `boot`. Call this before
+    /// the first poll.
+    pub fn protect_locks_through(&mut self, boot: u64) {
+        let log = &self.raw.raft.raft_log;
+        let is_needed = boot > 0 && !mutants::on(Mutant::FreeEarlierLocks);
+        self.earlier_runs = is_needed.then(|| EarlierRuns { boot, last_entry: (log.last_index(), log.last_term()) });
+    }
+
+    /// The command that the node should propose about the claims of its earlier run, if any. Any command frees them, and
+    /// one is due unless their work may go on. Then they are disowned, but only if a call waits for that and
+    /// `may_disown`. Otherwise the call waits until they have expired.
+    pub fn command_for_earlier_claims(&self, may_disown: impl FnOnce() -> bool) -> Option<Command> {
+        self.coordination().boot_of(self.id).filter(|boot| *boot < self.settings.boot)?;
+        let action = match self.earlier_runs {
+            None => CoordinationAction::Renew,
+            Some(_) if self.holds_protected_locks() && !self.calls.held.is_empty() && may_disown() => {
+                CoordinationAction::Disown
+            }
+            Some(_) => return None,
+        };
+        Some(Command::of(CommandKind::Coordination, &action.encode()))
+    }
+
+    fn holds_protected_locks(&self) -> bool {
+        let protected = self.earlier_runs.map_or(0, |runs| runs.boot.min(self.settings.boot.saturating_sub(1)));
+        self.coordination().boot_of(self.id).is_some_and(|boot| boot <= protected)
+            && self.coordination().holds_any(self.id)
+    }
+
+    /// Proposes a command about locks or groups, holds it back, or refuses it.
+    pub(super) fn propose_or_hold(&mut self, caller: Waiter, command: Command) {
+        if CommandKind::Coordination.is_kind_of(command.as_bytes()) {
+            let is_of_application = caller.token & DRIVER_TOKEN == 0;
+            return match is_of_application && self.earlier_runs.is_some() {
+                true => self.calls.held.push(caller, command),
+                false => self.calls.proposals.add(caller.token, command, caller.deadline_ns),
+            };
+        }
+        let entry = self.entry_for(&command);
+        // Another group has only seals. The table has marked it for removal, so all members can read them.
+        let is_first = self.group() == FIRST_GROUP;
+        let below = if is_first { self.members_below(level::needed_for(entry.as_bytes())) } else { Vec::new() };
+        if below.is_empty() {
+            self.calls.proposals.add(caller.token, entry, caller.deadline_ns);
+        } else if self.knows_members() {
+            let failure = Failure::Refused { reason: upgrade_reason(&below) };
+            self.effects.push(Effect::Ended(caller.token, CallEnd::Failed(failure)));
+        } else {
+            self.calls.held.push(caller, command);
+        }
+    }
+
+    /// The command to propose for a request about groups.
+    fn entry_for(&self, request: &Command) -> Command {
+        let action = match TableAction::decode(request.payload()) {
+            Some(TableAction::RemoveNamed { kind, name }) => TableAction::BeginRemoval { kind, name },
+            // A group that has lost its majority keeps its other members in the cluster. So it must be removable even
+            // if one of these is gone for good, and can never be upgraded.
+            Some(TableAction::ForceRemoval { kind, name })
+                if self.knows_members() && !self.members_below(level::EPOCHS).is_empty() =>
+            {
+                TableAction::RemoveNamed { kind, name }
+            }
+            _ => return request.clone(),
+        };
+        request.with_payload(&action.encode())
+    }
+
+    /// Proposes or refuses the held commands that need not wait any more.
+    pub(super) fn release_held(&mut self) {
+        if let Some(EarlierRuns { last_entry: (index, term), .. }) = self.earlier_runs {
+            let has_caught_up = self.applied() >= index || self.applied_term() > term;
+            if has_caught_up && !self.holds_protected_locks() {
+                self.earlier_runs = None;
+            }
+        }
+        if !self.calls.held.is_empty() {
+            for (caller, command) in self.calls.held.take_all() {
+                self.propose_or_hold(caller, command);
+            }
+        }
+    }
+}
+
+/// Why a call that these members cannot read is refused.
+fn upgrade_reason(members: &[NodeId]) -> String {
+    let names = members.iter().map(|id| format!("node {id}")).collect::<Vec<_>>().join(" and ");
+    format!(
+        "this call needs a newer release of aioraft than {names} last ran, as far as this node knows: upgrade and start \
+         every member, or remove those that are gone for good"
+    )
+}

@@ -1,0 +1,183 @@
+//! The commands about groups, and their encoding in the log.
+
+use prost::Message;
+
+use super::HeldLock;
+use crate::engine::level::{self, Level};
+use crate::engine::{GroupId, NodeId};
+
+/// A change of the table. [`super::removal`] explains the steps of a removal.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub enum TableAction {
+    /// Create the group of this kind and name, unless it exists.
+    Create {
+        /// The kind.
+        kind: String,
+        /// The name.
+        name: String,
+        /// The wanted number of replicas; 0 for one on every member.
+        replicas: u64,
+    },
+    /// As [`Self::RemoveNamed`], by the group's id.
+    Remove {
+        /// The group.
+        group: GroupId,
+    },
+    /// Record that the replicas of these groups have finished moving: only their hosts vote. Each pair is a group and
+    /// the [`Placement::version`] that it has reached.
+    FinishMoves(Vec<(GroupId, u64)>),
+    /// Mark a member as unreachable (absent), or as reachable again. An absent member gets no replicas.
+    Absent {
+        /// The member.
+        node: NodeId,
+        /// Whether it is unreachable.
+        is_absent: bool,
+    },
+    /// Remove the group of this kind and name at once, as older releases do. A caller of this build sends it to request
+    /// a removal, and its node proposes [`Self::BeginRemoval`] instead.
+    RemoveNamed {
+        /// The kind.
+        kind: String,
+        /// The name.
+        name: String,
+    },
+    /// Mark the group of this kind and name, so that its leader seals it. The call ends when the group is gone.
+    BeginRemoval {
+        /// The kind.
+        kind: String,
+        /// The name.
+        name: String,
+    },
+    /// Change nothing. If the group of this kind and name is being removed, the call ends when the group is gone.
+    AwaitRemoval {
+        /// The kind.
+        kind: String,
+        /// The name.
+        name: String,
+    },
+    /// The last command that takes effect in a group. Unlike all other actions, it is in that group's own log.
+    Seal,
+    /// Remove a group that is sealed.
+    FinishRemoval {
+        /// The group.
+        group: GroupId,
+        /// An index of its log, not before the seal.
+        last_index: u64,
+        /// Its locks whose leases still run.
+        locks: Vec<HeldLock>,
+    },
+    /// Remove the group of this kind and name at once, without a seal.
+    ForceRemoval {
+        /// The kind.
+        kind: String,
+        /// The name.
+        name: String,
+    },
+    /// The cluster was recovered, and may have lost groups. Only `aioraft recover` writes this.
+    GroupsLost,
+}
+
+#[derive(Clone, PartialEq, Message)]
+struct WireTableAction {
+    #[prost(uint32, tag = "1")]
+    verb: u32,
+    #[prost(string, tag = "2")]
+    kind: String,
+    #[prost(string, tag = "3")]
+    name: String,
+    #[prost(uint64, tag = "4")]
+    group: u64,
+    #[prost(uint64, tag = "5")]
+    replicas: u64,
+    #[prost(uint64, repeated, tag = "6")]
+    settled: Vec<u64>,
+    #[prost(uint64, tag = "7")]
+    last_index: u64,
+    #[prost(message, repeated, tag = "8")]
+    locks: Vec<HeldLock>,
+}
+
+const CREATE: u32 = 1;
+const REMOVE: u32 = 2;
+const REMOVE_NAMED: u32 = 3;
+/// [`CREATE`] with `replicas`. An older build, which would ignore that field, stops with an error at this verb.
+const PLACE: u32 = 4;
+const SETTLE: u32 = 5;
+const ABSENT: u32 = 6;
+const RETURNED: u32 = 7;
+const BEGIN_REMOVAL: u32 = 8;
+const AWAIT_REMOVAL: u32 = 9;
+const SEAL: u32 = 10;
+const FINISH_REMOVAL: u32 = 11;
+const FORCE_REMOVAL: u32 = 12;
+const GROUPS_LOST: u32 = 13;
+
+impl TableAction {
+    /// The level that a node needs to apply it (rule R1).
+    pub fn level(&self) -> Level {
+        match self {
+            Self::Create { .. }
+            | Self::Remove { .. }
+            | Self::RemoveNamed { .. }
+            | Self::FinishMoves(_)
+            | Self::Absent { .. } => level::GROUPS,
+            Self::BeginRemoval { .. }
+            | Self::AwaitRemoval { .. }
+            | Self::Seal
+            | Self::FinishRemoval { .. }
+            | Self::ForceRemoval { .. }
+            | Self::GroupsLost => level::EPOCHS,
+        }
+    }
+
+    /// Encodes it for a command's payload.
+    pub fn encode(&self) -> Vec<u8> {
+        let named = |verb, kind, name| WireTableAction { verb, kind, name, ..Default::default() };
+        let action = match self.clone() {
+            Self::Create { kind, name, replicas } => {
+                let verb = if replicas == 0 { CREATE } else { PLACE };
+                WireTableAction { verb, kind, name, replicas, ..Default::default() }
+            }
+            Self::Remove { group } => WireTableAction { verb: REMOVE, group, ..Default::default() },
+            Self::RemoveNamed { kind, name } => named(REMOVE_NAMED, kind, name),
+            Self::BeginRemoval { kind, name } => named(BEGIN_REMOVAL, kind, name),
+            Self::AwaitRemoval { kind, name } => named(AWAIT_REMOVAL, kind, name),
+            Self::ForceRemoval { kind, name } => named(FORCE_REMOVAL, kind, name),
+            Self::Seal => WireTableAction { verb: SEAL, ..Default::default() },
+            Self::FinishRemoval { group, last_index, locks } => {
+                WireTableAction { verb: FINISH_REMOVAL, group, last_index, locks, ..Default::default() }
+            }
+            Self::GroupsLost => WireTableAction { verb: GROUPS_LOST, ..Default::default() },
+            Self::FinishMoves(groups) => {
+                let settled = groups.into_iter().flat_map(|(group, version)| [group, version]).collect();
+                WireTableAction { verb: SETTLE, settled, ..Default::default() }
+            }
+            Self::Absent { node, is_absent } => {
+                let verb = if is_absent { ABSENT } else { RETURNED };
+                WireTableAction { verb, group: node, ..Default::default() }
+            }
+        };
+        action.encode_to_vec()
+    }
+
+    /// Decodes [`Self::encode`]; `None` if it is invalid in this build.
+    pub fn decode(bytes: &[u8]) -> Option<Self> {
+        let WireTableAction { verb, kind, name, group, replicas, settled, last_index, locks } =
+            WireTableAction::decode(bytes).ok()?;
+        match verb {
+            CREATE => Some(Self::Create { kind, name, replicas: 0 }),
+            PLACE if replicas > 0 => Some(Self::Create { kind, name, replicas }),
+            SETTLE => Some(Self::FinishMoves(settled.chunks_exact(2).map(|pair| (pair[0], pair[1])).collect())),
+            ABSENT | RETURNED => Some(Self::Absent { node: group, is_absent: verb == ABSENT }),
+            REMOVE => Some(Self::Remove { group }),
+            REMOVE_NAMED => Some(Self::RemoveNamed { kind, name }),
+            BEGIN_REMOVAL => Some(Self::BeginRemoval { kind, name }),
+            AWAIT_REMOVAL => Some(Self::AwaitRemoval { kind, name }),
+            SEAL => Some(Self::Seal),
+            FINISH_REMOVAL => Some(Self::FinishRemoval { group, last_index, locks }),
+            FORCE_REMOVAL => Some(Self::ForceRemoval { kind, name }),
+            GROUPS_LOST => Some(Self::GroupsLost),
+            _ => None,
+        }
+    }
+}

@@ -1,0 +1,84 @@
+//! No node proposes what a member cannot read (rule R1).
+
+use super::command::CommandKind;
+use super::coordination::{ClaimAnswer, CoordinationAction};
+use super::group_table::TableAction;
+use super::level::{self, KnownLevels, Level};
+use super::*;
+
+/// Node 1 learns these levels of nodes 2 and 3.
+fn set_levels(world: &mut TestCluster, two: Level, three: Level) {
+    world.machine(1).engine.handle_levels(KnownLevels::from_words(&[2, 1, two, 3, 1, three]));
+}
+
+/// Node 1 requests a change of the table. Returns why it is refused, if it is.
+fn refusal(world: &mut TestCluster, action: &TableAction) -> Option<String> {
+    let before = world.machine(1).state.last_index;
+    world.machine(1).engine.handle_proposal(100 + before, Command::of(CommandKind::Group, &action.encode()), u64::MAX);
+    world.settle();
+    let (_, Failure::Refused { reason }) = world.machine(1).failed.pop()? else { panic!("another failure") };
+    assert_eq!(world.machine(1).state.last_index, before, "a refused call writes nothing");
+    Some(reason)
+}
+
+fn create() -> TableAction {
+    TableAction::Create { kind: "rooms".into(), name: "a".into(), replicas: 0 }
+}
+
+#[test]
+fn r1_a_call_is_refused_with_the_members_that_cannot_read_it() {
+    let mut world = TestCluster::led_by(1, 3);
+    set_levels(&mut world, level::GROUPS, level::FIRST);
+    let reason = refusal(&mut world, &create()).unwrap();
+    assert!(reason.contains("node 3") && !reason.contains("node 2"), "{reason}");
+    set_levels(&mut world, level::GROUPS, level::GROUPS);
+    assert_eq!(refusal(&mut world, &create()), None);
+    let remove = TableAction::RemoveNamed { kind: "rooms".into(), name: "a".into() };
+    assert!(refusal(&mut world, &remove).unwrap().contains("node 2 and node 3"));
+    set_levels(&mut world, level::OWN, level::OWN);
+    assert_eq!(refusal(&mut world, &remove), None);
+    assert!(world.machine(3).engine.groups().iter().all(|(_, group)| group.is_being_removed));
+    assert_eq!(world.machine(3).engine.groups().level(), level::EPOCHS);
+}
+
+#[test]
+fn r1_beside_an_older_release_a_group_is_removed_by_force_as_that_release_does_it() {
+    let mut world = TestCluster::led_by(1, 3);
+    set_levels(&mut world, level::OWN, level::GROUPS);
+    assert_eq!(refusal(&mut world, &create()), None);
+    assert_eq!(refusal(&mut world, &TableAction::ForceRemoval { kind: "rooms".into(), name: "a".into() }), None);
+    assert_eq!(world.machine(3).engine.groups().level(), level::FIRST, "it is empty, and any release can read it");
+}
+
+#[test]
+fn r1_a_call_waits_while_the_members_are_not_known() {
+    let mut world = TestCluster::new(3);
+    world.machine(1).engine.handle_proposal(7, Command::of(CommandKind::Group, &create().encode()), u64::MAX);
+    world.poll(1);
+    set_levels(&mut world, level::OWN, level::FIRST);
+    world.elect(1);
+    world.tick(1);
+    assert!(matches!(world.machine(1).failed.as_slice(), [(7, Failure::Refused { .. })]));
+    assert!(world.machine(3).engine.groups().is_empty());
+}
+
+#[test]
+fn r1_l4_beside_an_older_release_a_new_run_waits_for_the_locks_of_the_earlier_one() {
+    let acquire = |name: &str| {
+        let (name, ttl_ns, note) = (name.to_owned(), 40 * TICK_NS, String::new());
+        let action = CoordinationAction::Acquire { claim: 1, name, permits: 1, ttl_ns, note };
+        Command::of(CommandKind::Coordination, &action.encode())
+    };
+    let mut world = TestCluster::led_by(1, 3);
+    world.machine(2).engine.handle_proposal(20, acquire("job"), u64::MAX);
+    world.settle();
+    world.start_again(2, None);
+    world.machine(2).engine.protect_locks_through(1);
+    world.machine(2).engine.handle_proposal(21, acquire("another"), u64::MAX);
+    world.tick(30);
+    assert_eq!(world.machine(1).engine.coordination().holders("job").len(), 1);
+    assert!(world.machine(2).engine.command_for_earlier_claims(|| false).is_none());
+    assert!(world.machine(2).answered.is_empty());
+    world.tick(20);
+    assert!(matches!(world.machine(2).answered.as_slice(), [(21, ClaimAnswer::Holds(_))]));
+}
