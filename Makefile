@@ -46,7 +46,7 @@ SEEDS ?= 1000
 WORKERS ?= 3
 
 .DEFAULT_GOAL := help
-.PHONY: help demo test test-rust test-bridge test-python test-browser test-chaos test-large sim sim-mutants nightly verify verify-rust verify-python verify-features fix bench bench-peers bench-calls bench-raw bench-long instructions fuzz soak raw-calls chaos judge exits constraints stubs audit build optimised docs venv wheel wheel-manylinux test-pythons wheels sdist check-macos test-alerts test-frameworks test-patroni bench-failover test-lowest clean
+.PHONY: help demo test test-rust test-bridge test-python test-browser test-chaos test-upgrade test-large sim sim-mutants nightly verify verify-rust verify-python verify-features fix bench bench-peers bench-calls bench-raw bench-long instructions fuzz soak raw-calls chaos judge exits constraints stubs audit build optimised docs venv wheel wheel-manylinux test-pythons wheels sdist check-macos test-alerts test-frameworks test-patroni bench-failover test-lowest clean
 
 help: ## Show this list
 	@sed -n 's/^\([a-z-]*\):.*## \(.*\)/  \1\t\2/p' $(MAKEFILE_LIST) | expand -t 16
@@ -104,6 +104,15 @@ test-frameworks: $(FRAMEWORK_TOOLS) build ## Test Django under gunicorn, and Cel
 # POSTGRES_BIN=/path/to/its/bin if PostgreSQL 15 is elsewhere.
 test-patroni: $(PATRONI_TOOLS) build ## Test PostgreSQL 15 under Patroni, with aioraft as its configuration store (PATRONI_SOURCE=its/repository)
 	unshare --mount $(if $(filter-out 0,$(shell id -u)),--map-root-user) $(BIN)/python -m pytest -s $(or $(ARGS),tests/patroni)
+
+# The wheel is built with the options of `make build`, so that both share the compiled dependencies.
+test-upgrade: FORMER ?= aea8bd12
+test-upgrade: venv build ## Build the former release from git, and test a rolling upgrade and downgrade under load (FORMER=commit)
+	@test -d target/former/$(FORMER)/package || { rm -rf target/former/$(FORMER) && mkdir -p target/former/$(FORMER) && \
+		git archive $(FORMER) | tar -x -C target/former/$(FORMER) && cd target/former/$(FORMER) && \
+		maturin build --release --features echo --config .ci/checked.toml --compatibility linux --target-dir $(CURDIR)/target --out dist && \
+		python -m zipfile -e dist/*.whl package; }
+	AIORAFT_FORMER=$(CURDIR)/target/former/$(FORMER)/package $(BIN)/python -m pytest $(or $(ARGS),tests/upgrade)
 
 test-large: venv build ## Take, send and restore a snapshot of 1 GiB; prints stalls, memory and the latency of proposals
 	AIORAFT_STATE_MIB=1024 $(BIN)/python -m pytest -rP tests/python/processes/test_snapshot_size.py tests/python/processes/test_snapshot_transfer.py

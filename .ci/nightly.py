@@ -38,6 +38,7 @@ STAGES: Final = (
     Stage("bridge", "test-bridge"),
     Stage("lints", "verify verify-features"),
     Stage("large", "test-large"),
+    Stage("upgrade", "test-upgrade"),
     Stage("lowest", "test-lowest"),
     Stage("exits", "exits RUNS=200"),
     Stage("browser", "test-browser"),
