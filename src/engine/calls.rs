@@ -8,6 +8,7 @@ use std::collections::VecDeque;
 use super::applier::Origin;
 use super::proposals::Proposals;
 use super::reads::Reads;
+use super::send_budget::SendBudget;
 use super::watches::Watches;
 use super::{Failure, NodeId, Token};
 
@@ -139,9 +140,9 @@ pub struct Calls {
 }
 
 impl Calls {
-    pub fn new(own: Origin, election_ticks: usize) -> Self {
+    pub fn new(own: Origin, election_ticks: usize, budget: SendBudget) -> Self {
         Self {
-            proposals: Proposals::new(own, election_ticks),
+            proposals: Proposals::new(own, election_ticks, budget),
             reads: Reads::new(own.id, own.boot, election_ticks),
             ..Self::default()
         }

@@ -32,6 +32,7 @@
 //! | 16 | digest of the key |
 //! | 8 | nanoseconds of replicated time for which the replicas remember the key |
 
+use super::coordination::CoordinationAction;
 use super::NodeId;
 
 /// Bytes in front of the payload of every command.
@@ -224,6 +225,19 @@ impl Command {
     /// Whether it changes the members.
     pub fn is_membership(&self) -> bool {
         CommandKind::Membership.is_kind_of(&self.0)
+    }
+
+    /// Whether it is sent before other commands that wait, and however many are in flight. That holds for the short
+    /// commands on which locks, sessions and the cluster depend. A lock's release is not among them: it should not
+    /// overtake what was proposed under the lock.
+    pub fn is_urgent(&self) -> bool {
+        match CommandKind::of(&self.0) {
+            Some(CommandKind::Membership | CommandKind::Client) => true,
+            Some(CommandKind::Coordination) => {
+                matches!(CoordinationAction::decode(self.payload()), Some(CoordinationAction::Renew))
+            }
+            _ => false,
+        }
     }
 
     /// Checks that `bytes` hold a command of a known format.

@@ -53,6 +53,9 @@ const APPLIED_BYTES_PER_POLL: u64 = 512 << 10;
 /// The most Readies in one poll. The node handles new events before the next poll.
 const READIES_PER_POLL: usize = 64;
 
+/// After a write has taken this many election timeouts, a follower no longer answers heartbeats before it ends.
+const SLOW_WRITE_ELECTION_TIMEOUTS_MAX: usize = 10;
+
 /// What the disk has, and which Readies are not durable yet.
 #[derive(Debug, Default)]
 struct Writes {
@@ -112,6 +115,7 @@ pub struct Engine {
 impl Engine {
     /// Does the work that is due. Returns its effects, to be run in order.
     pub fn poll(&mut self, now: Now) -> Result<Vec<Effect>, Fault> {
+        self.calls.proposals.set_time(now.boottime_ns);
         self.expire(now);
         self.campaign_early_if_due(now);
         self.has_more = true;
@@ -207,6 +211,7 @@ impl Engine {
         // would clear the vote (rule D1).
         let hard_state = must_sync.then(|| log.hard_state.clone()).filter(|_| !mutants::on(Mutant::ForgetHardState));
         self.raw.advance_append_async(ready);
+        self.answer_heartbeats_despite_write(&mut persisted_messages, &mut messages);
 
         let committed = match mutants::on(Mutant::ApplyBeforeCommit) {
             true => entries.iter().filter(|entry| entry.index > self.applier.state.index).cloned().collect(),
@@ -218,7 +223,8 @@ impl Engine {
             }
         }
         self.effects.extend(messages.into_iter().map(send_effect));
-        self.writes.queue.push(number, must_sync, persisted_messages);
+        let bytes = entries.iter().map(|entry| entry.data.len() as u64).sum();
+        self.writes.queue.push(number, must_sync, bytes, persisted_messages);
         if must_sync {
             self.writes.is_commit_unsaved = false;
             let mut hard_state = hard_state;
@@ -247,6 +253,28 @@ impl Engine {
             self.effects.retain(|effect| !matches!(effect, Effect::Membership));
         }
         Ok(())
+    }
+
+    /// Moves a follower's answers to heartbeats from `held` to `immediate` while a write takes long. Behind that write
+    /// they would make the leader step down. The election would wait for the same disks, while commands pile up for the
+    /// next long write.
+    ///
+    /// Such an answer claims only the term, which must be durable (rule P1). It also makes the leader send more
+    /// entries, so the answers end when too many wait for the disk, or when the disk seems to hang.
+    fn answer_heartbeats_despite_write(&self, held: &mut Vec<Message>, immediate: &mut Vec<Message>) {
+        let (Writes { queue, term_ready, snapshot_ready, .. }, settings) = (&self.writes, &self.settings);
+        let slow_ticks = settings.heartbeat_ticks..SLOW_WRITE_ELECTION_TIMEOUTS_MAX * settings.election_ticks;
+        if !slow_ticks.contains(&queue.waited_ticks())
+            || term_ready.or(*snapshot_ready).is_some()
+            || queue.bytes() > settings.max_message_bytes.saturating_mul(settings.max_inflight_messages as u64)
+        {
+            return;
+        }
+        let is_answer = |message: &Message| message.msg_type == MessageType::MsgHeartbeatResponse as i32;
+        let answers;
+        (answers, *held) = std::mem::take(held).into_iter().partition::<Vec<_>, _>(is_answer);
+        // The commit index may be beyond what is durable here.
+        immediate.extend(answers.into_iter().map(|answer| Message { commit: 0, ..answer }));
     }
 
     /// Applies committed entries, in log order (rule C1).

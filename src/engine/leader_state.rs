@@ -2,6 +2,7 @@
 
 use std::collections::BTreeMap;
 
+use super::appended::AppendedCommands;
 use super::applier::Origin;
 use super::changes::HeldChanges;
 use super::commit_broadcast::CommitBroadcast;
@@ -17,6 +18,8 @@ pub struct LeaderState {
     pub time_entry: Option<TimeEntry>,
     /// Bytes of the commands that were refused for lack of room, by the follower that forwarded them.
     pub waiting_for_room: BTreeMap<NodeId, u64>,
+    /// The forwarded commands that are in the log.
+    pub appended: AppendedCommands,
     /// Changes of the members that wait for their turn.
     pub changes: HeldChanges,
     /// Sends the commit index to the followers.
@@ -42,6 +45,7 @@ impl LeaderState {
             stamper: Timestamper::default(),
             time_entry: None,
             waiting_for_room: BTreeMap::new(),
+            appended: AppendedCommands::default(),
             changes: HeldChanges::new(settings.election_ticks),
             broadcast: CommitBroadcast::new(settings.id),
             last_group_index: 0,

@@ -14,13 +14,15 @@
 //! | [`membership`], [`coordination`], [`clients`], [`keys`], [`group_table`] | the rest of the replicated state |
 //! | [`command`] | the header of every command in the log |
 //! | `proposals`, `reads`, `calls`, `watches` | pending commands, ReadIndex rounds, and other calls that wait |
-//! | `leader_state`, `changes`, `commit_broadcast`, `snapshot_catch_up` | the state of a leader |
+//! | [`send_budget`] | how many bytes of commands may be in flight |
+//! | `leader_state`, `appended`, `changes`, `commit_broadcast`, `snapshot_catch_up` | the state of a leader |
 //! | `election_timeout`, `succession`, `transfer`, `quorum` | when to campaign, leadership transfers, majorities |
 //! | `snapshots` | when a snapshot is taken, and which one the node uses |
 //! | [`formation`] | forming a cluster |
 //! | `admission` | checks the messages of peers |
 
 mod admission;
+mod appended;
 mod application_queue;
 mod applier;
 mod calls;
@@ -42,6 +44,7 @@ mod proposals;
 mod quorum;
 mod reads;
 mod replicated;
+pub mod send_budget;
 mod session;
 mod snapshot_catch_up;
 mod snapshots;

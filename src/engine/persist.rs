@@ -57,6 +57,8 @@ impl PersistRequest {
 struct PendingReady {
     number: u64,
     is_durable: bool,
+    /// The size of its entries.
+    bytes: u64,
     messages: Vec<Message>,
 }
 
@@ -64,14 +66,15 @@ struct PendingReady {
 #[derive(Debug, Default)]
 pub struct PersistQueue {
     slots: VecDeque<PendingReady>,
+    waited_ticks: usize,
 }
 
 impl PersistQueue {
     /// Adds a Ready that the engine has taken from raft-rs. Its `messages` are sent when it and all earlier ones are
     /// durable.
-    pub fn push(&mut self, number: u64, has_data: bool, messages: Vec<Message>) {
+    pub fn push(&mut self, number: u64, has_data: bool, bytes: u64, messages: Vec<Message>) {
         let is_durable = !has_data || mutants::on(Mutant::AcknowledgeBeforeFsync);
-        self.slots.push_back(PendingReady { number, is_durable, messages });
+        self.slots.push_back(PendingReady { number, is_durable, bytes, messages });
     }
 
     /// The data of this Ready, and of all before it, is durable.
@@ -93,10 +96,25 @@ impl PersistQueue {
         while self.slots.front().is_some_and(|slot| slot.is_durable) {
             let Some(slot) = self.slots.pop_front() else { break };
             let (number, messages) = durable.get_or_insert_with(Default::default);
-            *number = slot.number;
+            (*number, self.waited_ticks) = (slot.number, 0);
             messages.extend(slot.messages);
         }
         durable
+    }
+
+    /// A tick has passed.
+    pub fn tick(&mut self) {
+        self.waited_ticks += usize::from(!self.slots.is_empty());
+    }
+
+    /// For how many ticks Readies have waited without one becoming durable.
+    pub fn waited_ticks(&self) -> usize {
+        self.waited_ticks
+    }
+
+    /// The size of the entries that are not durable.
+    pub fn bytes(&self) -> u64 {
+        self.slots.iter().map(|slot| slot.bytes).sum()
     }
 
     /// Frees unused memory.
@@ -120,13 +138,13 @@ mod tests {
     #[test]
     fn p1_an_empty_ready_waits_for_the_fsync_before_it() {
         let mut queue = PersistQueue::default();
-        queue.push(1, true, message(1));
-        queue.push(2, false, message(2));
+        queue.push(1, true, 0, message(1));
+        queue.push(2, false, 0, message(2));
         assert_eq!(queue.pop_durable(), None);
         queue.mark_durable(1);
         let (number, messages) = queue.pop_durable().unwrap();
         assert_eq!((number, messages.len()), (2, 2));
-        queue.push(3, false, message(3));
+        queue.push(3, false, 0, message(3));
         assert_eq!(queue.pop_durable().unwrap().0, 3, "an empty Ready with none before it is confirmed at once");
     }
 
@@ -134,7 +152,7 @@ mod tests {
     fn p1_strictly_in_order() {
         let mut queue = PersistQueue::default();
         for number in 1..=4 {
-            queue.push(number, number != 2, message(number));
+            queue.push(number, number != 2, 0, message(number));
         }
         queue.mark_durable(3);
         let (number, messages) = queue.pop_durable().unwrap();

@@ -3,24 +3,33 @@
 //! Each command gets a sequence number, and keeps it through every attempt. So replicas skip a second copy of it in the
 //! log: that makes it safe to try again. The *window* is the range of numbers from the oldest pending proposal on, and
 //! is at most `WINDOW` wide. This module decides when another attempt is due, and whether a command that is given up
-//! may still be committed.
+//! may still be committed. Commands beyond the [`SendBudget`] wait here, except for urgent ones.
 
 use std::collections::VecDeque;
 
 use super::applier::Origin;
 use super::calls::Waiter;
 use super::command::{Command, Header};
+use super::send_budget::SendBudget;
 use super::session::{Sessions, WINDOW};
 use super::{Failure, NodeId, RetryAdvice, Token};
 use crate::mutants::{self, Mutant};
 
+mod given_up;
+mod silence;
 mod window;
 
+use given_up::GivenUp;
+use silence::Silence;
 use window::{Attempt, NumberedProposal, Window};
 
 /// The most bytes that are forwarded to the leader and not applied. Further commands wait in `Proposals`, not in the
 /// connection's send buffer.
 pub const FORWARDED_BYTES_MAX: usize = 16 << 20;
+
+/// Commands that were given up may be lost, and then never free the budget. So if nothing else is in flight, one command
+/// is sent after this many election timeouts.
+const BLOCKED_ELECTION_TIMEOUTS_MAX: u64 = 4;
 
 /// A leader without room for more commands.
 #[derive(Clone, Copy, Debug)]
@@ -36,6 +45,17 @@ pub struct Proposals {
     window: Window,
     /// Proposals without a number, because the window is full.
     waiting: VecDeque<(Waiter, Command)>,
+    budget: SendBudget,
+    given_up: GivenUp,
+    /// The tick at which a command that counts against the budget was last sent.
+    last_sent: u64,
+    /// Whether the budget has delayed a command since a command was last sent without a wait.
+    is_held_back: bool,
+    silence: Silence,
+    /// The time of the engine's last poll, in nanoseconds of boottime.
+    now_ns: u64,
+    /// The lowest number that was given out since that poll.
+    first_new: u64,
     /// A command was refused: all commands wait for the next tick, so that two nodes do not exchange refusals without a
     /// pause.
     pub is_paused: bool,
@@ -59,8 +79,30 @@ pub struct Proposals {
 }
 
 impl Proposals {
-    pub fn new(own: Origin, election_ticks: usize) -> Self {
-        Self { own, next_deadline_ns: u64::MAX, election_ticks: election_ticks as u64, ..Self::default() }
+    pub fn new(own: Origin, election_ticks: usize, budget: SendBudget) -> Self {
+        let (election_ticks, silence) = (election_ticks as u64, Silence::new(2 * election_ticks as u64));
+        Self { own, budget, silence, next_deadline_ns: u64::MAX, election_ticks, ..Self::default() }
+    }
+
+    /// A poll begins at `now_ns`. That is also the time of the proposals that were added since the last poll.
+    pub fn set_time(&mut self, now_ns: u64) {
+        self.now_ns = now_ns;
+        let numbers = self.window.numbers();
+        for number in std::mem::replace(&mut self.first_new, numbers.end).max(numbers.start)..numbers.end {
+            if let Some(pending) = self.window.get(number) {
+                pending.times.made_ns = now_ns;
+            }
+        }
+    }
+
+    /// See [`SendBudget::set_sharers`].
+    pub fn share_budget(&mut self, sharers: usize) {
+        self.budget.set_sharers(sharers);
+    }
+
+    /// Whether commands wait, or have waited lately, because too many bytes are in flight.
+    pub fn is_held_back(&self) -> bool {
+        self.is_held_back
     }
 
     /// Frees unused memory.
@@ -88,7 +130,7 @@ impl Proposals {
     fn admit(&mut self, waiter: Waiter, mut command: Command) {
         command.set_origin(self.own.id, self.own.boot, self.window.numbers().end);
         command.set_nonce(self.own.nonce);
-        self.window.push(waiter, command);
+        self.window.push(waiter, command, self.now_ns);
     }
 
     fn is_window_full(&self) -> bool {
@@ -140,8 +182,7 @@ impl Proposals {
         self.window.numbers().count()
     }
 
-    /// A tick has passed. An attempt can be lost, for example on a connection that was replaced. So an unanswered
-    /// attempt is repeated after two election timeouts, then after four, and so on. An answer resets the interval.
+    /// A tick has passed.
     pub fn tick(&mut self) {
         self.is_paused = false;
         self.ticks += 1;
@@ -151,8 +192,7 @@ impl Proposals {
             for number in self.window.numbers_where(is_pause_over) {
                 self.window.replace(number, Attempt::Due);
             }
-            let is_unanswered = |attempt| matches!(attempt, Attempt::Forwarded { retry, .. } if retry <= now);
-            self.window.make_due(is_unanswered, |unanswered| unanswered + 1);
+            self.repeat_overdue();
             let is_given_up = |attempt| matches!(attempt, Attempt::RefusedPermanently { until } if until <= now);
             for number in self.window.numbers_where(is_given_up) {
                 self.fail_refused(number);
@@ -163,32 +203,82 @@ impl Proposals {
         self.admit_waiting();
     }
 
+    /// An attempt can be lost, for example on a connection that was replaced. An unanswered attempt is overdue after
+    /// two election timeouts, then after four, and so on. [`Silence`] chooses which overdue commands are sent again.
+    fn repeat_overdue(&mut self) {
+        let (now, mut lost, mut overdue) = (self.ticks, Vec::new(), Vec::new());
+        let is_overdue = |attempt| matches!(attempt, Attempt::Forwarded { retry, .. } if retry <= now);
+        for number in self.window.numbers_where(is_overdue) {
+            match self.window.get(number) {
+                // The leader holds changes of the members, so other commands overtake them.
+                Some(pending) if pending.command.is_membership() => lost.push(number),
+                Some(pending) => overdue.push((number, pending.times.sent_ns)),
+                None => {}
+            }
+        }
+        lost.extend(self.silence.choose_lost(&overdue, now));
+        self.window.make_numbers_due(lost, |unanswered| unanswered + 1);
+    }
+
     /// Calls `send` with a copy of each command whose attempt is due, until it returns false. `to` is the leader, or
-    /// `None` if that is this node. Forwarding stops while more than [`FORWARDED_BYTES_MAX`] bytes of forwarded
-    /// commands have no outcome.
+    /// `None` if that is this node. While the budget is used up, or more than [`FORWARDED_BYTES_MAX`] bytes are
+    /// forwarded, only urgent commands are sent.
     pub fn send_due(&mut self, to: Option<NodeId>, term: u64, mut send: impl FnMut(Command) -> bool) {
         let is_full = self.full_leader.is_some_and(|full| to == Some(full.leader) && self.ticks < full.until);
         if self.window.due == 0 || is_full {
             return;
         }
         self.full_leader = None;
-        let floor = self.window.floor;
-        while to.is_none() || self.window.forwarded_bytes <= FORWARDED_BYTES_MAX {
+        let bytes_max = self.budget.bytes(self.now_ns).min(to.map_or(usize::MAX, |_| FORWARDED_BYTES_MAX));
+        while self.has_room(bytes_max) {
             let Some((number, pending)) = self.window.next_due() else { return };
-            let mut command = pending.command.clone();
-            command.set_floor(floor);
-            if mutants::on(Mutant::NewNumberForEachAttempt) && pending.attempts > 0 {
-                command.set_origin(self.own.id, self.own.boot, number + (u64::from(pending.attempts) << 12));
-            }
-            if !send(command) {
+            let made_ns = pending.times.made_ns;
+            let may_skip = pending.attempts == 0 && !pending.is_urgent;
+            if may_skip && self.budget.is_too_late(made_ns, pending.deadline_ns, self.now_ns) {
+                self.window.replace(number, Attempt::TooLate);
+            } else if self.send_one(number, to, term, &mut send) {
+                self.is_held_back &= made_ns < self.now_ns;
+            } else {
                 return;
             }
-            self.reproposals += u64::from(pending.may_be_in_a_log());
-            pending.attempts = pending.attempts.saturating_add(1);
-            let retry = self.ticks + ((2 * self.election_ticks) << pending.unanswered_in_a_row.min(8));
-            let attempt = to.map_or(Attempt::Appended { term }, |to| Attempt::Forwarded { to, term, retry });
-            self.window.replace(number, attempt);
         }
+        for number in self.window.urgent_numbers() {
+            let is_due = self.window.get(number).is_some_and(|pending| pending.attempt == Attempt::Due);
+            if is_due && !self.send_one(number, to, term, &mut send) {
+                break;
+            }
+        }
+        self.is_held_back |= self.window.due > 0;
+    }
+
+    fn has_room(&self, bytes_max: usize) -> bool {
+        let is_blocked_for_long = || self.ticks >= self.last_sent + BLOCKED_ELECTION_TIMEOUTS_MAX * self.election_ticks;
+        self.window.in_flight_bytes + self.given_up.bytes() <= bytes_max
+            || self.window.in_flight_bytes == 0 && is_blocked_for_long()
+    }
+
+    /// Makes an attempt for one proposal. Returns false if `send` does not take the command.
+    fn send_one(&mut self, number: u64, to: Option<NodeId>, term: u64, send: &mut impl FnMut(Command) -> bool) -> bool {
+        let floor = self.window.floor;
+        let Some(pending) = self.window.get(number) else { return false };
+        let mut command = pending.command.clone();
+        command.set_floor(floor);
+        if mutants::on(Mutant::NewNumberForEachAttempt) && pending.attempts > 0 {
+            command.set_origin(self.own.id, self.own.boot, number + (u64::from(pending.attempts) << 12));
+        }
+        if !send(command) {
+            return false;
+        }
+        self.reproposals += u64::from(pending.may_be_in_a_log());
+        pending.attempts = pending.attempts.saturating_add(1);
+        pending.times.sent_ns = self.now_ns;
+        if !pending.is_urgent {
+            self.last_sent = self.ticks;
+        }
+        let retry = self.ticks + ((2 * self.election_ticks) << pending.unanswered_in_a_row.min(8));
+        let attempt = to.map_or(Attempt::Appended { term }, |to| Attempt::Forwarded { to, term, retry });
+        self.window.replace(number, attempt);
+        true
     }
 
     /// Ends proposals that are due and longer than the leader allows, without sending them.
@@ -230,6 +320,8 @@ impl Proposals {
     /// The leader has changed. The new leader may accept commands that the old one refused.
     pub fn handle_leader_change(&mut self) {
         (self.is_paused, self.full_leader, self.full_count) = (false, None, 0);
+        self.silence.reset();
+        self.given_up = GivenUp::default();
         self.window.make_due(
             |attempt| matches!(attempt, Attempt::Refused { .. } | Attempt::RefusedPermanently { .. }),
             |unanswered| unanswered,
@@ -241,7 +333,7 @@ impl Proposals {
     pub fn handle_new_term(&mut self, term: u64) {
         let is_lost = |attempt| match attempt {
             Attempt::Appended { term: sent } | Attempt::Forwarded { term: sent, .. } => sent < term,
-            Attempt::Due | Attempt::Refused { .. } | Attempt::RefusedPermanently { .. } => false,
+            Attempt::Due | Attempt::Refused { .. } | Attempt::RefusedPermanently { .. } | Attempt::TooLate => false,
         };
         self.window.make_due(is_lost, |_| 0);
     }
@@ -254,9 +346,11 @@ impl Proposals {
             }
         }
         self.full_leader.take_if(|full| full.leader == peer);
+        self.given_up = GivenUp::default();
+        self.silence.reset();
         let is_lost = |attempt| match attempt {
             Attempt::Forwarded { to: other, .. } | Attempt::Refused { by: other, .. } => other == peer,
-            Attempt::Due | Attempt::Appended { .. } | Attempt::RefusedPermanently { .. } => false,
+            Attempt::Due | Attempt::Appended { .. } | Attempt::RefusedPermanently { .. } | Attempt::TooLate => false,
         };
         self.window.make_due(is_lost, |_| 0);
     }
@@ -268,6 +362,7 @@ impl Proposals {
             return;
         }
         let (now, pause_max) = (self.ticks, 8 * self.election_ticks);
+        self.given_up.take_refused(number);
         let Some(pending) = self.window.get(number) else { return };
         pending.refused_attempts = (pending.refused_attempts + 1).min(pending.attempts);
         match pending.attempt {
@@ -279,6 +374,7 @@ impl Proposals {
             _ => return,
         }
         pending.unanswered_in_a_row = 0;
+        self.silence.reset();
         match advice {
             RetryAdvice::Never => {
                 self.refuse_permanently(number);
@@ -288,9 +384,9 @@ impl Proposals {
             RetryAdvice::WhenRoom => self.window.replace(number, Attempt::Due),
             RetryAdvice::Later | RetryAdvice::Now => {
                 let pause = (1_u64 << pending.refusals_in_a_row.min(16)).min(pause_max);
-                // The leader holds a change of the members for a while before refusing it, so the pause need not grow
-                // for such a change.
-                pending.refusals_in_a_row += u32::from(!pending.command.is_membership());
+                // The pause does not grow for a change of the members that the leader holds before it refuses it: that
+                // attempt is overdue first, and its repetition resets the count.
+                pending.refusals_in_a_row += 1;
                 self.window.replace(number, Attempt::Refused { by, retry: now + pause });
             }
         }
@@ -341,7 +437,15 @@ impl Proposals {
         if origin != self.own {
             return None;
         }
+        if let Some((bytes, times)) = self.given_up.take_applied(header.number) {
+            self.budget.record_answer(bytes, times, self.now_ns);
+        }
         let pending = self.window.take(header.number)?;
+        if !pending.is_urgent {
+            self.budget.record_answer(pending.counted_bytes(), pending.times, self.now_ns);
+        }
+        let was_repeated = pending.attempts - pending.refused_attempts > 1;
+        self.silence.record_applied(pending.times.sent_ns, was_repeated, self.ticks);
         self.raise_floor();
         Some((pending.token, pending.deadline_ns))
     }
@@ -350,6 +454,7 @@ impl Proposals {
     /// apply their entries (rule S5). The leader refuses the proposals of a follower that waits for a snapshot, so
     /// refused proposals get another attempt.
     pub fn handle_snapshot_installed(&mut self, sessions: &Sessions, mut ended: impl FnMut(Token, u64, &Command)) {
+        self.given_up = GivenUp::default();
         if sessions.start_of(self.own.id) != Some((self.own.boot, self.own.nonce)) {
             return;
         }
@@ -424,6 +529,9 @@ impl Proposals {
         for number in self.window.numbers() {
             if self.window.get(number).is_some_and(|pending| should_fail(pending.token, pending.deadline_ns)) {
                 if let Some(pending) = self.window.take(number) {
+                    if pending.attempt.is_in_flight() {
+                        self.given_up.insert(number, pending.counted_bytes(), pending.times);
+                    }
                     failed(pending.token, failure(pending.may_be_in_a_log(), &pending.command));
                 }
             }

@@ -10,6 +10,9 @@ use crate::mutants::{self, Mutant};
 /// The most rounds under way at once. Later barriers share the next one.
 const ROUNDS_MAX: usize = 4;
 
+/// The time until a round is repeated doubles this many times.
+const DOUBLINGS_MAX: u32 = 3;
+
 #[derive(Debug)]
 struct Round {
     sequence: u64,
@@ -25,11 +28,13 @@ pub struct Reads {
     waiting: Vec<Waiter>,
     rounds: VecDeque<Round>,
     retry_ticks: usize,
+    /// How often rounds were given up since the last answer.
+    doublings: u32,
     next_deadline_ns: u64,
 }
 
 impl Reads {
-    /// A round without an answer is repeated after `retry_ticks`.
+    /// A round without an answer is repeated after `retry_ticks`, then after twice as many, and so on.
     pub fn new(node: NodeId, boot: u64, retry_ticks: usize) -> Self {
         Self { node, boot, retry_ticks, next_deadline_ns: u64::MAX, ..Self::default() }
     }
@@ -60,11 +65,15 @@ impl Reads {
     /// A round was answered. Returns its readers, or none if the round was given up before.
     pub fn finish_round(&mut self, answer: &[u8]) -> Vec<Waiter> {
         let at = self.rounds.iter().position(|round| context(self.node, self.boot, round.sequence) == answer);
+        if at.is_some() {
+            self.doublings = 0;
+        }
         at.and_then(|at| self.rounds.remove(at)).map_or_else(Vec::new, |round| round.readers)
     }
 
     /// The leader or the connection to it has changed, so no answers will come: all readers wait for a new round.
     pub fn restart_rounds(&mut self) {
+        self.doublings = 0;
         for round in self.rounds.drain(..) {
             self.waiting.extend(round.readers);
         }
@@ -75,7 +84,9 @@ impl Reads {
         for round in &mut self.rounds {
             round.ticks += 1;
         }
-        while self.rounds.front().is_some_and(|round| round.ticks >= self.retry_ticks) {
+        let retry_ticks = self.retry_ticks << self.doublings;
+        while self.rounds.front().is_some_and(|round| round.ticks >= retry_ticks) {
+            self.doublings = (self.doublings + 1).min(DOUBLINGS_MAX);
             if let Some(round) = self.rounds.pop_front() {
                 self.waiting.extend(round.readers);
             }
@@ -194,6 +205,18 @@ mod tests {
         assert_eq!(reads.start_round(), None);
         reads.tick();
         assert!(reads.start_round().is_some());
+    }
+
+    #[test]
+    fn rounds_without_an_answer_are_repeated_less_and_less() {
+        let mut reads = Reads::new(1, 1, 2);
+        reads.add(reader(1));
+        let begins_round = |_: &u32| {
+            let has_begun = reads.start_round().is_some();
+            reads.tick();
+            has_begun
+        };
+        assert_eq!((0..50).filter(begins_round).collect::<Vec<_>>(), [0, 2, 6, 14, 30, 46]);
     }
 
     #[test]

@@ -151,7 +151,8 @@ impl Sessions {
 }
 
 impl Session {
-    fn new(header: &Header) -> Self {
+    /// An empty session for the run that has sent `header`.
+    pub fn new(header: &Header) -> Self {
         Self { boot: header.boot, nonce: header.nonce, floor: 0, applied: VecDeque::new() }
     }
 

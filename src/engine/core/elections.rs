@@ -49,6 +49,7 @@ impl Engine {
         }
         self.calls.proposals.tick();
         self.calls.reads.tick();
+        self.writes.queue.tick();
         self.snapshots.tick();
         self.raw.mut_store().new_members_get_snapshot = !self.snapshots.is_overdue(self.settings.election_ticks);
         self.snapshots.catch_up.tick(self.raw.raft.prs(), self.settings.election_ticks as u64);

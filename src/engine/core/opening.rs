@@ -15,6 +15,7 @@ use crate::engine::formation::Identities;
 use crate::engine::log_view::LogView;
 use crate::engine::membership::Membership;
 use crate::engine::replicated::ReplicatedState;
+use crate::engine::send_budget::{SendBudget, BUDGET_BYTES_MIN};
 use crate::engine::snapshots::{SnapshotPolicy, Snapshots};
 use crate::engine::transfer::Transfers;
 use crate::engine::{Effect, Fault, GroupId, NodeId, BOOTSTRAP, FIRST_GROUP};
@@ -131,13 +132,15 @@ impl Engine {
         let mut applier = Applier::new(own, begin, settings.max_buffered_bytes, founded);
         applier.resume(snapshot, durable.map(|(index, _)| index))?;
         applier.queue.has_objects = settings.has_objects;
+        let budget_bytes_min = settings.max_message_bytes.min(BUDGET_BYTES_MIN as u64) as usize;
+        let budget = SendBudget::new(budget_bytes_min, settings.election_timeout_ns / 2);
         let groups = applier.state.groups.iter().map(|(group, _)| group).collect::<Vec<_>>();
         Ok(Self {
             id: settings.id,
             settings: settings.clone(),
             raw: RawNode::new(&config, log, logger)?,
             applier,
-            calls: Calls::new(own, settings.election_ticks),
+            calls: Calls::new(own, settings.election_ticks, budget),
             elections: Elections::new(settings, first_election_ticks),
             leader_state: None,
             transfers: Transfers::new(settings.id, settings.election_ticks),

@@ -22,6 +22,12 @@ impl Engine {
         self.calls.proposals.add(token, command, deadline_ns);
     }
 
+    /// This many groups of the node are active. They write to the same disks, and share the minimum of the budget for
+    /// commands in flight.
+    pub fn share_send_budget(&mut self, groups: usize) {
+        self.calls.proposals.share_budget(groups);
+    }
+
     /// Drops the proposals that no caller waits for any more. They may still be applied.
     pub fn handle_abandoned(&mut self, is_abandoned: impl Fn(Token) -> bool) {
         self.calls.proposals.abandon(is_abandoned);
@@ -155,12 +161,15 @@ impl Engine {
             before > 0 && uncommitted > self.settings.max_uncommitted_bytes
         });
         let excess = forwarded.split_off(full_at.unwrap_or(forwarded.len()));
+        leading.appended.set_scope(self.raw.raft.term, self.membership().version);
+        forwarded.retain(|command| leading.appended.insert(&command.header()));
         if !forwarded.is_empty() {
             let first = self.raw.raft.raft_log.last_index() + 1;
             let headers = forwarded.iter().map(Command::header).collect::<Vec<_>>();
             if self.append(leading, forwarded, now) {
                 leading.broadcast.record_forwarded(first..=self.raw.raft.raft_log.last_index());
             } else {
+                leading.appended.clear();
                 self.reject(headers, "the leader is not accepting proposals at the moment", RetryAdvice::Later);
             }
         }

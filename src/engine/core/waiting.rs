@@ -1,6 +1,7 @@
 //! Calls that wait for a read index, a leadership transfer or the application's state machine, and their deadlines.
 
 use std::borrow::Cow;
+use std::collections::BTreeSet;
 
 use raft::StateRole;
 
@@ -29,6 +30,18 @@ impl Engine {
     /// transfer has ended, at `deadline_ns` at the latest.
     pub fn prepare_to_close(&mut self, deadline_ns: u64) {
         self.transfers.prepare_to_close(deadline_ns);
+    }
+
+    /// Fails the calls that need a majority, if there is none without the `closed` nodes. This node is about to close,
+    /// and should not wait for them.
+    pub fn fail_calls_without_quorum(&mut self, closed: &BTreeSet<NodeId>) {
+        if closed.is_empty() || self.has_quorum_without(closed) {
+            return;
+        }
+        let effects = &mut self.effects;
+        let mut failed = |token, failure| effects.push(Effect::Ended(token, CallEnd::Failed(failure)));
+        self.calls.proposals.close(&mut failed);
+        self.calls.reads.close(&mut failed);
     }
 
     /// Sets the reason why this node has no leader, or no connection to it: one sentence, for the errors of calls that
@@ -145,6 +158,11 @@ impl Engine {
             leader if leader != self.id && !self.peers.connected.contains(&leader) => {
                 let reason = known.unwrap_or(Cow::Borrowed("there is no connection to the leader"));
                 [reason.clone(), reason]
+            }
+            _ if self.calls.proposals.is_held_back() && self.calls.wait_reasons.refusal.is_none() => {
+                let reason = "earlier proposals were not committed in time: the cluster is overloaded, or a majority \
+                              does not answer";
+                [reason.into(), "a majority did not answer in time".into()]
             }
             _ => {
                 let refusal =

@@ -6,6 +6,10 @@ use crate::engine::command::CommandKind;
 
 const OWN: Origin = Origin { id: 1, boot: 1, nonce: 7 };
 
+fn new_proposals() -> Proposals {
+    Proposals::new(OWN, 10, SendBudget::new(usize::MAX, 1))
+}
+
 fn header_of(origin: Origin, number: u64) -> Header {
     let mut command = Command::new(b"");
     command.set_origin(origin.id, origin.boot, number);
@@ -18,7 +22,7 @@ fn header(number: u64) -> Header {
 }
 
 fn proposals(count: u64) -> Proposals {
-    let mut proposals = Proposals::new(OWN, 10);
+    let mut proposals = new_proposals();
     for token in 1..=count {
         proposals.add(token, Command::new(b"x"), 100 * token);
     }
@@ -89,7 +93,60 @@ fn an_unanswered_attempt_is_repeated_at_growing_intervals() {
     }
     assert_eq!(made_at, [0, 20, 60, 140]);
     assert_eq!(expire(&mut proposals, 100), [(1, Failure::TimedOut)]);
-    assert_eq!(proposals.window.forwarded_bytes, 0);
+    assert_eq!(proposals.window.in_flight_bytes, 0);
+}
+
+/// Runs `ticks` ticks, and returns the numbers of the commands that were sent to node 2.
+fn numbers_sent(proposals: &mut Proposals, ticks: u64) -> Vec<u64> {
+    let mut numbers = Vec::new();
+    for _ in 0..ticks {
+        proposals.tick();
+        numbers.extend(send(proposals, Some(2), 2).into_iter().map(|(number, _)| number));
+    }
+    numbers
+}
+
+/// A leader of an older release appends every copy that it gets.
+#[test]
+fn a_slow_leader_is_sent_only_the_oldest_command_again() {
+    let mut proposals = proposals(100);
+    send(&mut proposals, Some(2), 2);
+    assert_eq!(numbers_sent(&mut proposals, 100), [1, 1]);
+    for number in 1..=100 {
+        proposals.take_applied(&header(number));
+        assert_eq!(numbers_sent(&mut proposals, 15), [0; 0], "commands are applied, in the order of sending");
+    }
+}
+
+#[test]
+fn lost_commands_are_sent_again_once_another_one_gets_through() {
+    let mut overtaken = proposals(3);
+    send(&mut overtaken, Some(2), 2);
+    overtaken.add(4, Command::new(b"x"), u64::MAX);
+    overtaken.set_time(1);
+    send(&mut overtaken, Some(2), 2);
+    overtaken.take_applied(&header(4));
+    assert_eq!(numbers_sent(&mut overtaken, 20), [1, 2, 3]);
+
+    let mut probed = proposals(3);
+    send(&mut probed, Some(2), 2);
+    assert_eq!(numbers_sent(&mut probed, 20), [1]);
+    probed.take_applied(&header(1));
+    assert_eq!(numbers_sent(&mut probed, 20), [2, 3]);
+}
+
+#[test]
+fn commands_that_were_given_up_use_the_budget_until_they_are_applied() {
+    let mut proposals = Proposals::new(OWN, 10, SendBudget::new(2500, 1));
+    for token in 1..=9 {
+        proposals.add(token, Command::new(&[0; 1000]), if token <= 3 { 1 } else { u64::MAX });
+    }
+    assert_eq!(numbers_sent(&mut proposals, 1), [1, 2, 3]);
+    assert_eq!(expire(&mut proposals, 1).len(), 3);
+    assert_eq!(numbers_sent(&mut proposals, 39), [0; 0]);
+    assert_eq!(numbers_sent(&mut proposals, 100), [4, 4, 4], "they may be lost, so one command is sent in the end");
+    proposals.take_applied(&header(3));
+    assert_eq!(numbers_sent(&mut proposals, 1), [5, 6, 7], "its answer raises the budget, too");
 }
 
 /// Found by the simulator: a proposal was refused many times, and then lost on the connection to the leader. Its next
@@ -134,6 +191,15 @@ fn the_pause_grows_with_each_refusal_and_ends_with_a_new_leader() {
     assert_eq!(send(&mut proposals, Some(3), 3).len(), 1);
 }
 
+/// A learner does not notice that its leader has stepped down, so it keeps sending to that node.
+#[test]
+fn the_pause_grows_for_a_change_of_the_members_too() {
+    let mut proposals = new_proposals();
+    proposals.add(1, Command::of(CommandKind::Membership, b""), u64::MAX);
+    let at = sent_at(&mut proposals, 40, |proposals| proposals.handle_refusal(1, 1, 2, RetryAdvice::Later));
+    assert_eq!(at, [0, 1, 3, 7, 15, 31]);
+}
+
 #[test]
 fn a_full_leader_is_sent_nothing_until_it_has_room() {
     let mut proposals = proposals(2);
@@ -155,7 +221,7 @@ fn a_full_leader_is_sent_nothing_until_it_has_room() {
 }
 
 fn long_and_short() -> Proposals {
-    let mut proposals = Proposals::new(OWN, 10);
+    let mut proposals = new_proposals();
     proposals.add(1, Command::new(&[7; 100]), u64::MAX);
     proposals.add(2, Command::new(b"x"), u64::MAX);
     // `max_entry_bytes` does not limit the engine's own commands.
@@ -209,7 +275,7 @@ fn s4_two_copies_that_one_leader_refuses_are_not_committed() {
     let mut proposals = long_and_short();
     send(&mut proposals, Some(2), 2);
     (0..20).for_each(|_| proposals.tick());
-    assert_eq!(send(&mut proposals, Some(2), 2).len(), 3, "no answer came in time, so all are sent again");
+    assert_eq!(send(&mut proposals, Some(2), 2), [(1, 1)], "no answer came in time");
     proposals.set_final_refusal("too long");
     proposals.handle_refusal(1, 1, 2, RetryAdvice::Never);
     assert_eq!(proposals.take_ended(), []);
@@ -219,7 +285,7 @@ fn s4_two_copies_that_one_leader_refuses_are_not_committed() {
 
 #[test]
 fn the_bytes_of_forwarded_commands_are_bounded() {
-    let mut proposals = Proposals::new(OWN, 10);
+    let mut proposals = new_proposals();
     for token in 0..40 {
         proposals.add(token, Command::new(&[0; 1 << 20]), u64::MAX);
     }
@@ -255,7 +321,7 @@ fn s4_a_refusal_after_a_lost_attempt_leaves_the_outcome_unknown() {
 
 #[test]
 fn deadlines_pass_in_their_own_order() {
-    let mut proposals = Proposals::new(OWN, 10);
+    let mut proposals = new_proposals();
     for (token, deadline) in [(1, u64::MAX), (2, 50), (3, 10)] {
         proposals.add(token, Command::new(b""), deadline);
     }
@@ -279,7 +345,7 @@ fn s1_beyond_the_window_a_proposal_waits_for_a_number() {
 
 #[test]
 fn s1_a_change_that_waits_for_a_learner_leaves_room_for_other_proposals() {
-    let mut proposals = Proposals::new(OWN, 10);
+    let mut proposals = new_proposals();
     proposals.add(1, Command::of(CommandKind::Membership, b""), u64::MAX);
     send(&mut proposals, None, 2);
     for token in 2..=WINDOW + 1 {

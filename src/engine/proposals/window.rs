@@ -1,10 +1,11 @@
 //! This node's proposals that have a sequence number, and the state of the last attempt to get each one into the log.
 
-use std::collections::VecDeque;
+use std::collections::{BTreeSet, VecDeque};
 use std::ops::Range;
 
 use crate::engine::calls::Waiter;
 use crate::engine::command::Command;
+use crate::engine::send_budget::RequestTimes;
 use crate::engine::{NodeId, Token};
 use crate::mutants::{self, Mutant};
 
@@ -15,13 +16,15 @@ pub(super) enum Attempt {
     Due,
     /// Appended to this node's log as the leader of `term`.
     Appended { term: u64 },
-    /// Sent to a leader when this node was in `term`. The next attempt is due at tick `retry`.
+    /// Sent to a leader when this node was in `term`. It is overdue from tick `retry` on.
     Forwarded { to: NodeId, term: u64, retry: u64 },
     /// Refused by the leader. The next attempt is due at tick `retry`, after a reconnect, or under another leader.
     Refused { by: NodeId, retry: u64 },
     /// Refused for good, for example as too long, while an earlier attempt may be in a log. If the command is not
     /// applied by tick `until`, and no other leader takes it, its outcome is unknown.
     RefusedPermanently { until: u64 },
+    /// Never sent, because the cluster is overloaded and would not commit it in time. It ends at its deadline.
+    TooLate,
 }
 
 impl Attempt {
@@ -31,8 +34,12 @@ impl Attempt {
             Self::Forwarded { retry: at, .. }
             | Self::Refused { retry: at, .. }
             | Self::RefusedPermanently { until: at } => at,
-            Self::Due | Self::Appended { .. } => u64::MAX,
+            Self::Due | Self::Appended { .. } | Self::TooLate => u64::MAX,
         }
+    }
+
+    pub fn is_in_flight(self) -> bool {
+        matches!(self, Self::Appended { .. } | Self::Forwarded { .. })
     }
 }
 
@@ -41,6 +48,9 @@ pub(super) struct NumberedProposal {
     pub token: Token,
     pub command: Command,
     pub deadline_ns: u64,
+    pub times: RequestTimes,
+    /// See [`Command::is_urgent`].
+    pub is_urgent: bool,
     pub attempt: Attempt,
     /// The number of attempts, and how many of them were refused. A refused attempt has appended nothing.
     pub attempts: u32,
@@ -52,6 +62,15 @@ pub(super) struct NumberedProposal {
 }
 
 impl NumberedProposal {
+    /// The bytes with which it counts against the limits for commands in flight.
+    pub fn counted_bytes(&self) -> usize {
+        if self.is_urgent {
+            0
+        } else {
+            self.command.as_bytes().len()
+        }
+    }
+
     pub fn may_be_in_a_log(&self) -> bool {
         self.attempts > self.refused_attempts && !mutants::on(Mutant::TimedOutMeansNotCommitted)
     }
@@ -70,8 +89,10 @@ pub(super) struct Window {
     pub due: usize,
     /// No due attempt has a lower number.
     first_due: u64,
-    /// Bytes of forwarded commands without an outcome.
-    pub forwarded_bytes: usize,
+    /// The numbers of the urgent proposals.
+    urgent: BTreeSet<u64>,
+    /// Bytes of appended and forwarded commands without an outcome.
+    pub in_flight_bytes: usize,
     /// No attempt is repeated or given up before this tick.
     pub next_retry: u64,
 }
@@ -79,7 +100,7 @@ pub(super) struct Window {
 impl Default for Window {
     fn default() -> Self {
         let (slots, first_due, next_retry) = (VecDeque::new(), u64::MAX, u64::MAX);
-        Self { floor: 1, slots, pending: 0, due: 0, first_due, forwarded_bytes: 0, next_retry }
+        Self { floor: 1, slots, pending: 0, due: 0, first_due, urgent: BTreeSet::new(), in_flight_bytes: 0, next_retry }
     }
 }
 
@@ -94,13 +115,19 @@ impl Window {
         self.floor..self.floor + self.slots.len() as u64
     }
 
-    pub fn push(&mut self, Waiter { token, deadline_ns }: Waiter, command: Command) {
+    pub fn push(&mut self, Waiter { token, deadline_ns }: Waiter, command: Command, now_ns: u64) {
         self.first_due = self.first_due.min(self.numbers().end);
+        let is_urgent = command.is_urgent();
+        if is_urgent {
+            self.urgent.insert(self.numbers().end);
+        }
         let (attempt, attempts, refused_attempts, refusals_in_a_row, unanswered_in_a_row) = (Attempt::Due, 0, 0, 0, 0);
         let pending = NumberedProposal {
             token,
             command,
             deadline_ns,
+            times: RequestTimes { made_ns: now_ns, sent_ns: now_ns },
+            is_urgent,
             attempt,
             attempts,
             refused_attempts,
@@ -129,16 +156,19 @@ impl Window {
     pub fn take(&mut self, number: u64) -> Option<NumberedProposal> {
         let pending = self.slot(number)?.take()?;
         self.pending -= 1;
-        self.uncount_attempt(pending.attempt, pending.command.as_bytes().len());
+        if pending.is_urgent {
+            self.urgent.remove(&number);
+        }
+        self.uncount_attempt(pending.attempt, pending.counted_bytes());
         Some(pending)
     }
 
-    /// Subtracts an attempt from the counters. `bytes` is the length of its command.
+    /// Subtracts an attempt from the counters. `bytes` is [`NumberedProposal::counted_bytes`].
     fn uncount_attempt(&mut self, attempt: Attempt, bytes: usize) {
         match attempt {
             Attempt::Due => self.due -= 1,
-            Attempt::Forwarded { .. } => self.forwarded_bytes -= bytes,
-            Attempt::Appended { .. } | Attempt::Refused { .. } | Attempt::RefusedPermanently { .. } => {}
+            Attempt::Appended { .. } | Attempt::Forwarded { .. } => self.in_flight_bytes -= bytes,
+            Attempt::Refused { .. } | Attempt::RefusedPermanently { .. } | Attempt::TooLate => {}
         }
     }
 
@@ -166,6 +196,11 @@ impl Window {
         self.get(number).map(|pending| (number, pending))
     }
 
+    /// The numbers of the urgent proposals, whatever their attempts.
+    pub fn urgent_numbers(&self) -> Vec<u64> {
+        self.urgent.iter().copied().collect()
+    }
+
     pub fn numbers_where(&self, predicate: impl Fn(Attempt) -> bool) -> Vec<u64> {
         let slots = (self.floor..).zip(&self.slots);
         let matching = slots.filter(|(_, slot)| slot.as_ref().is_some_and(|pending| predicate(pending.attempt)));
@@ -176,15 +211,15 @@ impl Window {
     pub fn replace(&mut self, number: u64, next: Attempt) {
         let Some(pending) = self.get(number) else { return };
         let ended = std::mem::replace(&mut pending.attempt, next);
-        let bytes = pending.command.as_bytes().len();
+        let bytes = pending.counted_bytes();
         self.uncount_attempt(ended, bytes);
         match next {
             Attempt::Due => {
                 self.due += 1;
                 self.first_due = self.first_due.min(number);
             }
-            Attempt::Forwarded { .. } => self.forwarded_bytes += bytes,
-            Attempt::Appended { .. } | Attempt::Refused { .. } | Attempt::RefusedPermanently { .. } => {}
+            Attempt::Appended { .. } | Attempt::Forwarded { .. } => self.in_flight_bytes += bytes,
+            Attempt::Refused { .. } | Attempt::RefusedPermanently { .. } | Attempt::TooLate => {}
         }
         self.next_retry = self.next_retry.min(next.ends_at());
     }
@@ -201,10 +236,15 @@ impl Window {
     /// Ends each attempt for which `is_lost` is true, and makes the next one due. `late` returns the new
     /// [`NumberedProposal::unanswered_in_a_row`] of each.
     pub fn make_due(&mut self, is_lost: impl Fn(Attempt) -> bool, late: impl Fn(u32) -> u32) {
+        self.make_numbers_due(self.numbers_where(is_lost), late);
+    }
+
+    /// As [`Self::make_due`], for the proposals with these numbers.
+    pub fn make_numbers_due(&mut self, numbers: Vec<u64>, late: impl Fn(u32) -> u32) {
         if mutants::on(Mutant::NeverTryAgain) {
             return;
         }
-        for number in self.numbers_where(is_lost) {
+        for number in numbers {
             if let Some(pending) = self.get(number) {
                 let late = late(pending.unanswered_in_a_row);
                 self.set_due(number, 0, late);

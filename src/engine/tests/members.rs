@@ -192,7 +192,7 @@ fn a_learner_that_lags_behind_gets_no_vote_and_the_caller_gets_the_reason() {
     world.tick(60);
     let failed = world.machine(1).failed.clone();
     let [(11, Failure::TimedOutUnsent { reason })] = failed.as_slice() else { panic!("{failed:?}") };
-    assert!(reason.contains("node 4 does not answer"), "a stalled disk is reported as no answer: {reason}");
+    assert!(reason.contains("node 4 has not caught up"), "{reason}");
     assert_eq!(world.voters(1), (vec![1, 2, 3], vec![4]));
     world.machine(4).disk_stalled = false;
     assert_eq!(world.change_and_wait(1, 13, &[Change::Promote(4)]), [4]);

@@ -16,6 +16,7 @@ mod leadership;
 mod locks;
 mod members;
 mod outcomes;
+mod overload;
 mod pipeline;
 mod reading;
 mod routes;
@@ -400,7 +401,9 @@ impl TestCluster {
                     self.poll(*id);
                 }
             }
-            if self.network.is_empty() {
+            // A sole voter appends more commands once it has committed those before.
+            let has_entries = |machine: &Machine| machine.unsynced.iter().any(|persist| !persist.entries.is_empty());
+            if self.network.is_empty() && !self.machines.values().any(|it| !it.disk_stalled && has_entries(it)) {
                 return;
             }
             while let Some((from, to, packet)) = self.network.pop_front() {

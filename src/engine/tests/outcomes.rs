@@ -168,21 +168,17 @@ fn a_leader_without_room_is_sent_a_command_again_when_it_reports_room() {
     for id in [2, 3] {
         world.machine(id).disk_stalled = true;
     }
-    let big = vec![7; 1 << 20];
-    for token in 0..70 {
-        world.propose(1, token, &big);
-    }
+    world.propose(1, 1, &vec![7; 64 << 20]);
     world.settle();
-    assert!(world.machine(1).engine.status().uncommitted_refusals > 0);
-    world.propose(3, 1, &big);
+    world.propose(3, 1, b"one");
     assert_eq!(count_forwarded(&mut world, ELECTION_TICKS - 2), 1);
+    assert!(world.machine(1).engine.status().uncommitted_refusals > 0);
     world.propose(3, 2, b"another");
     assert_eq!(count_forwarded(&mut world, 1), 0, "a new command is held back, too");
     for id in [2, 3] {
         world.machine(id).disk_stalled = false;
     }
-    // The committed entries are applied over several polls.
     assert_eq!(count_forwarded(&mut world, 40), 2, "both are sent once the leader has room");
     assert_eq!(world.machine(3).resolved.len(), 2);
-    assert_eq!(world.agreed_payloads().len(), 72);
+    assert_eq!(world.agreed_payloads().len(), 3);
 }

@@ -88,6 +88,9 @@ fn the_leader_replicates_before_its_own_fsync_and_counts_itself_after_it() {
 #[test]
 fn entries_travel_together_up_to_a_messages_size() {
     let mut world = TestCluster::led_by(1, 3);
+    // This raises the budget for commands in flight.
+    world.propose(1, 100, &vec![0; 2 << 20]);
+    world.settle();
     for token in 0..100 {
         world.propose(1, token, &[0; 20_000]);
     }

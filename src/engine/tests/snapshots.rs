@@ -355,6 +355,11 @@ fn a_second_copy_of_a_command_in_the_snapshot_is_skipped() {
     world.settle();
     world.machine(1).engine.handle_snapshot_call(100, u64::MAX);
     world.tick(3);
+    // The leader of a later term does not know that the command is in the log.
+    for to in [2, 1] {
+        world.machine(3 - to).engine.raw.transfer_leader(to);
+        world.settle();
+    }
     assert!(world.machine(1).engine.handle_forwarded(2, copy));
     world.settle();
     catch_up(&mut world);
