@@ -363,6 +363,8 @@ class Calls(CoordinationCalls, Generic[R]):
         """
         remaining_s = max(0.0, self._config.close_timeout - spent_s)
         try:
+            if self._running is not None:
+                self._running.prepare_to_close()
             remaining_s = max(0.0, await self._release_all_locks() - spent_s)
             if unfinished := self._background_calls():
                 began = time.monotonic()

@@ -360,6 +360,7 @@ class Node(ReplicaCalls[R], ChangesMembers):
            is skipped if no voter can take over.
         3. Pending calls end, if necessary under the next leader. Those that have not ended `Config.close_timeout` after
            the call of `aclose` raise `NodeClosedError`. Calls to groups on other nodes have half that time.
+           If a majority of the nodes has closed, calls that need it raise at once.
         4. The log is written and closed, and the peers are notified. This waits for an fsync that has begun.
 
         With `close_timeout` = 0 it closes at once. Several tasks may call `aclose`: all calls return when the node is

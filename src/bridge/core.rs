@@ -655,6 +655,16 @@ impl Core {
         self.call(py, Call::Read, |token| port.inbox.request(Request::Locks { token, most, name }))
     }
 
+    /// Announce that `close` follows. From now on, a call fails with `NodeClosedError` if it cannot succeed because
+    /// other nodes have closed. Does nothing if the node does not run.
+    fn prepare_to_close(&self, py: Python<'_>) -> PyResult<()> {
+        self.check_loop(py)?;
+        if let Ok(port) = self.running_port(py) {
+            port.inbox.request(Request::PrepareToClose);
+        }
+        Ok(())
+    }
+
     /// Stop the node. A leader first transfers leadership, which takes at most half of `drain`. Pending calls get
     /// `drain` seconds to end, then fail with `NodeClosedError`. The future resolves when the driver's thread has
     /// ended, and never fails. May be called again; a shorter `drain` replaces the first. Never blocks. After `drain`

@@ -268,6 +268,7 @@ impl Echo {
                 | Request::ReportDifference { .. }
                 | Request::Follow
                 | Request::KeepSession
+                | Request::PrepareToClose
                 | Request::ApplicationAnswers(_) => {}
                 // The echo has no groups.
                 Request::OpenGroup { .. } | Request::OfferGroups { .. } | Request::Client(_) => {}

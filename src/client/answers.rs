@@ -4,12 +4,15 @@ use prost::Message as _;
 use tokio::time::Instant;
 
 use super::calls::{PendingCall, Question};
+use super::in_flight::InFlight;
 use super::link::{Host, Link};
 use super::options::Address;
 use super::session::{Client, HEARTBEAT};
 use crate::engine::command::{Command, CommandKind};
 use crate::engine::NodeId;
-use crate::port::{AppliedCommand, CallEnd, ClaimAnswer, Completion, Failure, Fatal, Leadership, PeerStatus, Token};
+use crate::port::{
+    now_ns, AppliedCommand, CallEnd, ClaimAnswer, Completion, Failure, Fatal, Leadership, PeerStatus, Token,
+};
 use crate::transport::admin::messages::{ListedPeer, LockList, Status};
 use crate::transport::client::answers::{decode_claims, decode_range};
 use crate::transport::client::messages::{read_answers, ClientRequest, ReadFailure, Reply, ANSWERS_BYTES_MAX};
@@ -34,6 +37,7 @@ impl Client {
     pub(super) fn handle_answers(&mut self, link: &mut Link) -> Result<(), String> {
         let Link { duplex, host } = link;
         let was_open = host.is_open;
+        self.now_ns = now_ns();
         while let Some((header, body)) = duplex.next_frame(ANSWERS_BYTES_MAX).map_err(|error| error.to_string())? {
             match header.kind {
                 FrameKind::ClientAnswer => {
@@ -64,7 +68,7 @@ impl Client {
                 if !is_requested || session == 0 || host.is_open {
                     return Err("it opened a session that this client has not requested".to_owned());
                 }
-                (self.session.id, host.session) = (session, session);
+                (self.session.id, host.session, host.is_heartbeat_pending) = (session, session, false);
                 (host.is_open, host.payload_bytes_max, host.floor) = (true, payload_bytes_max, 0);
                 self.on_session_opened(host, applied);
             }
@@ -87,7 +91,7 @@ impl Client {
             _ if !host.is_open => {}
             Reply::Outcome { number, index, outcome } => self.handle_outcome(number, index, outcome),
             Reply::WithoutResult { number, index } => {
-                if let Some(proposal) = self.proposals.take(number) {
+                if let Some(proposal) = self.proposals.take(number, self.now_ns) {
                     self.deliveries.advance(index);
                     self.fail(proposal.token, Failure::AppliedWithoutResult { index });
                 }
@@ -95,18 +99,24 @@ impl Client {
             Reply::Refused { number, is_unsent, reason } => {
                 self.fail_refused_proposal(number, is_unsent, Failure::Refused { reason: printable(reason) });
             }
-            Reply::Answered { call: HEARTBEAT, answer, .. } => self.handle_status(host, answer),
+            Reply::Answered { call: HEARTBEAT, answer, .. } => {
+                self.handle_heartbeat_answer(host);
+                self.handle_status(host, answer);
+            }
             Reply::Answered { call, index, answer } => {
-                if let Some(call) = self.calls.take(call) {
+                if let Some(call) = self.calls.take(call, self.now_ns) {
+                    if matches!(call.question, Question::Query { .. }) {
+                        host.health.stuck_at = None;
+                    }
                     self.deliveries.advance(index);
                     self.handle_call_answer(call, index, answer);
                 }
             }
-            Reply::Failed { call: HEARTBEAT, .. } => {}
+            Reply::Failed { call: HEARTBEAT, .. } => self.handle_heartbeat_answer(host),
             // This host cannot answer. The call stays pending, and is sent again to the next host.
             Reply::Failed { problem: ReadFailure::Elsewhere, .. } => host.health.cannot_serve = true,
             Reply::Failed { call, problem, reason } => {
-                if let Some(PendingCall { token, .. }) = self.calls.take(call) {
+                if let Some(PendingCall { token, .. }) = self.calls.take(call, self.now_ns) {
                     let reason = printable(reason);
                     self.fail(
                         token,
@@ -127,6 +137,7 @@ impl Client {
     fn on_session_opened(&mut self, host: &Host, applied: u64) {
         self.proposals.mark_all_unsent();
         self.calls.mark_all_unsent();
+        self.in_flight().for_each(|it| *it = InFlight::new(host.keepalive_interval));
         self.deliveries.advance(applied);
         {
             let mut status = self.application.port.status.lock();
@@ -151,7 +162,7 @@ impl Client {
         // Claims (requests for locks) end with their session, so repeating a command about a claim does no harm. Such
         // commands stay pending, and are proposed again in the next session.
         let is_claim = |command: &Command| CommandKind::Coordination.is_kind_of(command.as_bytes());
-        for proposal in self.proposals.take_where(|it| it.attempts > 0 && !is_claim(&it.command)) {
+        for (_, proposal) in self.proposals.take_where(|it| it.attempts > 0 && !is_claim(&it.command)) {
             let reason = format!(
                 "this client's session has expired, because no node has received anything from it for {ttl:?}, or an \
                  operator has released one of its locks"
@@ -167,7 +178,7 @@ impl Client {
     }
 
     fn handle_outcome(&mut self, number: u64, index: u64, outcome: &[u8]) {
-        let Some(proposal) = self.proposals.take(number) else { return };
+        let Some(proposal) = self.proposals.take(number, self.now_ns) else { return };
         self.deliveries.advance(index);
         let (token, command) = (proposal.token, proposal.command.as_bytes());
         if ![CommandKind::Coordination, CommandKind::Group].iter().any(|kind| kind.is_kind_of(command)) {
@@ -227,6 +238,16 @@ impl Client {
         self.hosts.set_leader(target, Instant::now());
     }
 
+    fn in_flight(&mut self) -> impl Iterator<Item = &mut InFlight> {
+        self.calls.in_flight().chain([&mut self.proposals.in_flight])
+    }
+
+    /// The host has read all that was sent before the heartbeat.
+    fn handle_heartbeat_answer(&mut self, host: &mut Host) {
+        host.is_heartbeat_pending = false;
+        self.in_flight().for_each(InFlight::record_heartbeat_answer);
+    }
+
     fn handle_status(&mut self, host: &mut Host, answer: &[u8]) {
         let Ok(status) = Status::decode(answer) else { return };
         host.lists_locks = Some(status.lists_locks);
@@ -240,25 +261,27 @@ impl Client {
         self.refresh_status(host.id, status);
     }
 
-    /// Looks for another host if this host's application hangs while calls wait for it. Heartbeats do not time out
-    /// then, because the host's driver still answers them. The host may even be the leader.
+    /// Looks for another host if this host's application hangs while calls wait for it: it applies no committed entry,
+    /// and answers no query. Heartbeats do not time out then, because the host's driver still answers them. The host
+    /// may even be the leader.
     fn check_application(&mut self, host: &mut Host, status: &Status) {
-        let (now, applied_index, timeout) =
-            (Instant::now(), status.application_applied, self.options.dialling.silence_timeout);
-        match host.health.stuck_at.filter(|_| applied_index < status.commit) {
-            Some((before, since)) if before == applied_index => {
-                let has_pending_calls = self.proposals.len() > 0 || self.calls.expects_answers();
-                if now.duration_since(since) >= timeout && has_pending_calls && !host.health.cannot_serve {
-                    let id = host.id;
-                    tracing::warn!(
-                        host = id,
-                        "the application of node {id} hangs at entry {applied_index}, looking for another node"
-                    );
-                    host.health.cannot_serve = true;
-                    self.hosts.avoid(id, now);
-                }
-            }
-            _ => host.health.stuck_at = (applied_index < status.commit).then_some((applied_index, now)),
+        let (now, applied_index) = (Instant::now(), status.application_applied);
+        let has_work = applied_index < status.commit || self.calls.awaits_query(status.leader != 0);
+        let stuck_at = host.health.stuck_at.filter(|(before, _)| *before == applied_index && has_work);
+        let Some((_, since)) = stuck_at else {
+            (host.health.stuck_at, host.health.is_hung) = (has_work.then_some((applied_index, now)), false);
+            return;
+        };
+        let is_waiting = self.proposals.len() > 0 || !self.calls.is_empty() || self.session.is_following;
+        let is_overdue = now.duration_since(since) >= self.hosts.hang_timeout(host.hang_timeout, now);
+        if is_overdue && is_waiting && !host.health.is_hung {
+            let id = host.id;
+            tracing::warn!(
+                host = id,
+                "the application of node {id} hangs at entry {applied_index}, looking for another node"
+            );
+            host.health.is_hung = true;
+            self.hosts.avoid(id, now);
         }
     }
 

@@ -1,9 +1,11 @@
 //! Pending calls that are not proposals. The host, the node that serves this client, forgets them when the connection
 //! ends, so they are sent again to each new host.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, VecDeque};
 
+use super::in_flight::{InFlight, QUERY_BYTES_MIN, REQUEST_BYTES_MIN};
 use crate::engine::command::CommandKind;
+use crate::engine::send_budget::RequestTimes;
 use crate::port::{ClaimId, Token, WatchUntil};
 use crate::transport::client::messages::{ClientRead, ClientRequest};
 
@@ -30,10 +32,35 @@ impl Question {
         }
     }
 
+    fn lane(&self) -> Lane {
+        match self {
+            Self::WatchClaim { .. } | Self::WatchHolders { .. } => Lane::Watch,
+            Self::Barrier | Self::Query { is_stale: false, .. } => Lane::NeedsLeader,
+            Self::Range { .. } | Self::Locks { .. } | Self::Query { is_stale: true, .. } => Lane::NeedsHost,
+        }
+    }
+
+    /// The bytes with which a request of this size counts as in flight. A watch waits at the host, not on the link.
+    fn counted_bytes(&self, request_bytes: usize) -> usize {
+        match self {
+            Self::WatchClaim { .. } | Self::WatchHolders { .. } => 0,
+            Self::Barrier => REQUEST_BYTES_MIN,
+            Self::Range { .. } | Self::Locks { .. } | Self::Query { .. } => request_bytes.max(QUERY_BYTES_MIN),
+        }
+    }
+
     /// Whether the call waits for an event that other processes cause.
     pub fn is_watch(&self) -> bool {
         matches!(self, Self::WatchClaim { .. } | Self::WatchHolders { .. })
     }
+}
+
+/// Calls of one kind do not wait for those of another: a stale query needs no leader, and a watch may last for ever.
+#[derive(Clone, Copy)]
+enum Lane {
+    Watch,
+    NeedsLeader,
+    NeedsHost,
 }
 
 /// A call without an answer.
@@ -41,8 +68,21 @@ impl Question {
 pub struct PendingCall {
     /// The application's token.
     pub token: Token,
-    pub deadline_ns: u64,
+    deadline_ns: u64,
     pub question: Question,
+    /// Whether it was sent on the current connection.
+    pub is_sent: bool,
+    /// The bytes with which it counts as in flight.
+    counted_bytes: usize,
+    times: RequestTimes,
+}
+
+/// The calls of one [`Lane`].
+#[derive(Debug, Default)]
+struct Queue {
+    /// The numbers of the calls that were not sent on this connection.
+    unsent: VecDeque<u64>,
+    in_flight: InFlight,
 }
 
 /// All pending calls, by number.
@@ -50,10 +90,9 @@ pub struct PendingCall {
 pub struct Calls {
     last_number: u64,
     pending: BTreeMap<u64, PendingCall>,
-    /// Number of the first call that was not sent on this connection.
-    first_unsent: u64,
-    /// Calls before `first_unsent` that were skipped, because they ask for a list of locks. Older hosts do not support
-    /// that, so these calls are sent only once the host reports that it does.
+    queues: [Queue; 3],
+    /// Calls that were skipped, because they ask for a list of locks. Older hosts do not support that, so these calls
+    /// are sent only once the host reports that it does.
     held_back: Vec<u64>,
     /// No deadline is earlier than this.
     next_deadline_ns: u64,
@@ -64,7 +103,7 @@ impl Default for Calls {
         Self {
             last_number: 0,
             pending: BTreeMap::new(),
-            first_unsent: 1,
+            queues: Default::default(),
             held_back: Vec::new(),
             next_deadline_ns: u64::MAX,
         }
@@ -72,59 +111,100 @@ impl Default for Calls {
 }
 
 impl Calls {
-    pub fn push(&mut self, call: PendingCall) {
+    pub fn push(&mut self, token: Token, question: Question, deadline_ns: u64, now_ns: u64) {
         self.last_number += 1;
-        self.next_deadline_ns = self.next_deadline_ns.min(call.deadline_ns);
+        self.next_deadline_ns = self.next_deadline_ns.min(deadline_ns);
+        self.queues[question.lane() as usize].unsent.push_back(self.last_number);
+        let times = RequestTimes { made_ns: now_ns, sent_ns: now_ns };
+        let call = PendingCall { token, deadline_ns, question, is_sent: false, counted_bytes: 0, times };
         self.pending.insert(self.last_number, call);
     }
 
-    pub fn take(&mut self, number: u64) -> Option<PendingCall> {
-        self.pending.remove(&number)
+    /// Removes and returns a call, because it is answered.
+    pub fn take(&mut self, number: u64, now_ns: u64) -> Option<PendingCall> {
+        let call = self.pending.remove(&number)?;
+        self.queues[call.question.lane() as usize].in_flight.record_answer(call.counted_bytes, call.times, now_ns);
+        Some(call)
     }
 
-    /// Passes all calls that were not sent on this connection yet to `put`. Calls that list the holders of locks are
-    /// held back until the host is known to support them (`lists_locks`). Removes and returns calls that are longer
-    /// than `bytes_max`, with their length.
+    /// Passes unsent calls to `put`, as far as their budgets allow, and until it returns false. Calls that list the
+    /// holders of locks are held back until the host is known to support them (`lists_locks`). Removes and returns
+    /// calls that are longer than `bytes_max`, with their length.
     pub fn send(
         &mut self,
         now_ns: u64,
         bytes_max: usize,
         lists_locks: bool,
-        mut put: impl FnMut(&ClientRequest<'_>),
+        mut put: impl FnMut(&ClientRequest<'_>) -> bool,
     ) -> Vec<(usize, PendingCall)> {
         let mut too_long = Vec::new();
-        let held_back = if lists_locks { std::mem::take(&mut self.held_back) } else { Vec::new() };
-        let held_back = held_back.iter().filter_map(|number| self.pending.get_key_value(number));
-        for (number, call) in held_back.chain(self.pending.range(self.first_unsent..)) {
-            if !lists_locks && matches!(call.question, Question::Locks { .. }) {
-                self.held_back.push(*number);
-                continue;
-            }
-            let timeout_ms = match call.deadline_ns {
-                u64::MAX => u64::MAX,
-                deadline_ns => deadline_ns.saturating_sub(now_ns).div_ceil(1_000_000),
-            };
-            let request = ClientRequest::Ask { call: *number, timeout_ms, ask: call.question.ask() };
-            match request.size() {
-                bytes if bytes > bytes_max => too_long.push((bytes, *number)),
-                _ => put(&request),
+        if lists_locks {
+            self.queues[Lane::NeedsHost as usize].unsent.extend(self.held_back.drain(..));
+        }
+        for Queue { unsent, in_flight } in &mut self.queues {
+            while let Some(number) = unsent.front().copied().filter(|_| in_flight.has_room(now_ns)) {
+                unsent.pop_front();
+                let Some(call) = self.pending.get_mut(&number) else { continue };
+                if !lists_locks && matches!(call.question, Question::Locks { .. }) {
+                    self.held_back.push(number);
+                    continue;
+                }
+                if in_flight.is_too_late(call.times.made_ns, call.deadline_ns, now_ns) {
+                    continue;
+                }
+                let timeout_ms = match call.deadline_ns {
+                    u64::MAX => u64::MAX,
+                    deadline_ns => deadline_ns.saturating_sub(now_ns).div_ceil(1_000_000),
+                };
+                let request = ClientRequest::Ask { call: number, timeout_ms, ask: call.question.ask() };
+                let bytes = request.size();
+                if bytes > bytes_max {
+                    too_long.extend(self.pending.remove(&number).map(|call| (bytes, call)));
+                    continue;
+                }
+                if !put(&request) {
+                    unsent.push_front(number);
+                    return too_long;
+                }
+                (call.is_sent, call.times.sent_ns) = (true, now_ns);
+                call.counted_bytes = call.question.counted_bytes(bytes);
+                in_flight.record_sent(call.counted_bytes);
             }
         }
-        self.first_unsent = self.last_number + 1;
-        too_long.into_iter().filter_map(|(bytes, number)| Some((bytes, self.pending.remove(&number)?))).collect()
+        too_long
     }
 
     /// Marks all calls as not sent, because there is a new connection.
     pub fn mark_all_unsent(&mut self) {
         self.held_back.clear();
-        self.first_unsent = 1;
+        self.queues = Default::default();
+        for (number, call) in &mut self.pending {
+            (call.is_sent, call.counted_bytes) = (false, 0);
+            self.queues[call.question.lane() as usize].unsent.push_back(*number);
+        }
+    }
+
+    pub fn in_flight(&mut self) -> impl Iterator<Item = &mut InFlight> {
+        self.queues.iter_mut().map(|queue| &mut queue.in_flight)
+    }
+
+    /// Whether a query was sent that the host's application should answer now.
+    pub fn awaits_query(&self, has_leader: bool) -> bool {
+        let is_due =
+            |question: &Question| matches!(question, Question::Query { is_stale, .. } if *is_stale || has_leader);
+        self.pending.values().any(|call| call.is_sent && is_due(&call.question))
     }
 
     /// Removes and returns the calls for which `predicate` is true, with their numbers.
     pub fn take_where(&mut self, predicate: impl Fn(&PendingCall) -> bool) -> Vec<(u64, PendingCall)> {
         let numbers: Vec<_> =
             self.pending.iter().filter(|(_, call)| predicate(call)).map(|(number, _)| *number).collect();
-        numbers.into_iter().filter_map(|number| Some((number, self.pending.remove(&number)?))).collect()
+        let taken: Vec<_> = numbers.into_iter().filter_map(|number| self.pending.remove_entry(&number)).collect();
+        for (_, call) in &taken {
+            self.queues[call.question.lane() as usize].in_flight.record_given_up(call.counted_bytes);
+        }
+        self.queues.iter_mut().for_each(|queue| queue.unsent.retain(|number| self.pending.contains_key(number)));
+        taken
     }
 
     /// Removes and returns the calls that have timed out, with their numbers.
@@ -140,6 +220,10 @@ impl Calls {
     /// When to call [`Self::take_timed_out`] again.
     pub fn next_deadline_ns(&self) -> u64 {
         self.next_deadline_ns
+    }
+
+    pub fn is_empty(&self) -> bool {
+        self.pending.is_empty()
     }
 
     /// Whether there are calls that a host should answer without waiting for other processes. A closing client waits
@@ -158,12 +242,15 @@ mod tests {
         let mut calls = Calls::default();
         let locks = Question::Locks { most: 5, name: String::new() };
         for (token, question) in [(1, locks), (2, Question::Barrier)] {
-            calls.push(PendingCall { token, deadline_ns: u64::MAX, question });
+            calls.push(token, question, u64::MAX, 0);
         }
         let mut sent = |lists_locks| {
             let mut numbers = Vec::new();
             let too_long = calls.send(0, usize::MAX, lists_locks, |request| match request {
-                ClientRequest::Ask { call, .. } => numbers.push(*call),
+                ClientRequest::Ask { call, .. } => {
+                    numbers.push(*call);
+                    true
+                }
                 other => panic!("{other:?}"),
             });
             assert!(too_long.is_empty());
@@ -175,7 +262,12 @@ mod tests {
         assert_eq!(sent(true), [0; 0]);
         calls.mark_all_unsent();
         let mut again = 0;
-        assert!(calls.send(0, usize::MAX, true, |_| again += 1).is_empty());
+        assert!(calls
+            .send(0, usize::MAX, true, |_| {
+                again += 1;
+                true
+            })
+            .is_empty());
         assert_eq!(again, 2);
     }
 }

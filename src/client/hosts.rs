@@ -19,6 +19,9 @@ const LEADER_BACKOFF_MAX: Duration = Duration::from_secs(60);
 /// How long the client avoids a node whose application has hung, even if that node is the leader.
 const AVOID_DURATION: Duration = Duration::from_secs(60);
 
+/// The time after which a host's application counts as hung doubles this many times.
+const HANG_DOUBLINGS_MAX: u32 = 4;
+
 /// After a connection that has lasted this long, the next host is dialled without a pause.
 const STABLE_CONNECTION_MIN: Duration = Duration::from_secs(1);
 
@@ -47,6 +50,8 @@ pub struct Hosts {
     leader_due: Instant,
     /// The node whose application hung, and until when it is avoided.
     avoided: Option<(NodeId, Instant)>,
+    /// How many applications have hung, each while the one before was avoided.
+    hangs: u32,
 }
 
 impl Hosts {
@@ -62,6 +67,7 @@ impl Hosts {
             leader_backoff: Backoff::new(LEADER_BACKOFF_MIN, LEADER_BACKOFF_MAX),
             leader_due: now,
             avoided: None,
+            hangs: 0,
         }
     }
 
@@ -136,7 +142,23 @@ impl Hosts {
 
     /// Records that the application of a node hangs. For a while, the client does not switch to it as the leader.
     pub fn avoid(&mut self, host: NodeId, now: Instant) {
+        self.hangs = (self.recent_hangs(now) + 1).min(HANG_DOUBLINGS_MAX);
         self.avoided = Some((host, now + AVOID_DURATION));
+    }
+
+    /// After how long an application counts as hung: `first`, doubled for each that has hung lately. A slow query would
+    /// otherwise go from node to node, block each, and never be answered.
+    pub fn hang_timeout(&self, first: Duration, now: Instant) -> Duration {
+        first * (1 << self.recent_hangs(now))
+    }
+
+    fn recent_hangs(&self, now: Instant) -> u32 {
+        self.avoided.filter(|(_, until)| now < *until).map_or(0, |_| self.hangs)
+    }
+
+    /// Whether all addresses have failed since the last host was lost.
+    pub fn have_all_failed(&self) -> bool {
+        self.failed_attempts >= self.addresses.len()
     }
 
     /// When to dial [`Self::leader`]; `None` if the client should keep its host.
@@ -206,6 +228,17 @@ mod tests {
         hosts.record_host_lost(now, now + STABLE_CONNECTION_MIN);
         assert_eq!(hosts.next_dial_at(), now + STABLE_CONNECTION_MIN);
         assert_eq!(hosts.next_address(tcp("0").as_ref()), None, "there is no other");
+    }
+
+    #[test]
+    fn each_application_that_hangs_gives_the_next_one_more_time() {
+        let (now, first) = (Instant::now(), Duration::from_secs(2));
+        let mut hosts = hosts(3, now);
+        for expected_s in [2, 4, 8, 16, 32, 32] {
+            assert_eq!(hosts.hang_timeout(first, now).as_secs(), expected_s);
+            hosts.avoid(1, now);
+        }
+        assert_eq!(hosts.hang_timeout(first, now + AVOID_DURATION), first);
     }
 
     #[test]

@@ -15,6 +15,9 @@ use crate::transport::client::dialer::{ConnectError, HostConnection};
 use crate::transport::client::duplex::{Duplex, FRAME_BYTES_SOFT_MAX};
 use crate::transport::client::messages::ClientRequest;
 
+/// A host's application counts as hung after this many keepalive intervals, which are two election timeouts.
+const HANG_KEEPALIVE_INTERVALS: u32 = 4;
+
 type DialFuture = Pin<Box<dyn Future<Output = Result<HostConnection, ConnectError>>>>;
 
 /// An event that ends a wait.
@@ -86,8 +89,16 @@ pub struct Host {
     pub floor: u64,
     /// When the oldest unanswered heartbeat was sent. Any data from the host counts as an answer.
     pub unanswered_since: Option<Instant>,
-    /// When to send the next heartbeat.
+    /// When to send the next regular heartbeat.
     pub next_heartbeat: Instant,
+    /// Whether a heartbeat was sent since the host last answered one.
+    pub is_heartbeat_pending: bool,
+    /// Since when requests are pending, without data from the host and without a heartbeat.
+    pub quiet_since: Option<Instant>,
+    /// After this time without progress, the host's application counts as hung.
+    pub hang_timeout: Duration,
+    /// See [`HostConnection::keepalive_interval`].
+    pub keepalive_interval: Duration,
     /// Whether the host can list the holders of locks; `None` until it has reported that.
     pub lists_locks: Option<bool>,
 }
@@ -101,8 +112,10 @@ pub struct HostHealth {
     pub leaderless_since: Option<Instant>,
     /// The host has reported no leader for so long that it may be cut off from the other nodes.
     pub lacks_leader: bool,
-    /// The applied index at which the host's application makes no progress, and since when.
+    /// The applied index at which the host's application has work but makes no progress, and since when.
     pub stuck_at: Option<(u64, Instant)>,
+    /// That has lasted so long that another host is needed.
+    pub is_hung: bool,
 }
 
 impl HostHealth {
@@ -117,7 +130,13 @@ impl HostHealth {
 impl Host {
     /// Whether to look for another host.
     pub fn needs_replacement(&self) -> bool {
-        self.health.cannot_serve || self.health.lacks_leader
+        self.health.cannot_serve || self.health.lacks_leader || self.health.is_hung
+    }
+
+    /// When to send the next heartbeat. Its answer shows whether the host's application hangs, so it is sent sooner
+    /// while requests get no answer.
+    pub fn heartbeat_at(&self) -> Instant {
+        self.quiet_since.map_or(self.next_heartbeat, |since| self.next_heartbeat.min(since + self.hang_timeout / 4))
     }
 
     /// When the connection is closed if nothing arrives; `None` if no answer is due.
@@ -129,8 +148,12 @@ impl Host {
 
 impl Link {
     /// A connection after its handshake.
-    pub fn new(reached: HostConnection, address: Address, now: Instant) -> Self {
-        let HostConnection { host: id, endpoint, duplex, .. } = reached;
+    pub fn new(reached: HostConnection, address: Address, silence_timeout: Duration, now: Instant) -> Self {
+        let HostConnection { host: id, endpoint, duplex, keepalive_interval, .. } = reached;
+        let hang_timeout = match keepalive_interval.is_zero() {
+            true => silence_timeout,
+            false => silence_timeout.min(HANG_KEEPALIVE_INTERVALS * keepalive_interval),
+        };
         let host = Host {
             id,
             address,
@@ -143,6 +166,10 @@ impl Link {
             floor: 0,
             unanswered_since: None,
             next_heartbeat: now,
+            is_heartbeat_pending: false,
+            quiet_since: None,
+            hang_timeout,
+            keepalive_interval,
             lists_locks: None,
         };
         Self { duplex, host }
@@ -156,10 +183,24 @@ impl Link {
         self.duplex.put(|buffer| request.put(buffer));
     }
 
+    /// Informs the host that all proposals below `floor` have an outcome, unless it knows that.
+    pub fn put_floor(&mut self, floor: u64) {
+        if floor > self.host.floor {
+            self.host.floor = floor;
+            self.put(&ClientRequest::AnsweredBelow(floor));
+        }
+    }
+
     /// Ready when bytes have arrived, or when all unsent bytes are written.
     pub fn poll(&mut self, is_reading: bool, context: &mut Context<'_>) -> Poll<Result<(), String>> {
-        let has_unsent = self.duplex.unsent_bytes() > 0;
-        match self.duplex.poll_write(context) {
+        let unsent_bytes = self.duplex.unsent_bytes();
+        let (has_unsent, written) = (unsent_bytes > 0, self.duplex.poll_write(context));
+        // The heartbeat waits behind a long request, which the host is reading. A new connection would only send that
+        // request again.
+        if self.duplex.unsent_bytes() < unsent_bytes && self.host.unanswered_since.is_some() {
+            self.host.unanswered_since = Some(Instant::now());
+        }
+        match written {
             Poll::Ready(Err(error)) => return Poll::Ready(Err(connection_error_reason(&error))),
             Poll::Ready(Ok(())) if has_unsent => return Poll::Ready(Ok(())),
             _ => {}
@@ -170,7 +211,7 @@ impl Link {
         self.duplex.poll_read(context).map(|read| match read {
             Ok(0) => Err("it closed the connection".to_owned()),
             Ok(_) => {
-                self.host.unanswered_since = None;
+                (self.host.unanswered_since, self.host.quiet_since) = (None, None);
                 Ok(())
             }
             Err(error) => Err(connection_error_reason(&error)),

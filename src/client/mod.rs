@@ -14,11 +14,13 @@
 //! | `link` | connections to hosts |
 //! | `hosts` | which node to dial next, and when |
 //! | `proposals`, `calls` | pending proposals, and other pending calls |
+//! | `in_flight` | how many of them may be sent |
 
 mod answers;
 mod calls;
 mod deliveries;
 mod hosts;
+mod in_flight;
 mod link;
 pub mod options;
 mod proposals;

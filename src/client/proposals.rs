@@ -2,7 +2,9 @@
 
 use std::collections::VecDeque;
 
+use super::in_flight::{InFlight, REQUEST_BYTES_MIN};
 use crate::engine::command::Command;
+use crate::engine::send_budget::RequestTimes;
 use crate::engine::WINDOW;
 use crate::port::Token;
 
@@ -16,6 +18,11 @@ pub struct PendingProposal {
     pub deadline_ns: u64,
     /// How often it was sent: once on each connection.
     pub attempts: u32,
+    /// Whether it was sent on the current connection.
+    pub is_sent: bool,
+    /// The bytes with which it counts in [`Proposals::in_flight`].
+    counted_bytes: usize,
+    times: RequestTimes,
 }
 
 /// All pending proposals, with consecutive numbers.
@@ -26,21 +33,38 @@ pub struct Proposals {
     /// The proposals from `first` on; `None` for those with an outcome.
     pending: VecDeque<Option<PendingProposal>>,
     count: usize,
-    /// Number of the first proposal that was not sent on this connection.
+    /// The proposals before this number were sent on this connection, or are too late to be sent.
     first_unsent: u64,
+    /// The numbers of the pending proposals that are sent before the others, and whatever is in flight.
+    urgent: Vec<u64>,
+    pub in_flight: InFlight,
     /// No deadline is earlier than this.
     next_deadline_ns: u64,
 }
 
 impl Default for Proposals {
     fn default() -> Self {
-        Self { first: 1, pending: VecDeque::new(), count: 0, first_unsent: 1, next_deadline_ns: u64::MAX }
+        Self {
+            first: 1,
+            pending: VecDeque::new(),
+            count: 0,
+            first_unsent: 1,
+            urgent: Vec::new(),
+            in_flight: InFlight::default(),
+            next_deadline_ns: u64::MAX,
+        }
     }
 }
 
 impl Proposals {
-    pub fn push(&mut self, proposal: PendingProposal) {
-        self.next_deadline_ns = self.next_deadline_ns.min(proposal.deadline_ns);
+    pub fn push(&mut self, token: Token, command: Command, deadline_ns: u64, now_ns: u64) {
+        self.next_deadline_ns = self.next_deadline_ns.min(deadline_ns);
+        if command.is_urgent() {
+            self.urgent.push(self.first + self.pending.len() as u64);
+        }
+        let times = RequestTimes { made_ns: now_ns, sent_ns: now_ns };
+        let proposal =
+            PendingProposal { token, command, deadline_ns, attempts: 0, is_sent: false, counted_bytes: 0, times };
         self.pending.push_back(Some(proposal));
         self.count += 1;
     }
@@ -55,10 +79,11 @@ impl Proposals {
     }
 
     /// Removes and returns a proposal, because it has an outcome.
-    pub fn take(&mut self, number: u64) -> Option<PendingProposal> {
+    pub fn take(&mut self, number: u64, now_ns: u64) -> Option<PendingProposal> {
         let at = usize::try_from(number.checked_sub(self.first)?).ok()?;
         let taken = self.pending.get_mut(at)?.take()?;
         self.count -= 1;
+        self.in_flight.record_answer(taken.counted_bytes, taken.times, now_ns);
         self.trim();
         Some(taken)
     }
@@ -70,48 +95,72 @@ impl Proposals {
             self.first += 1;
         }
         self.first_unsent = self.first_unsent.max(self.first);
+        let (first, pending) = (self.first, &self.pending);
+        let slot = |number: u64| pending.get(usize::try_from(number.checked_sub(first)?).ok()?);
+        self.urgent.retain(|number| matches!(slot(*number), Some(Some(_))));
     }
 
-    /// The next proposal to send on this connection, with its number. Marks it as sent.
-    pub fn send_next(&mut self) -> Option<(u64, &PendingProposal)> {
-        while self.has_unsent() {
+    /// The proposal with this number, if it is pending and was not sent on this connection. Only the first [`WINDOW`]
+    /// numbers from the oldest pending proposal count: replicas remember no more, so later proposals must wait.
+    fn unsent(&self, number: u64) -> Option<&PendingProposal> {
+        let at = number.checked_sub(self.first).filter(|at| *at < WINDOW)?;
+        self.pending.get(at as usize)?.as_ref().filter(|proposal| !proposal.is_sent)
+    }
+
+    /// The next proposal to send on this connection, with its number. Marks it as sent. Unless `is_link_free`, only
+    /// urgent proposals are returned.
+    pub fn send_next(&mut self, is_link_free: bool, now_ns: u64) -> Option<(u64, &PendingProposal)> {
+        let urgent = self.urgent.iter().copied().find(|number| self.unsent(*number).is_some());
+        let number = match urgent {
+            Some(number) => number,
+            None if is_link_free && self.in_flight.has_room(now_ns) => self.next_in_order(now_ns)?,
+            None => return None,
+        };
+        let proposal = self.pending.get_mut((number - self.first) as usize)?.as_mut()?;
+        (proposal.is_sent, proposal.times.sent_ns) = (true, now_ns);
+        proposal.attempts += 1;
+        if urgent.is_none() {
+            proposal.counted_bytes = proposal.command.as_bytes().len().max(REQUEST_BYTES_MIN);
+            self.in_flight.record_sent(proposal.counted_bytes);
+        }
+        Some((number, proposal))
+    }
+
+    /// The number of the oldest unsent proposal that can still be committed in time.
+    fn next_in_order(&mut self, now_ns: u64) -> Option<u64> {
+        while self.first_unsent < self.first + (self.pending.len() as u64).min(WINDOW) {
             let number = self.first_unsent;
-            let at = usize::try_from(number - self.first).ok()?;
-            if self.pending.get(at)?.is_none() {
-                self.first_unsent += 1;
-                continue;
-            }
             self.first_unsent += 1;
-            let proposal = self.pending.get_mut(at)?.as_mut()?;
-            proposal.attempts += 1;
-            return Some((number, proposal));
+            let is_in_time = |it: &PendingProposal| {
+                it.attempts > 0 || !self.in_flight.is_too_late(it.times.made_ns, it.deadline_ns, now_ns)
+            };
+            if self.unsent(number).is_some_and(is_in_time) {
+                return Some(number);
+            }
         }
         None
-    }
-
-    /// Whether [`Self::send_next`] may have a proposal to send. It can still return `None`, if the unsent proposals all
-    /// have an outcome already. Only the first [`WINDOW`] numbers from the oldest pending proposal count: replicas
-    /// remember no more, so later proposals must wait.
-    pub fn has_unsent(&self) -> bool {
-        self.first_unsent < self.first + (self.pending.len() as u64).min(WINDOW)
     }
 
     /// Marks all proposals as not sent, because there is a new connection.
     pub fn mark_all_unsent(&mut self) {
         self.first_unsent = self.first;
+        self.in_flight = InFlight::default();
+        self.pending.iter_mut().flatten().for_each(|proposal| (proposal.is_sent, proposal.counted_bytes) = (false, 0));
     }
 
-    /// Removes and returns the proposals for which `predicate` is true.
-    pub fn take_where(&mut self, predicate: impl Fn(&PendingProposal) -> bool) -> Vec<PendingProposal> {
-        let matching = self.pending.iter_mut().filter(|slot| slot.as_ref().is_some_and(&predicate));
-        let taken: Vec<_> = matching.filter_map(Option::take).collect();
+    /// Removes and returns the proposals for which `predicate` is true, with their numbers.
+    pub fn take_where(&mut self, predicate: impl Fn(&PendingProposal) -> bool) -> Vec<(u64, PendingProposal)> {
+        let slots = (self.first..).zip(&mut self.pending);
+        let taken: Vec<_> =
+            slots.filter_map(|(number, slot)| Some((number, slot.take_if(|it| predicate(it))?))).collect();
+        taken.iter().for_each(|(_, proposal)| self.in_flight.record_given_up(proposal.counted_bytes));
         self.count -= taken.len();
         self.trim();
         taken
     }
 
-    /// Removes and returns the proposals that have timed out.
-    pub fn take_timed_out(&mut self, now_ns: u64) -> Vec<PendingProposal> {
+    /// Removes and returns the proposals that have timed out, with their numbers.
+    pub fn take_timed_out(&mut self, now_ns: u64) -> Vec<(u64, PendingProposal)> {
         if now_ns < self.next_deadline_ns {
             return Vec::new();
         }
@@ -131,36 +180,34 @@ impl Proposals {
 mod tests {
     use super::*;
 
-    fn pending_proposal(token: Token, deadline_ns: u64) -> PendingProposal {
-        PendingProposal { token, command: Command::new(b""), deadline_ns, attempts: 0 }
+    fn push(proposals: &mut Proposals, token: Token, deadline_ns: u64) {
+        proposals.push(token, Command::new(b""), deadline_ns, 0);
     }
 
     fn sent(proposals: &mut Proposals) -> Vec<u64> {
-        std::iter::from_fn(|| proposals.send_next().map(|(number, _)| number)).collect()
+        std::iter::from_fn(|| proposals.send_next(true, 0).map(|(number, _)| number)).collect()
     }
 
     #[test]
     fn each_proposal_is_sent_once_per_connection_and_in_order() {
         let mut proposals = Proposals::default();
-        (10..14).for_each(|token| proposals.push(pending_proposal(token, 9)));
+        (10..14).for_each(|token| push(&mut proposals, token, 9));
         assert_eq!(sent(&mut proposals), [1, 2, 3, 4]);
-        assert_eq!(proposals.take(2).map(|it| it.token), Some(11));
-        assert!(proposals.take(2).is_none() && proposals.take(9).is_none() && proposals.take(0).is_none());
+        assert_eq!(proposals.take(2, 0).map(|it| it.token), Some(11));
+        assert!(proposals.take(2, 0).is_none() && proposals.take(9, 0).is_none() && proposals.take(0, 0).is_none());
         assert_eq!((proposals.floor(), proposals.len()), (1, 3), "proposal 1 is still pending");
-        proposals.push(pending_proposal(14, 9));
-        assert!(proposals.has_unsent());
+        push(&mut proposals, 14, 9);
         assert_eq!(sent(&mut proposals), [5]);
         proposals.mark_all_unsent();
         assert_eq!(sent(&mut proposals), [1, 3, 4, 5]);
-        assert!(!proposals.has_unsent());
-        assert_eq!(proposals.take(1).map(|it| it.attempts), Some(2));
+        assert_eq!(proposals.take(1, 0).map(|it| it.attempts), Some(2));
         assert_eq!(proposals.floor(), 3);
     }
 
     #[test]
     fn timed_out_proposals_are_returned_once_and_advance_the_floor() {
         let mut proposals = Proposals::default();
-        [5, 7, 5, u64::MAX].into_iter().for_each(|deadline| proposals.push(pending_proposal(deadline, deadline)));
+        [5, 7, 5, u64::MAX].into_iter().for_each(|deadline| push(&mut proposals, deadline, deadline));
         assert_eq!(proposals.next_deadline_ns(), 5);
         assert!(proposals.take_timed_out(4).is_empty());
         assert_eq!(proposals.take_timed_out(5).len(), 2);

@@ -12,6 +12,7 @@ use super::answers::locks_unsupported;
 use super::calls::{Calls, PendingCall, Question};
 use super::deliveries::Deliveries;
 use super::hosts::Hosts;
+use super::in_flight::InFlight;
 use super::link::{connection_error_reason, Link, LinkEvent, Links};
 use super::options::{Address, ClientOptions};
 use super::proposals::{PendingProposal, Proposals};
@@ -30,7 +31,7 @@ pub const HEARTBEAT: u64 = 0;
 /// Heartbeats per `silence_timeout`.
 const HEARTBEATS_PER_TIMEOUT: u32 = 3;
 
-/// No further proposals are encoded while at least this many bytes are unsent.
+/// Only urgent proposals are encoded while at least this many bytes are unsent.
 const UNSENT_BYTES_MAX: usize = 1 << 20;
 
 /// How long a closing client tries to close its session on the host.
@@ -50,8 +51,12 @@ pub struct Client {
     pub(super) failures: DialFailures,
     /// If the client is closing: the deadline of pending calls.
     close_deadline_ns: Option<u64>,
+    /// See [`Request::PrepareToClose`].
+    is_close_announced: bool,
     pub(super) fatal: Option<Fatal>,
-    /// Whether there are more proposals than one round sends.
+    /// When the current requests of the application, or answers of the host, have arrived.
+    pub(super) now_ns: u64,
+    /// Whether there may be more requests than one round sends.
     has_more: bool,
 }
 
@@ -101,7 +106,9 @@ impl Client {
             leadership: Leadership::default(),
             failures: DialFailures::default(),
             close_deadline_ns: None,
+            is_close_announced: false,
             fatal: None,
+            now_ns: 0,
             has_more: false,
         }
     }
@@ -115,6 +122,7 @@ impl Client {
         loop {
             self.take_inbox();
             self.fail_timed_out_calls();
+            self.fail_hopeless_calls();
             self.check_hosts(Instant::now());
             self.send();
             self.deliver();
@@ -151,9 +159,9 @@ impl Client {
     fn take_inbox(&mut self) {
         let mut inbox = std::mem::take(&mut self.application.inbox);
         self.application.port.inbox.take(&mut inbox);
+        self.now_ns = now_ns();
         for Proposal { token, command, deadline_ns } in inbox.proposals.drain(..) {
-            let deadline_ns = deadline_ns.unwrap_or(u64::MAX);
-            self.proposals.push(PendingProposal { token, command, deadline_ns, attempts: 0 });
+            self.proposals.push(token, command, deadline_ns.unwrap_or(u64::MAX), self.now_ns);
         }
         for request in inbox.requests.drain(..) {
             self.take_request(request);
@@ -200,6 +208,10 @@ impl Client {
                 self.session.outlives_client = true;
                 return;
             }
+            Request::PrepareToClose => {
+                self.is_close_announced = true;
+                return;
+            }
             Request::Client(client) => return client.start(),
             Request::Close { drain } => {
                 let until = now_ns().saturating_add(u64::try_from(drain.as_nanos()).unwrap_or(u64::MAX));
@@ -209,25 +221,46 @@ impl Client {
             #[cfg(test)]
             Request::Unguarded(_) => return,
         };
-        self.calls.push(PendingCall { token, deadline_ns: deadline_ns.unwrap_or(u64::MAX), question });
+        self.calls.push(token, question, deadline_ns.unwrap_or(u64::MAX), self.now_ns);
     }
 
     /// Fails calls that have timed out.
     fn fail_timed_out_calls(&mut self) {
-        let now_ns = now_ns();
-        for PendingProposal { token, attempts, .. } in self.proposals.take_timed_out(now_ns) {
+        let now_ns = self.now_ns;
+        for (number, PendingProposal { token, attempts, is_sent, .. }) in self.proposals.take_timed_out(now_ns) {
+            if let Some(link) = self.links.host.as_mut().filter(|link| link.host.is_open && is_sent) {
+                link.put(&ClientRequest::GiveUp { number });
+            }
             let failure = match attempts {
                 0 => Failure::TimedOutUnsent { reason: self.obstacle() },
                 _ => Failure::TimedOut,
             };
             self.fail(token, failure);
         }
-        for (number, PendingCall { token, .. }) in self.calls.take_timed_out(now_ns) {
-            if let Some(link) = self.links.host.as_mut().filter(|link| link.host.is_open) {
+        for (number, PendingCall { token, is_sent, .. }) in self.calls.take_timed_out(now_ns) {
+            if let Some(link) = self.links.host.as_mut().filter(|link| link.host.is_open && is_sent) {
                 link.put(&ClientRequest::Cancel { call: number });
             }
             let reason = self.obstacle();
             self.fail(token, Failure::TimedOutUnsent { reason });
+        }
+    }
+
+    /// Fails all calls to a group if its user is about to close, and none of the group's nodes can be reached. When a
+    /// whole cluster closes, they have closed before.
+    fn fail_hopeless_calls(&mut self) {
+        let is_unreachable = self.links.host.is_none() && self.hosts.have_all_failed();
+        if self.is_close_announced && self.options.group.is_some() && is_unreachable {
+            self.fail_all_as_closed();
+        }
+    }
+
+    fn fail_all_as_closed(&mut self) {
+        for (_, PendingProposal { token, attempts, .. }) in self.proposals.take_where(|_| true) {
+            self.fail(token, if attempts == 0 { Failure::ClosedUnsent } else { Failure::Closed });
+        }
+        for (_, PendingCall { token, .. }) in self.calls.take_where(|_| true) {
+            self.fail(token, Failure::ClosedUnsent);
         }
     }
 
@@ -264,17 +297,29 @@ impl Client {
             }
             _ => {}
         }
-        if let Some(link) = self.links.host.as_mut().filter(|link| link.host.is_open && now >= link.host.next_heartbeat)
-        {
-            link.host.next_heartbeat = now + timeout / HEARTBEATS_PER_TIMEOUT;
-            if is_reading {
-                link.host.unanswered_since.get_or_insert(now);
-            }
-            link.put(&ClientRequest::Ask { call: HEARTBEAT, timeout_ms: u64::MAX, ask: ClientRead::Status });
-        }
+        self.send_heartbeat_if_due(now, is_reading);
         if self.next_dial_at().is_some_and(|due| now >= due) {
             self.dial(now);
         }
+    }
+
+    fn send_heartbeat_if_due(&mut self, now: Instant, is_reading: bool) {
+        let Some(link) = self.links.host.as_mut().filter(|link| link.host.is_open) else { return };
+        let host = &mut link.host;
+        let frees_budget = !host.is_heartbeat_pending
+            && self.calls.in_flight().chain([&mut self.proposals.in_flight]).any(|it| it.needs_heartbeat());
+        if now < host.heartbeat_at() && !frees_budget {
+            return;
+        }
+        if !std::mem::replace(&mut host.is_heartbeat_pending, true) {
+            self.calls.in_flight().chain([&mut self.proposals.in_flight]).for_each(InFlight::record_heartbeat_sent);
+        }
+        host.next_heartbeat = now + self.options.dialling.silence_timeout / HEARTBEATS_PER_TIMEOUT;
+        host.quiet_since = None;
+        if is_reading {
+            host.unanswered_since.get_or_insert(now);
+        }
+        link.put(&ClientRequest::Ask { call: HEARTBEAT, timeout_ms: u64::MAX, ask: ClientRead::Status });
     }
 
     /// When to dial the next host, if one is needed.
@@ -319,14 +364,18 @@ impl Client {
 
     fn handle_dialled(&mut self, address: Address, dialled: Result<HostConnection, ConnectError>) {
         let now = Instant::now();
+        let hung_host = self.links.host.as_ref().filter(|link| link.host.health.is_hung).map(|link| link.host.id);
         match dialled {
+            Ok(reached) if Some(reached.host) == hung_host => {
+                self.handle_dial_failure(&address, "it is the node whose application hangs", now);
+            }
             Ok(reached) if self.options.group.is_some() && !reached.serves_groups => {
                 let reason = format!("clients of node {} cannot use groups: upgrade it", reached.host);
                 self.handle_dial_failure(&address, &reason, now);
             }
             Ok(reached) => {
                 self.hosts.add_addresses([address.clone()]);
-                let mut link = Link::new(reached, address, now);
+                let mut link = Link::new(reached, address, self.options.dialling.silence_timeout, now);
                 self.request_session(&mut link);
                 self.failures.consecutive_refusals = 0;
                 match &self.links.host {
@@ -426,33 +475,37 @@ impl Client {
     fn send(&mut self) {
         self.has_more = false;
         let Some(link) = self.links.host.as_mut() else { return };
+        let is_free = |link: &Link| link.duplex.unsent_bytes() < UNSENT_BYTES_MAX;
         let (mut refused, mut too_long) = (Vec::new(), Vec::new());
         let request_bytes_max = request_bytes_max(link.host.payload_bytes_max);
         if link.host.is_open {
-            let floor = self.proposals.floor();
-            // All proposals with a number below `floor` have an outcome. To save a frame, the floor is sent only
-            // together with other requests.
-            if floor > link.host.floor && (self.proposals.has_unsent() || link.duplex.unsent_bytes() > 0) {
-                link.host.floor = floor;
-                link.put(&ClientRequest::AnsweredBelow(floor));
+            let (floor, now_ns) = (self.proposals.floor(), self.now_ns);
+            // To save a frame, the floor is sent only together with other requests.
+            if link.duplex.unsent_bytes() > 0 {
+                link.put_floor(floor);
             }
-            while link.duplex.unsent_bytes() < UNSENT_BYTES_MAX {
-                let Some((number, proposal)) = self.proposals.send_next() else { break };
+            while let Some((number, proposal)) = self.proposals.send_next(is_free(link), now_ns) {
                 let (payload, kind) = (proposal.command.body(), CommandKind::of(proposal.command.as_bytes()));
                 let kind = kind.unwrap_or(CommandKind::Application);
                 let bytes = proposal.command.payload().len();
                 if bytes as u64 > link.host.payload_bytes_max {
                     refused.push((number, bytes));
                 } else {
+                    link.put_floor(floor);
                     link.put(&ClientRequest::Propose { number, kind, payload });
                 }
             }
             let lists_locks = link.host.lists_locks == Some(true);
-            too_long = self.calls.send(now_ns(), request_bytes_max, lists_locks, |request| link.put(request));
+            too_long = self.calls.send(now_ns, request_bytes_max, lists_locks, |request| {
+                is_free(link).then(|| link.put(request)).is_some()
+            });
+            let is_awaited = self.proposals.len() > 0 || self.calls.in_flight().any(|it| it.is_awaited());
+            link.host.quiet_since = is_awaited.then(|| link.host.quiet_since.unwrap_or_else(Instant::now));
         }
         let (id, limit) = (link.host.id, link.host.payload_bytes_max);
-        let flushed = link.duplex.flush();
-        self.has_more = link.host.is_open && matches!(flushed, Ok(true)) && self.proposals.has_unsent();
+        let (is_cut_short, flushed) = (!is_free(link), link.duplex.flush());
+        // A refused proposal has used the budget until now.
+        self.has_more = is_cut_short && matches!(flushed, Ok(true)) || !refused.is_empty();
         if let Some(link) = self.links.next_host.as_mut() {
             // An error is handled when the connection is polled.
             let _ = link.duplex.flush();
@@ -476,7 +529,7 @@ impl Client {
 
     /// Fails a proposal that the host has refused.
     pub(super) fn fail_refused_proposal(&mut self, number: u64, is_unsent: bool, refused: Failure) {
-        let Some(PendingProposal { token, attempts, .. }) = self.proposals.take(number) else { return };
+        let Some(PendingProposal { token, attempts, .. }) = self.proposals.take(number, self.now_ns) else { return };
         let failure = match (is_unsent && attempts <= 1, refused) {
             // The outcome is unknown: this host or an earlier one may have proposed the command already.
             (false, Failure::Refused { reason } | Failure::TooLong { reason }) => Failure::Unknown { reason },
@@ -520,7 +573,7 @@ impl Client {
         const WAIT_MAX: Duration = Duration::from_secs(3600);
         let mut until = now + Duration::from_nanos(deadline_ns.saturating_sub(now_ns)).min(WAIT_MAX);
         for link in self.links.host.iter().chain(&self.links.next_host) {
-            let heartbeat = Some(link.host.next_heartbeat).filter(|_| link.host.is_open);
+            let heartbeat = Some(link.host.heartbeat_at()).filter(|_| link.host.is_open);
             until = heartbeat.into_iter().chain(link.host.silence_deadline(timeout)).fold(until, Instant::min);
         }
         self.next_dial_at().map_or(until, |due| until.min(due))
@@ -538,12 +591,7 @@ impl Client {
             // The application fails its pending calls with this reason.
             return self.fatal;
         }
-        for PendingProposal { token, attempts, .. } in self.proposals.take_where(|_| true) {
-            self.fail(token, if attempts == 0 { Failure::ClosedUnsent } else { Failure::Closed });
-        }
-        for (_, PendingCall { token, .. }) in self.calls.take_where(|_| true) {
-            self.fail(token, Failure::ClosedUnsent);
-        }
+        self.fail_all_as_closed();
         self.deliver();
         if let Some(mut link) = self.links.host.take().filter(|link| link.host.is_open) {
             if !self.session.outlives_client {

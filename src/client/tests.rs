@@ -1,6 +1,7 @@
 //! Tests of clients. Their hosts, the nodes that they connect to, are fakes in the same process. No test sleeps: each
 //! waits for an event, with a deadline.
 
+mod back_pressure;
 mod host;
 mod hostile;
 
@@ -315,6 +316,29 @@ fn a_client_leaves_a_leader_whose_application_hangs() {
         with_deadline("the end of the session", one.until(|host| host.clients() == 0)).await;
         assert_eq!(two.clients(), 1);
     });
+}
+
+#[test]
+fn a_client_leaves_a_hung_application_in_a_quiet_cluster() {
+    let query =
+        Request::Query { token: 1, kind: CommandKind::Object, is_stale: true, payload: vec![], deadline_ns: None };
+    for (fault, request) in [(HostFault::HangsWhileIdle, query), (HostFault::Hangs, Request::Follow)] {
+        run(async {
+            let cluster = Rc::new(Cluster::default());
+            let quick =
+                || NetworkOptions { keepalive_interval: Duration::from_millis(25), ..NetworkOptions::default() };
+            let [one, two] = [1, 2].map(|id| Host::start(id, &cluster, quick()));
+            one.fault.set(fault);
+            let mut options = options(vec![address_of_host(&one), address_of_host(&two)]);
+            if fault == HostFault::Hangs {
+                // A client that only follows the log sends no more than its regular heartbeats.
+                options.dialling.silence_timeout = Duration::from_secs(1);
+            }
+            let app = App::started(options).await;
+            app.request(request);
+            with_deadline("the second host", two.until(|host| !host.requests.borrow().is_empty())).await;
+        });
+    }
 }
 
 #[test]

@@ -1,7 +1,7 @@
 //! What a node does for the clients of a group, which are processes without a replica: it proposes commands on their
 //! behalf, and sends them the results.
 
-use std::collections::{BTreeMap, HashMap, VecDeque};
+use std::collections::{BTreeMap, BTreeSet, HashMap, VecDeque};
 use std::time::Duration;
 
 use prost::Message;
@@ -51,6 +51,10 @@ pub(super) struct HostedClients {
     waiting: Vec<(u64, WaitingCall)>,
     /// When the sessions were last renewed.
     renewed_at: Option<Duration>,
+    /// The commands that clients have given up since the last tick: the connection and the command's number.
+    given_up: BTreeSet<(u64, u64)>,
+    /// The commands of clients that have disconnected since the last tick.
+    orphaned: BTreeSet<Token>,
 }
 
 /// What [`HostedClients`] uses of its node.
@@ -255,6 +259,7 @@ impl HostedClients {
                     }
                     _ => false,
                 }),
+                ClientRequest::GiveUp { number } => drop(self.given_up.insert((connection, number))),
                 ClientRequest::Follow => {
                     if let Some(client) = self.connected.get_mut(&connection) {
                         client.reported_applied = Some(0);
@@ -269,9 +274,12 @@ impl HostedClients {
         }
     }
 
-    /// A client has disconnected. Its commands and its session continue, since it may connect again. Returns the
-    /// session, if this client may close it.
+    /// A client has disconnected. Its session continues, since it may connect again; it then sends its pending commands
+    /// again. Returns the session, if this client may close it.
     pub(super) fn handle_disconnect(&mut self, context: &mut ClientContext<'_>, connection: u64) -> Option<NodeId> {
+        let is_own_command =
+            |call: &ClientCall| matches!(call, ClientCall::Propose { .. }) && call.connection() == connection;
+        self.orphaned.extend(self.calls.iter().filter(|(_, call)| is_own_command(call)).map(|(token, _)| *token));
         self.forget_calls(context, |call| call.connection() == connection);
         self.connected.remove(&connection)?.own_session()
     }
@@ -364,9 +372,13 @@ impl HostedClients {
         context.replica.engine.handle_proposal(token, Command::of(CommandKind::Client, &action.encode()), deadline_ns);
     }
 
-    /// Whether [`Self::tick`] has anything to propose.
+    /// Whether [`Self::tick`] has anything to do.
     pub(super) fn is_due(&self, now: Duration) -> bool {
-        self.connected.values().any(|client| client.must_reopen) || self.is_renewal_due(now)
+        self.has_abandoned() || self.connected.values().any(|client| client.must_reopen) || self.is_renewal_due(now)
+    }
+
+    fn has_abandoned(&self) -> bool {
+        !self.given_up.is_empty() || !self.orphaned.is_empty()
     }
 
     fn is_renewal_due(&self, now: Duration) -> bool {
@@ -383,9 +395,13 @@ impl HostedClients {
         });
         let to_reopen = to_reopen.collect::<Vec<_>>();
         to_reopen.into_iter().for_each(|(connection, ttl)| self.open_new_session(context, connection, ttl));
-        if self.is_renewal_due(context.now.uptime) {
-            self.renewed_at = Some(context.now.uptime);
+        let is_renewal_due = self.is_renewal_due(context.now.uptime);
+        // Older clients send no `GiveUp`: only their floor shows what they have given up.
+        if is_renewal_due || self.has_abandoned() {
             self.end_abandoned(context);
+        }
+        if is_renewal_due {
+            self.renewed_at = Some(context.now.uptime);
             let sessions = self.connected.values().map(|client| client.session);
             let clients = sessions.filter(|session| *session != 0).collect::<Vec<_>>();
             if !clients.is_empty() {
@@ -398,19 +414,21 @@ impl HostedClients {
     /// commit, and would fill the memory.
     fn end_abandoned(&mut self, context: &mut ClientContext<'_>) {
         let mut ended = BTreeMap::new();
+        let (given_up, orphaned) = (std::mem::take(&mut self.given_up), std::mem::take(&mut self.orphaned));
         self.calls.retain(|token, call| {
             let ClientCall::Propose { connection, number, arrived_ns, .. } = call else { return true };
-            let is_awaited = self.connected.get(connection).is_none_or(|client| client.floor <= *number);
+            let is_awaited = self.connected.get(connection).is_none_or(|client| client.floor <= *number)
+                && !given_up.contains(&(*connection, *number));
             if !is_awaited {
                 context.counts.unknown += u64::from(arrived_ns.is_some());
                 ended.insert(*token, (*connection, *number));
             }
             is_awaited
         });
-        if ended.is_empty() {
+        if ended.is_empty() && orphaned.is_empty() {
             return;
         }
-        context.replica.engine.handle_abandoned(|token| ended.contains_key(&token));
+        context.replica.engine.handle_abandoned(|token| ended.contains_key(&token) || orphaned.contains(&token));
         for (connection, number) in ended.into_values() {
             // The transport stops reading from a client with too many unanswered commands, so each one needs an answer.
             context

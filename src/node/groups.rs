@@ -31,6 +31,7 @@ use self::load::Load;
 pub use self::store::{GroupStore, StoredGroup};
 use super::clients::{is_client_token, HostedClients};
 use super::group_clients::GROUP_REMOVED_REASON;
+use super::internal_calls::InternalCalls;
 use super::members::OWN;
 use super::{Node, Output, Replica, Routes};
 use crate::engine::group_table::Presence;
@@ -61,8 +62,7 @@ struct GroupReplica {
     application: Application,
     /// Its entry in [`GroupReplicas::alarms`].
     wake_at_ns: u64,
-    /// The number of pending internal calls, which the node makes without a request of an application, client or tool.
-    internal_calls: usize,
+    internal_calls: InternalCalls,
     /// The earliest time of the next automatic leadership transfer.
     next_transfer_at: Duration,
     /// Its clients; `None` if there never was one.
@@ -263,7 +263,9 @@ impl GroupReplicas {
 
     /// Whether calls of applications are pending, or a leader transfers its leadership.
     pub(super) fn has_pending_calls(&self) -> bool {
-        self.replicas.values().any(|local| local.replica.engine.has_pending_calls_beyond(local.internal_calls))
+        self.replicas
+            .values()
+            .any(|local| local.replica.engine.has_pending_calls_beyond(local.internal_calls.pending()))
     }
 
     /// Divides the memory for entries among the groups again, if [`memory_shares`] has changed.
@@ -298,7 +300,7 @@ impl GroupReplica {
 
     fn run_effect(&mut self, effect: Effect, outputs: &mut VecDeque<Output>) {
         match effect.caller() {
-            Some(OWN) => self.internal_calls = self.internal_calls.saturating_sub(1),
+            Some(OWN) => self.internal_calls.finish(&effect),
             Some(token) if is_tool_token(token) => {
                 outputs.extend(effect.into_end().map(|(token, end)| Output::AnswerTool(token, end)));
             }
@@ -376,6 +378,8 @@ impl Node {
         };
         let Some(local) = self.groups.replicas.get_mut(&group) else { return Ok(()) };
         local.sync_applied_index();
+        self.closing.fail_hopeless_calls(&mut local.replica.engine);
+        local.replica.engine.share_send_budget(self.groups.awake.len());
         local.replica.engine.set_no_leader_reason(obstacle);
         let (mut client_effects, mut new_leadership) = (Vec::new(), None);
         for effect in local.replica.engine.poll(now)? {

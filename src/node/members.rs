@@ -4,11 +4,12 @@
 use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
 
+use super::internal_calls::InternalCalls;
 use super::{Node, Output, Packet, Routes};
 use crate::engine::command::{Command, CommandKind};
 use crate::engine::coordination::CoordinationAction;
 use crate::engine::membership::{Change, Membership};
-use crate::engine::{CallEnd, NodeId, Token};
+use crate::engine::{CallEnd, Effect, NodeId, Token};
 pub(super) use crate::ids::OWN_TOKEN as OWN;
 use crate::mutants::{self, Mutant};
 use crate::node::auto_changes::AutoChanges;
@@ -23,8 +24,8 @@ const REMOVED_GRACE: Duration = Duration::from_secs(2);
 /// Pending changes of the members.
 #[derive(Default)]
 pub(super) struct PendingChanges {
-    /// The number of changes that this node has requested by itself. Closing does not wait for them.
-    pub internal_calls: usize,
+    /// The changes that this node has requested by itself. Closing does not wait for them.
+    pub internal_calls: InternalCalls,
     /// Calls of the application that only remove this node.
     pub self_removals: BTreeSet<Token>,
     /// Removed members that are still connected, and when to close their connections.
@@ -33,9 +34,9 @@ pub(super) struct PendingChanges {
 
 impl PendingChanges {
     /// A change that the node has requested by itself has ended.
-    pub(super) fn finish_internal_call(&mut self) {
+    pub(super) fn finish_internal_call(&mut self, effect: &Effect) {
         if !mutants::on(Mutant::ChangeOnlyOnce) {
-            self.internal_calls = self.internal_calls.saturating_sub(1);
+            self.internal_calls.finish(effect);
         }
     }
 
@@ -189,7 +190,7 @@ impl Node {
             self.changes.disconnect_at.remove(&gone);
             self.push_output(Output::Disconnect(gone));
         }
-        if self.changes.internal_calls > 0 || self.closing.has_begun() {
+        if !self.changes.internal_calls.may_begin(now) || self.closing.has_begun() {
             return;
         }
         let has_old_claims = self.settings.frees_earlier_locks && self.replica.engine.has_claims_of_earlier_start();
@@ -218,13 +219,13 @@ impl Node {
     /// that, so this proposes a renewal. The earlier run has ended: otherwise this process could not have opened the
     /// data directory.
     fn free_claims_of_earlier_start(&mut self) {
-        self.changes.internal_calls += 1;
+        self.changes.internal_calls.begin(self.now.uptime);
         let command = Command::of(CommandKind::Coordination, &CoordinationAction::Renew.encode());
         self.replica.engine.handle_proposal(OWN, command, self.internal_deadline_ns());
     }
 
     pub(super) fn request_internal_change(&mut self, changes: Vec<Change>, is_guarded: bool, deadline_ns: u64) {
-        self.changes.internal_calls += 1;
+        self.changes.internal_calls.begin(self.now.uptime);
         self.replica.engine.handle_change(OWN, &changes, is_guarded, deadline_ns);
         self.push_output(Output::LogAutoChanges(changes));
     }

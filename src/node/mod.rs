@@ -22,6 +22,7 @@
 //! | `snapshot_files` | when the files of unused snapshots are removed |
 //! | `members` | changes of the members, and which peers to dial and to inform |
 //! | [`auto_changes`] | changes of the members that a node requests by itself |
+//! | `internal_calls` | when a node repeats a call of its own that has failed |
 //! | `ticks` | when the engine's clock ticks, and how long a node may sleep |
 //! | `tuning` | times and limits |
 //! | `diagnostics` | texts for errors and logs: who leads, and why there is no connection, no leader, or no cluster yet |
@@ -40,6 +41,7 @@ pub(crate) mod gate;
 mod group_clients;
 pub mod groups;
 pub(crate) mod identity;
+mod internal_calls;
 mod members;
 pub mod output;
 pub(crate) mod peer_record;
@@ -148,6 +150,8 @@ struct Hosting {
 /// Whether this node is closing, and which peers have closed.
 #[derive(Default)]
 struct Closing {
+    /// See [`Request::PrepareToClose`](crate::port::Request::PrepareToClose).
+    is_announced: bool,
     /// While the node closes: until when it waits for pending calls.
     until: Option<Duration>,
     /// Peers that have closed properly and not come back.
@@ -157,6 +161,13 @@ struct Closing {
 impl Closing {
     fn has_begun(&self) -> bool {
         self.until.is_some()
+    }
+
+    /// Once the application is about to close this node, fails the calls that cannot succeed without closed peers.
+    fn fail_hopeless_calls(&self, engine: &mut Engine) {
+        if self.is_announced {
+            engine.fail_calls_without_quorum(&self.closed_peers);
+        }
     }
 
     /// Begins to close. If the node closes already, the earlier deadline holds.
@@ -304,6 +315,7 @@ impl Node {
             let obstacle = self.obstacle(routes);
             self.replica.engine.set_no_leader_reason(obstacle);
         }
+        self.closing.fail_hopeless_calls(&mut self.replica.engine);
         for effect in self.replica.engine.poll(now.clock)? {
             match effect {
                 Effect::Groups(changed) => self.update_groups(&changed, routes)?,
@@ -323,7 +335,7 @@ impl Node {
 
     fn run_effect(&mut self, effect: Effect, routes: &dyn Routes) {
         match effect.caller() {
-            Some(members::OWN) => return self.changes.finish_internal_call(),
+            Some(members::OWN) => return self.changes.finish_internal_call(&effect),
             Some(token) if token & DRIVER_TOKEN != 0 => {
                 return self.answer_client_or_tool(self.replica.group, effect, routes);
             }
@@ -440,7 +452,8 @@ impl Node {
     /// Whether a closing node can end now, because no call is pending or it has waited long enough.
     pub fn is_drained(&self) -> bool {
         let is_busy = || {
-            self.replica.engine.has_pending_calls_beyond(self.changes.internal_calls) || self.groups.has_pending_calls()
+            self.replica.engine.has_pending_calls_beyond(self.changes.internal_calls.pending())
+                || self.groups.has_pending_calls()
         };
         // When a whole cluster closes, the last nodes have no majority left, so their pending calls cannot succeed.
         let can_end = |until| {

@@ -189,6 +189,7 @@ impl Replica {
             Request::ApplicationAnswers(_)
             | Request::OfferGroups { .. }
             | Request::Client(_)
+            | Request::PrepareToClose
             | Request::Close { .. }
             | Request::OpenGroup { .. }
             | Request::ReportDifference { .. }

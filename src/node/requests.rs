@@ -31,6 +31,7 @@ impl Node {
                 }
                 self.change_members(token, &changes, is_guarded, deadline_ns.unwrap_or(u64::MAX), routes);
             }
+            Request::PrepareToClose => self.closing.is_announced = true,
             Request::Close { drain } => self.handle_close(drain),
             Request::ApplicationAnswers(answers) => {
                 self.with_clients_no_wake(self.replica.group, routes, |clients, context| {

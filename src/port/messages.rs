@@ -146,6 +146,8 @@ pub enum Request {
     /// A client is about to close while work under its locks goes on. Its session must be left to expire, because
     /// closing the session would free the locks at once. Nodes have no such session.
     KeepSession,
+    /// The application ends its work, and then closes. From now on, calls fail if the nodes that they need have closed.
+    PrepareToClose,
     /// Run this client on the driver's thread.
     Client(UnstartedClient),
     /// From now on, this application uses all groups of this kind.

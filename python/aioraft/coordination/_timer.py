@@ -433,6 +433,9 @@ class Timer(AsyncIterator[Tick]):
             self._body.cancel(f"the timer {self._name!r} was taken over by another node")
         elif not self._has_waiter:
             self._release()
+        else:  # the waiter may wait for a majority that is gone, and a closing node waits for these locks
+            for record in self._records:
+                record.claim.give_up()
 
     def _set_idle_timeout(self, seconds: float | None) -> None:
         """Release the lock if the next tick is not requested within `seconds`, because then the program has left its

@@ -110,6 +110,8 @@ pub enum HostFault {
     IgnoresProposals,
     /// It ignores proposals, because its application hangs.
     Hangs,
+    /// It answers no queries, because its application hangs. No entry waits for the application.
+    HangsWhileIdle,
     /// It ignores proposals, because it is cut off from the leader.
     LacksLeader,
 }
@@ -245,7 +247,7 @@ impl Host {
                 }
                 ClientRequest::Ask { call, ask, .. } => {
                     self.requests.borrow_mut().push(format!("{ask:?}"));
-                    if self.fault.get() != HostFault::Hangs {
+                    if !matches!(self.fault.get(), HostFault::Hangs | HostFault::HangsWhileIdle) {
                         self.answer_ask(call, &ask, &reply);
                     }
                 }

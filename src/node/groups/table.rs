@@ -59,7 +59,7 @@ impl Node {
             replica,
             application: Application::Missing,
             wake_at_ns: u64::MAX,
-            internal_calls: 0,
+            internal_calls: Default::default(),
             next_transfer_at: self.now.uptime + LEADER_TRANSFER_INTERVAL,
             clients: None,
             presence: group.presence(self.id),

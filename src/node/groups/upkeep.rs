@@ -62,12 +62,14 @@ impl Node {
         let GroupReplicas { replicas, awake, balance, .. } = &mut self.groups;
         let (mut resting, mut settled) = (Vec::new(), Vec::new());
         for group in &*awake {
-            let Some(local) = replicas.get_mut(group).filter(|local| local.internal_calls == 0) else { continue };
+            let Some(local) = replicas.get_mut(group).filter(|local| local.internal_calls.may_begin(now)) else {
+                continue;
+            };
             let engine = &mut local.replica.engine;
             let Some(leader) = engine.leader().0 else { continue };
             if self.settings.frees_earlier_locks && engine.has_claims_of_earlier_start() {
                 let command = Command::of(CommandKind::Coordination, &CoordinationAction::Renew.encode());
-                local.internal_calls += 1;
+                local.internal_calls.begin(now);
                 engine.handle_proposal(OWN, command, deadline_ns);
                 continue;
             }
@@ -92,7 +94,7 @@ impl Node {
                 settled.push((*group, placement.version));
             }
             if !changes.is_empty() {
-                local.internal_calls += 1;
+                local.internal_calls.begin(now);
                 engine.handle_change(OWN, &changes, true, deadline_ns);
                 continue;
             }
@@ -106,7 +108,7 @@ impl Node {
                 {
                     balance.record_transfer(target, load());
                     local.next_transfer_at = now + LEADER_TRANSFER_INTERVAL;
-                    local.internal_calls += 1;
+                    local.internal_calls.begin(now);
                     engine.handle_transfer(OWN, Some(target), deadline_ns);
                 }
                 Some(_) => {}
@@ -139,7 +141,7 @@ impl Node {
         let candidates = balance.transferable_groups().filter_map(|group| {
             let local = replicas
                 .get(&group)
-                .filter(|local| leads(local) && local.internal_calls == 0 && now >= local.next_transfer_at)?;
+                .filter(|local| leads(local) && local.internal_calls.may_begin(now) && now >= local.next_transfer_at)?;
             let mut voters = local.replica.engine.conf_state().voters;
             voters.retain(|id| *id != me && routes.is_connected(*id));
             Some(TransferCandidate { group, load: local.load.per_s(now_ns), voters })

@@ -65,6 +65,8 @@ pub struct HostConnection {
     pub endpoint: SocketAddr,
     /// Whether the node lets clients use other Raft groups besides the cluster's own (the first group).
     pub serves_groups: bool,
+    /// Half of the node's election timeout, within bounds; zero if it has reported none.
+    pub keepalive_interval: Duration,
     /// The connection.
     pub duplex: Duplex,
 }
@@ -181,6 +183,7 @@ impl ClientDialer {
             host,
             endpoint,
             serves_groups,
+            keepalive_interval: Duration::from_millis(hello.keepalive_interval_ms.into()),
             duplex: Duplex::new(stream, version, FrameKind::ClientRequest),
         })
     }

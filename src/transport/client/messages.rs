@@ -82,6 +82,12 @@ pub enum ClientRequest<'a> {
         /// The call's number.
         call: u64,
     },
+    /// The client no longer waits for a proposal. The host answers with [`Reply::Refused`], and does not send the
+    /// command to the leader any more. It may still be applied.
+    GiveUp {
+        /// The proposal's number.
+        number: u64,
+    },
     /// Requests [`Reply::Applied`] from now on.
     Follow,
     /// Closes the session, which releases its locks immediately.
@@ -236,6 +242,10 @@ pub enum ReadFailure {
     Elsewhere = 3,
 }
 
+/// [`ClientRequest::GiveUp`] is encoded as a [`ClientRequest::Cancel`] with this bit in its number. An older host has no
+/// such call, and ignores the message; an unknown tag would make it close the connection.
+const GIVE_UP_BIT: u64 = 1 << 63;
+
 /// The tags of the messages, in both directions.
 mod tag {
     pub const OPEN: u8 = 1;
@@ -294,6 +304,7 @@ impl ClientRequest<'_> {
             }
             Self::Ask { call, timeout_ms, ask } => ask.put(buffer, *call, *timeout_ms),
             Self::Cancel { call } => put(buffer, tag::CANCEL, &[*call]),
+            Self::GiveUp { number } => put(buffer, tag::CANCEL, &[GIVE_UP_BIT | *number]),
             Self::Follow => buffer.push(tag::FOLLOW),
             Self::Close => buffer.push(tag::CLOSE),
         }
@@ -434,7 +445,12 @@ fn decode_request<'a>(fields: &mut Fields<'a>) -> Option<ClientRequest<'a>> {
             let is_complete = kind != command::CommandKind::Keyed || payload.len() >= command::KEY_LEN;
             return is_complete.then_some(ClientRequest::Propose { number, kind, payload });
         }
-        tag::CANCEL => return Some(ClientRequest::Cancel { call: fields.u64()? }),
+        tag::CANCEL => {
+            return Some(match fields.u64()? {
+                call if call & GIVE_UP_BIT == 0 => ClientRequest::Cancel { call },
+                number => ClientRequest::GiveUp { number: number & !GIVE_UP_BIT },
+            });
+        }
         tag::FOLLOW => return Some(ClientRequest::Follow),
         tag::CLOSE => return Some(ClientRequest::Close),
         _ => (fields.u64()?, fields.u64()?),
@@ -568,7 +584,8 @@ mod tests {
             0 => return ClientRequest::Open { session: a, ttl_ns: b },
             1 => return ClientRequest::AnsweredBelow(a),
             2 => return ClientRequest::Propose { number: a, kind, payload },
-            3 => return ClientRequest::Cancel { call: a },
+            3 if a & GIVE_UP_BIT == 0 => return ClientRequest::Cancel { call: a },
+            3 => return ClientRequest::GiveUp { number: a & !GIVE_UP_BIT },
             4 => return ClientRequest::Close,
             5 => ClientRead::Barrier,
             6 => ClientRead::Range { after: c, max_bytes: d },

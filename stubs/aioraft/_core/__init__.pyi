@@ -336,6 +336,11 @@ class Core:
         """
         For clients: why no node serves this client now, as a short text; None while one does. Never waits.
         """
+    def prepare_to_close(self, /) -> None:
+        """
+        Announce that `close` follows. From now on, a call fails with `NodeClosedError` if it cannot succeed because
+        other nodes have closed. Does nothing if the node does not run.
+        """
     def propose(self, /, data: bytes | bytearray | memoryview, timeout: "float | None", kind: "int" = 1, key: "bytes | None" = None) -> Future[Any]:
         """
         Propose a copy of `data`. The future resolves with the result of `apply` on this node.
