@@ -21,6 +21,11 @@ TESTS: dict[str, tuple[str, ...]] = {
         "disk::a_full_disk_uses_the_reserved_space_until_log_files_can_be_purged",
     ),
     "an fsync takes 5 s, on any node": ("test_a_hanging_fsync_on_one_node_does_not_block_the_others",),
+    "the disks of a majority pause": (
+        "test_the_leader_remains_while_the_disks_of_its_followers_pause",
+        "engine::tests::overload::a_cluster_drains_after_its_disks_have_paused",
+        "engine::tests::overload::a_leader_steps_down_in_the_end_if_the_disks_of_its_followers_hang",
+    ),
     "a file is cut off, missing, or has flipped bits or zeros": (
         "test_a_damaged_directory_opens_without_data_loss_or_is_refused",
     ),
@@ -37,6 +42,18 @@ TESTS: dict[str, tuple[str, ...]] = {
         "test_a_cluster_that_restarts_with_a_long_log_answers_once_it_is_applied",
         "engine::tests::starting::a_leader_is_elected_however_much_of_the_log_is_not_applied",
     ),
+    "more is proposed than the disks can write": (
+        "test_proposals_beyond_what_the_cluster_commits_are_not_sent",
+        "engine::tests::overload::under_overload_calls_succeed_at_nearly_the_capacity_of_the_disks",
+    ),
+    "a follower's disk or link is slower than the load": (
+        "test_a_slow_follower_adds_no_duplicates_to_the_log",
+        "engine::tests::overload::a_slow_follower_adds_no_duplicates_to_the_log",
+    ),
+    "a client sends more than its link carries": (
+        "test_a_burst_of_a_client_does_not_clog_a_slow_link",
+        "client::tests::back_pressure::*",
+    ),
     "`aclose()` with calls in flight": (
         "node:closed_under_load",
         "test_a_signal_ends_the_process_within_the_close_timeout",
@@ -45,6 +62,7 @@ TESTS: dict[str, tuple[str, ...]] = {
         "test_a_closing_leader_transfers_leadership_first",
         "test_an_isolated_leader_closes_although_it_cannot_transfer_leadership",
     ),
+    "a node closes after a majority has closed": ("test_the_last_node_does_not_wait_for_a_majority_to_close",),
     "the target of `transfer_leader` does not become the leader": (
         "test_a_transfer_to_an_unresponsive_node_fails_and_proposals_still_commit",
     ),

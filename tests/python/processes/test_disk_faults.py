@@ -219,6 +219,24 @@ async def test_a_hanging_fsync_on_one_node_does_not_block_the_others(
         await processes.assert_counted_once()
 
 
+@pytest.mark.nightly
+async def test_the_leader_remains_while_the_disks_of_its_followers_pause(tmp_path: pathlib.Path, disks: Disks) -> None:
+    async with three_processes(tmp_path, make_random().randrange(10**9), election_timeout=2.0) as processes:
+        leader = await processes.leader()
+        followers = [process for process in processes.all if process is not leader]
+        changes = len(leader.leaderships)
+        for follower in followers:
+            disks.fail(f"node-{follower.number}", "hang 0 0 *")
+        calls = [process.asking("propose", count=50) for process in processes.all]
+        await asyncio.sleep(SLOW_MS / 1000)  # more than two election timeouts
+        for follower in followers:
+            disks.mend(f"node-{follower.number}")
+        assert [await call for call in calls] == [[1] * 50] * 3
+        assert len(leader.leaderships) == changes
+        assert (await leader.ask("status"))["duplicates_skipped"] == 0
+        await processes.assert_counted_once()
+
+
 # A disk that is bad when the node starts
 
 

@@ -11,10 +11,12 @@ from collections.abc import AsyncIterator
 class Relay:
     """Forwards connections to one node. It listens on a Unix socket, whose clients never switch to another node."""
 
-    def __init__(self, path: pathlib.Path, address: str) -> None:
+    def __init__(self, path: pathlib.Path, address: str, *, bytes_per_s: float | None = None) -> None:
         self.url = f"unix:{path}"
         self.is_cut = False
         self.connections = 0
+        self.carried_bytes = 0
+        self._bytes_per_s = bytes_per_s
         self._path = path
         self._address = address.rsplit(":", 1)
         self._open: set[asyncio.StreamWriter] = set()
@@ -53,7 +55,10 @@ class Relay:
             with contextlib.suppress(OSError):
                 while data := await reader.read(2**16):
                     writer.write(data)
+                    self.carried_bytes += len(data)
                     await writer.drain()
+                    if self._bytes_per_s is not None:
+                        await asyncio.sleep(len(data) / self._bytes_per_s)
         finally:
             self._open.discard(writer)
             writer.close()
