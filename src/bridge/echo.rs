@@ -269,6 +269,7 @@ impl Echo {
                 | Request::ReportDifference { .. }
                 | Request::Follow
                 | Request::KeepSession
+                | Request::PrepareToClose
                 | Request::ApplicationAnswers(_) => {}
                 // The echo has no groups.
                 Request::OpenGroup { .. } | Request::OfferGroups { .. } | Request::Client(_) => {}

@@ -32,6 +32,7 @@
 //! | 16 | digest of the key |
 //! | 8 | nanoseconds of replicated time for which the replicas remember the key |
 
+use super::coordination::CoordinationAction;
 use super::NodeId;
 
 /// Bytes in front of the payload of every command.
@@ -235,6 +236,19 @@ impl Command {
     /// Whether it is about locks or groups.
     pub fn is_about_locks_or_groups(&self) -> bool {
         CommandKind::Coordination.is_kind_of(&self.0) || CommandKind::Group.is_kind_of(&self.0)
+    }
+
+    /// Whether it is sent before other commands that wait, and however many are in flight. That holds for the short
+    /// commands on which locks, sessions and the cluster depend. A lock's release is not among them: it should not
+    /// overtake what was proposed under the lock.
+    pub fn is_urgent(&self) -> bool {
+        match CommandKind::of(&self.0) {
+            Some(CommandKind::Membership | CommandKind::Client) => true,
+            Some(CommandKind::Coordination) => {
+                matches!(CoordinationAction::decode(self.payload()), Some(CoordinationAction::Renew))
+            }
+            _ => false,
+        }
     }
 
     /// Checks that `bytes` hold a command of a known format.

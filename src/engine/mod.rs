@@ -15,13 +15,15 @@
 //! | [`command`], [`level`] | the header of every command in the log, and which releases can read a command |
 //! | [`epoch`] | indexes that are never used again, also after a recovery |
 //! | `proposals`, `reads`, `calls`, `watches` | pending commands, ReadIndex rounds, and other calls that wait |
-//! | `leader_state`, `changes`, `commit_broadcast`, `snapshot_catch_up` | the state of a leader |
+//! | [`send_budget`] | how many bytes of commands may be in flight |
+//! | `leader_state`, `appended`, `changes`, `commit_broadcast`, `snapshot_catch_up` | the state of a leader |
 //! | `election_timeout`, `succession`, `transfer`, `quorum` | when to campaign, leadership transfers, majorities |
 //! | `snapshots` | when a snapshot is taken, and which one the node uses |
 //! | [`formation`] | forming a cluster |
 //! | `admission` | checks the messages of peers |
 
 mod admission;
+mod appended;
 mod application_queue;
 mod applier;
 mod calls;
@@ -45,6 +47,7 @@ mod proposals;
 mod quorum;
 mod reads;
 mod replicated;
+pub mod send_budget;
 mod session;
 mod snapshot_catch_up;
 mod snapshots;

@@ -4,9 +4,10 @@
 use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
 
+use super::internal_calls::InternalCalls;
 use super::{Node, Output, Packet, Routes};
 use crate::engine::membership::{Change, Membership};
-use crate::engine::{level, CallEnd, NodeId, Token};
+use crate::engine::{level, CallEnd, Effect, NodeId, Token};
 pub(super) use crate::ids::OWN_TOKEN as OWN;
 use crate::mutants::{self, Mutant};
 use crate::node::auto_changes::AutoChanges;
@@ -21,8 +22,8 @@ const REMOVED_GRACE: Duration = Duration::from_secs(2);
 /// Pending changes of the members.
 #[derive(Default)]
 pub(super) struct PendingChanges {
-    /// The number of changes that this node has requested by itself. Closing does not wait for them.
-    pub internal_calls: usize,
+    /// The changes that this node has requested by itself. Closing does not wait for them.
+    pub internal_calls: InternalCalls,
     /// Calls of the application that only remove this node.
     pub self_removals: BTreeSet<Token>,
     /// Removed members that are still connected, and when to close their connections.
@@ -31,9 +32,9 @@ pub(super) struct PendingChanges {
 
 impl PendingChanges {
     /// A change that the node has requested by itself has ended.
-    pub(super) fn finish_internal_call(&mut self) {
+    pub(super) fn finish_internal_call(&mut self, effect: &Effect) {
         if !mutants::on(Mutant::ChangeOnlyOnce) {
-            self.internal_calls = self.internal_calls.saturating_sub(1);
+            self.internal_calls.finish(effect);
         }
     }
 
@@ -188,13 +189,13 @@ impl Node {
             self.changes.disconnect_at.remove(&gone);
             self.push_output(Output::Disconnect(gone));
         }
-        if self.changes.internal_calls > 0 || self.closing.has_begun() {
+        if !self.changes.internal_calls.may_begin(now) || self.closing.has_begun() {
             return;
         }
         let engine = &self.replica.engine;
         let for_earlier_claims = engine.command_for_earlier_claims(|| engine.members_below(level::EPOCHS).is_empty());
         if let Some(command) = for_earlier_claims.filter(|_| engine.leader().0.is_some()) {
-            self.changes.internal_calls += 1;
+            self.changes.internal_calls.begin(now);
             return self.replica.engine.handle_proposal(OWN, command, self.internal_deadline_ns());
         }
         if self.tick_departures() {
@@ -216,7 +217,7 @@ impl Node {
     }
 
     pub(super) fn request_internal_change(&mut self, changes: Vec<Change>, is_guarded: bool, deadline_ns: u64) {
-        self.changes.internal_calls += 1;
+        self.changes.internal_calls.begin(self.now.uptime);
         self.replica.engine.handle_change(OWN, &changes, is_guarded, deadline_ns);
         self.push_output(Output::LogAutoChanges(changes));
     }

@@ -15,11 +15,16 @@ fn try_rest(world: &mut TestCluster, leader: NodeId) -> bool {
     (0..5).any(|_| world.machine(leader).engine.try_rest_as_leader())
 }
 
+/// A node learns that all members run this build.
+fn learn_levels(world: &mut TestCluster, node: NodeId) {
+    let levels = world.members.iter().flat_map(|id| [*id, 1, level::OWN]).collect::<Vec<_>>();
+    world.machine(node).engine.handle_levels(KnownLevels::from_words(&levels));
+}
+
 /// Lets node 1 change the table. Returns the index of that entry.
 fn change_table(world: &mut TestCluster, action: &TableAction) -> u64 {
     let token = 10_000 + world.machine(1).engine.applied();
-    let levels = world.members.iter().flat_map(|id| [*id, 1, level::OWN]).collect::<Vec<_>>();
-    world.machine(1).engine.handle_levels(KnownLevels::from_words(&levels));
+    learn_levels(world, 1);
     world.machine(1).engine.handle_proposal(token, Command::of(CommandKind::Group, &action.encode()), u64::MAX);
     world.settle();
     world.machine(1).engine.applied()
@@ -115,6 +120,7 @@ fn g4_a_command_of_a_replica_that_returns_is_sent_again() {
 fn g2_a_member_is_removed_once_it_has_left_all_other_groups() {
     let mut world = TestCluster::led_by(1, 3);
     let create = TableAction::Create { kind: "rooms".into(), name: "lobby".into(), replicas: 0 };
+    learn_levels(&mut world, 2);
     world.machine(2).engine.handle_proposal(10, Command::of(CommandKind::Group, &create.encode()), u64::MAX);
     world.settle();
     assert_eq!(world.machine(2).answered.len(), 1);

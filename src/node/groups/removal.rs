@@ -31,8 +31,8 @@ impl Node {
         let engine = &mut local.replica.engine;
         let leads = engine.leader().0 == Some(self.id);
         if !engine.is_sealed() {
-            if leads && local.internal_calls == 0 {
-                local.internal_calls += 1;
+            if leads && local.internal_calls.may_begin(now) {
+                local.internal_calls.begin(now);
                 engine.handle_proposal(OWN, Command::of(CommandKind::Group, &TableAction::Seal.encode()), deadline_ns);
                 self.groups.wake(group);
             }

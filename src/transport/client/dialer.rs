@@ -67,6 +67,8 @@ pub struct HostConnection {
     pub serves_groups: bool,
     /// How often the node's cluster was recovered.
     pub recoveries: u64,
+    /// Half of the node's election timeout, within bounds; zero if it has reported none.
+    pub keepalive_interval: Duration,
     /// The connection.
     pub duplex: Duplex,
 }
@@ -184,6 +186,7 @@ impl ClientDialer {
             endpoint,
             serves_groups,
             recoveries: hello.incarnation >> crate::engine::membership::RECOVERY_SHIFT,
+            keepalive_interval: Duration::from_millis(hello.keepalive_interval_ms.into()),
             duplex: Duplex::new(stream, version, FrameKind::ClientRequest),
         })
     }
