@@ -175,7 +175,7 @@ impl Snapshots {
         let (entries, bytes) =
             (applied.saturating_sub(self.last_position.0), bytes.saturating_sub(self.last_position.1));
         let has_log_grown = (entries >= self.policy.entries && bytes >= self.bytes()) || bytes >= self.policy.bytes;
-        has_log_grown || ((self.is_wanted || self.must_free_space) && self.attempts.ticks >= self.attempts.retry_tick)
+        (has_log_grown || self.is_wanted || self.must_free_space) && self.attempts.ticks >= self.attempts.retry_tick
     }
 
     /// A snapshot begins at index `applied`.
@@ -191,6 +191,7 @@ impl Snapshots {
         let Some(conf_state) = self.end(name.index) else { return false };
         // If a follower needs a still newer snapshot, raft-rs requests one again.
         (self.attempts.failures, self.is_wanted, self.attempts.outstanding_ticks) = (0, false, 0);
+        self.attempts.retry_tick = 0;
         let is_newer = self.newest.as_ref().is_none_or(|(newest, _)| newest.index < name.index);
         if is_newer {
             self.being_recorded.push_back(name);
@@ -268,6 +269,21 @@ mod tests {
         assert!(snapshots.handle_taken(SnapshotName { group: 1, index: 150, term: 1, bytes: 0, checksum: 0 }));
         assert!(!snapshots.is_due(150, 1500));
         assert_eq!(snapshots.attempts.failures, 0);
+    }
+
+    #[test]
+    fn a_growing_log_does_not_shorten_the_pause_after_a_failed_snapshot() {
+        let policy = SnapshotPolicy { is_supported: true, entries: 5, bytes: 100, trail: 0 };
+        let mut snapshots = Snapshots::new(policy, 1, None);
+        let mut attempts = 0;
+        for tick in 1..=14 * RETRY_PAUSE_TICKS {
+            if snapshots.is_due(10 * tick, 1000 * tick) {
+                snapshots.begin(10 * tick, 1000 * tick, ConfState::default());
+                attempts += u32::from(snapshots.handle_failed(10 * tick));
+            }
+            snapshots.tick();
+        }
+        assert_eq!(attempts, 4);
     }
 
     #[test]

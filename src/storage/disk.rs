@@ -61,6 +61,7 @@ mod guard_timer;
 mod page_cache;
 #[cfg(feature = "mutants")]
 pub(crate) mod power;
+mod presence;
 mod purge;
 mod reader;
 mod records;
@@ -77,6 +78,8 @@ mod faults;
 #[cfg(fuzzing)]
 #[path = "../../fuzz/support/log.rs"]
 mod fuzzing;
+#[cfg(test)]
+mod presence_tests;
 #[cfg(test)]
 mod snapshot_tests;
 #[cfg(test)]
@@ -100,6 +103,7 @@ use self::files::LogFiles;
 #[cfg(fuzzing)]
 pub use self::fuzzing::read_anything;
 use self::guard::{Guard, GuardFile};
+use self::presence::PresenceCheck;
 use self::purge::PurgePlan;
 use self::reader::DiskReader;
 use self::records::Record;
@@ -134,6 +138,8 @@ struct LogOptions {
     /// The pause between two updates of the guard is at least this many times the duration of the last update, so that
     /// updates do not keep a slow disk busy.
     guard_pause_factor: u32,
+    /// How often the log checks that the data directory still has its files; `None` for never.
+    presence_period: Option<Duration>,
 }
 
 /// The size at which a log is purged, if its volume is large enough.
@@ -154,6 +160,7 @@ impl LogOptions {
             file_bytes,
             purge_threshold_bytes: 4 * file_bytes,
             reserve_bytes: (file_bytes / 2).min(RESERVE_BYTES_MAX),
+            presence_period: Some(Duration::from_secs(1)),
             ..Self::default()
         }
     }
@@ -167,6 +174,7 @@ impl Default for LogOptions {
             reserve_bytes: 0,
             guard_period: Duration::from_millis(100),
             guard_pause_factor: 10,
+            presence_period: None,
         }
     }
 }
@@ -272,7 +280,8 @@ fn open_with(dir: &Path, options: LogOptions) -> Result<(DiskWriter, DiskReader,
     let span = store.files.span(FileQueue::Append);
     let plan = PurgePlan::new(options.purge_threshold_bytes, span, has_rewritten_data, &recovered.groups);
     let store = Arc::new(store);
-    let mut writer = DiskWriter::new(store.clone(), &recovered, options, plan);
+    let presence = options.presence_period.map(|period| PresenceCheck::new(dir, period)).transpose()?;
+    let mut writer = DiskWriter::new(store.clone(), &recovered, options, plan, presence);
     writer.start()?;
     Ok((writer, DiskReader(store), recovered))
 }

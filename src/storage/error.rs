@@ -10,8 +10,9 @@ use crate::ids::GroupId;
 ///
 /// [`StorageError::Compacted`] and [`StorageError::Unavailable`] mean that the log does not hold the requested entries.
 /// [`SnapshotFailed`](StorageError::SnapshotFailed), [`SnapshotDiskFull`](StorageError::SnapshotDiskFull),
-/// [`SnapshotRefused`](StorageError::SnapshotRefused) and [`SnapshotBusy`](StorageError::SnapshotBusy) concern one
-/// snapshot file, and the log continues. After any other error the node must stop.
+/// [`SnapshotMeasured`](StorageError::SnapshotMeasured), [`SnapshotRefused`](StorageError::SnapshotRefused) and
+/// [`SnapshotBusy`](StorageError::SnapshotBusy) concern one snapshot file, and the log continues.
+/// After any other error the node must stop.
 #[derive(Debug, thiserror::Error)]
 pub enum StorageError {
     /// A file operation failed.
@@ -115,6 +116,18 @@ pub enum StorageError {
         /// The problem.
         detail: String,
     },
+    /// The data directory, or a file in it, is no longer the one that the running node writes (rule D4).
+    #[error(
+        "{} was {how} while the node ran, so its next start would lack acknowledged writes: if the data directory was \
+         only moved, start the node with its new path; otherwise remove this node from the cluster and let a new one \
+         take its place, or restore a backup", path.display()
+    )]
+    Displaced {
+        /// The file or directory.
+        path: PathBuf,
+        /// What happened to it, as a participle.
+        how: &'static str,
+    },
     /// The tail guard, which records how much of the log was durable, is missing (rule D3).
     #[error(
         "{} is missing although the node has run before, so it is unknown if the log is complete: restore it, or \
@@ -215,6 +228,12 @@ pub enum StorageError {
         operation: &'static str,
         /// The error of the operating system.
         source: io::Error,
+    },
+    /// The previous snapshot did not fit on the disk, so this one was only measured. It would fit.
+    #[error("{} was only measured, because the previous snapshot did not fit: this one does, so try again", path.display())]
+    SnapshotMeasured {
+        /// The file.
+        path: PathBuf,
     },
     /// Another node has sent data that does not match the announced snapshot, such as its length or checksum.
     #[error("{} was not received: {detail}; request it again, or from another node", path.display())]

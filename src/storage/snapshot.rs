@@ -13,6 +13,7 @@
 //! | `writer` | writes a snapshot of this node |
 //! | `receiver` | receives a snapshot from another node |
 //! | `part_file`, `buffered_writer` | the incomplete file of a writer or receiver, and the writes to it |
+//! | `space` | how much of the disk they may take |
 //! | `complete_file`, `piece_reader` | a complete file, and how it is read piece by piece |
 //! | `view` | reads the files of a data directory without changing them |
 //! | [`backup`] | backups: snapshots in one file outside of a data directory |
@@ -27,6 +28,7 @@ mod format;
 mod part_file;
 mod piece_reader;
 mod receiver;
+mod space;
 mod store;
 mod view;
 mod writer;
@@ -97,6 +99,11 @@ pub fn snapshot_name(state: &GroupState) -> Result<Option<SnapshotName>, Storage
             name.index, state.truncated.0, state.last_index
         )),
     }
+}
+
+/// The name of a snapshot's complete file.
+pub(super) fn complete_file_name(name: SnapshotName) -> std::ffi::OsString {
+    file_name::FileName::Complete(name).to_string().into()
 }
 
 /// The type that the application's `snapshot()` has returned. `restore()` gets the same type.

@@ -27,6 +27,7 @@ use raft_engine::env::{FileSystem, Handle, Permission, WriteExt};
 
 use super::directory::{file_name, parse_name, FileQueue};
 use super::guard::{Guard, GuardFile};
+use super::presence::FileId;
 use super::reserve::{is_disk_full, Reserve};
 use crate::storage::StorageError;
 
@@ -68,6 +69,8 @@ struct FilesState {
     synced: AtomicU64,
     /// Bytes of each file, without the space that is allocated in advance.
     written: Mutex<BTreeMap<(FileQueue, u64), u64>>,
+    /// The files that raft-engine has opened, and not deleted.
+    open_files: Mutex<BTreeMap<PathBuf, FileId>>,
     /// Open files with deferred changes.
     deferred: Mutex<Vec<Arc<OpenFile>>>,
     /// The last synced file of the rewrite queue, and how many of its bytes are durable.
@@ -146,6 +149,7 @@ impl LogFiles {
             rewrite_synced: Mutex::new((guard_state.rewrite_last, guard_state.rewrite_bytes)),
             access,
             written: Mutex::new(BTreeMap::new()),
+            open_files: Mutex::new(BTreeMap::new()),
             deferred: Mutex::new(Vec::new()),
             torn: Mutex::new(BTreeMap::new()),
             reserve,
@@ -246,6 +250,19 @@ impl LogFiles {
         }
     }
 
+    /// Fails if another program has overwritten the guard.
+    pub fn check_guard(&self) -> Result<(), StorageError> {
+        match &self.0.access {
+            Access::ReadWrite(guard) => guard.lock().check_unchanged(),
+            Access::ReadOnly(_) => Ok(()),
+        }
+    }
+
+    /// The files of the log.
+    pub fn open_files(&self) -> Vec<(PathBuf, FileId)> {
+        self.0.open_files.lock().iter().map(|(path, id)| (path.clone(), *id)).collect()
+    }
+
     /// Makes all further changes fail.
     pub fn freeze(&self) {
         *self.0.phase.lock() = Phase::Frozen;
@@ -274,7 +291,9 @@ impl LogFiles {
     }
 
     fn new_handle(&self, file: File, path: &Path) -> io::Result<LogFile> {
-        let size = file.metadata()?.len();
+        let metadata = file.metadata()?;
+        let size = metadata.len();
+        self.0.open_files.lock().insert(path.to_path_buf(), FileId::of(&metadata));
         let inner = OpenFile {
             file,
             path: path.to_path_buf(),
@@ -510,6 +529,7 @@ impl FileSystem for LogFiles {
             }
         }
         self.0.try_io(path, "delete", || fs::remove_file(path))?;
+        self.0.open_files.lock().remove(path);
         if let Some(name) = name {
             self.0.written.lock().remove(&name);
         }

@@ -116,6 +116,20 @@ impl GuardFile {
         self.guard
     }
 
+    /// Fails if the current slot has changed. A copy of the directory that is written over the open files keeps their
+    /// inodes, so only their content shows it (rule D4).
+    pub fn check_unchanged(&self) -> Result<(), StorageError> {
+        let mut bytes = [0; SLOT_LEN];
+        let is_changed = match self.file.read_exact_at(&mut bytes, self.generation % 2 * SLOT_STRIDE) {
+            Ok(()) => bytes != encode(self.generation, &self.guard),
+            Err(error) => error.kind() == std::io::ErrorKind::UnexpectedEof,
+        };
+        match is_changed {
+            true => Err(StorageError::Displaced { path: self.path.clone(), how: "overwritten" }),
+            false => Ok(()),
+        }
+    }
+
     /// Changes the guard. The change is durable when this returns.
     pub fn update(&mut self, change: impl FnOnce(&mut Guard)) -> Result<(), StorageError> {
         let mut guard = self.guard;
@@ -123,6 +137,8 @@ impl GuardFile {
         if guard == self.guard {
             return Ok(());
         }
+        // The update would hide that the file was overwritten.
+        self.check_unchanged()?;
         let generation = self.generation.saturating_add(1);
         self.file
             .write_all_at(&encode(generation, &guard), generation % 2 * SLOT_STRIDE)

@@ -24,6 +24,7 @@ pub(super) const SMALL: LogOptions = LogOptions {
     reserve_bytes: 0,
     guard_period: Duration::ZERO,
     guard_pause_factor: 10,
+    presence_period: None,
 };
 
 pub(super) fn open_small(dir: &Path) -> (DiskWriter, DiskReader, Recovered) {
@@ -44,7 +45,7 @@ pub(super) fn crash_copy(dir: &Path) -> tempfile::TempDir {
     copy
 }
 
-fn copy_dir(from: &Path, to: &Path) {
+pub(super) fn copy_dir(from: &Path, to: &Path) {
     fs::create_dir_all(to).unwrap();
     for entry in fs::read_dir(from).unwrap() {
         let entry = entry.unwrap();

@@ -10,12 +10,14 @@ use raft_engine::{Command, Engine, LogBatch};
 use super::directory::{self, FileQueue};
 use super::files::LogFiles;
 use super::guard_timer::GuardTimer;
+use super::presence::PresenceCheck;
 use super::purge::PurgePlan;
 use super::space::DiskSpace;
 use super::store::LogStore;
 use super::stored_entry::{Entries, StoredEntry};
 use super::{block_cache, records, LogOptions, Recovered, NODE_GROUP, SEQUENCE_GROUP};
 use crate::ids::{GroupId, FIRST_GROUP};
+use crate::storage::snapshot::snapshot_name;
 use crate::storage::{check_group, GroupState, GroupWrite, LogStats, LogWriter, StorageError, WriteBatch};
 
 /// Limits on how much one [`DiskWriter::reappend`] writes: 1/64 of the purge threshold, or 1/16 of the log (at most
@@ -40,6 +42,7 @@ pub(super) struct DiskWriter {
     /// `reappend` tries again when one of the two has changed.
     oversized_groups: BTreeMap<GroupId, (u64, usize)>,
     guard_timer: GuardTimer,
+    presence: Option<PresenceCheck>,
     space: DiskSpace,
     figures: LogStats,
     /// The first error. The state of the files is unknown after it, so nothing more is written.
@@ -49,7 +52,13 @@ pub(super) struct DiskWriter {
 
 impl DiskWriter {
     /// A writer that continues a recovered log.
-    pub fn new(store: Arc<LogStore>, recovered: &Recovered, options: LogOptions, purge: PurgePlan) -> Self {
+    pub fn new(
+        store: Arc<LogStore>,
+        recovered: &Recovered,
+        options: LogOptions,
+        purge: PurgePlan,
+        presence: Option<PresenceCheck>,
+    ) -> Self {
         Self {
             store,
             groups: recovered.groups.clone(),
@@ -60,6 +69,7 @@ impl DiskWriter {
             purge,
             oversized_groups: BTreeMap::new(),
             guard_timer: GuardTimer { updated_at: Instant::now(), last_duration: Duration::ZERO },
+            presence,
             space: DiskSpace { must_check: true, ..DiskSpace::default() },
             figures: LogStats { found_batch: recovered.sequence, ..LogStats::default() },
             failure: None,
@@ -312,6 +322,9 @@ impl LogWriter for DiskWriter {
 
     fn maintain(&mut self) -> Result<Option<Duration>, StorageError> {
         self.unless_failed(|writer| {
+            let snapshots = writer.groups.values().filter_map(|state| snapshot_name(state).ok().flatten());
+            let check = writer.presence.as_mut().map(|presence| presence.run_if_due(&writer.store.files, snapshots));
+            let check_in = check.transpose()?;
             writer.space.check(&writer.store.files, writer.options.purge_threshold_bytes);
             if writer.space.was_compacted && writer.space.needs_purge {
                 writer.purge.allow_repeat();
@@ -322,7 +335,8 @@ impl LogWriter for DiskWriter {
             if std::mem::take(&mut writer.space.was_compacted) && writer.space.needs_purge {
                 writer.space.request_another_compaction();
             }
-            writer.guard_timer.update_if_due(&writer.store.files, &writer.options)
+            let guard_in = writer.guard_timer.update_if_due(&writer.store.files, &writer.options)?;
+            Ok(guard_in.into_iter().chain(check_in).min())
         })
     }
 

@@ -5,6 +5,7 @@ use std::path::{Path, PathBuf};
 use std::sync::Arc;
 
 use super::folder::Blob;
+use super::space::Allowance;
 use crate::storage::StorageError;
 
 const BUFFER_BYTES: usize = 256 << 10;
@@ -20,15 +21,16 @@ pub(super) struct BufferedWriter {
     /// The offset of the buffer's first byte in the file.
     offset: u64,
     unsynced_bytes: u64,
+    allowance: Allowance,
     failure: Option<String>,
 }
 
 impl BufferedWriter {
     /// Continues a file at `offset`.
-    pub fn new(blob: Arc<dyn Blob>, path: &Path, offset: u64) -> Self {
+    pub fn new(blob: Arc<dyn Blob>, path: &Path, offset: u64, allowance: Allowance) -> Self {
         // The `offset` bytes that the file already has may not have been synced, so they count as unsynced.
         let buffer = Vec::with_capacity(BUFFER_BYTES);
-        Self { blob, path: path.to_path_buf(), buffer, offset, unsynced_bytes: offset, failure: None }
+        Self { blob, path: path.to_path_buf(), buffer, offset, unsynced_bytes: offset, allowance, failure: None }
     }
 
     pub fn write(&mut self, bytes: &[u8]) -> Result<(), StorageError> {
@@ -40,7 +42,7 @@ impl BufferedWriter {
                 writer.buffer.extend_from_slice(bytes);
                 return Ok(());
             }
-            write_at(writer.blob.as_ref(), &writer.path, &mut writer.offset, bytes)?;
+            write_at(writer.blob.as_ref(), &writer.path, &mut writer.allowance, &mut writer.offset, bytes)?;
             writer.unsynced_bytes = writer.unsynced_bytes.saturating_add(bytes.len() as u64);
             writer.sync_if_due()
         })
@@ -70,7 +72,7 @@ impl BufferedWriter {
     }
 
     fn write_buffer(&mut self) -> Result<(), StorageError> {
-        write_at(self.blob.as_ref(), &self.path, &mut self.offset, &self.buffer)?;
+        write_at(self.blob.as_ref(), &self.path, &mut self.allowance, &mut self.offset, &self.buffer)?;
         self.unsynced_bytes = self.unsynced_bytes.saturating_add(self.buffer.len() as u64);
         self.buffer.clear();
         self.sync_if_due()
@@ -97,9 +99,16 @@ impl BufferedWriter {
     }
 }
 
-fn write_at(blob: &dyn Blob, path: &Path, offset: &mut u64, bytes: &[u8]) -> Result<(), StorageError> {
+fn write_at(
+    blob: &dyn Blob,
+    path: &Path,
+    allowance: &mut Allowance,
+    offset: &mut u64,
+    bytes: &[u8],
+) -> Result<(), StorageError> {
     if !bytes.is_empty() {
-        blob.write_at(bytes, *offset).map_err(|error| StorageError::snapshot_io(path, "write", error))?;
+        let written = allowance.grow(bytes.len() as u64).and_then(|()| blob.write_at(bytes, *offset));
+        written.map_err(|error| StorageError::snapshot_io(path, "write", error))?;
         *offset = offset.saturating_add(bytes.len() as u64);
     }
     Ok(())

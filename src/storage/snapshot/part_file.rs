@@ -6,8 +6,10 @@ use std::sync::Arc;
 
 use super::file_name::FileName;
 use super::folder::Blob;
+use super::space::{needed_bytes, Allowance};
 use super::store::StoreState;
 use super::SnapshotName;
+use crate::ids::GroupId;
 use crate::storage::disk::if_exists;
 use crate::storage::StorageError;
 
@@ -48,10 +50,15 @@ impl PartFile {
         if_exists(self.shared.folder.reopen(&self.file_name))
     }
 
+    /// Limits how far the file grows. `own_group` is the snapshot's group, unless it comes from another node.
+    pub fn allowance(&self, own_group: Option<GroupId>) -> Allowance {
+        Allowance::new(&self.shared, own_group)
+    }
+
     /// Checks that the disk has space for the bytes of a snapshot after the first `received`. A snapshot that does not
     /// fit would fill the disk at each attempt, and the log needs the same disk.
     pub fn check_space(&self, name: &SnapshotName, received: u64) -> Result<(), StorageError> {
-        let needed = name.bytes.saturating_sub(received);
+        let needed = needed_bytes(name.bytes.saturating_sub(received), name.bytes);
         let lacks_space = || self.shared.folder.free_bytes().is_some_and(|free| free < needed);
         if !lacks_space() {
             return Ok(());

@@ -45,7 +45,7 @@ impl Receiver {
                 let offset = parser.checked_bytes();
                 blob.truncate(offset).map_err(|error| StorageError::snapshot_io(&path, "shorten", error))?;
                 part.check_space(name, offset)?;
-                let writer = BufferedWriter::new(blob.clone(), &path, offset);
+                let writer = BufferedWriter::new(blob.clone(), &path, offset, part.allowance(None));
                 return Ok(receiver(part, parser, Some(writer), blob));
             }
             // Frees the space of the unusable part before the free space is checked.
@@ -53,7 +53,7 @@ impl Receiver {
         }
         part.check_space(name, 0)?;
         let blob = part.create().map_err(|error| StorageError::snapshot_io(&path, "create", error))?;
-        let writer = BufferedWriter::new(blob.clone(), &path, 0);
+        let writer = BufferedWriter::new(blob.clone(), &path, 0, part.allowance(None));
         Ok(receiver(part, Parser::default(), Some(writer), blob))
     }
 

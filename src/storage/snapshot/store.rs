@@ -12,6 +12,7 @@ use super::file_name::FileName;
 use super::folder::Folder;
 use super::part_file::PartFile;
 use super::receiver::Receiver;
+use super::space::{Space, TrialWriter};
 use super::writer::Writer;
 use super::{Head, SnapshotFile, SnapshotName, SnapshotReceiver, SnapshotStore, SnapshotWriter};
 use crate::ids::GroupId;
@@ -24,6 +25,7 @@ pub(crate) struct FolderStore(Arc<StoreState>);
 pub(super) struct StoreState {
     pub folder: Box<dyn Folder>,
     pub pinned: Mutex<PinnedFiles>,
+    pub space: Mutex<Space>,
 }
 
 /// Files that [`SnapshotStore::retain`] must not remove.
@@ -41,13 +43,16 @@ pub(super) struct PinnedFiles {
 impl FolderStore {
     /// The store for this directory.
     pub fn new(folder: impl Folder + 'static) -> Self {
-        Self(Arc::new(StoreState { folder: Box::new(folder), pinned: Mutex::default() }))
+        Self(Arc::new(StoreState { folder: Box::new(folder), pinned: Mutex::default(), space: Mutex::default() }))
     }
 }
 
 impl SnapshotStore for FolderStore {
     fn create(&self, head: &Head) -> Result<Box<dyn SnapshotWriter>, StorageError> {
         let part = PartFile::new(&self.0, &FileName::for_writing(head))?;
+        if let Some(trial) = TrialWriter::if_too_large(&self.0, head, &part.path()) {
+            return Ok(Box::new(trial));
+        }
         Ok(Box::new(Writer::begin(part, head)?))
     }
 

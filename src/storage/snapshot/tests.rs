@@ -37,7 +37,7 @@ fn the_disk_store_refuses_a_snapshot_larger_than_the_free_space() {
     let dir = tempfile::tempdir().unwrap();
     let name = SnapshotName { group: 1, index: 5, term: 1, bytes: 1 << 60, checksum: 0 };
     let refused = on_disk(dir.path()).receive(&name).err().unwrap().to_string();
-    assert!(refused.contains("the disk is full (it needs 1099511627776 MiB of free space)"), "{refused}");
+    assert!(refused.contains("the disk is full (it needs 1099511627792 MiB of free space)"), "{refused}");
 }
 
 #[test]

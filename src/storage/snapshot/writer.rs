@@ -29,7 +29,7 @@ impl Writer {
             return Err(StorageError::snapshot_io(&path, "write", io::Error::new(io::ErrorKind::InvalidInput, detail)));
         }
         let blob = part.create().map_err(|error| StorageError::snapshot_io(&path, "create", error))?;
-        let mut writer = BufferedWriter::new(blob, &path, 0);
+        let mut writer = BufferedWriter::new(blob, &path, 0, part.allowance(Some(head.group)));
         let encoder = Encoder::begin(head, &mut |bytes| writer.write(bytes))?;
         Ok(Self { part, head: head.clone(), encoder, writer })
     }

@@ -24,6 +24,11 @@ TESTS: dict[str, tuple[str, ...]] = {
     "a file is cut off, missing, or has flipped bits or zeros": (
         "test_a_damaged_directory_opens_without_data_loss_or_is_refused",
     ),
+    "the directory, or a file that the node needs, is deleted, moved or replaced while it runs": (
+        "test_an_idle_node_stops_when_its_directory_is_deleted",
+        "test_a_busy_node_stops_when_its_directory_is_replaced_by_a_copy",
+        "disk::presence_tests::d4_*",
+    ),
     "a power loss interrupts a write": (
         "test_a_node_stops_at_its_first_disk_error_and_the_others_continue",
         "disk::defect_11_a_batch_torn_in_its_middle_is_cut_off_if_unacknowledged",
@@ -87,6 +92,11 @@ TESTS: dict[str, tuple[str, ...]] = {
     "the disk is full or fails while a snapshot is written": (
         "test_a_snapshot_that_fills_the_disk_leaves_the_earlier_one",
         "snapshot::tests::faults::a_failure_at_any_step_of_*",
+    ),
+    "a node's own snapshot does not fit on the disk": (
+        "test_a_snapshot_that_does_not_fit_is_written_once_and_the_node_continues",
+        "snapshot::tests::faults::a_snapshot_that_does_not_fit_leaves_room_for_the_log_and_is_written_only_once",
+        "engine::snapshots::a_growing_log_does_not_shorten_the_pause_after_a_failed_snapshot",
     ),
     "a leader's snapshot does not fit on the disk": (
         "test_a_follower_refuses_a_snapshot_that_does_not_fit",

@@ -374,6 +374,23 @@ async def test_a_snapshot_that_fills_the_disk_leaves_the_earlier_one(
         await processes.assert_counted_once()
 
 
+async def test_a_snapshot_that_does_not_fit_is_written_once_and_the_node_continues(
+    tmp_path: pathlib.Path, chance: random.Random, disks: Disks
+) -> None:
+    async with three_of_kind(Snapshotting, tmp_path, chance.randrange(10**9)) as processes:
+        short = chance.choice(processes.all)
+        await short.ask("load ballast", bytes_each=3 * MIB)
+        await short.ask("propose", count=10)
+        disks.fail(f"node-{short.number}", f"space 0 {MIB // 2} snapshots")
+        for reason in ("the log needs the rest", "still does not fit"):
+            with pytest.raises(AssertionError, match=reason):
+                await short.ask("snapshot")
+            await short.ask("propose", count=10)
+        disks.mend(f"node-{short.number}")
+        await short.ask("propose", count=10)
+        await until(lambda: short.said("took a snapshot"), "the next attempt")
+
+
 async def test_a_follower_refuses_a_snapshot_that_does_not_fit(
     tmp_path: pathlib.Path, chance: random.Random, disks: Disks
 ) -> None:

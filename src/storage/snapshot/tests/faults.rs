@@ -233,14 +233,14 @@ fn a_snapshot_that_does_not_fit_on_the_disk_is_not_begun() {
     let sent = write(&sender, &head(9, SnapshotForm::Chunks), &chunks(&LENGTHS));
     let bytes = bytes_of(&sent);
     let used = older.bytes;
-    folder.set_disk_size(used + sent.name().bytes - 1);
+    folder.set_disk_size(used + sent.name().bytes);
     let store = FolderStore::new(folder.clone());
     let refused = store.receive(sent.name()).err().unwrap();
     assert!(matches!(refused, StorageError::SnapshotDiskFull { .. }), "{refused}");
     assert_eq!(folder.names().len(), 1);
 
     // A part of it is there already, so the rest fits.
-    folder.set_disk_size(used + sent.name().bytes);
+    folder.set_disk_size(used + sent.name().bytes * 5 / 4);
     let receive_half = || store.receive(sent.name()).unwrap().write(&bytes[..bytes.len() / 2]).unwrap();
     receive_half();
     assert!(store.receive(sent.name()).unwrap().offset() > 0);
@@ -255,6 +255,59 @@ fn a_snapshot_that_does_not_fit_on_the_disk_is_not_begun() {
     assert_eq!(newer.name().bytes, sent.name().bytes);
     try_receive(&store, newer.name(), &bytes_of(&newer)).unwrap();
     assert_eq!(folder.names().len(), 2);
+}
+
+#[test]
+fn a_snapshot_that_does_not_fit_leaves_room_for_the_log_and_is_written_only_once() {
+    const DISK_BYTES: u64 = 4 << 20;
+    let folder = FaultyFolder::default();
+    folder.set_disk_size(DISK_BYTES);
+    let store = FolderStore::new(folder.clone());
+    // Returns the outcome, and the most bytes that were in use.
+    let take = |group, chunk_count| {
+        let mut writer = store.create(&Head { group, ..head(9, SnapshotForm::Chunks) }).unwrap();
+        let mut used = 0;
+        let written = (0..chunk_count).try_for_each(|_| {
+            used = used.max(DISK_BYTES - folder.free_bytes().unwrap());
+            writer.write_chunk(&[1; 64 << 10])
+        });
+        (written.and_then(|()| writer.finish().map(drop)), used)
+    };
+    let (outcome, used) = take(1, 100);
+    assert!(matches!(outcome, Err(StorageError::SnapshotDiskFull { .. })), "{outcome:?}");
+    assert!((DISK_BYTES / 2..DISK_BYTES * 7 / 8).contains(&used), "{used}");
+    assert!(matches!(take(1, 100), (Err(StorageError::SnapshotDiskFull { .. }), 0)));
+    assert!(take(2, 1).0.is_ok(), "other groups are not affected");
+
+    // The state shrinks.
+    assert!(matches!(take(1, 2).0, Err(StorageError::SnapshotMeasured { .. })));
+    assert!(take(1, 2).0.is_ok());
+
+    // The disk grows.
+    assert!(take(3, 100).0.is_err());
+    folder.set_disk_size(4 * DISK_BYTES);
+    let mut writer = store.create(&Head { group: 3, ..head(9, SnapshotForm::Chunks) }).unwrap();
+    writer.write_chunk(&vec![1; 100 << 16]).unwrap();
+    writer.finish().unwrap();
+}
+
+#[test]
+fn snapshots_that_arrive_together_leave_room_for_the_log() {
+    let sender = FolderStore::new(MemoryFolder::default());
+    let of_group = |group| write(&sender, &Head { group, ..head(9, SnapshotForm::Chunks) }, &chunks(&[64 << 10; 32]));
+    let sent = [1, 2, 3].map(of_group).map(|file| (*file.name(), bytes_of(&file)));
+    let folder = FaultyFolder::default();
+    folder.set_disk_size(5 << 20);
+    let store = FolderStore::new(folder.clone());
+    let mut receivers = sent.iter().map(|(name, bytes)| (store.receive(name).unwrap(), bytes)).collect::<Vec<_>>();
+    while receivers.iter().any(|(receiver, bytes)| receiver.offset() < bytes.len() as u64) {
+        receivers.retain_mut(|(receiver, bytes)| {
+            let rest = &bytes[receiver.offset() as usize..];
+            receiver.write(&rest[..rest.len().min(100_000)]).is_ok()
+        });
+        assert!(folder.free_bytes().unwrap() > 512 << 10);
+    }
+    assert!(receivers.into_iter().any(|(receiver, _)| receiver.finish().is_ok()));
 }
 
 #[test]
