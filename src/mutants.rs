@@ -91,6 +91,8 @@ pub enum Mutant {
     /// A leader that is elected again continues from the last timestamp that it issued, though that entry was
     /// overwritten: locks and sessions expire too early.
     StampFromCutOff,
+    /// A new leader continues from the last timestamp in its log, however old that is: deadlines are late (rule T1).
+    StampFromLastEntry,
     /// When the application reads entries from the log again, it also gets the repeated commands that were skipped
     /// (rule C5).
     ForgetSkipped,
@@ -204,7 +206,7 @@ pub enum Mutant {
 #[cfg(feature = "mutants")]
 impl Mutant {
     /// All bugs.
-    pub const ALL: [Self; 88] = [
+    pub const ALL: [Self; 89] = [
         Self::AcknowledgeBeforeFsync,
         Self::AnswerEmptyReadyAtOnce,
         Self::PersistOutOfOrder,
@@ -236,6 +238,7 @@ impl Mutant {
         Self::BarrierIgnoresCursor,
         Self::StampFromApplied,
         Self::StampFromCutOff,
+        Self::StampFromLastEntry,
         Self::ForgetSkipped,
         Self::LoseWaiters,
         Self::UnboundedFresh,

@@ -12,6 +12,7 @@ mod rest;
 mod status;
 #[cfg(test)]
 mod tests;
+mod timekeeping;
 mod waiting;
 
 use std::collections::{BTreeMap, BTreeSet};
@@ -26,6 +27,7 @@ use super::admission::{self, DropReason};
 use super::application_queue::ApplicationStep;
 use super::applier::{Applier, Origin};
 use super::calls::{Calls, Waiter};
+use super::carried_time::CarriedTime;
 use super::command::{Command, CommandKind};
 use super::leader_state::LeaderState;
 use super::log_view::LogView;
@@ -105,6 +107,7 @@ pub struct Engine {
     writes: Writes,
     peers: Peers,
     rest: Rest,
+    carried_time: CarriedTime,
     has_more: bool,
     effects: Vec<Effect>,
 }
@@ -112,7 +115,9 @@ pub struct Engine {
 impl Engine {
     /// Does the work that is due. Returns its effects, to be run in order.
     pub fn poll(&mut self, now: Now) -> Result<Vec<Effect>, Fault> {
+        self.carried_time.advance(now.boottime_ns);
         self.expire(now);
+        self.save_time_if_closing(now);
         self.campaign_early_if_due(now);
         self.has_more = true;
         let applied_bytes_limit = self.applier.applied_bytes + APPLIED_BYTES_PER_POLL;
@@ -148,6 +153,7 @@ impl Engine {
         if let Some(error) = self.take_read_failure() {
             return Err(error.into());
         }
+        self.share_time(now);
         Ok(std::mem::take(&mut self.effects))
     }
 
@@ -317,8 +323,7 @@ impl Engine {
         }
         self.observe_vote_request(&message);
         self.observe_rest_request(from, &mut message);
-        // `step` returns an error for responses of nodes that are no longer members: they are ignored.
-        let _ = self.raw.step(message);
+        self.step_with_time(message);
         Ok(())
     }
 
@@ -431,7 +436,7 @@ impl Engine {
         let leading = self.leader_state.as_ref().filter(|_| self.raw.raft.state == StateRole::Leader);
         let leader_due_ns =
             leading.map_or(u64::MAX, |leading| self.time_entry_due_ns(leading).min(leading.broadcast.due_ns()));
-        self.elections.early_campaign.due_ns().min(leader_due_ns)
+        self.elections.early_campaign.due_ns().min(leader_due_ns).min(self.time_request_due_ns())
     }
 
     /// Takes the error of a failed log read by raft-rs, if any. Such an error can make raft-rs panic.

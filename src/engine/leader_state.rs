@@ -15,6 +15,10 @@ pub struct LeaderState {
     pub stamper: Timestamper,
     /// The last entry that was appended only to advance replicated time, the timestamps in the log.
     pub time_entry: Option<TimeEntry>,
+    /// The node has begun to close, and the next poll may have to append a time entry.
+    pub must_save_time: bool,
+    /// A follower has asked for a time entry.
+    pub is_time_requested: bool,
     /// Bytes of the commands that were refused for lack of room, by the follower that forwarded them.
     pub waiting_for_room: BTreeMap<NodeId, u64>,
     /// Changes of the members that wait for their turn.
@@ -41,6 +45,8 @@ impl LeaderState {
         Self {
             stamper: Timestamper::default(),
             time_entry: None,
+            must_save_time: false,
+            is_time_requested: false,
             waiting_for_room: BTreeMap::new(),
             changes: HeldChanges::new(settings.election_ticks),
             broadcast: CommitBroadcast::new(settings.id),

@@ -11,6 +11,7 @@
 //! | `persist`, `log_view` | the order in which Readies become durable, and the log as raft-rs reads it |
 //! | `applier`, `application_queue` | applies committed entries, and queues the commands for the application |
 //! | `replicated`, `session`, `time` | the replicated state, with the sessions of nodes and the timestamps of entries |
+//! | `carried_time` | how the time of these timestamps passes from one leader to the next |
 //! | [`membership`], [`coordination`], [`clients`], [`keys`], [`group_table`] | the rest of the replicated state |
 //! | [`command`] | the header of every command in the log |
 //! | `proposals`, `reads`, `calls`, `watches` | pending commands, ReadIndex rounds, and other calls that wait |
@@ -24,6 +25,7 @@ mod admission;
 mod application_queue;
 mod applier;
 mod calls;
+mod carried_time;
 mod changes;
 pub mod clients;
 pub mod command;

@@ -33,7 +33,7 @@ impl Now {
     }
 }
 
-/// Computes a leader's stamps: the last stamp in its log at its election, plus the time since then.
+/// Computes a leader's stamps: replicated time at its election, plus the time since then.
 #[derive(Debug, Default)]
 pub struct Timestamper(Option<LeaderTerm>);
 
@@ -54,9 +54,9 @@ impl Timestamper {
         self.0.as_ref().is_some_and(|last| last.term == term)
     }
 
-    /// Begins `term` as the leader. `log_ns` is the last stamp in this node's log. Stamps of overwritten entries are
-    /// ignored, even if this node wrote them. An isolated leader's stamps can be far ahead: continuing from them would
-    /// expire locks and sessions at once.
+    /// Begins `term` as the leader. `log_ns` is the last stamp in this node's log, plus the time that is known to have
+    /// passed since ([`super::carried_time`]). Stamps of overwritten entries are ignored, even if this node wrote them.
+    /// An isolated leader's stamps can be far ahead: continuing from them would expire locks and sessions at once.
     pub fn begin_term(&mut self, term: u64, log_ns: u64, now: Now) {
         let log_ns = match &self.0 {
             Some(last) if mutants::on(Mutant::StampFromCutOff) => log_ns.max(last.newest_ns),

@@ -359,7 +359,7 @@ impl Node {
         let now_ns = self.now.clock.boottime_ns;
         while let Some((_, group)) = self.groups.alarms.first().copied().filter(|(at_ns, _)| *at_ns <= now_ns) {
             self.groups.alarms.pop_first();
-            self.groups.due.insert(group);
+            self.groups.wake(group);
         }
         for group in std::mem::take(&mut self.groups.due) {
             self.poll_group(group, routes)?;

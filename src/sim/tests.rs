@@ -152,7 +152,8 @@ fn deliberate_bugs_are_found() {
         (Mutant::TimedOutMeansNotCommitted, "reported outcomes are correct"),
         (Mutant::BarrierIgnoresCursor, "linearizability"),
         (Mutant::StampFromApplied, "time never runs back"),
-        (Mutant::StampFromCutOff, "one holder at a time"),
+        (Mutant::StampFromLastEntry, "time keeps pace"),
+        (Mutant::StampFromCutOff, "time keeps pace"),
         (Mutant::LoseWaiters, "every await ends"),
         (Mutant::UnboundedSessions, "bounded memory"),
         (Mutant::ForgetSkipped, "commits() is what was applied"),
@@ -163,7 +164,7 @@ fn deliberate_bugs_are_found() {
         (Mutant::LoseClaimAnswers, "one holder at a time"),
         (Mutant::ForgetLostLeader, "no needless election"),
     ];
-    let tried = &expected[..expected.len().min(rounds(4, u64::MAX) as usize)];
+    let tried = &expected[..expected.len().min(rounds(5, u64::MAX) as usize)];
     let is_missed =
         |(mutant, checker): &&(Mutant, &str)| find_mutant(*mutant, Some(checker), SEEDS_PER_MUTANT).is_none();
     assert_eq!(tried.iter().filter(is_missed).collect::<Vec<_>>(), Vec::<&(Mutant, &str)>::new());

@@ -390,6 +390,25 @@ fn g3_a_group_without_an_application_rests_after_the_node_has_renewed_its_locks(
     });
 }
 
+#[test]
+fn g3_a_group_rests_before_a_deadline_and_wakes_for_it() {
+    run(async {
+        let mut rig = Rig::new(1);
+        let group = rig.create_group("lobby").await;
+        let claims = |rig: &Rig| rig.driver.node.group(group).unwrap().engine.coordination().claim_count(1);
+        let applied = |rig: &Rig| rig.driver.node.group(group).unwrap().engine.applied();
+        for (claim, ttl) in [(1, Duration::from_secs(3600)), (2, 3 * tuning().election_timeout)] {
+            let (name, ttl_ns, note) = (claim.to_string(), ttl.as_nanos() as u64, String::new());
+            let action = coordination::CoordinationAction::Acquire { claim, name, permits: 1, ttl_ns, note };
+            let command = Command::of(CommandKind::Coordination, &action.encode());
+            rig.driver.node.engine_of(group).unwrap().handle_proposal(Token::MAX, command, u64::MAX);
+            rig.until("at rest", |rig| applied(rig) >= 2 + claim && !rig.driver.node.is_group_awake(group)).await;
+        }
+        rig.until("expired", |rig| claims(rig) == 1 && !rig.driver.node.is_group_awake(group)).await;
+        assert_eq!(applied(&rig), 5, "one time entry");
+    });
+}
+
 /// A replica may rest while its last write is under way, and then gets no tick that would update its status.
 #[test]
 fn g3_the_status_of_a_group_at_rest_is_updated_with_each_event() {

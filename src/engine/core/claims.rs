@@ -2,6 +2,8 @@
 //! idle cluster. Replicated time is the timestamps that the leader writes into entries. A *claim* is a request for a
 //! lock, which waits or holds the lock. A *start* of a node is one run of its process.
 
+use raft::StateRole;
+
 use super::Engine;
 use crate::engine::applier::Origin;
 use crate::engine::calls::Waiter;
@@ -21,6 +23,9 @@ use crate::mutants::{self, Mutant};
 /// A time entry has no content, and only advances replicated time. The application's alarm triggers one no sooner than
 /// this after the previous one.
 const TIME_ENTRY_INTERVAL_MIN_NS: u64 = 1_000_000;
+
+/// A closing leader appends a time entry only if the last stamp is at least this old.
+const UNSAVED_TIME_MIN_NS: u64 = 100_000_000;
 
 /// The sequence number of the command that [`Engine::release_exited`] appends for a peer. The peer's own commands never
 /// reach this number.
@@ -58,6 +63,7 @@ impl Engine {
         let last = self.leader_state.as_ref().and_then(|leading| leading.time_entry);
         let earliest_ns = last.map_or(0, |last| last.at_ns.saturating_add(TIME_ENTRY_INTERVAL_MIN_NS));
         self.applier.queue.alarm_ns = at_ns.max(earliest_ns);
+        self.carried_time.requested_ns = self.carried_time.updated_ns();
     }
 
     /// Applies a command about locks, clients or groups ([`CommandKind::is_for_engine`]).
@@ -237,9 +243,27 @@ impl Engine {
     /// Appends a time entry if an expiry or an alarm is due. An idle cluster has no other entries that would advance
     /// replicated time.
     pub(super) fn append_time_entry(&mut self, leading: &mut LeaderState, now: Now) {
-        if self.time_entry_due_ns(leading) > now.boottime_ns {
+        if !std::mem::take(&mut leading.is_time_requested) && self.time_entry_due_ns(leading) > now.boottime_ns {
             return;
         }
+        self.append_time_entry_now(leading, now);
+    }
+
+    /// A closing leader appends a time entry if anything is to expire. If all replicas close, or there is no other,
+    /// only the log keeps the time. This must precede the transfer of leadership, during which nothing is appended.
+    pub(super) fn save_time_if_closing(&mut self, now: Now) {
+        let Some(mut leading) = self.leader_state.take_if(|leading| std::mem::take(&mut leading.must_save_time)) else {
+            return;
+        };
+        let is_unsaved =
+            leading.stamper.stamp(now).saturating_sub(self.applier.state.timestamp_ns) >= UNSAVED_TIME_MIN_NS;
+        if is_unsaved && self.raw.raft.state == StateRole::Leader && self.time_entry_due_ns(&leading) < u64::MAX {
+            self.append_time_entry_now(&mut leading, now);
+        }
+        self.leader_state = Some(leading);
+    }
+
+    fn append_time_entry_now(&mut self, leading: &mut LeaderState, now: Now) {
         let at_ns = leading.stamper.stamp(now);
         let is_appended = self.append(leading, vec![Command::of(CommandKind::Note, b"")], now);
         leading.time_entry = Some(TimeEntry { at_ns, is_appended });

@@ -10,6 +10,7 @@ use super::rest::Rest;
 use super::{Engine, Peers, Writes, APPLIED_BYTES_PER_POLL};
 use crate::engine::applier::{Applier, Origin};
 use crate::engine::calls::Calls;
+use crate::engine::carried_time::CarriedTime;
 use crate::engine::election_timeout;
 use crate::engine::formation::Identities;
 use crate::engine::log_view::LogView;
@@ -145,6 +146,7 @@ impl Engine {
             writes: Writes { replays_until: Some(commit), ..Writes::default() },
             peers: Peers::default(),
             rest: Rest::default(),
+            carried_time: CarriedTime::default(),
             has_more: false,
             effects: if groups.is_empty() { Vec::new() } else { vec![Effect::Groups(groups)] },
         })

@@ -89,9 +89,10 @@ impl Engine {
     fn append_as_leader(&mut self, leading: &mut LeaderState, now: Now) -> Result<(), Fault> {
         let term = self.raw.raft.term;
         if !leading.stamper.is_in_term(term) {
+            let (stamped_index, log_ns) = last_stamp(self.raw.store())?;
             let log_ns = match mutants::on(Mutant::StampFromApplied) {
                 true => 0,
-                false => last_stamp(self.raw.store())?,
+                false => log_ns.max(self.carried_stamp_ns(stamped_index)),
             };
             leading.stamper.begin_term(term, log_ns.max(self.applier.state.timestamp_ns), now);
         }
@@ -101,6 +102,7 @@ impl Engine {
         self.release_exited(leading, now);
         self.append_time_entry(leading, now);
         self.append_changes(leading, now);
+        self.carried_time.set_as_leader((self.raw.raft.raft_log.last_index(), term), leading.stamper.stamp(now));
         Ok(())
     }
 
@@ -306,9 +308,10 @@ fn stamp_of(entry: &Entry) -> Option<u64> {
     command::decode(bytes).ok().map(|header| header.timestamp_ns)
 }
 
-/// The replicated time at the end of the log: the timestamp of the last entry that has one. raft-rs' own entries have
-/// none, but there are only a few of them at the end. Entries can be long, so they are read in small steps.
-fn last_stamp(log: &LogView) -> Result<u64, Fault> {
+/// The index and the timestamp of the last entry that has one; if there is none, the index before the log, and 0.
+/// raft-rs' own entries have none, but there are only a few of them at the end. Entries can be long, so they are read
+/// in small steps.
+fn last_stamp(log: &LogView) -> Result<(u64, u64), Fault> {
     let (mut end, mut count) = (log.end() + 1, 1);
     while end > log.truncated_index() + 1 {
         let begin = end.saturating_sub(count).max(log.truncated_index() + 1);
@@ -318,12 +321,12 @@ fn last_stamp(log: &LogView) -> Result<u64, Fault> {
         while at < end {
             let entries = log.read(at, end, 1 << 20)?;
             at += entries.len().max(1) as u64;
-            newest = entries.iter().filter_map(stamp_of).next_back().or(newest);
+            newest = entries.iter().filter_map(|entry| Some((entry.index, stamp_of(entry)?))).next_back().or(newest);
         }
         if let Some(newest) = newest {
             return Ok(newest);
         }
         end = begin;
     }
-    Ok(0)
+    Ok((log.truncated_index(), 0))
 }

@@ -2,11 +2,13 @@
 //!
 //! The leader announces this in its last heartbeat, and a follower that has the whole log then rests too. Any event but
 //! an answer to a heartbeat wakes a replica. If a follower is woken while its leader rests, it also wakes the leader:
-//! otherwise the follower would get no heartbeats.
+//! otherwise the follower would get no heartbeats. A leader also wakes when something expires: the node has an alarm for
+//! that.
 
 use raft::eraftpb::{Message, MessageType};
 use raft::{StateRole, INVALID_ID};
 
+use super::timekeeping::TIME_CONTEXT;
 use super::{send_effect, Engine};
 use crate::engine::NodeId;
 
@@ -36,10 +38,12 @@ pub struct Rest {
 }
 
 /// Whether this message is no reason to wake a leader. That holds for the answer to the last heartbeat and, if the
-/// leader `is_resting`, for every answer to a heartbeat without the context `WAKE_CONTEXT`.
+/// leader `is_resting`, for every answer to a heartbeat without the context `WAKE_CONTEXT` or `TIME_CONTEXT`.
 pub fn lets_leader_rest(message: &Message, is_resting: bool) -> bool {
     let is_answer = message.msg_type == MessageType::MsgHeartbeatResponse as i32;
-    is_answer && (message.context[..] == *REST_CONTEXT || is_resting && message.context[..] != *WAKE_CONTEXT)
+    is_answer
+        && (message.context[..] == *REST_CONTEXT
+            || is_resting && ![WAKE_CONTEXT, TIME_CONTEXT].contains(&&message.context[..]))
 }
 
 impl Engine {
@@ -120,8 +124,8 @@ impl Engine {
         self.calls.shrink();
     }
 
-    /// Whether nothing is pending here: no call, no entry that is not committed, durable and applied, and no time at
-    /// which something is due.
+    /// Whether nothing is pending here: no call, no entry that is not committed, durable and applied, and no timer that
+    /// is due within an election timeout.
     fn has_nothing_pending(&self) -> bool {
         let log = &self.raw.raft.raft_log;
         let last_index = log.last_index();
@@ -131,10 +135,11 @@ impl Engine {
             && !has_work
             && !self.has_pending_calls()
             && self.peers.forwarded.is_empty()
-            && self.next_timer_ns() == u64::MAX
+            && self.leader_state.as_ref().and_then(|leading| leading.time_entry).is_none_or(|entry| entry.is_appended)
+            && self.next_timer_ns() > self.carried_time.updated_ns().saturating_add(self.settings.election_timeout_ns)
     }
 
-    fn send_to(&mut self, to: NodeId, kind: MessageType, context: &[u8]) {
+    pub(super) fn send_to(&mut self, to: NodeId, kind: MessageType, context: &[u8]) {
         let raft = &self.raw.raft;
         let (term, commit, context) = (raft.term, raft.raft_log.committed, context.to_vec());
         let mut message = Message { from: self.id, to, term, commit, context, ..Default::default() };

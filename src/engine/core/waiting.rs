@@ -29,6 +29,7 @@ impl Engine {
     /// transfer has ended, at `deadline_ns` at the latest.
     pub fn prepare_to_close(&mut self, deadline_ns: u64) {
         self.transfers.prepare_to_close(deadline_ns);
+        self.leader_state.iter_mut().for_each(|leading| leading.must_save_time = true);
     }
 
     /// Sets the reason why this node has no leader, or no connection to it: one sentence, for the errors of calls that

@@ -117,9 +117,9 @@ fn l1_a_lock_lapses_also_under_the_next_leader_and_no_sooner() {
     world.tick(TICKS_PER_TTL / 2);
     world.elect(2);
     world.act(3, 32, &CoordinationAction::Renew);
-    world.tick(TICKS_PER_TTL / 2);
-    assert_eq!(world.answers(3), [(32, ClaimAnswer::Done)], "time without a leader does not count");
-    world.tick(TICKS_PER_TTL);
+    world.tick(TICKS_PER_TTL / 2 - 1);
+    assert_eq!(world.answers(3), [(32, ClaimAnswer::Done)], "its time to live has not passed");
+    world.tick(1);
     expect_granted(&world.answers(3));
 }
 
@@ -132,7 +132,9 @@ fn l1_an_overwritten_entry_does_not_advance_replicated_time() {
     world.isolate(1);
     world.propose(1, 2, b"no other node has it, or its stamp");
     world.settle();
+    // The restarts lose the time since the last entry, so node 1 is far ahead.
     for id in [2, 3] {
+        world.restart(id);
         world.machine(id).engine.handle_disconnected(1);
     }
     world.elect(2);

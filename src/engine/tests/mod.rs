@@ -21,6 +21,7 @@ mod reading;
 mod routes;
 mod snapshots;
 mod starting;
+mod time;
 mod transfer;
 
 use std::collections::{BTreeMap, BTreeSet, VecDeque};

@@ -10,6 +10,7 @@
 //! | `exactly_once`, `outcomes`, `acknowledged`, `awaits` | a call ends, acts at most once, and reports its outcome |
 //! | `linearizability`, `linearizable` | the history of each object, and the search for a linearization of it |
 //! | `digests`, `commits`, `time` | equal state on all replicas, `commits()`, and the timestamps of entries |
+//! | `pace` | those timestamps are neither early nor late |
 //! | `members`, `incarnations` | membership changes, and `aioraft recover` |
 //! | `locks`, `groups` | locks and timers, and the Raft groups besides the cluster's own log |
 //! | `stops`, `recovery`, `bounds` | no stop without a reason, progress after the last fault, and bounded memory |
@@ -36,6 +37,7 @@ mod logs;
 mod matching;
 mod members;
 mod outcomes;
+mod pace;
 mod recovery;
 mod safety;
 mod stops;
@@ -189,6 +191,7 @@ impl Checkers {
             ("reported outcomes are correct", Box::<outcomes::Outcomes>::default()),
             ("nothing acknowledged is lost", Box::<acknowledged::Acknowledged>::default()),
             ("time never runs back", Box::<time::TimeChecker>::default()),
+            ("time keeps pace", Box::new(pace::Pace::new(plan))),
             ("the members are what the log says", Box::<members::MembersChecker>::default()),
             ("a recovered cluster supersedes the former one", Box::<incarnations::Incarnations>::default()),
             ("no needless election", Box::new(deposed::Deposed::new(plan))),

@@ -1,0 +1,81 @@
+//! Keeps replicated time running through changes of the leader (rule T1, [`crate::engine::carried_time`]).
+
+use raft::eraftpb::{Message, MessageType};
+use raft::{StateRole, Storage};
+
+use super::Engine;
+use crate::engine::carried_time::{leaders_time, LogId};
+use crate::engine::log_view::LogView;
+use crate::engine::time::Now;
+use crate::engine::Effect;
+use crate::mutants::{self, Mutant};
+
+/// The `Message::context` of an answer to a heartbeat with which a follower asks for a time entry. Older builds ignore
+/// it.
+pub(super) const TIME_CONTEXT: &[u8] = b"time";
+
+impl Engine {
+    /// Passes a peer's message to raft-rs, and takes the time that it carries.
+    pub(super) fn step_with_time(&mut self, message: Message) {
+        if message.msg_type == MessageType::MsgRequestVoteResponse as i32 && self.raw.raft.state == StateRole::Candidate
+        {
+            self.carried_time.merge_vote(&message.context, |position| is_in_log(self.raw.store(), position));
+        }
+        if message.msg_type == MessageType::MsgHeartbeatResponse as i32 && message.context[..] == *TIME_CONTEXT {
+            self.leader_state.iter_mut().for_each(|leading| leading.is_time_requested = true);
+        }
+        let (term, stamp_ns) = (message.term, leaders_time(&message));
+        // `step` returns an error for responses of nodes that are no longer members: they are ignored.
+        let _ = self.raw.step(message);
+        let raft = &self.raw.raft;
+        // Only a log that ends with an entry of this leader is known to be a prefix of the leader's log.
+        if let Some(stamp_ns) = stamp_ns.filter(|_| raft.term == term && raft.raft_log.last_term() == term) {
+            self.carried_time.set_as_follower((raft.raft_log.last_index(), term), stamp_ns);
+        }
+    }
+
+    /// Ends a poll: adds the time to the messages that leave now, and decides whether time runs until the next poll.
+    pub(super) fn share_time(&mut self, now: Now) {
+        if self.time_request_due_ns() <= now.boottime_ns {
+            self.carried_time.requested_ns = now.boottime_ns;
+            self.send_to(self.raw.raft.leader_id, MessageType::MsgHeartbeatResponse, TIME_CONTEXT);
+        }
+        for effect in &mut self.effects {
+            if let Effect::Send(message) = effect {
+                self.carried_time.attach(message);
+            }
+        }
+        self.carried_time.is_stopped = self.raw.raft.leader_id == raft::INVALID_ID && !self.reaches_majority();
+    }
+
+    /// When a follower has to ask for a time entry, in nanoseconds of boottime, or `u64::MAX`: an election timeout after
+    /// its application's alarm. The leader lacks that alarm if its own application hangs, has failed, or does not use
+    /// the group.
+    pub(super) fn time_request_due_ns(&self) -> u64 {
+        let (alarm_ns, leader) = (self.applier.queue.alarm_ns, self.raw.raft.leader_id);
+        let is_pending = alarm_ns < u64::MAX && alarm_ns > self.applier.state.timestamp_ns;
+        if !is_pending || !self.peers.connected.contains(&leader) || self.raw.raft.prs().get(self.id).is_none() {
+            return u64::MAX;
+        }
+        let since_ns = self.carried_time.boottime_at_stamp_ns(alarm_ns).max(self.carried_time.requested_ns);
+        since_ns.saturating_add(self.settings.election_timeout_ns)
+    }
+
+    fn reaches_majority(&self) -> bool {
+        self.raw.raft.prs().has_quorum(&self.peers.connected.iter().copied().chain([self.id]).collect())
+    }
+
+    /// The time from which this node continues as the new leader; 0 if it has no valid reading. No entry after
+    /// `stamped_index` has a stamp.
+    pub(super) fn carried_stamp_ns(&self, stamped_index: u64) -> u64 {
+        let is_valid = |position: LogId| {
+            let is_current = position.0 >= stamped_index && is_in_log(self.raw.store(), position);
+            is_current && !mutants::on(Mutant::StampFromLastEntry)
+        };
+        self.carried_time.stamp_ns(is_valid).unwrap_or(0)
+    }
+}
+
+fn is_in_log(log: &LogView, (index, term): LogId) -> bool {
+    (log.truncated_index()..=log.end()).contains(&index) && log.term(index).is_ok_and(|found| found == term)
+}
