@@ -192,8 +192,8 @@ soak: build ## Run three processes under faults; check for leaks and for lost or
 raw-calls: venv build ## Call aioraft.raw at random; no call may crash the process or hang (SECONDS=3600)
 	@$(BIN)/python tests/soak/raw_calls_soak.py --seconds $(or $(SECONDS),3600)
 
-chaos: build judge ## Make processes, disks and links fail, and check linearizability (SECONDS=600 NODES=3 SEED=x)
-	@$(BIN)/python tests/chaos/chaos.py --seconds $(or $(SECONDS),600) --nodes $(or $(NODES),3) $(if $(SEED),--seed $(SEED))
+chaos: build judge ## Make processes, disks and links fail, and check linearizability (SECONDS=600 NODES=5 SEED=x)
+	@$(BIN)/python tests/chaos/chaos.py --seconds $(or $(SECONDS),600) --nodes $(or $(NODES),5) $(if $(SEED),--seed $(SEED))
 
 judge: $(BUILD_TOOLS)
 	@cargo build --quiet $(WORLD) --example sim

@@ -14,6 +14,7 @@ import aioraft
 import clocks
 import network
 from counting_node import Program
+from group_callers import GroupCallers
 from history import Recorder
 from holders import WorkLog
 from objects import NOTHING, encode, kind
@@ -42,9 +43,12 @@ class Callers(Program):
         self._deliberate_bug = ""
         self._last_seen: dict[int, int] = {}
         self._coordination_tasks: list[asyncio.Task[None]] = []
+        self._group_callers = GroupCallers(node, incarnation, seed)
         self._skills |= {"probe": self._probe}
 
-    async def _start_load(self, in_flight: int, history: str = "", notes: str = "", breaks: str = "") -> None:
+    async def _start_load(
+        self, in_flight: int, history: str = "", notes: str = "", group_notes: str = "", breaks: str = ""
+    ) -> None:
         """Start the callers. `breaks` names a deliberate mistake for them to make, which the checks must find."""
         self._work_log = WorkLog(pathlib.Path(notes))
         self._history = Recorder(pathlib.Path(history))
@@ -52,6 +56,7 @@ class Callers(Program):
         await super()._start_load(in_flight)
         self._coordination_tasks = [asyncio.create_task(self._lock_loop(name)) for name in MAX_STEPS_BY_LOCK]
         self._coordination_tasks.append(asyncio.create_task(self._tick_loop()))
+        self._coordination_tasks += self._group_callers.start(pathlib.Path(group_notes))
         for task in self._load + self._coordination_tasks:
             task.add_done_callback(self._ended)
 
@@ -153,12 +158,13 @@ class Callers(Program):
     # At the end
 
     async def _probe(self) -> None:
-        """Change and read one object of each kind. Every call must succeed."""
+        """Change and read one object of each kind. Every call must succeed. Then write to each group."""
         newest = clocks.now_ns() // GENERATION_NS * OBJECTS
         actions: list[Action] = [["write", 1], ["add", 1], ["pop"]]
         for key, action in enumerate(actions, start=newest):
             await self._call(key, action, PROBE_TIMEOUT_S)
             await self._call(key, ["read"], PROBE_TIMEOUT_S)
+        await self._group_callers.probe()
 
 
 def outcome_of(error: aioraft.RaftError) -> Literal["applied", "refused", "unknown"]:

@@ -1,11 +1,11 @@
 """Real processes on real disks, behind a network that fails: do their clients' histories stay linearizable?
 
-    make chaos SECONDS=600 NODES=3 SEED=...
+    make chaos SECONDS=600 NODES=5 SEED=...
 
 The histories go to the simulator's linearizability checker (the judge, `src/sim/history.rs`). The exit status is 1 if
 the judge finds a violation, or is undecided too often; if the cluster does not recover, or its replicas differ; if a
-call was lost, applied twice, or applied though it was refused; if a call did not end, or a process left a traceback; or
-if two processes worked under one lock at once, or claimed the same tick.
+call was lost, applied twice, or applied though it was refused; if a call did not end, or a process left a traceback; if
+two processes worked under one lock at once, or claimed the same tick; or if a group answered after its removal.
 """
 
 from __future__ import annotations
@@ -33,6 +33,7 @@ import clocks  # noqa: E402
 import network  # noqa: E402
 from disks import Disks, build_shim, preload  # noqa: E402
 from faults import CALLERS, Cluster, Faults  # noqa: E402
+from group_notes import check_groups  # noqa: E402
 from holders import check_holders  # noqa: E402
 from processes import reserved_addresses  # noqa: E402
 from renewals import UNTRUSTED_CERTIFICATE_MESSAGE, Certificates  # noqa: E402
@@ -54,6 +55,8 @@ SETTINGS = {
     "snapshot_entries": 300,  # a snapshot every few seconds
     "snapshot_trail": 20,  # the log keeps so few older entries that a node that was down needs a snapshot
 }
+ABSENCE_TIMEOUTS_S = (1.0, 3.0)
+"""The range of `Config.absence_timeout`: many faults last longer, so the copies of groups move."""
 SESSION_EXPIRED_MESSAGE = "this client's session has expired"
 """A client logs this when it was cut off for so long that its session ended."""
 CHECKER = TESTS.parent / "target/release/examples/sim"
@@ -69,6 +72,8 @@ class Run:
         self._histories.mkdir()
         self._notes = folder / "notes"
         self._notes.mkdir()
+        self._group_notes = folder / "group-notes"
+        self._group_notes.mkdir()
         self._problems: list[str] = []
 
     async def run(self) -> list[str]:
@@ -100,6 +105,7 @@ class Run:
         nodes = self._options.nodes
         clients = range(nodes + spare_nodes + 1, nodes + spare_nodes + CLIENTS + 1)
         certificates = Certificates(self._folder / "certificates")
+        absence_timeout_s = random.Random(f"absence {self._options.seed}").uniform(*ABSENCE_TIMEOUTS_S)
         with reserved_addresses(nodes + spare_nodes) as listening:
             proxy = network.Network(listening, random.Random(f"network {self._options.seed}"), clients)
             proxy_addresses = await proxy.start()
@@ -111,9 +117,10 @@ class Run:
                 clients,
                 certificates,
                 self._options.seed,
-                SETTINGS,
+                SETTINGS | {"absence_timeout": absence_timeout_s},
                 histories=self._histories,
                 notes=self._notes,
+                group_notes=self._group_notes,
                 breaks=self._options.breaks,
             )
             try:
@@ -169,6 +176,8 @@ class Run:
         clients = {process.number for process in cluster.clients}
         lock_counts, problems = check_holders(self._notes, self._options.seconds, clients)
         self._problems += problems
+        group_counts, problems = check_groups(self._group_notes, self._options.seconds)
+        self._problems += problems
         if report["votes"] != {str(process.number): True for process in cluster.all}:
             self._problems.append(f"the members are not the expected ones: {report['votes']}")
         if outcomes["ok"] < ANSWERED_PER_S_MIN * self._options.seconds:
@@ -188,7 +197,7 @@ class Run:
             f"{self._options.seconds:g} s, seed {self._options.seed}: {outcomes.total():,} calls "
             f"({_format_counts(outcomes)}; "
             f"{to_clients:,} successful ones by clients, {sessions} expired sessions), "
-            f"{_format_counts(lock_counts)}, "
+            f"{_format_counts(lock_counts)}, {_format_counts(group_counts)}, "
             f"{faults.counts.total()} faults ({_format_counts(faults.counts)}), "
             f"{sum(process.starts for process in cluster.all + cluster.removed)} starts, "
             f"term {term}, log through {report['index']:,}"

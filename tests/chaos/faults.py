@@ -48,6 +48,7 @@ class Cluster(Processes):
         settings: dict[str, Any],
         histories: pathlib.Path,
         notes: pathlib.Path,
+        group_notes: pathlib.Path,
         breaks: str,
     ) -> None:
         """The first `node_count` nodes of `proxy_addresses` are members. Clients know all addresses."""
@@ -67,6 +68,7 @@ class Cluster(Processes):
         self._numbers = itertools.count(node_count + 1)
         self.histories = histories
         self.notes = notes
+        self.group_notes = group_notes
         self.killed: set[str] = set()
         """The `incarnation` of each killed process: its name, which a restart changes. The last calls of these
         processes may have no recorded end."""
@@ -88,8 +90,9 @@ class Cluster(Processes):
 
     async def start_load(self, process: Process) -> None:
         """Start the callers of a running process."""
-        history, notes = (str(folder / process.incarnation) for folder in (self.histories, self.notes))
-        await process.ask("load", in_flight=CALLERS, history=history, notes=notes, breaks=self._deliberate_bug)
+        folders = {"history": self.histories, "notes": self.notes, "group_notes": self.group_notes}
+        files = {name: str(folder / process.incarnation) for name, folder in folders.items()}
+        await process.ask("load", in_flight=CALLERS, **files, breaks=self._deliberate_bug)
 
     def kill(self, process: Process) -> None:
         self.killed.add(process.incarnation)

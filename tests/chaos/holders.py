@@ -31,21 +31,21 @@ class WorkLog:
     def __init__(self, path: pathlib.Path) -> None:
         self._file = os.open(path, os.O_WRONLY | os.O_CREAT | os.O_EXCL | os.O_APPEND, 0o644)
 
-    def record_step(self, grant: Grant) -> None:
-        """Record a step of work under a lock."""
-        self._write_lock_event("works", grant)
+    def record_step(self, grant: Grant, prefix: str = "") -> None:
+        """Record a step of work under a lock. `prefix` tells apart the locks of different groups."""
+        self._write_lock_event("works", grant, prefix)
 
-    def record_end(self, grant: Grant) -> None:
+    def record_end(self, grant: Grant, prefix: str = "") -> None:
         """Record the end of the work under a lock."""
-        self._write_lock_event("ends", grant)
+        self._write_lock_event("ends", grant, prefix)
 
     def record_tick(self, tick: Tick) -> None:
         """Record that this process has claimed a tick."""
         self._write("ticks", tick.scheduled, tick.token)
 
-    def _write_lock_event(self, what: str, grant: Grant) -> None:
+    def _write_lock_event(self, what: str, grant: Grant, prefix: str) -> None:
         now = now_ns()  # before `grant.lost`, which must be true if another process had the lock by this time
-        self._write(what, grant.name, grant.token, now, grant.lost)
+        self._write(what, prefix + grant.name, grant.token, now, grant.lost)
 
     def _write(self, *words: Any) -> None:
         line = json.dumps(words).encode() + b"\n"
@@ -81,7 +81,7 @@ def check_holders(
     counts["locks held"] = len(held)
     counts["locks held by clients"] = sum(number in clients for number in held.values())
     counts["ticks"] = len(ticks)
-    problems = [problem for name, lock_steps in steps.items() for problem in _find_lock_violations(name, lock_steps)]
+    problems = [problem for name, lock_steps in steps.items() for problem in find_lock_violations(name, lock_steps)]
     for (one, token), (later, later_token) in itertools.pairwise(sorted(ticks)):
         if one == later or token >= later_token:
             problems.append(f"tick {one} was claimed with token {token}, and tick {later} with {later_token}")
@@ -90,7 +90,7 @@ def check_holders(
     return counts, problems
 
 
-def _find_lock_violations(name: str, steps: list[Step]) -> list[str]:
+def find_lock_violations(name: str, steps: list[Step]) -> list[str]:
     """Return the violations of this rule: a step uses the greatest token so far, and no two processes share one."""
     problems = []
     newest, holder = 0, ""

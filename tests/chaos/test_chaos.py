@@ -16,6 +16,7 @@ import pytest
 from cryptography import x509
 
 from chaos import ELECTION_TIMEOUT_S
+from group_notes import KEPT, check_groups
 from history import Recorder, read
 from holders import check_holders
 from ledger import Ledger
@@ -179,6 +180,37 @@ def test_lock_violations_and_ticks_claimed_twice_are_found(
 
 def test_a_run_in_which_no_lock_was_held_fails(tmp_path: pathlib.Path) -> None:
     assert check_holders(tmp_path, SECONDS)[1] == ["only 0 locks were held, and 0 ticks claimed"]
+
+
+def wrote(life: str, began_ns: int, count: int, group: str = "one") -> list[Any]:
+    return ["wrote", group, life, began_ns, began_ns + 5, count, []]
+
+
+REMOVED = ["removed", "one", 20, 30]
+
+
+@pytest.mark.parametrize(
+    ("notes", "problem"),
+    [
+        ([wrote("a", 10, 1), REMOVED, wrote("a", 29, 2), wrote("b", 40, 1)], None),
+        ([wrote("a", 18, 1), REMOVED, wrote("a", 40, 2)], None),  # it may have been created after the removal
+        ([wrote("a", 10, 1, "other"), REMOVED, wrote("a", 40, 2, "other")], None),
+        ([wrote("a", 10, 1), REMOVED, wrote("a", 40, 2)], "acknowledged a write"),
+        ([wrote("a", 10, 1), REMOVED, ["granted", "one", "a", 40, 45]], "acknowledged a lock"),
+        ([wrote("a", 10, 1), wrote("a", 20, 1)], "has lost a write"),
+        ([wrote("a", 10, 1, KEPT), wrote("b", 20, 1, KEPT)], "was never removed"),
+        ([works(9, 10, name="one/it"), REMOVED, works(3, 40, name="one/it")], "worked under 'one/it' with 3"),
+    ],
+)
+def test_violations_in_groups_are_found(tmp_path: pathlib.Path, notes: list[Any], problem: str | None) -> None:
+    (tmp_path / A).write_text("".join(f"{json.dumps(line)}\n" for line in notes))
+    assert [problem is not None and problem in found for found in check_groups(tmp_path, 0)[1]] == [True] * bool(
+        problem
+    )
+
+
+def test_a_run_in_which_no_group_moved_fails(tmp_path: pathlib.Path) -> None:
+    assert "only 0 group moves" in check_groups(tmp_path, 600)[1]
 
 
 # The faults
