@@ -33,7 +33,9 @@ pub struct CarriedTime {
     /// The boottime of the last [`Self::advance`].
     updated_ns: u64,
     /// Whether this replica lacks a majority. Then time stands still, so that an outage ends no sessions and claims.
-    pub is_stopped: bool,
+    is_stopped: bool,
+    /// The boottime at which this replica last had a leader, or a message of any peer; `None` if that is now.
+    silent_since_ns: Option<u64>,
     /// The boottime at which this follower last asked its leader for a time entry, or its application set an alarm.
     pub requested_ns: u64,
 }
@@ -47,6 +49,28 @@ impl CarriedTime {
             reading.age_ns = reading.age_ns.saturating_add(passed_ns);
             reading.stamp_ns = reading.stamp_ns.saturating_add(if self.is_stopped { 0 } else { passed_ns });
         }
+    }
+
+    /// Time runs, because this replica has a leader.
+    pub fn run_with_leader(&mut self) {
+        (self.is_stopped, self.silent_since_ns) = (false, None);
+    }
+
+    /// A message of a peer has arrived.
+    pub fn end_silence(&mut self) {
+        self.silent_since_ns = None;
+    }
+
+    /// Decides whether time runs without a leader. It does during an election: while a majority `is_connected`, and
+    /// peers are not silent for the longest election timeout. Such a silence shows only late that the majority is lost,
+    /// so it is taken back, together with the timeout that ended the leader's term.
+    pub fn run_without_leader(&mut self, is_connected: bool, longest_timeout_ns: u64) {
+        let silent_ns = self.updated_ns.saturating_sub(*self.silent_since_ns.get_or_insert(self.updated_ns));
+        let is_silent = silent_ns > longest_timeout_ns;
+        if let Some(reading) = self.reading.as_mut().filter(|_| is_silent && !self.is_stopped) {
+            reading.stamp_ns = reading.stamp_ns.saturating_sub(silent_ns.saturating_add(longest_timeout_ns));
+        }
+        self.is_stopped = is_silent || !is_connected;
     }
 
     /// The boottime of the last [`Self::advance`].

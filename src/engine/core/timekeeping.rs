@@ -17,6 +17,7 @@ pub(super) const TIME_CONTEXT: &[u8] = b"time";
 impl Engine {
     /// Passes a peer's message to raft-rs, and takes the time that it carries.
     pub(super) fn step_with_time(&mut self, message: Message) {
+        self.carried_time.end_silence();
         if message.msg_type == MessageType::MsgRequestVoteResponse as i32 && self.raw.raft.state == StateRole::Candidate
         {
             self.carried_time.merge_vote(&message.context, |position| is_in_log(self.raw.store(), position));
@@ -45,7 +46,12 @@ impl Engine {
                 self.carried_time.attach(message);
             }
         }
-        self.carried_time.is_stopped = self.raw.raft.leader_id == raft::INVALID_ID && !self.reaches_majority();
+        if self.raw.raft.leader_id == raft::INVALID_ID {
+            let longest_timeout_ns = self.settings.election_timeout_ns.saturating_mul(2);
+            self.carried_time.run_without_leader(self.reaches_majority(), longest_timeout_ns);
+        } else {
+            self.carried_time.run_with_leader();
+        }
     }
 
     /// When a follower has to ask for a time entry, in nanoseconds of boottime, or `u64::MAX`: an election timeout after

@@ -77,9 +77,9 @@ fn t1_time_runs_during_an_election() {
         world.machine(id).engine.raw.raft.leader_id = raft::INVALID_ID;
     }
     world.settle();
-    world.pass(SECOND_NS);
+    world.pass(15 * TICK_NS);
     world.elect(2);
-    assert_eq!(world.read_time(2), HOUR_NS + SECOND_NS);
+    assert_eq!(world.read_time(2), HOUR_NS + 15 * TICK_NS);
 }
 
 #[test]
@@ -125,6 +125,17 @@ fn t1_time_stands_still_without_a_majority() {
     world.heal();
     world.elect(2);
     assert_eq!(world.read_time(2), SECOND_NS);
+}
+
+#[test]
+fn t1_time_stands_still_in_a_partition_that_breaks_no_connection() {
+    let mut world = TestCluster::quiet(3);
+    world.pass(HOUR_NS);
+    (1..=3).for_each(|id| world.isolate(id));
+    world.tick(20 * ELECTION_TICKS);
+    world.heal();
+    world.elect(2);
+    assert!((HOUR_NS - SECOND_NS..=HOUR_NS).contains(&world.read_time(2)));
 }
 
 #[test]

@@ -58,9 +58,10 @@ impl Pace {
             match scheduled.fault {
                 Fault::Crash { .. } | Fault::Close { .. } | Fault::FailDisk { .. } | Fault::Transfer { .. } => {}
                 Fault::Burst { .. } | Fault::BlockApplication { .. } | Fault::SetWallClock { .. } => {}
-                Fault::SlowDisk { .. } | Fault::Forge { .. } | Fault::Sleep { .. } => {}
+                Fault::Forge { .. } | Fault::Sleep { .. } => {}
                 Fault::Isolate { lasts, .. } => absences.push(period(lasts)),
                 Fault::Pause { lasts, .. }
+                | Fault::SlowDisk { lasts, .. }
                 | Fault::Partition { lasts, .. }
                 | Fault::Cut { lasts, .. }
                 | Fault::SlowLink { lasts, .. }

@@ -167,8 +167,8 @@ async def test_a_waiter_keeps_its_place_while_no_majority_answers(raft_cluster: 
 
     async with raft_cluster(3, Adder) as cluster:
         one, other, third = cluster.nodes
-        # Replicated time advances only with the leader's entries. Make the node without claims the leader, so that it
-        # can stay isolated until the end, and its later entries are never committed.
+        # Make the node without claims the leader, so that it can stay isolated until the end, and its later entries are
+        # never committed.
         leader = await cluster.leader()
         await leader.transfer_leader(third.id)
         with pytest.raises(aioraft.LockLostError):
@@ -178,6 +178,7 @@ async def test_a_waiter_keeps_its_place_while_no_majority_answers(raft_cluster: 
                 cluster.partition([1], [2], [3])
                 await for_ever()
         await until(lambda: third.status().role != "leader", "the old leader to step down")
+        await asyncio.sleep(5 * one.config.election_timeout)  # a shorter outage counts like an election
         # The old leader has appended entries with later timestamps. If it led again, they would expire the claim.
         cluster.partition([1, 2], [3])
         assert await asyncio.wait_for(waiting, DEADLINE) == 1
