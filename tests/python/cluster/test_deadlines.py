@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import asyncio
+import contextlib
 import pathlib
 import time
 
@@ -50,7 +51,8 @@ async def test_a_delayed_job_becomes_due_although_no_leader_lasts_that_long(
             await until(lambda: copies[0].status().leader is not None, "a leader")
             leader = copies[0].status().leader or 1
             if change == "transfer":
-                await copies[leader - 1].transfer_leader()
+                with contextlib.suppress(aioraft.TransferError):
+                    await copies[leader - 1].transfer_leader()
                 continue
             if change == "crash":
                 await cluster.crash(leader)
@@ -62,11 +64,13 @@ async def test_a_delayed_job_becomes_due_although_no_leader_lasts_that_long(
 async def test_a_job_becomes_due_although_the_leader_does_not_use_its_group(
     raft_cluster: RaftCluster, tmp_path: pathlib.Path
 ) -> None:
-    async with raft_cluster(3, Adder, data_dir=tmp_path) as cluster:
+    async with raft_cluster(3, Adder, data_dir=tmp_path) as cluster, asyncio.timeout(DEADLINE):
         copy, *_ = await open_on_all(groups_of(cluster.nodes, "jobs", Job), "one")
         await copy.state.delay(1000.0)
         await (await cluster.restart(2)).read_barrier()
-        await copy.transfer_leader(2)
+        while copy.status().leader != 2:
+            with contextlib.suppress(aioraft.TransferError):  # node 2 may not know the group's leader yet
+                await copy.transfer_leader(2)
         await copy.state.delay(0.1)
         term = copy.status().term
         await until(lambda: copy.state.is_due, "the deadline")
