@@ -88,11 +88,10 @@ pub enum Mutant {
     BarrierIgnoresCursor,
     /// A new leader ignores the timestamps of entries that it has not applied yet: replicated time can go back.
     StampFromApplied,
-    /// A leader that is elected again continues from the last timestamp that it issued, though that entry was
-    /// overwritten: locks and sessions expire too early.
-    StampFromCutOff,
     /// A new leader continues from the last timestamp in its log, however old that is: deadlines are late (rule T1).
     StampFromLastEntry,
+    /// A follower adds the time before a message's arrival to the leader's time in it: deadlines are early (rule T1).
+    CountTimeTwice,
     /// When the application reads entries from the log again, it also gets the repeated commands that were skipped
     /// (rule C5).
     ForgetSkipped,
@@ -237,8 +236,8 @@ impl Mutant {
         Self::RepeatContext,
         Self::BarrierIgnoresCursor,
         Self::StampFromApplied,
-        Self::StampFromCutOff,
         Self::StampFromLastEntry,
+        Self::CountTimeTwice,
         Self::ForgetSkipped,
         Self::LoseWaiters,
         Self::UnboundedFresh,

@@ -12,6 +12,8 @@ use std::cmp::Reverse;
 
 use raft::eraftpb::{Message, MessageType};
 
+use crate::mutants::{self, Mutant};
+
 /// The index and the term of an entry.
 pub type LogId = (u64, u64);
 
@@ -44,7 +46,7 @@ impl CarriedTime {
     /// Advances the reading to this boottime.
     pub fn advance(&mut self, boottime_ns: u64) {
         let passed_ns = boottime_ns.saturating_sub(std::mem::replace(&mut self.updated_ns, boottime_ns));
-        let is_new = std::mem::take(&mut self.is_new);
+        let is_new = std::mem::take(&mut self.is_new) && !mutants::on(Mutant::CountTimeTwice);
         if let Some(reading) = self.reading.as_mut().filter(|_| !is_new) {
             reading.age_ns = reading.age_ns.saturating_add(passed_ns);
             reading.stamp_ns = reading.stamp_ns.saturating_add(if self.is_stopped { 0 } else { passed_ns });

@@ -1,8 +1,6 @@
 //! Replicated time: the leader writes a timestamp, or stamp, into each entry, and stamps never decrease along the log.
 //! Locks, sessions and keys expire by these stamps, so each expires at the same entry on every replica.
 
-use crate::mutants::{self, Mutant};
-
 /// The machine's two clocks. The driver reads them.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub struct Now {
@@ -58,10 +56,6 @@ impl Timestamper {
     /// passed since ([`super::carried_time`]). Stamps of overwritten entries are ignored, even if this node wrote them.
     /// An isolated leader's stamps can be far ahead: continuing from them would expire locks and sessions at once.
     pub fn begin_term(&mut self, term: u64, log_ns: u64, now: Now) {
-        let log_ns = match &self.0 {
-            Some(last) if mutants::on(Mutant::StampFromCutOff) => log_ns.max(last.newest_ns),
-            _ => log_ns,
-        };
         self.0 = Some(LeaderTerm { term, base_ns: log_ns, since_ns: now.boottime_ns, newest_ns: log_ns });
     }
 

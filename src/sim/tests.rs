@@ -153,7 +153,7 @@ fn deliberate_bugs_are_found() {
         (Mutant::BarrierIgnoresCursor, "linearizability"),
         (Mutant::StampFromApplied, "time never runs back"),
         (Mutant::StampFromLastEntry, "time keeps pace"),
-        (Mutant::StampFromCutOff, "time keeps pace"),
+        (Mutant::CountTimeTwice, "time keeps pace"),
         (Mutant::LoseWaiters, "every await ends"),
         (Mutant::UnboundedSessions, "bounded memory"),
         (Mutant::ForgetSkipped, "commits() is what was applied"),

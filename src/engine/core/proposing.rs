@@ -80,7 +80,7 @@ impl Engine {
             self.leader_state = Some(leading);
             return result;
         }
-        self.leader_state.take_if(|_| !mutants::on(Mutant::StampFromCutOff));
+        self.leader_state = None;
         self.forward();
         self.transfers.transfer_away(BTreeSet::new(), &self.calls.transfers);
         Ok(())
