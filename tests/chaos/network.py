@@ -135,7 +135,12 @@ class Network:
     async def _connect(
         self, dialer: int, target: int, reader: asyncio.StreamReader, writer: asyncio.StreamWriter
     ) -> None:
-        forward, backward = self.links[dialer, target], self.links[target, dialer]
+        # A node whose copy of a group is moving away connects to itself. No fault disturbs that.
+        forward, backward = (
+            (DirectedLink(), DirectedLink())
+            if dialer == target
+            else (self.links[dialer, target], self.links[target, dialer])
+        )
         # Connecting needs both directions. If the dialer gives up meanwhile, its bytes still arrive, late.
         await forward.wait_to_forward()
         await backward.wait_to_forward()
