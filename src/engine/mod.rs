@@ -11,6 +11,7 @@
 //! | `persist`, `log_view` | the order in which Readies become durable, and the log as raft-rs reads it |
 //! | `applier`, `application_queue` | applies committed entries, and queues the commands for the application |
 //! | `replicated`, `session`, `time` | the replicated state, with the sessions of nodes and the timestamps of entries |
+//! | `carried_time` | how the time of these timestamps passes from one leader to the next |
 //! | [`membership`], [`coordination`], [`clients`], [`keys`], [`group_table`] | the rest of the replicated state |
 //! | [`command`], [`level`] | the header of every command in the log, and which releases can read a command |
 //! | [`epoch`] | indexes that are never used again, also after a recovery |
@@ -27,6 +28,7 @@ mod appended;
 mod application_queue;
 mod applier;
 mod calls;
+mod carried_time;
 mod changes;
 pub mod clients;
 pub mod command;

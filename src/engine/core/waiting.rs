@@ -30,6 +30,7 @@ impl Engine {
     /// transfer has ended, at `deadline_ns` at the latest.
     pub fn prepare_to_close(&mut self, deadline_ns: u64) {
         self.transfers.prepare_to_close(deadline_ns);
+        self.leader_state.iter_mut().for_each(|leading| leading.must_save_time = true);
     }
 
     /// Fails the calls that need a majority, if there is none without the `closed` nodes. This node is about to close,
