@@ -43,6 +43,7 @@ pub fn release_files(files: impl IntoIterator<Item = PathBuf>) -> io::Result<()>
     for number in numbers.collect::<Vec<RawFd>>() {
         // SAFETY: the descriptor was just listed as open, and a forked child has no other thread that could close it.
         // The one exception is the descriptor that `read_dir` used. It is closed by now, so the calls below fail on it.
+        // If a fork is noticed late, other threads may run. Their descriptors are only looked at, and never replaced.
         let descriptor = unsafe { BorrowedFd::borrow_raw(number) };
         let is_marked = SockRef::from(&descriptor).write_timeout().is_ok_and(|timeout| timeout == Some(MARKER_TIMEOUT));
         // SAFETY: as above. `file` is never dropped, so the descriptor stays open.

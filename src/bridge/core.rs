@@ -771,6 +771,8 @@ impl Core {
         snapshots: bool,
         waker: Arc<LoopWaker>,
     ) -> PyResult<Self> {
+        // Before this core has sockets: noticed later, a fork would close them.
+        super::owner::notice_fork(event_loop.py());
         Ok(Self {
             owner: Owner::current(),
             identity: CoreIdentity { node_id, takes_snapshots: snapshots, is_client: false, group_name: None },

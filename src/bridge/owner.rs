@@ -17,6 +17,9 @@ use crate::inherited;
 /// its parent without a system call.
 static FORKS: AtomicU32 = AtomicU32::new(0);
 
+/// The id of this process, as of the last [`notice_fork`].
+static PROCESS_ID: AtomicU32 = AtomicU32::new(0);
+
 /// The interpreter that imported this module first, or [`NO_INTERPRETER`].
 static INTERPRETER: AtomicI64 = AtomicI64::new(NO_INTERPRETER);
 
@@ -41,21 +44,35 @@ pub fn close_in_children(data_dir: &Path) {
     }
 }
 
-/// Registers a fork handler. It marks the child as another process ([`Owner::check`]), and closes the files that the
-/// child has inherited from the parent's nodes.
+/// If this process is a fork that no handler has reported, as a worker of uWSGI is, mark the nodes and clients of its
+/// parent as foreign, and close their files. Private.
+#[pyfunction]
+pub fn notice_fork(_py: Python<'_>) {
+    if PROCESS_ID.load(Ordering::Relaxed) != std::process::id() {
+        after_fork();
+    }
+}
+
+/// Marks the child as another process ([`Owner::check`]), and closes the files that it has inherited from the parent's
+/// nodes. The caller must hold the GIL.
+fn after_fork() {
+    PROCESS_ID.store(std::process::id(), Ordering::Relaxed);
+    FORKS.fetch_add(1, Ordering::Relaxed);
+    crate::python::exit::reset_after_fork();
+    let files = DATA_DIRS.lock().iter().flat_map(|dir| inherited::files_in(dir)).collect::<Vec<_>>();
+    // If the system gives no list of descriptors, they stay open until the child ends.
+    let _ = inherited::release_files(files);
+}
+
+/// Registers [`after_fork`] as a fork handler.
 pub fn watch_forks(py: Python<'_>) -> PyResult<()> {
+    PROCESS_ID.store(std::process::id(), Ordering::Relaxed);
     let os = py.import("os")?;
     if !os.hasattr("register_at_fork")? {
         return Ok(());
     }
     let after_fork =
-        PyCFunction::new_closure(py, None, None, |_: &Bound<'_, PyTuple>, _: Option<&Bound<'_, PyDict>>| {
-            FORKS.fetch_add(1, Ordering::Relaxed);
-            crate::python::exit::reset_after_fork();
-            let files = DATA_DIRS.lock().iter().flat_map(|dir| inherited::files_in(dir)).collect::<Vec<_>>();
-            // If the system gives no list of descriptors, they stay open until the child ends.
-            let _ = inherited::release_files(files);
-        })?;
+        PyCFunction::new_closure(py, None, None, |_: &Bound<'_, PyTuple>, _: Option<&Bound<'_, PyDict>>| after_fork())?;
     let arguments = PyDict::new(py);
     arguments.set_item("after_in_child", after_fork)?;
     os.call_method("register_at_fork", (), Some(&arguments))?;

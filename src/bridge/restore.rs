@@ -1,4 +1,4 @@
-//! `restore` and `read_backup`: starts a new cluster from a backup, or reads the backup.
+//! Functions for backups: they start a new cluster from one, check it, or read it.
 
 use std::path::PathBuf;
 
@@ -7,7 +7,8 @@ use pyo3::types::PyDict;
 
 use super::chunks::Chunks;
 use super::errors::{ConfigError, RaftError};
-use crate::driver::restore::{restore as restore_into, Founder, Restored};
+use crate::driver::restore::{check, restore as restore_into, Founder, Restored};
+use crate::engine::snapshot::Meta;
 use crate::engine::NodeId;
 use crate::python::hints::AnyDict;
 use crate::storage::snapshot::backup;
@@ -44,8 +45,32 @@ pub fn restore<'py>(
     Ok(AnyDict(dict))
 }
 
-/// Check every byte of a backup, and return the chunks of the application's state in one group. Private: use
-/// `aioraft export`.
+/// Make all checks of the backup `file` that `restore` makes, and write nothing. Return its "index", "former", "groups"
+/// and "groups_without_copy", as `restore` does. Private: use `aioraft restore --check`.
+///
+/// Releases the GIL. Raises RaftError if the backup could not be restored.
+#[pyfunction]
+#[pyo3(signature = (file: "str"))]
+pub fn check_backup(py: Python<'_>, file: PathBuf) -> PyResult<AnyDict<'_>> {
+    let Restored { index, former, groups, groups_without_copy, .. } =
+        py.detach(|| check(&file)).map_err(|error| RaftError::new_err(error.to_string()))?;
+    let dict = PyDict::new(py);
+    dict.set_item("index", index)?;
+    dict.set_item("former", former)?;
+    dict.set_item("groups", groups)?;
+    dict.set_item("groups_without_copy", groups_without_copy)?;
+    Ok(AnyDict(dict))
+}
+
+/// Return the name of the cluster in the backup `file`; None if it has none, or cannot be read. Private.
+#[pyfunction]
+#[pyo3(signature = (file: "str"))]
+pub fn cluster_of_backup(py: Python<'_>, file: PathBuf) -> Option<String> {
+    py.detach(|| backup::cluster_of(&file))
+}
+
+/// Check every byte of a backup. Return the chunks of the application's state in one group, and the replicated time of
+/// that state in nanoseconds. Private: use `aioraft export`.
 ///
 /// By default this is the first group, which every cluster has. With `other`, it is the group that follows it in the
 /// file: for `--group`, `aioraft export` takes a backup of only these two groups.
@@ -53,7 +78,7 @@ pub fn restore<'py>(
 /// Releases the GIL. Raises RaftError if the backup is incomplete or damaged, or has no other group.
 #[pyfunction]
 #[pyo3(signature = (file: "str", other: "bool" = false))]
-pub fn read_backup(py: Python<'_>, file: PathBuf, other: bool) -> PyResult<Chunks> {
+pub fn read_backup(py: Python<'_>, file: PathBuf, other: bool) -> PyResult<(Chunks, u64)> {
     let opened = py.detach(|| {
         let backup = backup::open(&file).map_err(|error| error.to_string())?;
         if !other {
@@ -66,5 +91,6 @@ pub fn read_backup(py: Python<'_>, file: PathBuf, other: bool) -> PyResult<Chunk
         }
     });
     let opened = opened.map_err(RaftError::new_err)?;
-    Ok(Chunks::new(opened.chunks()))
+    let meta = Meta::decode(&opened.head().meta).map_err(|error| RaftError::new_err(error.to_string()))?;
+    Ok((Chunks::new(opened.chunks()), meta.timestamp_ns))
 }

@@ -129,6 +129,25 @@ pub fn restore(file: &Path, dir: &Path, founder: &Founder) -> Result<Restored, R
     })
 }
 
+/// Makes all checks of `file` that [`restore`] makes, and writes nothing. Returns what would be restored.
+///
+/// # Errors
+/// The backup could not be restored.
+pub fn check(file: &Path) -> Result<Restored, RestoreError> {
+    let backup = backup::open(file)?;
+    let params = RestoreParams { file, id: 1, identity: 1, wall_ns: clock::wall_ns() };
+    let first = params.plan_group(backup.first.as_ref(), FIRST_GROUP)?;
+    let (_, groups_without_copy) = groups::table(file, &backup, &first.groups, params.id)?;
+    let mut groups = 0;
+    while let Some(opened) = backup.open_group(groups) {
+        let opened = opened?;
+        params.plan_group(opened.as_ref(), opened.name().group)?;
+        groups += 1;
+    }
+    let (index, former) = (backup.first.head().index, first.former.members.into_keys().collect());
+    Ok(Restored { index, begin: first.new.begin, former, groups, groups_without_copy })
+}
+
 /// Returns whether the directory exists. Fails if it is not empty.
 fn check_empty(dir: &Path) -> Result<bool, RestoreError> {
     let entries = match fs::read_dir(dir) {

@@ -294,7 +294,10 @@ impl Driver {
         // Mark the status as outdated, because the tool's next step may depend on it.
         self.reported.is_stale = true;
         let answer = match end {
-            CallEnd::Barrier(index) => return self.back_up_from(token, index),
+            CallEnd::Barrier(index) => return self.back_up_after_read(token, index),
+            CallEnd::Answered { index, .. } if self.admin_calls.backups.has(token) => {
+                return self.back_up_from(token, index)
+            }
             CallEnd::Snapshot(index) => match self.admin_calls.backups.end(token) {
                 Some(group) => {
                     if let Some(caller) = self.admin_calls.end(token) {

@@ -60,6 +60,11 @@ impl Engine {
         self.applier.queue.alarm_ns = at_ns.max(earliest_ns);
     }
 
+    /// Whether the application waits for a replicated time: see [`Self::handle_alarm`].
+    pub fn has_alarm(&self) -> bool {
+        self.applier.queue.alarm_ns != u64::MAX
+    }
+
     /// Applies a command about locks, clients or groups ([`CommandKind::is_for_engine`]).
     pub(super) fn apply_engine_command(&mut self, index: u64, bytes: Vec<u8>) -> Result<(), Fault> {
         let command = Command::from_bytes(bytes).map_err(|source| Fault::Entry { index, source })?;

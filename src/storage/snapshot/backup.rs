@@ -1,15 +1,15 @@
 //! Backups: snapshot files outside of a data directory, in one file under a path that the user has chosen.
 //!
-//! A backup of a cluster without groups is the unchanged snapshot file of the first group, the cluster's own log. With
-//! groups, that file is followed by the other groups' files, and by a list of all files ([`contents`]). The backup's
-//! head then has its own format version, `BACKUP_VERSION`, so that releases without support for groups in backups
-//! refuse it as too new.
+//! A backup begins with the snapshot file of the first group, the cluster's own log. That file is followed by the other
+//! groups' files, and by a list of all files with the cluster's name ([`contents`]). The backup's head has its own
+//! format version, `BACKUP_VERSION`. A plain snapshot file of the first group is a backup too, without a name: earlier
+//! releases wrote that for a cluster without groups.
 //!
 //! | file | what it is |
 //! |---|---|
 //! | `writer` | writes a backup |
 //! | `reader` | opens a backup, and checks it |
-//! | [`contents`] | the end of a backup with groups |
+//! | [`contents`] | the end of a backup |
 //! | `section` | one of the snapshot files in a backup |
 //! | `path` | the path of a backup, and the temporary file beside it |
 
@@ -23,7 +23,7 @@ use std::path::Path;
 
 pub use self::contents::MissingGroups;
 pub use self::path::check_backup_path;
-pub use self::reader::{open, Backup};
+pub use self::reader::{cluster_of, open, Backup};
 pub use self::writer::{BackupSummary, BackupWriter, FileWriter};
 use crate::storage::StorageError;
 

@@ -66,6 +66,7 @@ impl ToolCall {
             return Err(mismatched_answer().into());
         };
         let mut backup = BackupWriter::begin(file)?;
+        backup.set_cluster(&self.cluster);
         let first =
             self.save(&mut connection, &mut backup, &GroupFile { name, piece: Vec::new() }, AdminOperation::Piece)?;
         let meta = Meta::decode(&first.head().meta);

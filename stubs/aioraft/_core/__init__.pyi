@@ -7,7 +7,7 @@ from asyncio import AbstractEventLoop, Future
 from collections.abc import Awaitable, Iterable
 from typing import Any, Final, SupportsIndex, final
 
-__all__ = ["AdminClient", "CallQueue", "Capture", "Chunks", "Claims", "Core", "Entry", "Faults", "Groups", "RowDigest", "World", "inspect", "listeners", "read_backup", "recorded", "recover", "restore", "_raw"]
+__all__ = ["AdminClient", "CallQueue", "Capture", "Chunks", "Claims", "Core", "Entry", "Faults", "Groups", "RowDigest", "World", "check_backup", "cluster_of_backup", "inspect", "listeners", "notice_fork", "read_backup", "recorded", "recover", "restore", "_raw"]
 
 @final
 class AdminClient:
@@ -642,6 +642,19 @@ class World:
         The events of the last `run` with `record`, one line each.
         """
 
+def check_backup(file: "str") -> dict[str, Any]:
+    """
+    Make all checks of the backup `file` that `restore` makes, and write nothing. Return its "index", "former", "groups"
+    and "groups_without_copy", as `restore` does. Private: use `aioraft restore --check`.
+
+    Releases the GIL. Raises RaftError if the backup could not be restored.
+    """
+
+def cluster_of_backup(file: "str") -> str | None:
+    """
+    Return the name of the cluster in the backup `file`; None if it has none, or cannot be read. Private.
+    """
+
 def inspect(data_dir: "str", group: "tuple[str, str] | None" = None) -> dict[str, Any]:
     """
     Return what a data directory contains, under the keys of `aioraft._cli._data_dir.Report`. Private: use `aioraft
@@ -658,10 +671,16 @@ def listeners(port: SupportsIndex) -> str:
     to see it.
     """
 
-def read_backup(file: "str", other: "bool" = False) -> Chunks:
+def notice_fork() -> None:
     """
-    Check every byte of a backup, and return the chunks of the application's state in one group. Private: use
-    `aioraft export`.
+    If this process is a fork that no handler has reported, as a worker of uWSGI is, mark the nodes and clients of its
+    parent as foreign, and close their files. Private.
+    """
+
+def read_backup(file: "str", other: "bool" = False) -> tuple[Chunks, int]:
+    """
+    Check every byte of a backup. Return the chunks of the application's state in one group, and the replicated time of
+    that state in nanoseconds. Private: use `aioraft export`.
 
     By default this is the first group, which every cluster has. With `other`, it is the group that follows it in the
     file: for `--group`, `aioraft export` takes a backup of only these two groups.

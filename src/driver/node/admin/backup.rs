@@ -5,6 +5,8 @@ use std::collections::{BTreeMap, VecDeque};
 use std::sync::Arc;
 
 use super::{Caller, Driver};
+use crate::engine::clients::SessionAction;
+use crate::engine::command::{Command, CommandKind};
 use crate::engine::{GroupId, Reader, Token, FIRST_GROUP};
 use crate::storage::snapshot::{SnapshotFile, SnapshotName};
 use crate::transport::admin::messages::{Answer, GroupBackup, GroupFile, GroupPiece, Problem, ProblemKind};
@@ -35,6 +37,11 @@ impl Backups {
     /// Removes a call that has ended. Returns the group to back up; `None` if the call was not for a backup.
     pub fn end(&mut self, token: Token) -> Option<GroupId> {
         self.calls.remove(&token).map(|request| request.group)
+    }
+
+    /// Whether the call is for a backup.
+    pub fn has(&self, token: Token) -> bool {
+        self.calls.contains_key(&token)
     }
 
     /// Removes the calls and closes the files of a tool that has disconnected.
@@ -113,7 +120,24 @@ impl Driver {
         }
     }
 
-    /// Requests a snapshot at the read index `index` or later. It contains everything that was committed before the
+    /// Continues a backup that has its read index.
+    ///
+    /// Replicated time advances only with entries. So if the state waits for a time, as for the end of a `ttl`, an entry
+    /// comes first: otherwise the time since the last entry would count again after a restore or an export. The entry
+    /// renews no session, which every release can apply.
+    pub(super) fn back_up_after_read(&mut self, token: Token, index: u64) {
+        let Some(BackupRequest { group, deadline_ns }) = self.admin_calls.backups.calls.get(&token).copied() else {
+            return;
+        };
+        let Some(engine) = self.node.engine_of(group).filter(|engine| engine.has_alarm()) else {
+            return self.back_up_from(token, index);
+        };
+        let renewal = SessionAction::Renew { clients: Vec::new() }.encode();
+        engine.handle_proposal(token, Command::of(CommandKind::Client, &renewal), deadline_ns);
+        self.wake.notify_one();
+    }
+
+    /// Requests a snapshot at the index `index` or later. It contains everything that was committed before the
     /// tool's request.
     pub(super) fn back_up_from(&mut self, token: Token, index: u64) {
         let Some(BackupRequest { group, deadline_ns }) = self.admin_calls.backups.calls.get(&token).copied() else {

@@ -1,4 +1,4 @@
-//! The list at the end of a backup that has several Raft groups: the names of its snapshot files, in their order.
+//! The list at the end of a backup: the names of its snapshot files, in their order, and the name of its cluster.
 //!
 //! The list is a Protobuf message, followed by its length (8 bytes) and the CRC-32 of both (4 bytes), little-endian. So
 //! a reader finds it from the end of the file, and notices if the file is truncated.
@@ -44,6 +44,9 @@ pub(super) struct BackupContents {
     pub removed: Vec<GroupId>,
     #[prost(fixed64, repeated, tag = "4")]
     pub without_copy: Vec<GroupId>,
+    /// The name of the cluster. Empty in backups of releases that did not store it; they skip this field.
+    #[prost(string, tag = "5")]
+    pub cluster: String,
 }
 
 impl BackupContents {

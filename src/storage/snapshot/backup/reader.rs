@@ -58,7 +58,7 @@ pub fn open(path: &Path) -> Result<Backup, BackupError> {
     let contents = BackupContents::read_end(blob.as_ref()).map_err(read_error)?;
     let damaged = |detail: &str| BackupError::from(StorageError::damaged(path, detail));
     let contents = contents.ok_or_else(|| damaged("its end is missing or damaged"))?;
-    let BackupContents { format, files, removed, without_copy } = contents;
+    let BackupContents { format, files, removed, without_copy, .. } = contents;
     let (mut first, mut groups, mut start) = (None, Vec::new(), 0_u64);
     for name in files {
         let original_head = if first.is_none() { format::with_version(&head, format).to_vec() } else { Vec::new() };
@@ -75,6 +75,13 @@ pub fn open(path: &Path) -> Result<Backup, BackupError> {
     }
     let first = first.ok_or_else(|| damaged("it is empty"))?;
     Ok(Backup { first, missing: MissingGroups { removed, without_copy }, groups, path: path.to_path_buf() })
+}
+
+/// Returns the name of a backup's cluster, without reading the rest. `None` if the file has none, or cannot be read.
+pub fn cluster_of(path: &Path) -> Option<String> {
+    let file = File::open(path).ok()?;
+    head_with_groups(&file).ok()??;
+    Some(BackupContents::read_end(&file).ok()??.cluster).filter(|name| !name.is_empty())
 }
 
 /// Returns the file's head if it is that of a backup with groups.

@@ -29,6 +29,7 @@ pub struct BackupWriter {
     files: Vec<SnapshotName>,
     /// The total length of these files.
     bytes: u64,
+    cluster: String,
     is_published: bool,
 }
 
@@ -52,7 +53,12 @@ impl BackupWriter {
         let created =
             place.create().map_err(|error| StorageError::snapshot_io(place.temporary_path(), "create", error))?;
         let part = Arc::new(TemporaryFile { file: created, unsynced: AtomicU64::new(0) });
-        Ok(Self { place, part, files: Vec::new(), bytes: 0, is_published: false })
+        Ok(Self { place, part, files: Vec::new(), bytes: 0, cluster: String::new(), is_published: false })
+    }
+
+    /// Stores the name of the cluster in the backup.
+    pub fn set_cluster(&mut self, name: &str) {
+        name.clone_into(&mut self.cluster);
     }
 
     /// Begins the next snapshot file. The first group's file must come before the others. If the previous
@@ -68,8 +74,8 @@ impl BackupWriter {
         Ok(FileWriter { backup: self, receiver })
     }
 
-    /// Completes the backup. It is durable and at its path when this returns. If the cluster has no other groups, the
-    /// backup is identical to the first group's snapshot file.
+    /// Completes the backup. It is durable and at its path when this returns. Without other groups and without
+    /// the cluster's name, the backup is identical to the first group's snapshot file.
     ///
     /// # Errors
     /// The file cannot be written.
@@ -79,7 +85,7 @@ impl BackupWriter {
             BackupSummary { bytes: self.bytes, checksum: self.files.first().map_or(0, |name| name.checksum) };
         // Cuts off the bytes of a snapshot file that was not finished.
         self.part.truncate(self.bytes).map_err(|error| io_error("shorten", error))?;
-        if self.files.len() > 1 || !missing.is_empty() {
+        if self.files.len() > 1 || !missing.is_empty() || !self.cluster.is_empty() {
             written = self.write_contents(missing).map_err(|error| io_error("write", error))?;
         }
         self.part.file.sync_all().map_err(|error| io_error("sync", error))?;
@@ -88,7 +94,7 @@ impl BackupWriter {
         Ok(written)
     }
 
-    /// Writes the parts that only a backup with groups has: the list of its files, and its format version in the head.
+    /// Writes the parts that a plain snapshot file lacks: the list of its files, and its format version in the head.
     fn write_contents(&self, MissingGroups { removed, without_copy }: MissingGroups) -> io::Result<BackupSummary> {
         let mut original_head = [0; HEAD_LEN];
         read_exact(self.part.as_ref(), &mut original_head, 0)?;
@@ -98,6 +104,7 @@ impl BackupWriter {
             files: self.files.clone(),
             removed,
             without_copy,
+            cluster: self.cluster.clone(),
         };
         let end = contents.encode_end();
         self.part.write_at(&end, self.bytes)?;
