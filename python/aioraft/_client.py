@@ -116,14 +116,7 @@ class Client(Calls[Any]):
             raise NodeClosedError(f"{self._display_name} is closed: connect() makes another one")
         if self._running is not None:
             raise RaftError(f"{self._display_name} has been started already: start it once, or use `async with` alone")
-        core = self._running = _core.Core.connect(
-            loop=asyncio.get_running_loop(),
-            addresses=self._addresses,
-            cluster=self._cluster,
-            session_ttl=self._session_ttl,
-            config=self._config,
-            state_machine=ResultDecoder(),
-        )
+        core = self._make_core()
         try:
             await self._connect(core)
             self._address = ", ".join(self._addresses)  # the client may use any of them
@@ -132,6 +125,28 @@ class Client(Calls[Any]):
             self._closing = self._remote.has_ended = True
             await wait_uninterrupted(core.close(0))
             raise
+
+    def _start_for_stale_queries(self) -> asyncio.Future[str]:
+        """Begin to connect, and allow stale queries of objects at once: a node answers them without a majority.
+
+        The returned future ends when the client has a session, or cannot get one.
+        """
+        core = self._make_core()
+        started = core.start()
+        started.add_done_callback(lambda done: done.cancelled() or done.exception())
+        self._remote.attach(core)
+        return started
+
+    def _make_core(self) -> _core.Core:
+        core = self._running = _core.Core.connect(
+            loop=asyncio.get_running_loop(),
+            addresses=self._addresses,
+            cluster=self._cluster,
+            session_ttl=self._session_ttl,
+            config=self._config,
+            state_machine=ResultDecoder(),
+        )
+        return core
 
     async def _connect(self, core: _core.Core) -> None:
         try:

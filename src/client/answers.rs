@@ -83,8 +83,10 @@ impl Client {
                 self.hosts.add_addresses(addresses.lines().map(|address| Address::Tcp(printable(address))));
                 return Err(reason);
             }
-            // Answers that belong to an expired session.
-            _ if !host.is_open => {}
+            // Answers that belong to an expired session. Before the first session, only stale queries are sent.
+            _ if !host.is_open
+                && !matches!(answer, Reply::Answered { call, .. } if (1..=host.stale_sent_through).contains(&call)) => {
+            }
             Reply::Outcome { number, index, outcome } => self.handle_outcome(number, index, outcome),
             Reply::WithoutResult { number, index } => {
                 if let Some(proposal) = self.proposals.take(number) {

@@ -5,7 +5,7 @@ use std::collections::BTreeMap;
 
 use crate::engine::command::CommandKind;
 use crate::port::{ClaimId, Token, WatchUntil};
-use crate::transport::client::messages::{ClientRead, ClientRequest};
+use crate::transport::client::messages::{request_bytes_max, ClientRead, ClientRequest};
 
 /// What a call asks of the host: a [`ClientRead`] that owns its data.
 #[derive(Debug)]
@@ -112,6 +112,20 @@ impl Calls {
         }
         self.first_unsent = self.last_number + 1;
         too_long.into_iter().filter_map(|(bytes, number)| Some((bytes, self.pending.remove(&number)?))).collect()
+    }
+
+    /// Passes the stale queries with numbers above `after` to `put`. A host answers these without a session. Returns
+    /// the number of the last call.
+    pub fn send_stale_queries(&self, after: u64, mut put: impl FnMut(&ClientRequest<'_>)) -> u64 {
+        for (number, call) in self.pending.range(after.saturating_add(1)..) {
+            let request = ClientRequest::Ask { call: *number, timeout_ms: u64::MAX, ask: call.question.ask() };
+            // The host's limit is not known yet. Longer queries wait for the session.
+            if matches!(call.question, Question::Query { is_stale: true, .. }) && request.size() <= request_bytes_max(0)
+            {
+                put(&request);
+            }
+        }
+        self.last_number
     }
 
     /// Marks all calls as not sent, because there is a new connection.

@@ -90,6 +90,8 @@ pub struct Host {
     pub next_heartbeat: Instant,
     /// Whether the host can list the holders of locks; `None` until it has reported that.
     pub lists_locks: Option<bool>,
+    /// The stale queries up to this call number were sent without a session.
+    pub stale_sent_through: u64,
 }
 
 /// The health of a host, from which the client decides whether it needs another one.
@@ -144,6 +146,7 @@ impl Link {
             unanswered_since: None,
             next_heartbeat: now,
             lists_locks: None,
+            stale_sent_through: 0,
         };
         Self { duplex, host }
     }

@@ -449,6 +449,11 @@ impl Client {
             }
             let lists_locks = link.host.lists_locks == Some(true);
             too_long = self.calls.send(now_ns(), request_bytes_max, lists_locks, |request| link.put(request));
+        } else if !self.session.has_started && self.options.group.is_none() {
+            // A session needs a majority, and a stale query does not. Once the client has had a session, its queries
+            // wait for it: the host then has caught up with all that this client has seen.
+            let after = link.host.stale_sent_through;
+            link.host.stale_sent_through = self.calls.send_stale_queries(after, |request| link.put(request));
         }
         let (id, limit) = (link.host.id, link.host.payload_bytes_max);
         let flushed = link.duplex.flush();
