@@ -91,6 +91,23 @@ class Queue(Replicated, Generic[T]):
         self._items[number] = (priority, item)
         self._offer(number, priority)
 
+    @command
+    def _put_exported(
+        self, item: T, priority: int = 0, delay: float = 0.0, attempts: int = 0, failed: bool = False
+    ) -> None:
+        """Add an item that has had `attempts` already, or was set aside: for `aioraft import`."""
+        number = self.entry.index
+        if failed:
+            self._failed[number] = (priority, item)
+            return
+        if delay:
+            self._delay(number, delay)
+        self._items[number] = (priority, item)
+        if attempts:
+            self._returns[number] = attempts
+        if not delay:
+            self._offer(number, priority)
+
     async def wait_for_room(self, *, timeout: float | None = None) -> None:
         """Wait until the queue is not full. If another producer was quicker, `put` still fails.
 

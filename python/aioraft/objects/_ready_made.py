@@ -1,16 +1,17 @@
 """The ready-made objects `Dict`, `Counter`, `Set`, `List` and `Map`. A new class must also be listed in
-`_cli/_content.py` and `_cli/_serve_node.py`.
+`_content.py`, `_export.py`, `_import.py` and `_serve_node.py` of `_cli`.
 """
 
 from __future__ import annotations
 
+import re
 from bisect import bisect_left, bisect_right
 from collections.abc import Iterable, Iterator
 from itertools import islice, repeat
 from typing import Any, Final, Generic, TypeVar, cast
 
 from ._replicated import Local, Replicated, command, query
-from ._values import Table, encoder
+from ._values import Table, encoder, plain_types
 from ._waiting import DELETED, Changes, Deadlines, RemoteChanges, Update, Watch
 
 __all__ = ["Counter", "Dict", "List", "Map", "Set"]
@@ -152,6 +153,42 @@ class Dict(Replicated, Generic[V]):
             self._put(key, value, ttl)
 
     @command
+    def increment(
+        self, key: str, n: int = 1, ttl: float | None = None, *, renew: bool = False, create: bool = True
+    ) -> int:
+        """Add `n` to a whole number, and return the sum. The value is an `int`, or its digits as `str` or `bytes`.
+
+        A key keeps its expiry, so `await hits.increment(user, ttl=60)` counts per minute: `ttl` is for a new key, which
+        begins at 0. With `renew`, an existing key gets this `ttl` too.
+
+        Raises `ApplyError`, and changes nothing. Its cause is a KeyError if there is no such key and `create` is False,
+        a ValueError if the value is not a whole number, or an OverflowError if the sum needs over 64 bits.
+        """
+        is_new = key not in self._items
+        if is_new and not create:
+            raise KeyError(key)
+        former = self._zero() if is_new else self._items[key]
+        total = _whole_number(key, former) + n
+        if not -(2**63) <= total < 2**63:
+            raise OverflowError(f"{total} needs over 64 bits")
+        value: Any = total if type(former) is int else str(total) if type(former) is str else b"%d" % total
+        self._items._read(encoder()(value))  # raises if the declared type is narrower, as a `Literal` is
+        if is_new or renew:
+            self._put(key, value, ttl)
+        else:
+            self._store(key, value)
+        return total
+
+    @command
+    def delete_prefix(self, prefix: str) -> int:
+        """Remove all keys that begin with `prefix`; return how many."""
+        keys = [key for key in self._items if key.startswith(prefix)]
+        for key in keys:
+            self._deadlines.drop(key)
+            self._remove(key)
+        return len(keys)
+
+    @command
     def clear(self) -> None:
         """Remove everything. Readers of `watch` get an update with `is_whole`."""
         self._items.clear()
@@ -208,6 +245,14 @@ class Dict(Replicated, Generic[V]):
             self._deadlines.drop(key)
         else:
             self._deadlines.set(key, ttl)
+        self._store(key, value)
+
+    def _zero(self) -> object:
+        """Return 0 in the first form that the declared type of the values allows."""
+        allowed = plain_types(self._schema().tables["_items"])
+        return next((zero for zero in (0, "0", b"0") if type(zero) in allowed), None if allowed else 0)
+
+    def _store(self, key: str, value: V) -> None:
         if self._order.parts:
             self._order.add(key)
         self._items[key] = value
@@ -228,6 +273,15 @@ class Dict(Replicated, Generic[V]):
         self._deadlines.restart()
         self._changes.reset()
         self._order.forget()
+
+
+def _whole_number(key: str, value: object) -> int:
+    if type(value) is int:
+        return value
+    text = value.decode("latin-1") if type(value) is bytes else value
+    if type(text) is str and re.fullmatch(r"-?[0-9]{1,19}", text):
+        return int(text)
+    raise ValueError(f"the value of {key!r} is not a whole number, or its digits")
 
 
 class Counter(Replicated):

@@ -157,6 +157,18 @@ class Remote:
             await pause_after_failures()  # `paced_call` does this too, but adds a coroutine to each call
             raise
 
+    async def check_command(self, target: Replicated, name: str, kwargs: dict[str, Any]) -> None:
+        """Raise what `command` would raise before it proposes, and propose nothing."""
+        method, earlier = self._look_up(target, name)
+        calls = {method: method.signature.encode((), kwargs)}
+        for other in earlier:
+            with contextlib.suppress(TypeError):  # this version takes other arguments
+                calls[other] = other.signature.encode((), kwargs)
+        self._check_size({it: it.head + arguments for it, arguments in calls.items()})
+        seconds = self._config.propose_timeout
+        if self._admission is None or not await self._admission.admits(method.head + calls[method], seconds):
+            await self._wait_for_admission(calls, Deadline(seconds))
+
     def _look_up(self, target: Replicated, name: str) -> tuple[Method, list[Method]]:
         """Return the newest version of a command, and the earlier ones."""
         versions = target._schema().commands[name].items()
