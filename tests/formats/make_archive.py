@@ -1,11 +1,12 @@
-"""Writes an archive of a data directory or a backup, in the format of the installed aioraft.
+"""Writes an archive of a data directory, a backup or an export, in the format of the installed aioraft.
 
     python tests/formats/make_archive.py format-1
     python tests/formats/make_archive.py format-2-replicas
     python tests/formats/make_archive.py backup-2
+    python tests/formats/make_archive.py export-2
 
 Run it before a release whose files differ in any way from the last archive's, with a name that identifies the format.
-Existing archives are never rewritten: `test_formats.py` opens each of them.
+Existing archives are never rewritten: `test_formats.py` and `test_cli_round_trip.py` open each of them.
 """
 
 from __future__ import annotations
@@ -13,12 +14,15 @@ from __future__ import annotations
 import asyncio
 import json
 import pathlib
+import subprocess
 import sys
 import tarfile
 import tempfile
+from typing import Any
 
 import aioraft
 from aioraft import _core
+from aioraft.objects import Counter, Dict, List, Map, Queue, Set
 
 HERE = pathlib.Path(__file__).parent
 
@@ -96,10 +100,7 @@ async def fill_shop(shop: aioraft.Group[Stock]) -> int:
 
 
 async def back_up(home: pathlib.Path, *shops: str) -> dict[str, object]:
-    """Write a backup; return what is in it.
-
-    Without shops, the backup has format 1: a copy of a snapshot file. With shops, it has format 2.
-    """
+    """Write a backup; return what is in it."""
     stock = Stock()
     async with node(home / "node", stock) as running:
         await running.propose(b'["bolt", 45]')
@@ -113,9 +114,36 @@ async def back_up(home: pathlib.Path, *shops: str) -> dict[str, object]:
             "aioraft": aioraft.__version__,
             "items": stock.items,
             "index": index,
+            "cluster": running.cluster,
             "token": grant.token,
             "shops": {shop: groups[shop].state.items for shop in shops},
         }
+
+
+def exported_objects() -> dict[str, Any]:
+    objects = {"hits": Counter(), "prices": Dict[float](), "seats": Map[tuple[int, str], bytes]()}
+    return objects | {"steps": List[dict[int, str]](), "tags": Set[str](), "jobs": Queue[str]()}
+
+
+async def export(file: pathlib.Path) -> dict[str, object]:
+    """Write an export with every kind of line."""
+    it = exported_objects()
+    async with aioraft.Node(id=1, members={1: "127.0.0.1:0"}, data_dir=None, objects=it) as running:
+        await it["hits"].add(5)
+        await it["prices"].put("bolt", 0.25)
+        await it["prices"].put("nut", float("inf"), ttl=3600)
+        await it["seats"].put((12, "a"), b"hi")
+        await it["steps"].extend([{1: "one"}, {}])
+        await it["tags"].update(["b", "a"])
+        await it["jobs"].set_limits(attempts=2)
+        for item, attempts in (("hopeless", 2), ("tried", 1)):
+            await it["jobs"].put(item, priority=attempts)
+            for _ in range(attempts):
+                await it["jobs"].give_back((await it["jobs"].get()).lease)
+        await it["jobs"].put("later", delay=3600)
+        command = [sys.executable, "-m", "aioraft", "export", "--node", running.address]
+        file.write_bytes(await asyncio.to_thread(subprocess.check_output, command))
+    return {"aioraft": aioraft.__version__}
 
 
 def main() -> None:
@@ -125,6 +153,8 @@ def main() -> None:
     with tempfile.TemporaryDirectory() as home:
         if sys.argv[1].startswith("backup"):
             content, expected = "backup", asyncio.run(back_up(pathlib.Path(home), "north", "south"))
+        elif sys.argv[1].startswith("export"):
+            content, expected = "export.jsonl", asyncio.run(export(pathlib.Path(home) / "export.jsonl"))
         else:
             replicas = 1 if sys.argv[1].endswith("replicas") else None
             content, expected = "data", asyncio.run(fill(pathlib.Path(home) / "data", "north", replicas=replicas))

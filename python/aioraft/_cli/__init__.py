@@ -2,7 +2,9 @@
 
 Each module lists its commands in `COMMANDS`, and is imported when one of them is called. `_MODULES` says which module
 has which command. `_command` also has what all commands share, such as how they connect to a cluster. `_serve` reads
-the settings of `aioraft serve`; `_serve_node` has its process and HTTP routes, and is imported only to run a node.
+the settings of `aioraft serve`; `_serve_node` has its process and HTTP routes, and is imported only to run a node;
+`_openapi` describes the routes. `_locked_command` runs the command of `aioraft lock`, and `_files` has what commands
+that read or write data share.
 
 A command writes its result to standard output, as a table or, with `--json`, for scripts. If it fails, it raises a
 `CommandError`: one sentence for standard error, and an exit status that says what kind of error it is.
@@ -22,18 +24,21 @@ from typing import Final, NoReturn
 
 import aioraft
 
-from ._command import CommandError, ExitStatus, Parser, Subcommand, did_you_mean
+from ._command import CommandError, ExitStatus, Parser, Subcommand, did_you_mean, hide_dashes, write_notice
 
 __all__ = ["commands", "main", "run"]
 
 _MODULES: Final = {
-    "_data_dir": ("inspect", "recover", "backup", "restore"),
+    "_data_dir": ("inspect", "recover"),
+    "_backup": ("backup", "restore"),
     "_members": ("status", "members", "add", "promote", "demote", "remove", "transfer", "snapshot", "groups"),
     "_top": ("top",),
     "_locks": ("lock", "elect", "locks", "clients"),
     "_bench": ("bench",),
     "_serve": ("serve",),
-    "_content": ("get", "put", "delete", "watch", "export", "import"),
+    "_content": ("get", "put", "delete", "watch"),
+    "_export": ("export",),
+    "_import": ("import",),
     "_command": ("completion",),
 }
 """The modules, and the commands of each, in the order of `aioraft --help`."""
@@ -63,6 +68,8 @@ def run() -> NoReturn:
     for stream in (sys.stdout, sys.stderr):
         if isinstance(stream, io.TextIOWrapper):  # a path may have characters that the terminal cannot show
             stream.reconfigure(errors="backslashreplace")
+    if isinstance(sys.stdin, io.TextIOWrapper):  # an answer in another encoding is a wrong answer
+        sys.stdin.reconfigure(errors="surrogateescape")
     try:
         status = main()
         signal.signal(signal.SIGINT, signal.SIG_DFL)  # an event loop has restored Python's own handler
@@ -83,7 +90,7 @@ def run() -> NoReturn:
 
 
 def _show_warning(message: Warning | str, *_: object, **__: object) -> None:
-    sys.stderr.write(f"aioraft: {message}\n")
+    write_notice("aioraft", message)
 
 
 def _open_closed_streams() -> None:
@@ -109,7 +116,7 @@ def main(arguments: Sequence[str] | None = None) -> int:
     try:
         return command.run(parsed)
     except CommandError as error:
-        sys.stderr.write(f"aioraft {command.name}: {error}\n")
+        write_notice(f"aioraft {command.name}", error)
         return error.status
 
 
@@ -120,7 +127,7 @@ def _parse_arguments(arguments: list[str]) -> argparse.Namespace:
         parser.error(
             f"there is no command {arguments[0]!r}{did_you_mean(arguments[0], names) or ': see aioraft --help'}"
         )
-    parsed, unknown = parser.parse_known_args(arguments)
+    parsed, unknown = parser.parse_known_args(hide_dashes(arguments))
     if unknown:
         subparser: Parser = parsed.parser
         subparser.error(f"unrecognized arguments: {' '.join(unknown)}")

@@ -137,7 +137,7 @@ def _sync(file: int) -> None:
 
         fcntl.fcntl(file, fcntl.F_FULLFSYNC)
     else:
-        os.fdatasync(file)
+        getattr(os, "fdatasync", os.fsync)(file)  # not every build of Python has it
 
 
 def _fdatasync_ms(path: pathlib.Path, value_bytes: int) -> dict[str, float]:

@@ -18,7 +18,7 @@ from typing import TYPE_CHECKING, Any, Final, NoReturn, TypeAlias, TypeVar, cast
 from aioraft import _core
 from aioraft._admin import AdminError
 from aioraft._config import TLS, check_cluster, check_id, is_utf8, parse_address
-from aioraft._errors import ConfigError, NodeClosedError, Outcome, RaftError, contains_pem
+from aioraft._errors import ConfigError, NodeClosedError, Outcome, RaftError, contains_pem, safe_repr
 
 if TYPE_CHECKING:
     from aioraft._client import Client
@@ -45,6 +45,7 @@ __all__ = [
     "did_you_mean",
     "exit_status_of",
     "format_bytes",
+    "hide_dashes",
     "member",
     "node_address",
     "node_id",
@@ -54,7 +55,7 @@ __all__ = [
     "seconds",
     "sections",
     "tls_from_arguments",
-    "utf8_text",
+    "write_notice",
 ]
 
 _SECONDS_MAX = 1e6
@@ -181,6 +182,11 @@ class _HelpFormatter(argparse.RawDescriptionHelpFormatter):
         return "".join(f"{line}\n" for line in wrapped)
 
 
+_HIDDEN_DASHES: Final = "\0--"  # no argument of a process contains a zero byte
+_ANY_BYTES: Final = ("COMMAND", "DATA_DIR", "DIR", "FILE")
+"""The arguments that go to the operating system, and so need not be UTF-8."""
+
+
 class Parser(argparse.ArgumentParser):
     """Parses the command line. Its errors suggest the nearest known name, and never show a private key."""
 
@@ -191,6 +197,15 @@ class Parser(argparse.ArgumentParser):
         """Accept only the full names of options: in the next version an abbreviation may mean another option."""
         # Newer versions of Python pass more settings to subparsers, such as `color` since 3.14.
         super().__init__(**settings, formatter_class=_HelpFormatter, allow_abbrev=False)
+
+    def _get_value(self, action: argparse.Action, arg_string: str) -> Any:
+        """Convert one argument. Every argument passes through here, including defaults from the environment."""
+        if action.nargs != argparse.PARSER:  # the command's own parser gets these later
+            arg_string = "--" if arg_string == _HIDDEN_DASHES else arg_string
+            if action.metavar not in _ANY_BYTES and not is_utf8(arg_string):
+                reason = f"{safe_repr(os.fsencode(arg_string))[1:]} is not UTF-8: convert it, for example with iconv"
+                raise argparse.ArgumentError(action, reason)
+        return super()._get_value(action, arg_string)
 
     def error(self, message: str) -> NoReturn:
         """Print the error and the usage, and exit with status 2."""
@@ -204,7 +219,14 @@ class Parser(argparse.ArgumentParser):
             unknown = next((option for option in options if option not in known), None)
             if unknown is not None:
                 message = f"there is no option {unknown}{did_you_mean(unknown, known)}"
-        super().error(message)
+        super().error(printable(message.replace(_HIDDEN_DASHES, "--")))
+
+
+def hide_dashes(arguments: Sequence[str]) -> list[str]:
+    """Replace each `--` that is a value, since argparse would drop it. `Parser` restores them."""
+    end = arguments.index("--") + 1 if "--" in arguments else len(arguments)
+    own = [f"{it[:-2]}{_HIDDEN_DASHES}" if it[:2] == "--" and it.partition("=")[2] == "--" else it for it in arguments]
+    return own[:end] + [_HIDDEN_DASHES if it == "--" else it for it in arguments[end:]]
 
 
 def did_you_mean(word: str, known: Sequence[str] | dict[str, argparse.Action]) -> str:
@@ -248,6 +270,11 @@ def sections(parts: Iterable[tuple[str, Sequence[str]]]) -> str:
 def printable(text: str) -> str:
     """Escape control characters: text from outside could contain commands for the terminal."""
     return "".join(letter if letter.isprintable() else ascii(letter)[1:-1] for letter in text)
+
+
+def write_notice(source: str, text: object) -> None:
+    """Write one line to standard error. `source` is "aioraft", with the command's name if it is known."""
+    sys.stderr.write(f"{source}: {printable(str(text))}\n")
 
 
 def format_bytes(count: int) -> str:
@@ -483,14 +510,29 @@ def client_addresses(text: str) -> list[str]:
 
 @contextlib.asynccontextmanager
 async def connect_client(
-    arguments: argparse.Namespace, config: Config, seconds: float = 30.0
+    arguments: argparse.Namespace, config: Config, seconds: float = 30.0, *, is_stale: bool = False
 ) -> AsyncGenerator[Client]:
-    """Connect to the cluster as a client. Raises CommandError if no node accepts it within `seconds`."""
+    """Connect to the cluster as a client. Raises CommandError if no node accepts it within `seconds`.
+
+    With `is_stale`, the client only makes stale queries, and does not wait for a session, which needs a majority.
+    """
     import asyncio  # only clients need it
 
     from aioraft._client import connect
 
     client = connect(arguments.nodes, cluster=arguments.cluster, config=config)
+    if is_stale:
+        started = client._start_for_stale_queries()
+        try:
+            yield client
+        except RaftError as error:
+            refusal = started.exception() if started.done() else None
+            if refusal is None and not isinstance(error, TimeoutError):
+                raise
+            raise CommandError(str(refusal or error), ExitStatus.UNREACHABLE) from error
+        finally:
+            await client.aclose()
+        return
     try:
         async with asyncio.timeout(seconds):
             await client.start()
@@ -514,16 +556,10 @@ def add_group_argument(parser: argparse.ArgumentParser) -> None:
 
 
 def _parse_group(text: str) -> tuple[str, str]:
-    kind, slash, name = utf8_text(text).partition("/")
+    kind, slash, name = text.partition("/")
     if not kind or not slash or not name:
         raise argparse.ArgumentTypeError(f"{text!r} is not KIND/NAME: `aioraft groups` lists both")
     return kind, name
-
-
-def utf8_text(text: str) -> str:
-    if not is_utf8(text):
-        raise argparse.ArgumentTypeError(f"{text!r} is not UTF-8, which the kind and the name of a group must be")
-    return text
 
 
 _Commands: TypeAlias = Mapping[str, tuple[str, list[argparse.Action]]]

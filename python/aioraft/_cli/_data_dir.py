@@ -1,5 +1,4 @@
-"""Commands for data directories: `aioraft inspect` shows one, and `recover` continues a lost cluster from one. `backup`
-saves a cluster's state to a file, from which `restore` makes the first data directory of a new cluster.
+"""Commands for data directories: `aioraft inspect` shows one, and `recover` continues a lost cluster from one.
 
 With `inspect --json`, later versions may print more keys; existing ones keep their names and meaning.
 """
@@ -8,33 +7,26 @@ from __future__ import annotations
 
 import argparse
 import json
-import os
 import sys
 import time
 from collections.abc import Iterator
 from typing import Final, Literal, TypedDict, cast
 
 from aioraft import _core
-from aioraft._config import check_cluster
-from aioraft._errors import ConfigError, RaftError
+from aioraft._errors import RaftError
 
 from ._command import (
     CommandError,
     ExitStatus,
     Subcommand,
     add_group_argument,
-    add_node_arguments,
-    call_cluster,
-    check_argument,
     columns,
     did_you_mean,
     format_bytes,
-    node_id,
-    printable,
     sections,
 )
 
-__all__ = ["COMMANDS", "Backup", "Recovery", "Report", "Restored", "Session", "Snapshot", "StoredGroup"]
+__all__ = ["COMMANDS", "Recovery", "Report", "Session", "Snapshot", "StoredGroup"]
 
 
 def _inspect_arguments(parser: argparse.ArgumentParser) -> None:
@@ -444,38 +436,6 @@ class Report(TypedDict):
     guard: Guard | None
 
 
-class Backup(TypedDict):
-    """The file that `aioraft backup` has written."""
-
-    file: str
-    index: int
-    """The index of the last entry of the cluster's own log that the backup includes."""
-    bytes: int
-    checksum: str
-    """CRC-32: 8 hexadecimal digits."""
-    groups: int
-    """How many groups are in it."""
-    groups_without_copy: list[tuple[str, str]]
-    """Kind and name of the groups that `--stale` has left out, because no node could save them."""
-
-
-class Restored(TypedDict):
-    """The first node of a new cluster."""
-
-    id: int
-    cluster: str
-    index: int
-    """The index of the last entry in the backup."""
-    begin: int
-    """The new log begins after this index."""
-    former: list[int]
-    """The members' ids at the time of the backup."""
-    groups: int
-    """How many groups were restored with their state."""
-    groups_without_copy: list[tuple[str, str]]
-    """Kind and name of the groups that the backup lacks. The new cluster does not have them."""
-
-
 class Recovery(TypedDict):
     """The node that has become the only member of its cluster."""
 
@@ -574,10 +534,6 @@ def _format_groups(groups: list[tuple[str, str]]) -> str:
     return ", ".join(f"{kind} {name!r}" for kind, name in groups)
 
 
-def _group_count_suffix(groups: int) -> str:
-    return f" and {groups} group{'s' if groups > 1 else ''}" if groups else ""
-
-
 def _append_time_suffix(recovery: Recovery) -> str:
     if recovery["last_wall_ns"] is None:
         return ""
@@ -603,89 +559,6 @@ start the node, and then new members: `aioraft add`, `aioraft promote`
 """
 
 
-def _add_backup_arguments(parser: argparse.ArgumentParser) -> None:
-    parser.add_argument("file", metavar="FILE", help="where to write the backup; an earlier one is replaced")
-    add_node_arguments(parser, timeout=60)
-    parser.add_argument(
-        "--stale",
-        action="store_true",
-        help="for a cluster without a majority: back up what the nodes have, without asking the leaders for newer "
-        "entries, and leave out groups that no node can save",
-    )
-
-
-def _back_up(arguments: argparse.Namespace) -> ExitStatus:
-    file, stale = arguments.file, arguments.stale
-    try:
-        index, size, checksum, groups, lacking = call_cluster(
-            arguments, lambda client, timeout: client.backup(file, stale, True, timeout), changes=False
-        )
-    except OSError as error:
-        raise CommandError(str(error), ExitStatus.UNREADABLE) from error
-    except CommandError as error:
-        if error.status == ExitStatus.TIMED_OUT:
-            advice = "a large state needs a longer --timeout"
-            advice += "" if stale else ", and without a majority --stale takes what the node has"
-            raise CommandError(f"{error}; {advice}", error.status) from error
-        raise
-    if arguments.json:
-        backup = Backup(
-            file=file,
-            index=index,
-            bytes=size,
-            checksum=f"{checksum:08x}",
-            groups=groups,
-            groups_without_copy=lacking,
-        )
-        text = json.dumps(backup)
-    else:
-        state = f"the state after entry {index}{_group_count_suffix(groups)}"
-        text = f"{printable(file)} holds {state}: {format_bytes(size)}, CRC-32 {checksum:08x}"
-        if lacking:
-            text += f"\nit lacks these groups, which no node could save: {_format_groups(lacking)}"
-    sys.stdout.write(f"{text}\n")
-    return ExitStatus.OK
-
-
-def _add_restore_arguments(parser: argparse.ArgumentParser) -> None:
-    parser.add_argument("file", metavar="FILE", help="what `aioraft backup` has written")
-    parser.add_argument("data_dir", metavar="DATA_DIR", help="of the first node: empty, or not there yet")
-    parser.add_argument(
-        "--id", metavar="ID", type=node_id, default=1, help="the node's id in the new cluster (default: 1)"
-    )
-    parser.add_argument(
-        "--cluster",
-        metavar="NAME",
-        type=lambda text: check_argument(lambda: check_cluster(text)),
-        default=os.environ.get("AIORAFT_CLUSTER") or "default",
-        help="the new cluster's name (default: AIORAFT_CLUSTER, or 'default')",
-    )
-    parser.add_argument("--json", action="store_true", help="print one JSON object")
-
-
-def _restore(arguments: argparse.Namespace) -> ExitStatus:
-    try:
-        restored = _core.restore(arguments.file, arguments.data_dir, id=arguments.id, cluster=arguments.cluster)
-    except ConfigError as error:
-        raise CommandError(str(error), ExitStatus.REFUSED) from error
-    except RaftError as error:
-        raise CommandError(str(error), ExitStatus.UNREADABLE) from error
-    done = cast("Restored", restored)
-    sys.stdout.write(json.dumps(done) + "\n" if arguments.json else _report_restored(done))
-    return ExitStatus.OK
-
-
-def _report_restored(done: Restored) -> str:
-    lacking = _format_groups(done["groups_without_copy"])
-    lost = f"\nthese groups are lost, because the backup has no copy of them: {lacking}" if lacking else ""
-    state = f"the state after entry {done['index']}{_group_count_suffix(done['groups'])}"
-    return f"""\
-node {done["id"]} is the only member of a new cluster {done["cluster"]!r}, with {state}{lost}
-the log continues after entry {done["begin"]}
-start the node, and then new members: `aioraft add`, `aioraft promote`
-"""
-
-
 COMMANDS = (
     _INSPECT,
     Subcommand(
@@ -699,29 +572,5 @@ While a majority can be started again, start it instead: nothing is lost then.
 """,
         add_arguments=_recover_arguments,
         run=_run_recover,
-    ),
-    Subcommand(
-        name="backup",
-        summary="write the whole state of a cluster to a file",
-        description="""\
-Writes one copy of the whole state to a file, with all groups: everything that was committed when it was asked for. The
-file appears whole and durable, or not at all. Ask a follower: the leader has more to do.
-
-`aioraft restore` begins a new cluster from it.
-""",
-        add_arguments=_add_backup_arguments,
-        run=_back_up,
-    ),
-    Subcommand(
-        name="restore",
-        summary="begin a new cluster with the state of a backup",
-        description="""\
-Creates the data directory of the first node of a new cluster, with the state and the groups of a backup. Nodes of the
-former cluster cannot take part in the new one, and its clients get new sessions.
-
-What was committed after the backup is lost. If the disk of any node has survived, `aioraft recover` may lose less.
-""",
-        add_arguments=_add_restore_arguments,
-        run=_restore,
     ),
 )

@@ -6,16 +6,12 @@ from __future__ import annotations
 
 import argparse
 import asyncio
-import contextlib
 import dataclasses
 import functools
 import json
-import os
-import signal
 import sys
-import time
-from collections.abc import Callable, Generator, Iterator, Mapping, Sequence
-from typing import TYPE_CHECKING, NamedTuple, NoReturn, Protocol, TypedDict, cast
+from collections.abc import Callable, Iterator, Sequence
+from typing import TYPE_CHECKING, NamedTuple, TypedDict, cast
 
 from aioraft._admin import AdminError
 from aioraft._config import Config
@@ -49,6 +45,7 @@ from ._command import (
     seconds,
     tls_from_arguments,
 )
+from ._locked_command import LockedCommand, forward_signals
 
 if TYPE_CHECKING:
     from aioraft import _core
@@ -103,6 +100,10 @@ def _default_note(program: str) -> str:
 
 
 def _run_locked(kind: str, arguments: argparse.Namespace) -> int:
+    typed: list[str] = list(arguments.parser.typed)
+    if "--" in typed and len(arguments.argv) > len(typed[typed.index("--") + 1 :]):
+        # In `lock x rm -- -rf`, the `--` may or may not be meant for the command.
+        raise CommandError(f"put -- in front of the command, {arguments.argv[0]}", ExitStatus.USAGE)
     require_modules("msgspec")
     config = Config(
         tls=tls_from_arguments(arguments), release_locks_on_exit=False
@@ -116,7 +117,7 @@ def _run_locked(kind: str, arguments: argparse.Namespace) -> int:
 
 
 async def _run_with_signals(kind: str, arguments: argparse.Namespace, config: Config, child: LockedCommand) -> int:
-    with _forward_signals(child) as early_signal:
+    with forward_signals(child) as early_signal:
         work_task = asyncio.create_task(_acquire_and_run(kind, arguments, config, child))
         await asyncio.wait([work_task, early_signal], return_when=asyncio.FIRST_COMPLETED)
         if not work_task.done():
@@ -134,34 +135,6 @@ async def _run_with_signals(kind: str, arguments: argparse.Namespace, config: Co
         ) from error
     except RaftError as error:
         raise CommandError(str(error), ExitStatus.REFUSED) from error
-
-
-@contextlib.contextmanager
-def _forward_signals(child: LockedCommand) -> Generator[asyncio.Future[int]]:
-    """Forward signals to the command. If a signal arrives before the command has begun, the yielded future is resolved
-    with the signal's number.
-    """
-    loop = asyncio.get_running_loop()
-    early_signal: asyncio.Future[int] = loop.create_future()
-
-    def on_signal(number: signal.Signals) -> None:
-        if child.has_begun:
-            child.is_stopping |= number != signal.SIGHUP  # SIGHUP often means "reload"
-            child.send(number, from_terminal=number == signal.SIGINT)
-        elif not early_signal.done():
-            early_signal.set_result(number)
-
-    numbers = [signal.SIGINT, signal.SIGTERM]
-    if signal.getsignal(signal.SIGHUP) != signal.SIG_IGN:  # under nohup it is ignored, and stays so
-        numbers.append(signal.SIGHUP)
-    for number in numbers:
-        loop.add_signal_handler(number, on_signal, number)
-    try:
-        yield early_signal
-    finally:
-        for number in numbers:
-            loop.remove_signal_handler(number)
-        signal.signal(signal.SIGINT, signal.SIG_DFL)  # asyncio has restored Python's own handler
 
 
 async def _acquire_and_run(kind: str, arguments: argparse.Namespace, config: Config, child: LockedCommand) -> int:
@@ -189,10 +162,10 @@ async def _acquire_and_run(kind: str, arguments: argparse.Namespace, config: Con
 
 _DESCRIPTION_END = """
 The exit status is that of the command, or 128 plus the number of the signal that has ended it. If the lock is lost, the
-command gets SIGTERM, then SIGKILL. Signals to `aioraft lock` are passed on to it. If standard input is not a terminal,
-then after SIGTERM or SIGINT, processes that the command leaves behind have --ttl seconds to end under the lock, and are
-then killed. AIORAFT_TOKEN in its environment is the fencing token, which grows from one holder to the next: let the
-system that it writes to refuse smaller ones.
+command gets SIGTERM, then SIGKILL. The signals TERM, INT, QUIT, HUP, USR1 and USR2 are passed on to it. If standard
+input is not a terminal, then after TERM, INT or QUIT, processes that the command leaves behind have --ttl seconds to
+end under the lock, and are then killed. AIORAFT_TOKEN in its environment is the fencing token, which grows from one
+holder to the next: let the system that it writes to refuse smaller ones.
 """
 
 
@@ -206,254 +179,20 @@ def _lock_subcommand(name: str, kind: str, summary: str, description: str) -> Su
     )
 
 
-_NOT_EXECUTABLE, _NOT_FOUND = 126, 127  # the exit statuses that shells use
-
-
-class LockedCommand:
-    """Runs `command` under a lock. The child process is forked at once, and executes `command` when `begin` is
-    called. The child is ended if this process ends first.
-
-    Create this object while the process has only one thread. Without a terminal the command gets its own process group,
-    so that everything that a script has started ends with it.
-    """
-
-    def __init__(self, command: list[str], grace: float) -> None:
-        """`grace` is the seconds between SIGTERM and SIGKILL, when the command has to end."""
-        self._grace = grace
-        self._has_group = not sys.stdin.isatty()
-        read_fd, self._write_fd = os.pipe()
-        self._pid = os.fork()
-        if self._pid == 0:
-            os.close(self._write_fd)
-            _wait_and_exec(command, read_fd, has_group=self._has_group)
-        os.close(read_fd)
-        if self._has_group:  # parent and child both create the group, since either may run first
-            with contextlib.suppress(PermissionError):
-                os.setpgid(self._pid, self._pid)
-        self._guard = OrphanGuard(-self._pid if self._has_group else self._pid, grace, fd_to_close=self._write_fd)
-        self._exit_watch = watch_exit(self._pid)
-        self.has_begun = False
-        """Whether `begin` was called."""
-        self.is_stopping = False
-        """Whether the command was asked to end by a signal that this process has passed on."""
-        self._status: int | None = None
-
-    def begin(self, environment: Mapping[str, str]) -> None:
-        """Run the command, with `environment` added to the environment of this process."""
-        self.has_begun = True
-        os.write(self._write_fd, "\0".join(f"{name}={value}" for name, value in environment.items()).encode() + b"\0")
-        os.close(self._write_fd)
-
-    async def wait(self) -> int:
-        """Wait until the command has ended, and return its exit status: 128 plus the number of the signal if one has
-        ended it.
-        """
-        if self._status is None:
-            loop, ended = asyncio.get_running_loop(), asyncio.Event()
-            loop.add_reader(self._exit_watch, ended.set)
-            try:
-                await ended.wait()
-            finally:
-                loop.remove_reader(self._exit_watch)
-        return self._reap()
-
-    async def end_remaining_processes(self, seconds: float) -> None:
-        """After SIGTERM or SIGINT, wait up to `seconds` for the processes that the command has started, then kill them.
-
-        A shell ends at once, while its children may still be at work, or may have missed the signal.
-        """
-        if not (self.is_stopping and self._has_group):
-            return
-        deadline = time.monotonic() + seconds
-        while self._has_remaining_processes():
-            if time.monotonic() >= deadline:
-                self.send(signal.SIGKILL)
-                return
-            await asyncio.sleep(_GUARD_POLL_S)
-
-    def _has_remaining_processes(self) -> bool:
-        with contextlib.suppress(ChildProcessError):  # as PID 1 of a container, this process must reap the orphans
-            os.waitpid(-self._pid, os.WNOHANG)
-        try:
-            os.killpg(self._pid, 0)
-        except (ProcessLookupError, PermissionError):
-            return False
-        return True
-
-    async def end(self) -> None:
-        """Ask the command to end, and kill it after `grace` seconds."""
-        self.send(signal.SIGTERM)
-        try:
-            async with asyncio.timeout(self._grace):
-                await self.wait()
-        except TimeoutError:
-            pass
-        finally:
-            self.send(signal.SIGKILL)  # processes that it has started may still run
-
-    def send(self, number: signal.Signals, *, from_terminal: bool = False) -> None:
-        """Send a signal to the command.
-
-        A signal `from_terminal` is not sent if the command is in our process group: the terminal has sent it already.
-        """
-        if not self.has_begun or (from_terminal and not self._has_group):
-            return
-        try:
-            if self._has_group:
-                os.killpg(self._pid, number)
-            elif self._status is None:
-                os.kill(self._pid, number)
-        except ProcessLookupError:
-            pass
-
-    def close(self) -> None:
-        """End the child process if the command has not begun."""
-        if not self.has_begun:
-            os.close(self._write_fd)
-            self._reap()
-        self._guard.close()
-        self._exit_watch.close()
-
-    def _reap(self) -> int:
-        if self._status is None:
-            _, status = os.waitpid(self._pid, 0)
-            code = os.waitstatus_to_exitcode(status)
-            self._status = 128 - code if code < 0 else code
-        return self._status
-
-
-def _wait_and_exec(command: list[str], read_fd: int, *, has_group: bool) -> NoReturn:
-    """Wait in the child process for `begin`, then run the command."""
-    status = _NOT_EXECUTABLE
-    try:
-        if has_group:
-            os.setpgid(0, 0)
-        end_with_parent()  # in case the `OrphanGuard` is killed together with the parent
-        environment = b""
-        while part := os.read(read_fd, 4096):
-            environment += part
-        if environment:
-            pairs = (pair.partition("=") for pair in os.fsdecode(environment).split("\0") if pair)
-            os.environ.update({name: value for name, _, value in pairs})
-            os.execvp(command[0], command)  # noqa: S606 - a shell is the caller's choice
-    except OSError as error:
-        status = _NOT_FOUND if isinstance(error, FileNotFoundError) else _NOT_EXECUTABLE
-        sys.stderr.write(f"aioraft: {command[0]} cannot be run: {error.strerror}\n")
-        sys.stderr.flush()
-    finally:
-        os._exit(status)
-
-
-# How a process learns of the end of another one, on Linux and on macOS
-
-_PR_SET_PDEATHSIG = 1
-
-_GUARD_POLL_S = 0.02
-"""How often to poll whether the command's processes have ended. Only their parent could `wait` for them."""
-
-
-class ExitWatch(Protocol):
-    """Lets an event loop wait for the end of a process."""
-
-    def fileno(self) -> int:
-        """Return a descriptor that is readable once the process has ended."""
-        ...
-
-    def close(self) -> None:
-        """Close the descriptor."""
-
-
-if sys.platform == "darwin":
-    import select
-
-    def watch_exit(child: int) -> ExitWatch:
-        """Watch a child of this process."""
-        queue = select.kqueue()
-        end = select.kevent(child, select.KQ_FILTER_PROC, select.KQ_EV_ADD, select.KQ_NOTE_EXIT)
-        queue.control([end], 0)
-        return queue
-else:
-
-    def watch_exit(child: int) -> ExitWatch:
-        """Watch a child of this process."""
-        return open(os.pidfd_open(child), "rb", buffering=0)
-
-
-def end_with_parent() -> None:
-    """On Linux, ask the kernel to send SIGTERM to this process when its parent ends for any reason.
-
-    The signal can come once for each thread of the parent. Linux sends it when the thread that is this process's parent
-    ends, and then makes another of the parent's threads the parent.
-    """
-    if sys.platform == "linux":
-        import ctypes  # no other command needs it
-
-        ctypes.CDLL(None).prctl(_PR_SET_PDEATHSIG, signal.SIGTERM)
-
-
-class OrphanGuard:
-    """A second child process, which ends the command if the parent of both ends without having called `close`.
-
-    `target` is a process id, or a negated process group id. It gets SIGTERM, and SIGKILL after `grace` seconds. On
-    Linux the kernel sends SIGTERM to the command's first process, and the guard sends it to the others only once that
-    process has ended. Create the guard while the parent has only one thread.
-    """
-
-    def __init__(self, target: int, grace: float, *, fd_to_close: int) -> None:
-        """`fd_to_close` is the writing end of a pipe whose reader waits for EOF, so the guard closes its copy."""
-        read_fd, self._write_fd = os.pipe()
-        self._pid = os.fork()
-        if self._pid == 0:
-            _stand_guard(target, grace, read_fd, (self._write_fd, fd_to_close))
-        os.close(read_fd)
-
-    def close(self) -> None:
-        """Kill the guard before its pipe is closed, so that it sends nothing."""
-        os.kill(self._pid, signal.SIGKILL)
-        os.waitpid(self._pid, 0)
-        os.close(self._write_fd)
-
-
-def _stand_guard(target: int, grace: float, read_fd: int, fds_to_close: tuple[int, ...]) -> None:
-    try:
-        os.setpgid(0, 0)  # Ctrl-C in the terminal must not end the guard
-        for descriptor in fds_to_close:
-            os.close(descriptor)
-        devnull = os.open(os.devnull, os.O_RDWR)
-        for descriptor in range(3):  # the guard must not keep open a pipe that reads the command's output
-            os.dup2(devnull, descriptor)
-        os.read(read_fd, 1)  # nothing is ever written: this returns when the pipe is closed
-        deadline = time.monotonic() + grace
-        # On Linux the command's first process has just got SIGTERM. Some programs quit at once if they get two.
-        if sys.platform != "linux" or _has_ended_by(abs(target), deadline):
-            os.kill(target, signal.SIGTERM)
-        if not _has_ended_by(target, deadline):
-            os.kill(target, signal.SIGKILL)
-    finally:
-        os._exit(0)
-
-
-def _has_ended_by(target: int, deadline: float) -> bool:
-    try:
-        while time.monotonic() < deadline:
-            time.sleep(_GUARD_POLL_S)
-            os.kill(target, 0)
-    except ProcessLookupError:
-        return True
-    return False
-
-
 HOLDERS_MAX = 5000
 """How many holders to ask a node for. This is more than one answer can hold, so the node sends as many as fit."""
 
+_KINDS = ("lock", "semaphore", "election", "every", "cron")
+
 
 def _listing_arguments(parser: argparse.ArgumentParser) -> None:
+    parser.add_argument("text", metavar="TEXT", nargs="?", default="", help="list only locks with this in their names")
     add_node_arguments(parser, timeout=5)
     parser.add_argument("--release", metavar="NAME", help="release this lock, which its holder then loses")
     add_group_argument(parser)
     parser.add_argument(
         "--kind",
-        choices=("lock", "semaphore", "election", "every", "cron"),
+        choices=_KINDS,
         default="lock",
         help="what is to be released (default: %(default)s)",
     )
@@ -467,15 +206,28 @@ def _listing_arguments(parser: argparse.ArgumentParser) -> None:
 
 def _show_locks(arguments: argparse.Namespace) -> ExitStatus:
     if arguments.release is not None:
+        if arguments.text:
+            raise CommandError(f"--release takes one name, and {arguments.text!r} is another", ExitStatus.USAGE)
         return _release(arguments)
-    held, is_truncated = fetch_holders(arguments, "")
+    held, is_truncated = _fetch_matching(arguments, arguments.text)
     if arguments.json:
         lines = [json.dumps({"locks": [dataclasses.asdict(it) for it in held], "more": is_truncated}, indent=2)]
     else:
-        lines = columns(_table_of_locks(held)) if held else ["no lock is held"]
+        none = f"no lock with {arguments.text!r} in its name is held" if arguments.text else "no lock is held"
+        lines = columns(_table_of_locks(held)) if held else [none]
         lines += ["and more: the list is truncated"] if is_truncated else []
     sys.stdout.write("".join(f"{line}\n" for line in lines))
     return ExitStatus.OK
+
+
+def _fetch_matching(arguments: argparse.Namespace, text: str) -> tuple[list[LockHolder], bool]:
+    """Return the holders of the locks with `text` in their names, and whether some may be missing."""
+    held, is_truncated = fetch_holders(arguments, "")
+    held = [it for it in held if text in it.name]
+    if text and is_truncated:  # a node finds a whole name even beyond the end of its list
+        exact = [it for kind in _KINDS for it in fetch_holders(arguments, f"{kind}:{text}")[0]]
+        held = exact + [it for it in held if it.name != text]
+    return held, is_truncated
 
 
 def fetch_holders(arguments: argparse.Namespace, name: str) -> tuple[list[LockHolder], bool]:

@@ -32,7 +32,6 @@ from ._command import (
     printable,
     resolve_member_ids,
     sections,
-    utf8_text,
 )
 
 if TYPE_CHECKING:
@@ -474,10 +473,8 @@ _SNAPSHOTS_AT_ONCE = 16
 
 
 def _groups_arguments(parser: argparse.ArgumentParser) -> None:
-    parser.add_argument("--kind", type=utf8_text, default="", help="list only groups of this kind")
-    parser.add_argument(
-        "--name", metavar="TEXT", type=utf8_text, default="", help="list only groups with this text in their names"
-    )
+    parser.add_argument("--kind", default="", help="list only groups of this kind")
+    parser.add_argument("--name", metavar="TEXT", default="", help="list only groups with this text in their names")
     parser.add_argument(
         "--sort", choices=ORDERS, default="name", help="what to sort by: the largest or busiest come first"
     )

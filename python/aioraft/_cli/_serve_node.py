@@ -1,6 +1,4 @@
-"""The process of `aioraft serve`: a node with an HTTP server, its routes for keys and other objects, and their OpenAPI
-description.
-"""
+"""The process of `aioraft serve`: a node with an HTTP server, and its routes for keys and other objects."""
 
 from __future__ import annotations
 
@@ -13,7 +11,6 @@ import pathlib
 import re
 import signal
 import socket
-import typing
 import warnings
 from collections.abc import AsyncGenerator, Awaitable, Callable, Mapping
 from typing import Any, Final, Never, cast
@@ -28,15 +25,17 @@ from aioraft._config import is_loopback
 from aioraft._start import bind
 from aioraft._web._admin import has_token
 from aioraft.aiohttp import hand_over
-from aioraft.objects import Counter, Dict, Job, List, Queue, Replicated, Set
+from aioraft.objects import Counter, Dict, List, Queue, Replicated, Set
 from aioraft.objects._replicated import Signature
 from aioraft.objects._values import plain_types
 
-from ._command import CommandError, ExitStatus
+from ._command import CommandError, ExitStatus, printable
 from ._content import to_json
+from ._files import decode_text
+from ._openapi import INT_MAX, INT_MIN, PAGE_MAX, describe, duration_arguments, public_methods
 from ._serve import KEYS, VARIABLE_PREFIX, Http, example, lists_members_or_seeds, read_settings, with_toml_names
 
-__all__ = ["DRAIN_S", "describe", "key_routes", "make_app", "make_objects", "object_routes", "objects_hint", "run"]
+__all__ = ["DRAIN_S", "key_routes", "make_app", "make_objects", "object_routes", "objects_hint", "run"]
 
 ADMIN_PATH: Final = "/raft/"
 """The path of the dashboard."""
@@ -95,7 +94,10 @@ async def _refuse_other_names(request: web.Request, handler: Handler) -> web.Str
     """Refuse requests whose host is not localhost or a loopback address: pages of other sites could use a DNS name that
     leads here (DNS rebinding).
     """
-    host = request.url.host or ""
+    try:
+        host = request.url.host or ""
+    except ValueError:
+        raise web.HTTPBadRequest(text="the header Host must be a host with a port, such as 127.0.0.1:8000") from None
     if host != "localhost" and not is_loopback(host):
         raise web.HTTPForbidden(
             text=f"send this to 127.0.0.1, not to the host name {host}; with http.token any host is accepted"
@@ -140,6 +142,8 @@ async def _error_middleware(request: web.Request, handler: Handler) -> web.Strea
         raise
     except web.RequestPayloadError as error:
         return _error_response(request, 400, f"the body is not what its headers say: {error}")
+    except RecursionError:  # raised by the JSON parser, or by the checks of the parsed value
+        return _error_response(request, 400, "the body's lists or objects are nested too deeply")
     except Exception:
         _log.exception("%s %s failed", request.method, request.rel_url.raw_path)
         return _error_response(
@@ -178,7 +182,17 @@ after that, `Node.aclose` tries the transfer again."""
 _LAST_RESPONSES_S = 1.0
 """How long clients may take to read the last answers, after the node has closed."""
 
+_GUARDED_URL_BYTES_MAX = 1 << 20
+"""The longest URL if there is a token. The server keeps it in memory before it has seen the token."""
+
 _log = logging.getLogger("aioraft.serve")
+
+
+class _PrintableFormatter(logging.Formatter):
+    """Escapes control characters: names in a message could contain commands for the terminal."""
+
+    def format(self, record: logging.LogRecord) -> str:
+        return "\n".join(map(printable, super().format(record).split("\n")))
 
 
 def run(path: str | None, *, id: int | None, name: str | None) -> None:
@@ -200,7 +214,9 @@ def run(path: str | None, *, id: int | None, name: str | None) -> None:
     except aioraft.ConfigError as error:
         raise CommandError(f"{source}: {with_toml_names(error)}", ExitStatus.USAGE) from error
     signal.signal(signal.SIGPIPE, signal.SIG_IGN)  # SIGPIPE ends other `aioraft` commands, but must not end a server
-    logging.basicConfig(level=settings.log.level.upper(), format="%(asctime)s %(levelname)s %(name)s: %(message)s")
+    handler = logging.StreamHandler()
+    handler.setFormatter(_PrintableFormatter("%(asctime)s %(levelname)s %(name)s: %(message)s"))
+    logging.basicConfig(level=settings.log.level.upper(), handlers=[handler])
     for warning in caught:
         _log.warning("%s: %s", source, with_toml_names(warning.message))
     app = make_app(node, objects, settings.http.token, is_local=settings.http.is_local)
@@ -214,9 +230,9 @@ def run(path: str | None, *, id: int | None, name: str | None) -> None:
 
 def _read_file(path: str) -> str:
     try:
-        return pathlib.Path(path).read_text(encoding="utf-8")
+        return decode_text(pathlib.Path(path).read_bytes())
     except (OSError, ValueError) as error:
-        reason = error.strerror if isinstance(error, OSError) else "it is not text in UTF-8"
+        reason = error.strerror if isinstance(error, OSError) else error
         raise CommandError(
             f"{path} cannot be read: {reason}; --config takes a file such as `aioraft serve --example` prints",
             ExitStatus.USAGE,
@@ -288,7 +304,13 @@ async def _http_server(node: aioraft.Node[Any], app: web.Application, http: Http
     host, port = listener.getsockname()[:2]
     # At shutdown, aiohttp may wait for open requests for twice `shutdown_timeout`. The node is closed before that time
     # is over. Closing fails the calls that still wait for a majority, so their requests get an answer.
-    runner = web.AppRunner(app, access_log=None, shutdown_timeout=DRAIN_S + node.config.close_timeout)
+    runner = web.AppRunner(
+        app,
+        access_log=None,
+        shutdown_timeout=DRAIN_S + node.config.close_timeout,
+        # Any key fits into a URL, with three characters for each byte.
+        max_line_size=3 * node.config.max_entry_bytes if http.token is None else _GUARDED_URL_BYTES_MAX,
+    )
     try:
         await runner.setup()
         await web.SockSite(runner, listener).start()
@@ -313,10 +335,6 @@ def _notify_systemd(state: str) -> None:
     with socket.socket(socket.AF_UNIX, socket.SOCK_DGRAM) as notify_socket, contextlib.suppress(OSError):
         notify_socket.sendto(state.encode(), address)
 
-
-INT_MIN: Final = -(2**63)
-INT_MAX: Final = 2**63 - 1
-"""The range of arguments that are whole numbers."""
 
 _FLAGS: Final = {
     **dict.fromkeys(("", "1", "true", "yes", "on"), True),
@@ -369,9 +387,6 @@ def seconds_parameter(request: web.Request, name: str) -> float | None:
 
 # Keys
 
-PAGE_MAX: Final = 10_000
-"""The maximum number of keys on one page."""
-
 
 def key_routes(keys: Dict[str]) -> web.RouteTableDef:
     """Return the routes below /keys."""
@@ -395,16 +410,16 @@ def key_routes(keys: Dict[str]) -> web.RouteTableDef:
         values = {key: await keys.get(key, stale=True) for key in page}
         return web.json_response({key: value for key, value in values.items() if value is not None}, headers=headers)
 
-    @routes.get("/keys/{key:.+}")
+    @routes.get(r"/keys/{key:[\s\S]*}")  # clients can put any key, also "" and those with line breaks
     async def get(request: web.Request) -> web.Response:
         check_parameter_names(request, "stale")
         key = request.match_info["key"]
         value = await keys.get(key, stale=bool_parameter(request, "stale"))
         if value is None:
-            raise web.HTTPNotFound(text=f"there is no key {key!r}")
+            raise web.HTTPNotFound(text=f"there is no key {key!r}{'' if key else ': /keys lists all'}")
         return web.Response(text=value)
 
-    @routes.put("/keys/{key:.+}")
+    @routes.put(r"/keys/{key:[\s\S]+}")
     async def put(request: web.Request) -> web.Response:
         check_parameter_names(request, "ttl", "expected", "absent")
         key, ttl = request.match_info["key"], seconds_parameter(request, "ttl")
@@ -422,7 +437,7 @@ def key_routes(keys: Dict[str]) -> web.RouteTableDef:
             raise web.HTTPConflict(text=f"{key!r} was not changed: {reason}")
         return web.Response(status=204)
 
-    @routes.delete("/keys/{key:.+}")
+    @routes.delete(r"/keys/{key:[\s\S]*}")
     async def delete(request: web.Request) -> web.Response:
         check_parameter_names(request)
         key = request.match_info["key"]
@@ -450,17 +465,6 @@ _JSON_WHITESPACE: Final = b" \t\r\n"
 def make_objects(kinds: Mapping[str, str]) -> dict[str, Replicated]:
     """Return the objects of the node: the keys, and those that its settings name."""
     return {KEYS: Dict[str](), **{name: _FACTORIES[kind]() for name, kind in kinds.items()}}
-
-
-def public_methods(target: Replicated) -> tuple[dict[str, Signature], dict[str, Signature]]:
-    """Return the commands of an object, in their newest version, and its queries."""
-    schema = target._schema()
-    commands = {name: next(iter(versions.values())) for name, versions in schema.commands.items()}
-    return _without_private(commands), _without_private(schema.queries)
-
-
-def _without_private(signatures: Mapping[str, Signature]) -> dict[str, Signature]:
-    return {name: signature for name, signature in signatures.items() if not name.startswith("_")}
 
 
 def object_routes(objects: Mapping[str, Replicated]) -> web.RouteTableDef:
@@ -589,191 +593,5 @@ def _encode_result(result: Any) -> bytes:
         return msgspec.json.encode(to_json(items))
 
 
-def duration_arguments(signature: Signature) -> set[str]:
-    """Return the names of the arguments that are durations. In the built-in objects, every float is one."""
-    types = {name: plain_types(hint) for name, hint in signature.hints.items()}
-    return {name for name, taken in types.items() if float in taken and str not in taken}  # `Any` includes str
-
-
 def _arguments_hint(signature: Signature) -> str:
     return f"{signature.what} takes {', '.join(signature.hints) or 'none'}"
-
-
-# /openapi.json, from which programs generate clients and tests
-
-_TEXT: Final = {"type": "string"}
-_FLAG: Final = {"type": "boolean"}
-_SECONDS: Final = {"type": "number", "exclusiveMinimum": 0}
-_ERROR: Final = {"$ref": "#/components/responses/Error"}
-_NO_CONTENT: Final = {"204": {"description": "Done."}}
-
-
-def describe(objects: Mapping[str, Replicated], admin: str, *, has_token: bool) -> dict[str, Any]:
-    """Return the OpenAPI description of a node with these objects."""
-    security: dict[str, Any] = {"security": [{"token": []}]} if has_token else {}
-    list_objects = security | _operation("The types of the objects, by name.", _json_content({}))
-    paths = {**_describe_keys(security), "/objects": {"get": list_objects}}
-    for name, target in objects.items():
-        commands, queries = public_methods(target)
-        paths |= {
-            f"/objects/{name}/{it}": {"post": security | _describe_command(signature)}
-            for it, signature in commands.items()
-        }
-        paths |= {
-            f"/objects/{name}/{it}": {"get": security | _describe_query(signature)} for it, signature in queries.items()
-        }
-    return {
-        "openapi": "3.1.0",
-        "info": {"title": "aioraft serve", "version": aioraft.__version__},
-        "paths": paths | _describe_admin(admin),
-        "components": {
-            "responses": {
-                "Error": {
-                    "description": "After 503 nothing has changed; after 504 a change may have been made.",
-                    "content": {
-                        "application/json": {"schema": {"$ref": "#/components/schemas/Error"}},
-                        "text/plain": {"schema": _TEXT},
-                    },
-                }
-            },
-            "schemas": {
-                "Error": {
-                    "type": "object",
-                    "properties": {
-                        "error": {"type": "string", "description": "What happened, and what to do."},
-                        "outcome": {"enum": [it.value for it in aioraft.Outcome]},
-                    },
-                    "required": ["error"],
-                },
-            },
-            **({"securitySchemes": {"token": {"type": "http", "scheme": "bearer"}}} if has_token else {}),
-        },
-    }
-
-
-def _describe_keys(security: Mapping[str, Any]) -> dict[str, Any]:
-    key = {"name": "key", "in": "path", "required": True, "schema": {"type": "string", "minLength": 1}}
-    text = {"text/plain": {"schema": _TEXT}}
-    list_parameters = [
-        _parameter("prefix", _TEXT, "Only keys that begin with this."),
-        _parameter("limit", {"type": "integer", "minimum": 1, "maximum": PAGE_MAX}, "The page size; see header Link."),
-        _parameter("after", _TEXT, "Only keys after this one."),
-        _parameter("values", _FLAG, "false: only the keys, as an array."),
-        _stale_parameter(),
-    ]
-    # In the URL, each property is a parameter: `?expected=VALUE` or `?absent`.
-    condition = {
-        "type": "object",
-        "properties": {"expected": _TEXT, "absent": _FLAG},
-        "additionalProperties": False,
-        "maxProperties": 1,
-    }
-    put_parameters = [
-        _parameter("ttl", _SECONDS, "The key is deleted after this time in seconds."),
-        _parameter("condition", condition, "Write only if the value is `expected`; with `absent`, only a new key."),
-    ]
-    values = {"anyOf": [{"type": "object", "additionalProperties": _TEXT}, {"type": "array", "items": _TEXT}]}
-    return {
-        "/keys": {
-            "get": {**security, **_operation("Keys and values.", _json_content(values)), "parameters": list_parameters}
-        },
-        "/keys/{key}": {
-            "parameters": [key],
-            "get": {**security, **_operation("A value.", text), "parameters": [_stale_parameter()]},
-            "put": {
-                **security,
-                "summary": "Write a value.",
-                "parameters": put_parameters,
-                "requestBody": {"content": text},  # without a body, the value is empty
-                "responses": {**_NO_CONTENT, "default": _ERROR},
-            },
-            "delete": {**security, "summary": "Remove a key.", "responses": {**_NO_CONTENT, "default": _ERROR}},
-        },
-    }
-
-
-def _describe_admin(mount: str) -> dict[str, Any]:
-    text = {"text/plain": {"schema": _TEXT}}
-    return {
-        f"{mount}healthz": {"get": _operation("The process runs.", text)},
-        f"{mount}readyz": {"get": _operation("There is a leader, and this node has caught up.", text)},
-        f"{mount}status": {"get": _operation("The status of this node.", _json_content({"type": "object"}))},
-        f"{mount}metrics": {"get": _operation("Metrics for Prometheus.", text)},
-    }
-
-
-def _describe_command(signature: Signature) -> dict[str, Any]:
-    arguments = {
-        "type": "object",
-        "properties": {name: _body_argument_schema(signature, name) for name in signature.hints},
-        "additionalProperties": False,
-        **({"required": signature.required} if signature.required else {}),
-    }
-    return {
-        **_operation(_summary(signature), _json_content(_schema(signature.hint))),
-        "requestBody": {"content": _json_content(arguments), "required": bool(signature.required)},
-    }
-
-
-def _body_argument_schema(signature: Signature, name: str) -> Any:
-    if name not in duration_arguments(signature):
-        return _schema(signature.hints[name])
-    default = signature.defaults.get(name)
-    return _SECONDS if default else {"anyOf": [_SECONDS, {"const": default}]}
-
-
-def _describe_query(signature: Signature) -> dict[str, Any]:
-    parameters = [
-        {"name": name, "in": "query", "required": name in signature.required, "schema": _url_argument_schema(hint)}
-        for name, hint in signature.hints.items()
-    ]
-    return {
-        **_operation(_summary(signature), _json_content(_schema(signature.hint))),
-        "parameters": [*parameters, _stale_parameter()],
-    }
-
-
-def _summary(signature: Signature) -> str:
-    return (signature.function.__doc__ or signature.what).strip().splitlines()[0]
-
-
-def _operation(summary: str, content: Mapping[str, Any]) -> dict[str, Any]:
-    return {"summary": summary, "responses": {"200": {"description": summary, "content": content}, "default": _ERROR}}
-
-
-def _json_content(schema: Mapping[str, Any]) -> dict[str, Any]:
-    return {"application/json": {"schema": schema}}
-
-
-def _parameter(name: str, schema: Mapping[str, Any], description: str) -> dict[str, Any]:
-    flag_fields = {"allowEmptyValue": True} if schema is _FLAG else {}  # `?stale` alone
-    return {"name": name, "in": "query", "schema": schema, "description": description, **flag_fields}
-
-
-def _stale_parameter() -> dict[str, Any]:
-    return _parameter("stale", _FLAG, "Read what this node has applied, without waiting for a majority.")
-
-
-def _url_argument_schema(hint: Any) -> Any:
-    """Return the schema of an argument in the URL, where a missing parameter stands for null."""
-    schema = _schema(hint)
-    return next((one for one in schema.get("anyOf", ()) if one != {"type": "null"}), schema)
-
-
-def _schema(hint: Any) -> Any:
-    """Return the schema of a type, with the range of its whole numbers."""
-    if any(part is Job or typing.get_origin(part) is Job for part in (hint, *typing.get_args(hint))):
-        lease = {"type": "integer", "description": "For `done`, `renew` and `give_back`."}
-        job = {"type": "object", "properties": {"item": {}, "lease": lease}, "required": ["item", "lease"]}
-        return {"anyOf": [job, {"type": "null"}]}
-    return _with_integer_bounds(msgspec.json.schema(hint))
-
-
-def _with_integer_bounds(schema: Any) -> Any:
-    if isinstance(schema, list):
-        return [_with_integer_bounds(one) for one in cast("list[object]", schema)]
-    if not isinstance(schema, dict):
-        return schema
-    fields = cast("dict[str, Any]", schema)
-    limits = {"minimum": INT_MIN, "maximum": INT_MAX} if fields.get("type") == "integer" else {}
-    return {key: _with_integer_bounds(value) for key, value in fields.items()} | limits

@@ -22,6 +22,7 @@ import aioraft
 from aioraft._cli import _serve_node
 from aioraft._cli._serve import Http
 from aioraft._cli._serve_node import _encode_result, make_app, make_objects
+from aioraft.objects import Dict
 from aioraft.testing import TEST_CONFIG
 from processes import make_random, reserved_addresses
 
@@ -90,6 +91,29 @@ async def test_results_of_types_that_json_lacks_are_encoded() -> None:
 async def test_a_body_that_does_not_match_its_content_encoding_gets_400(served: Served) -> None:
     status, said = await served.call("PUT", "/keys/a", b"no gzip", **{"Content-Encoding": "gzip"})
     assert (status, "not what its headers say" in said["error"]) == (400, True)
+
+
+async def test_deep_json_and_a_wrong_host_get_400(served: Served) -> None:
+    for levels in (101, 900, 100_000):
+        assert (await served.call("POST", "/objects/steps/append", f'{{"item": {"[" * levels}{"]" * levels}}}'))[
+            0
+        ] == 400
+    for host in ("127.0.0.1:99999", "127.0.0.1:x", "[x]", ""):
+        for path in ("/keys", "/raft/status", "/nowhere"):
+            assert (await served.call("GET", path, Host=host))[0] in (400, 403), (host, path)
+
+
+async def test_every_key_that_a_client_can_put_is_read_and_deleted_over_http() -> None:
+    node = aioraft.Node[Any](
+        id=1, members={1: "127.0.0.1:0"}, data_dir=None, objects=make_objects({}), config=TEST_CONFIG
+    )
+    app, keys = make_app(node, node.objects, None, is_local=True), Dict[str].on(node, "keys")
+    async with node, _serve_node._http_server(node, app, Http(listen="127.0.0.1:0")) as url, ClientSession() as session:
+        for key in ("", "a\nb", "a\n", "\0", ".", "..", "a/../b", "/a//", "%2F", "%", "?#+ {}", "ä" * 100_000):
+            await keys.put(key, "found")
+            address = URL(f"{url}/keys/{urllib.parse.quote(key, safe='')}", encoded=True)
+            async with session.get(address) as found, session.delete(address) as deleted:
+                assert (found.status, deleted.status, await keys.size()) == (200, 204, 0), key[:20]
 
 
 async def test_boolean_query_parameters_are_parsed_by_their_value(served: Served) -> None:

@@ -87,7 +87,8 @@ async def test_a_directory_of_a_later_format_is_refused_with_the_reason(tmp_path
 @pytest.mark.asyncio
 async def test_a_backup_of_an_earlier_format_is_restored(archive: pathlib.Path, tmp_path: pathlib.Path) -> None:
     file, expected = unpacked(archive, tmp_path, "backup")
-    assert archive.name == f"backup-{format_of(file)}.tar.gz"
+    assert archive.name.startswith(f"backup-{format_of(file)}")
+    assert _core.cluster_of_backup(str(file)) == expected.get("cluster")
     restored = _core.restore(str(file), str(tmp_path / "new"), id=1, cluster="archive")
     assert (restored["index"], restored["groups"]) == (expected["index"], len(expected["shops"]))
     stock = make_archive.Stock()
@@ -119,14 +120,12 @@ async def test_a_backup_without_groups_is_a_snapshot_file_of_any_release(
         assert stock.items == {"bolt": expected["items"]["bolt"], "nut": 1}
 
 
-@pytest.mark.parametrize(("shops", "number"), [([], 1), (["north"], 2)])
+@pytest.mark.parametrize("shops", [[], ["north"]])
 @pytest.mark.asyncio
-async def test_a_backup_without_groups_keeps_the_first_format(
-    tmp_path: pathlib.Path, shops: list[str], number: int
-) -> None:
-    """Older releases, whose backups cannot contain groups, can then restore such a backup."""
+async def test_a_backup_keeps_the_second_format(tmp_path: pathlib.Path, shops: list[str]) -> None:
+    """The first release can then restore it."""
     await make_archive.back_up(tmp_path, *shops)
-    assert format_of(tmp_path / "backup") == number
+    assert format_of(tmp_path / "backup") == 2
 
 
 def format_of(backup: pathlib.Path) -> int:

@@ -4,19 +4,24 @@ from __future__ import annotations
 
 import asyncio
 import json
+import os
 import pathlib
+import subprocess
+import sys
+import zlib
 from typing import Any
 
 import pytest
 
 import aioraft
 from aioraft import _core
+from aioraft._cli import main
+from aioraft._cli._backup import Backup, Checked, Restored
 from aioraft._cli._command import ExitStatus as Status
-from aioraft._cli._data_dir import Backup, Restored
 from aioraft.testing import TEST_CONFIG
 from aioraft.testing.plugin import RaftCluster
 from machines import Adder, Kept
-from processes import reserved_addresses
+from processes import DEADLINE_S, reserved_addresses
 from test_cli_nodes import CLUSTER, followers, refusing_address
 from typed import Typed
 from waiting import until
@@ -169,3 +174,38 @@ async def test_a_backup_without_other_groups_does_not_report_one_as_removed(
         await typed("backup", file, "--node", node.address)
     with pytest.raises(aioraft.RaftError, match="contains no other group"):
         _core.read_backup(file, other=True)
+
+
+async def piped(folder: pathlib.Path, *arguments: str, given: bytes = b"") -> subprocess.CompletedProcess[bytes]:
+    """Run `aioraft` in `folder`, which also gets its temporary files."""
+    command, variables = [sys.executable, "-m", "aioraft", *arguments], os.environ | {"TMPDIR": str(folder)}
+    return await asyncio.to_thread(
+        subprocess.run, command, input=given, capture_output=True, cwd=folder, env=variables, timeout=DEADLINE_S
+    )
+
+
+@pytest.mark.asyncio
+async def test_a_backup_goes_through_pipes_and_is_checked(
+    raft_cluster: RaftCluster, capsys: pytest.CaptureFixture[str], tmp_path: pathlib.Path
+) -> None:
+    async with raft_cluster(1, Kept) as cluster:
+        await cluster.nodes[0].propose(b"5")
+        taken = await piped(tmp_path, "backup", "-", "--json", "--node", cluster.nodes[0].address, *CLUSTER)
+    assert json.loads(taken.stderr)["checksum"] == f"{zlib.crc32(taken.stdout):08x}"
+    restored = await piped(tmp_path, "restore", "-", "--id", "1", "new", given=taken.stdout)
+    assert (restored.returncode, f"--cluster {CLUSTER[1]}" in restored.stderr.decode()) == (0, True)
+    cut_off = await piped(tmp_path, "restore", "--check", "/dev/stdin", given=taken.stdout[:-1])
+    assert (cut_off.returncode, b"/dev/stdin is not a complete backup" in cut_off.stderr) == (Status.UNREADABLE, True)
+    assert [it.name for it in tmp_path.iterdir()] == ["new"]
+    assert _core.inspect(str(tmp_path / "new"))["damage"] == []
+
+    file = tmp_path / "backup"
+    file.write_bytes(taken.stdout)
+    assert main(["restore", "--check", str(file), "--json"]) == Status.OK
+    checked = json.loads(capsys.readouterr().out)
+    assert (set(checked), checked["cluster"]) == (set(Checked.__annotations__), CLUSTER[1])
+    for position in range(len(taken.stdout)):
+        file.write_bytes(taken.stdout[:position] + bytes([taken.stdout[position] ^ 1]) + taken.stdout[position + 1 :])
+        with pytest.raises(aioraft.RaftError):
+            _core.check_backup(str(file))
+    assert main(["restore", str(file)]) == main(["restore", "--check", str(file), "dir"]) == Status.USAGE

@@ -17,10 +17,12 @@ from typing import Any
 import pytest
 
 import aioraft
-from aioraft._cli import _content, main
+from aioraft._cli import main
 from aioraft._cli._command import ExitStatus as Status
-from aioraft._cli._content import _Line, records
+from aioraft._cli._content import records
+from aioraft._cli._import import _Line
 from aioraft.objects import Counter, Dict, List, Map, Objects, Queue, Set
+from aioraft.objects._remote import Remote
 from aioraft.testing.plugin import RaftCluster
 from documents import blocks
 from machines import Kept
@@ -228,11 +230,13 @@ async def test_an_import_that_fails_half_way_reports_its_progress(
     error: aioraft.ProposalError,
     said: str,
 ) -> None:
-    async def fail(_: object, given: list[dict[str, object]]) -> None:
-        if given[0]["key"] == "nut":
+    async def fail(
+        _: object, target: object, name: str, args: object, given: dict[str, object], timeout: object
+    ) -> None:
+        if given["key"] == "nut":
             raise error
 
-    monkeypatch.setitem(_content._PUTS, "Dict", fail)
+    monkeypatch.setattr(Remote, "command", fail)
     file = tmp_path / "prices.jsonl"
     line = '{"object": "prices", "kind": "Dict", "key": "%s", "value": 1, "ttl": 60}\n'
     file.write_text(line % "bolt" + line % "nut")

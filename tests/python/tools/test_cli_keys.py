@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import asyncio
+import io
 import json
 import re
 import signal
@@ -63,6 +64,50 @@ async def test_keys_are_put_read_and_deleted(raft_cluster: RaftCluster, capsys: 
         assert await one.said("get", "bolt", "--object", "prices") == "0.25\n"
         assert "Expected `float" in await one.said("put", "nut", "dear", "--object", "prices", status=refused)
         assert "no object 'nowhere'" in await one.said("get", "nut", "--object", "nowhere", status=refused)
+
+
+async def test_prefixes_and_expected_values(raft_cluster: RaftCluster, capsys: pytest.CaptureFixture[str]) -> None:
+    async with raft_cluster(1, make) as cluster:
+        run, keys = Run(cluster.nodes[0].address, capsys), Dict[str].on(cluster.nodes[0], "keys")
+        await keys.update({"app/b": "2", "app/a": "1", "apple": "3"}, ttl=600)
+        assert await run.said("get", "app/", "--prefix") == "app/a = 1\napp/b = 2\n"
+        assert json.loads(await run.said("get", "app/", "--prefix", "--json")) == {"app/a": "1", "app/b": "2"}
+        assert "expected value" in await run.said("put", "apple", "4", "--expected", "2", status=Status.REFUSED)
+        assert await run.said("put", "apple", "--expected=3", "4") == ""
+        assert await run.said("put", "apple", '"--"', "--expected", '"4"', "--json") == ""
+        assert await run.said("put", "apple", "5", "--expected=--") == ""
+        assert "every key" in await run.said("delete", "--prefix", "", status=Status.USAGE)
+        assert [await run.said("delete", "--prefix", "app/") for _ in range(2)] == ["2\n", "0\n"]
+        assert (await keys.items(), list(keys._ends)) == ({"apple": "5"}, [])
+
+
+async def test_a_stale_get_needs_no_majority(raft_cluster: RaftCluster, capsys: pytest.CaptureFixture[str]) -> None:
+    async with raft_cluster(2, make) as cluster:
+        node, other = cluster.nodes
+        run, gone = Run(node.address, capsys), Run(other.address, capsys)
+        await Dict[str].on(node, "keys").put("colour", "blue")
+        await cluster.crash(other.id)
+        assert await run.said("get", "colour", "--stale") == "blue\n"
+        assert await run.said("get", "--stale") == "colour\n"
+        assert "no object" in await run.said("get", "--stale", "--object", "none", status=Status.REFUSED)
+        await gone.said("get", "--stale", "--timeout", "0.1", status=Status.UNREACHABLE)
+        ended = await asyncio.to_thread(_cli.main, ["get", "--stale", "--node", node.address, "--cluster", "other"])
+        assert (ended, "refused" in capsys.readouterr().err) == (Status.UNREACHABLE, True)
+
+
+async def test_standard_input_is_read_as_it_was_saved_or_refused(
+    raft_cluster: RaftCluster, capsys: pytest.CaptureFixture[str], monkeypatch: pytest.MonkeyPatch
+) -> None:
+    async def put(data: bytes, status: Status = Status.OK) -> str:
+        monkeypatch.setattr(sys, "stdin", io.TextIOWrapper(io.BytesIO(data), "utf-8"))
+        return await run.said("put", "k", "-", status=status)
+
+    async with raft_cluster(1, make) as cluster:
+        run, keys = Run(cluster.nodes[0].address, capsys), Dict[str].on(cluster.nodes[0], "keys")
+        for encoding in ("utf-8", "utf-8-sig", "utf-16"):
+            await put("g\0rün\r\n".encode(encoding))
+            assert await keys.pop("k") == "g\0rün\r\n"
+        assert "line 2: it is not in UTF-8" in await put("\ngrün".encode("latin-1"), Status.USAGE)
 
 
 async def test_values_that_json_lacks_are_printed_as_tagged_objects(

@@ -15,12 +15,14 @@ from typing import Any
 import pytest
 
 import aioraft
+from aioraft._cli import _locks
 from aioraft._cli._command import ExitStatus as Status
 from aioraft.testing.plugin import RaftCluster
 from beside import beside, for_ever
 from machines import Adder
 from processes import DEADLINE_S
 from test_cli_nodes import CLUSTER
+from typed import Typed
 
 pytestmark = pytest.mark.asyncio
 
@@ -145,7 +147,7 @@ async def test_the_command_and_all_that_it_has_started_end_when_the_lock_is_lost
 
 
 WITHOUT_GUARD = (
-    "import aioraft._cli._locks as m, aioraft; m._stand_guard = lambda *_: m.os._exit(0); aioraft._cli.run()"
+    "import aioraft._cli._locked_command as m, aioraft; m._stand_guard = lambda *_: m.os._exit(0); aioraft._cli.run()"
 )
 """Runs `aioraft` without its guard, the helper process that ends the locked command if `aioraft` is killed."""
 
@@ -202,7 +204,7 @@ while True:
 
 ONE_THREAD = """
 import signal, sys
-from aioraft._cli._locks import LockedCommand
+from aioraft._cli._locked_command import LockedCommand
 LockedCommand(sys.argv[1:], 0.5).begin({"AIORAFT_LOCK": "backup"})
 signal.pause()
 """
@@ -305,3 +307,19 @@ async def test_an_operator_sees_who_holds_a_lock_and_releases_it(raft_cluster: R
 async def test_an_invalid_node_address_is_a_usage_error() -> None:
     status, _, complained = await run("lock", "ab", "--node", "nowhere", "--", "true")
     assert (status, "nowhere" in complained) == (Status.USAGE, True)
+
+
+async def test_locks_are_found_by_a_part_of_their_names(
+    raft_cluster: RaftCluster, capsys: pytest.CaptureFixture[str], monkeypatch: pytest.MonkeyPatch
+) -> None:
+    async with raft_cluster(1, Adder) as cluster:
+        (node,) = cluster.nodes
+
+        async def names(text: str) -> list[str]:
+            said = await Typed(capsys)("locks", text, "--json", "--node", node.address)
+            return [it["name"] for it in json.loads(said)["locks"]]
+
+        async with node.lock("eu/orders"), node.lock("us/orders"), node.lock("us/stock"):
+            assert [await names("orders"), await names("asia")] == [["eu/orders", "us/orders"], []]
+            monkeypatch.setattr(_locks, "HOLDERS_MAX", 2)
+            assert await names("us/stock") == ["us/stock"]

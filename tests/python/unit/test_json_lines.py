@@ -9,7 +9,8 @@ from typing import Any
 
 import pytest
 
-from aioraft._cli._content import LineError, from_json, records, to_json
+from aioraft._cli._content import from_json, records, to_json
+from aioraft._cli._files import LineError
 
 LINE = {"object": "prices", "kind": "Dict", "key": "Schrauße €", "value": "a\u2028b\r\n"}
 

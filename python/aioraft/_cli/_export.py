@@ -1,0 +1,227 @@
+"""`aioraft export`: the content of ready-made replicated objects, as one line of JSON for each item."""
+
+from __future__ import annotations
+
+import argparse
+import json
+import sys
+from collections.abc import Callable, Iterator
+from typing import TYPE_CHECKING, Any, ClassVar, Final
+
+from aioraft import _core
+from aioraft._errors import RaftError
+
+from ._backup import describe_download
+from ._command import (
+    CommandError,
+    ExitStatus,
+    Subcommand,
+    add_group_argument,
+    add_node_arguments,
+    call_cluster,
+    require_modules,
+    write_notice,
+)
+from ._content import Record, ready_made_classes, to_json
+from ._files import progress, temporary_path
+
+if TYPE_CHECKING:
+    from aioraft.objects import Replicated
+
+__all__ = ["COMMANDS"]
+
+_LATER_COMMANDS: Final = {"Dict": {"increment", "delete_prefix"}, "Queue": {"_put_exported"}}
+"""The commands that ready-made classes lack on nodes of the first release. Their state is the same there."""
+
+
+def _export_arguments(parser: argparse.ArgumentParser) -> None:
+    parser.add_argument("objects", metavar="OBJECT", nargs="*", help="names of the objects (default: all)")
+    add_node_arguments(parser, timeout=60, json=False)
+    add_group_argument(parser)
+
+
+def _run_export(arguments: argparse.Namespace) -> ExitStatus:
+    require_modules("msgspec")
+    backup = _download_objects(arguments)
+    unknown = [name for name in arguments.objects if name not in backup.names]
+    if unknown:
+        raise CommandError(
+            f"the nodes have no object {unknown[0]!r}: they have {_format_names(backup.names)}", ExitStatus.REFUSED
+        )
+    wanted = arguments.objects or sorted(backup.names)
+    left_out = [name for name in wanted if name not in backup.targets]
+    if left_out and arguments.objects:
+        raise CommandError(_not_exportable_message(left_out), ExitStatus.REFUSED)
+    for name in wanted:
+        for record in backup.records(name):
+            sys.stdout.write(f"{json.dumps(record)}\n")
+    if left_out:
+        raise CommandError(f"{_not_exportable_message(left_out)}; all others are written", ExitStatus.REFUSED)
+    return ExitStatus.OK
+
+
+def _download_objects(arguments: argparse.Namespace) -> _BackupObjects:
+    """Read the objects from a temporary backup, so that all of them are as of the same log entry."""
+    group: tuple[str, str] | None = arguments.group
+    with temporary_path("export") as file:
+        try:
+            with progress(lambda: describe_download(file)):
+                *_, groups = call_cluster(
+                    arguments, lambda client, timeout: client.backup(file, False, False, timeout, group), changes=False
+                )
+            if groups:
+                write_notice(
+                    "aioraft export",
+                    f"groups are left out (there are {len(groups)}): --group KIND/NAME writes one, and "
+                    "`aioraft backup` saves all",
+                )
+            chunks, now_ns = _core.read_backup(file, group is not None)
+            return _BackupObjects(iter(chunks), now_ns, "the nodes have" if group is None else f"{'/'.join(group)} has")
+        except (OSError, RaftError) as error:
+            raise CommandError(str(error), ExitStatus.UNREADABLE) from error
+
+
+def _format_names(names: set[str]) -> str:
+    return ", ".join(map(repr, sorted(names))) or "none"
+
+
+def _not_exportable_message(names: list[str]) -> str:
+    return (
+        f"{_format_names(set(names))} cannot be exported: this command knows only the ready-made classes of its own "
+        "version; `aioraft backup` saves everything"
+    )
+
+
+class _BackupObjects:
+    """The objects in a backup."""
+
+    def __init__(self, chunks: Iterator[bytes], now_ns: int, error_prefix: str) -> None:
+        """`now_ns` is the backup's replicated time. Raises `CommandError` if the backup has no replicated objects; its
+        message begins with `error_prefix`.
+        """
+        from aioraft.objects._objects import _SNAPSHOT_MAGIC
+        from aioraft.objects._values import decoder
+
+        decode = decoder(Any)
+        first_chunk = next(chunks, b"")
+        if not first_chunk.startswith(_SNAPSHOT_MAGIC):
+            raise CommandError(
+                f"{error_prefix} no replicated objects: `aioraft backup` saves any state", ExitStatus.REFUSED
+            )
+        header = decode(first_chunk[len(_SNAPSHOT_MAGIC) :])
+        self._now = now_ns / 1e9
+        self._changed_fields: dict[str, set[str]] = {}
+        """The fields that do not have their initial values, by the names of their objects."""
+        self.targets: dict[str, Replicated] = {}
+        """The objects of ready-made classes, by their names."""
+        versions_by_name: dict[str, Any] = {}
+        for versions in header["nodes"].values():
+            versions_by_name |= versions
+        self.names = set(versions_by_name)
+        for name, versions in versions_by_name.items():
+            self._create_target(name, versions)
+            self._fill(name, header["new"].get(name, {}))
+        for chunk in chunks:
+            match decode(chunk):
+                case ["object", name, _, fields]:
+                    self._fill(name, fields)
+                    self._changed_fields[name] = set(fields)
+                case ["rows", name, table, keys, values]:
+                    self._fill(name, {}, table)
+                    if name in self.targets:
+                        getattr(self.targets[name], table)._restore(keys, values)
+                case _:  # the remaining chunks belong to the application's own state machine
+                    break
+
+    def _create_target(self, name: str, versions: Any) -> None:
+        """Add the object `name` to `targets` if it is of a ready-made class.
+
+        The class is recognised by its commands: `versions` must list exactly those of one of its releases.
+        """
+        from aioraft.objects._caller import Methods
+
+        for kind_name, kind in ready_made_classes().items():
+            target = kind()
+            now = Methods({"": target}).versions()[""]
+            first = {command: it for command, it in now.items() if command not in _LATER_COMMANDS.get(kind_name, ())}
+            if versions in (now, first):
+                target._name = name
+                self.targets[name] = target
+
+    def _fill(self, name: str, fields: dict[str, bytes], *tables: str) -> None:
+        """Set fields of the object `name`. Drop it from `targets` if the ready-made class lacks a field or table."""
+        self.names.add(name)
+        target = self.targets.get(name)
+        if target is None:
+            return
+        schema = target._schema()
+        known = {"", *schema.fields, *schema.tables}  # the field "" holds the result of `Replicated.save`
+        if not known >= {*fields, *tables}:
+            del self.targets[name]
+            return
+        for field, data in fields.items():
+            if field:
+                setattr(target, field, schema.fields[field](data))
+
+    def records(self, name: str) -> Iterator[Record]:
+        """Yield the exported lines of the object `name`. Raises `CommandError` for a value that cannot be written."""
+        if name not in self.targets:
+            return
+        target, kind = self.targets[name], type(self.targets[name]).__name__
+        for record in self._items[kind](self, target):
+            # Lines that the first format can express have no number, so that earlier releases import them.
+            number = {"format": 2} if record.keys() & {"attempts", "failed", "limits"} else {}
+            try:
+                fields = {key: to_json(value) for key, value in record.items()}
+                yield {"object": name, "kind": kind, **number, **fields}
+            except TypeError as error:
+                raise CommandError(f"{name!r} cannot be exported: {error}", ExitStatus.REFUSED) from error
+
+    def _dict_records(self, target: Any) -> Iterator[Record]:
+        for key, value in target._items.items():
+            ttl = {"ttl": self._remaining_s(target._ends[key])} if key in target._ends else {}
+            yield {"key": key, "value": value, **ttl}
+
+    def _queue_records(self, target: Any) -> Iterator[Record]:
+        """Return the items of a queue. Items that a worker has leased are included, since they are not done yet."""
+        for number in sorted(target._items):
+            priority, item = target._items[number]
+            delay = {"delay": self._remaining_s(target._ends[number])} if number in target._delayed else {}
+            attempts = {"attempts": target._returns[number]} if number in target._returns else {}
+            yield {"value": item, "priority": priority, **delay, **attempts}
+        for priority, item in target._failed.values():
+            yield {"value": item, "priority": priority, "failed": True}
+        # Initial limits belong to the program. Those that `set_limits` has changed are state.
+        if self._changed_fields.get(target._name, set()) & {"_maxsize", "_attempts_max"}:
+            yield {"limits": {"maxsize": target._maxsize, "attempts": target._attempts_max}}
+
+    def _remaining_s(self, deadline: float) -> float:
+        return max(deadline - self._now, 0.001)
+
+    _items: ClassVar[dict[str, Callable[[_BackupObjects, Any], Iterator[Record]]]] = {
+        "Counter": lambda _, target: iter([{"value": target.total}]),
+        "Dict": _dict_records,
+        "List": lambda _, target: (
+            {"value": target._items[target._first + index]} for index in range(len(target._items))
+        ),
+        "Map": lambda _, target: ({"key": key, "value": value} for key, value in target._items.values()),
+        "Queue": _queue_records,
+        "Set": lambda _, target: ({"value": element} for element in target.elements),
+    }
+    """Functions that return the items of an object, by its class."""
+
+
+_EXPORT = Subcommand(
+    name="export",
+    summary="write replicated objects as lines of JSON",
+    description="""\
+Writes the content of ready-made replicated objects to standard output, a line of JSON for each item: all of them as of
+one moment, with everything that was committed before.
+
+With --group it writes the state of that group, whose lines have the object name "state".
+""",
+    add_arguments=_export_arguments,
+    run=_run_export,
+)
+
+COMMANDS = (_EXPORT,)

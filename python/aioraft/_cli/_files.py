@@ -1,0 +1,103 @@
+"""What the commands that read or write data share: encodings, temporary files, and progress on a terminal."""
+
+from __future__ import annotations
+
+import codecs
+import contextlib
+import json
+import os
+import signal
+import sys
+import threading
+import time
+from collections.abc import Callable, Generator
+from typing import Final
+
+from ._command import CommandError, ExitStatus
+
+__all__ = ["LineError", "decode_text", "progress", "signals_as_exceptions", "temporary_path"]
+
+_BYTE_ORDER_MARKS: Final = (codecs.BOM_UTF8, codecs.BOM_UTF16_LE, codecs.BOM_UTF16_BE, codecs.BOM_UTF32_BE)
+_PROGRESS_INTERVAL_S: Final = 1.0
+
+
+class LineError(ValueError):
+    """An error in a line. Its text has the number of the line."""
+
+    def __init__(self, number: int, problem: object) -> None:
+        super().__init__(f"line {number}: {problem}")
+
+
+def decode_text(data: bytes, *, may_have_zeros: bool = False) -> str:
+    """Decode UTF-8, UTF-16 or UTF-32, without the byte-order mark. Raises `LineError`.
+
+    Zero bytes reveal UTF-16 and UTF-32 that have no such mark, unless the text itself `may_have_zeros`.
+    """
+    encoding = "utf-8" if may_have_zeros and not data.startswith(_BYTE_ORDER_MARKS) else json.detect_encoding(data)
+    try:
+        return data.decode(encoding)
+    except UnicodeDecodeError as error:
+        before = error.object[: error.start].decode(encoding, errors="replace")
+        problem = f"it is not in UTF-8 (byte 0x{error.object[error.start]:02x}): save the file as UTF-8"
+        raise LineError(before.count("\n") + 1, problem) from error
+
+
+@contextlib.contextmanager
+def signals_as_exceptions() -> Generator[None, None, None]:
+    """Let Ctrl-C and SIGTERM end the command by an exception, after which temporary files are removed."""
+
+    def exit_on_signal(number: int, _: object) -> None:
+        raise SystemExit(128 + number)  # the status that a shell reports for a process that this signal has killed
+
+    handlers = {signal.SIGINT: signal.default_int_handler, signal.SIGTERM: exit_on_signal}
+    if threading.current_thread() is not threading.main_thread():
+        handlers = {}
+    previous_handlers = {number: signal.signal(number, handler) for number, handler in handlers.items()}
+    try:
+        yield
+    finally:
+        for number, handler in previous_handlers.items():
+            signal.signal(number, handler)
+
+
+@contextlib.contextmanager
+def temporary_path(command: str) -> Generator[str, None, None]:
+    """Yield a path for a file that only this user can read. It is removed at the end, also after Ctrl-C or SIGTERM."""
+    import tempfile  # most commands do not need it
+
+    with signals_as_exceptions():
+        try:
+            # An interrupted download may still write for a moment.
+            folder = tempfile.TemporaryDirectory(prefix=f"aioraft-{command}-", ignore_cleanup_errors=True)
+        except OSError as error:
+            raise CommandError(f"no temporary file can be made ({error}): set TMPDIR", ExitStatus.UNREADABLE) from error
+        with folder:
+            yield os.path.join(folder.name, "backup")
+
+
+@contextlib.contextmanager
+def progress(describe: Callable[[], str]) -> Generator[None, None, None]:
+    """While the body runs, show the result of `describe` every second, if standard error is a terminal."""
+    if not sys.stderr.isatty():
+        yield
+        return
+    is_over, began = threading.Event(), time.monotonic()
+
+    def show() -> None:
+        width = 0
+        while not is_over.wait(_PROGRESS_INTERVAL_S):
+            line = f"{time.monotonic() - began:.0f} s: {describe()}".ljust(width)
+            width = len(line)
+            sys.stderr.write(f"{line}\r")
+            sys.stderr.flush()
+        if width:
+            sys.stderr.write(f"{' ' * width}\r")
+            sys.stderr.flush()
+
+    thread = threading.Thread(target=show, name="aioraft-progress", daemon=True)
+    thread.start()
+    try:
+        yield
+    finally:
+        is_over.set()
+        thread.join()

@@ -1,0 +1,357 @@
+"""`aioraft import`: puts the lines that `aioraft export` has written into replicated objects.
+
+Nothing is written before every line has passed two checks: one here, and one on the nodes, which know the declared
+types.
+"""
+
+from __future__ import annotations
+
+import argparse
+import asyncio
+import contextlib
+import dataclasses
+import json
+import math
+import secrets
+import sys
+from collections.abc import AsyncGenerator, Callable, Iterator
+from typing import Any, Final, TypeAlias, cast
+
+from aioraft import _client
+from aioraft._config import Config
+from aioraft._errors import AppliedWithoutResultError, ConfigError, Outcome, ProposalTooLargeError, RaftError
+
+from ._command import (
+    CommandError,
+    ExitStatus,
+    Subcommand,
+    add_cluster_arguments,
+    add_group_argument,
+    client_addresses,
+    exit_status_of,
+    printable,
+    require_modules,
+    seconds,
+    tls_from_arguments,
+)
+from ._content import Record, from_json, ready_made_classes, records, to_hashable
+from ._files import LineError, progress
+
+__all__ = ["COMMANDS"]
+
+_FORMAT: Final = 2
+"""The newest format of a line. A line without a number has format 1. Format 2 adds a queue's `attempts`, `failed` and
+`limits`."""
+
+_BATCH_LEVELS_MAX: Final = 90
+"""A line with more levels than this gets its own command: a batch nests its values one level deeper."""
+
+_BATCH_LINES_MAX: Final = 500
+_BATCH_CHARACTERS_MAX: Final = 64 * 1024
+"""How many lines and characters one command contains at most, unless a single line is longer."""
+
+_KEYS_BY_KIND: Final = {
+    "Counter": ("value",),
+    "Dict": ("key", "value", "ttl?"),
+    "List": ("value",),
+    "Map": ("key", "value"),
+    "Queue": ("value", "priority?", "delay?", "attempts?", "failed?"),
+    "Set": ("value",),
+}
+"""The JSON keys of a line, by the class of its object. Keys that end with ? are optional."""
+
+
+def _import_arguments(parser: argparse.ArgumentParser) -> None:
+    parser.add_argument("file", metavar="FILE", help="what `aioraft export` has written; - for standard input")
+    add_cluster_arguments(parser, role="client", addresses=client_addresses)
+    parser.add_argument(
+        "--timeout",
+        metavar="SECONDS",
+        type=seconds,
+        default=30.0,
+        help="give up after this time without progress (default: %(default)g)",
+    )
+    add_group_argument(parser)
+
+
+class _Line:
+    """A line of the imported file. The constructor makes all checks that do not need the cluster."""
+
+    def __init__(self, number: int, record: Record) -> None:
+        self.number = number
+        self.object, self.kind = record.pop("object", None), record.pop("kind", None)
+        if not isinstance(self.object, str):
+            raise LineError(number, "it does not say which object it belongs to: see `aioraft export`")
+        if not isinstance(self.kind, str) or self.kind not in _KEYS_BY_KIND:
+            raise LineError(number, f"its kind is {self.kind!r}, and must be one of {', '.join(_KEYS_BY_KIND)}")
+        if (found := record.pop("format", 1)) not in range(1, _FORMAT + 1):
+            raise LineError(number, f"it has format {found!r}, and this aioraft reads up to {_FORMAT}: upgrade it")
+        allowed_keys = ("limits",) if self.kind == "Queue" and "limits" in record else _KEYS_BY_KIND[self.kind]
+        if not {it for it in allowed_keys if it[-1] != "?"} <= record.keys() <= {it.rstrip("?") for it in allowed_keys}:
+            raise LineError(
+                number, f"a line of a {self.kind} has object, kind, {', '.join(allowed_keys)} (? marks an optional key)"
+            )
+        try:
+            self.decoded = {key: from_json(value) for key, value in record.items()}
+            self.key = to_hashable(self.decoded.get("key"))
+            self.characters = len(json.dumps(record))
+            is_deep = _has_more_levels(list(record.values()), _BATCH_LEVELS_MAX)
+            self.needs_own_command = (
+                self.kind in ("Counter", "Queue") or "ttl" in self.decoded or is_deep or not _is_hashable(self.key)
+            )
+            """Whether this line needs a separate command, because it cannot be batched with others."""
+        except (ValueError, TypeError) as error:
+            raise LineError(number, error) from error
+        except RecursionError as error:
+            raise LineError(number, "its values are nested too deeply") from error
+        if self.kind == "Dict" and not isinstance(self.decoded["key"], str):
+            raise LineError(number, "a key of a Dict must be a string: use a Map for other keys")
+        for key, (is_valid, expected) in _RULES.items():
+            if key in self.decoded and not is_valid(self.decoded[key]):
+                raise LineError(number, f"its {key} must be {expected}")
+        if self.kind == "Counter" and not _is_whole(self.decoded["value"], -(2**63)):
+            raise LineError(number, "the value of a Counter must be a whole number of 64 bits")
+
+
+def _has_more_levels(values: list[Any], levels: int) -> bool:
+    for _ in range(levels):
+        containers: list[Any] = [it for it in values if isinstance(it, (list, dict))]
+        values = [part for it in containers for part in (it if type(it) is list else it.values())]
+        if not values:
+            return False
+    return True
+
+
+def _is_whole(value: object, least: int) -> bool:
+    return type(value) is int and least <= value < 2**63
+
+
+def _is_seconds(value: object) -> bool:
+    return (type(value) is float and 0 < value < math.inf) or _is_whole(value, 1)
+
+
+def _are_limits(value: object) -> bool:
+    limits = cast("dict[str, object]", value) if isinstance(value, dict) else {}
+    return limits.keys() == {"maxsize", "attempts"} and all(_is_whole(it, -(2**63)) for it in limits.values())
+
+
+_RULES: Final[dict[str, tuple[Callable[[Any], bool], str]]] = {
+    "ttl": (lambda it: it is None or _is_seconds(it), "a number of seconds above 0"),
+    "delay": (lambda it: it == 0 or _is_seconds(it), "a number of seconds, 0 or more"),
+    "attempts": (lambda it: _is_whole(it, 0), "a whole number, 0 or more"),
+    "failed": (lambda it: isinstance(it, bool), "true or false"),
+    "limits": (_are_limits, 'such as {"maxsize": 100, "attempts": 3}'),
+}
+"""Checks of the keys whose types alone do not keep a command from failing, with what each expects."""
+
+
+def _is_hashable(key: object) -> bool:
+    try:
+        hash(key)
+    except TypeError:
+        return False
+    return True
+
+
+_Call: TypeAlias = tuple[str, dict[str, Any]]
+"""The name of a command, and its arguments."""
+
+
+def _call_for(batch: list[_Line]) -> _Call:
+    """Return the command that puts these lines into their object.
+
+    One line gets the command for one item, so that the largest and deepest value that it takes can be imported.
+    """
+    rows = [line.decoded for line in batch]
+    row, values = rows[0], [it.get("value") for it in rows]
+    match batch[0].kind, len(batch) > 1:
+        case "Counter", _:
+            return "set", {"total": row["value"]}
+        case "Dict" | "Map", True:
+            return "update", {"items": {line.key: line.decoded["value"] for line in batch}}
+        case "List", is_batch:
+            return ("extend", {"items": values}) if is_batch else ("append", {"item": row["value"]})
+        case "Set", is_batch:
+            return ("update", {"elements": values}) if is_batch else ("add", {"element": row["value"]})
+        case "Queue", _ if "limits" in row:
+            return "set_limits", row["limits"]
+        case "Queue", _:
+            arguments = {"item" if key == "value" else key: it for key, it in row.items()}
+            return "_put_exported" if row.keys() & {"attempts", "failed"} else "put", arguments
+        case _:
+            return "put", row
+
+
+def _run_import(arguments: argparse.Namespace) -> ExitStatus:
+    require_modules("msgspec")
+    data = _read(arguments.file)
+    kind_by_object: dict[str, str] = {}
+    lines: list[_Line] = []
+    try:
+        with progress(lambda: f"{len(lines)} lines read"):
+            for number, record in records(data):
+                lines.append(line := _Line(number, record))
+                if kind_by_object.setdefault(line.object, line.kind) != line.kind:
+                    raise LineError(
+                        number, f"{line.object!r} is a {line.kind}, and was a {kind_by_object[line.object]} before"
+                    )
+    except LineError as error:
+        raise CommandError(f"{error}; nothing was imported", ExitStatus.USAGE) from error
+    names = ", ".join(map(repr, kind_by_object)) or "no object"
+    if arguments.group is not None and lines:
+        if len(kind_by_object) > 1:
+            raise CommandError(
+                f"a group has one object, and the file has {names}; nothing was imported", ExitStatus.USAGE
+            )
+        names = "/".join(arguments.group)
+    if lines:
+        done = _Progress()
+        with progress(lambda: f"{done.checked} of {lines[-1].number} lines checked, {done.imported} imported"):
+            asyncio.run(_put_lines(arguments, list(_batches(lines)), kind_by_object, done))
+    sys.stdout.write(f"{len(lines)} line{'s' if len(lines) != 1 else ''} imported, into {printable(names)}\n")
+    return ExitStatus.OK
+
+
+def _read(file: str) -> bytes:
+    try:
+        if file == "-":
+            return sys.stdin.buffer.read()
+        with open(file, "rb") as opened:
+            return opened.read()
+    except OSError as error:
+        raise CommandError(f"{file} cannot be read: {error.strerror}", ExitStatus.UNREADABLE) from error
+
+
+@dataclasses.dataclass
+class _Progress:
+    """The numbers of the last lines that have reached each step."""
+
+    checked: int = 0
+    sent: int = 0
+    imported: int = 0
+
+
+async def _put_lines(
+    arguments: argparse.Namespace, batches: list[list[_Line]], kind_by_object: dict[str, str], done: _Progress
+) -> None:
+    group: tuple[str, str] | None = arguments.group
+    targets: dict[str, Any] = (
+        {name: ready_made_classes()[kind]() for name, kind in kind_by_object.items()} if group is None else {}
+    )
+    timeout, tls = arguments.timeout, tls_from_arguments(arguments)
+    try:
+        config = Config(tls=tls, propose_timeout=timeout, read_timeout=timeout)
+        async with _client.connect(
+            arguments.nodes, cluster=arguments.cluster, config=config, objects=targets, timeout=timeout
+        ) as client:
+            if group is None:
+                await _check_on_nodes(targets, batches, done)
+            else:
+                [(name, kind)] = kind_by_object.items()
+                groups = client.groups(group[0], ready_made_classes()[kind])
+                async with _temporary_state(groups) as state:
+                    await _check_on_nodes({name: state}, batches, done)
+                targets[name] = (await groups.open(group[1])).state
+            for name, kind in kind_by_object.items():
+                await _check_empty(name, kind, targets[name], batches)
+            for batch in batches:
+                if "limits" in batch[0].decoded:  # the former limit must not refuse the items
+                    await targets[batch[0].object].set_limits(maxsize=0)
+            for batch in batches:
+                done.sent, (command, given) = batch[-1].number, _call_for(batch)
+                with contextlib.suppress(AppliedWithoutResultError):
+                    await getattr(targets[batch[0].object], command)(**given)
+                done.imported = done.sent
+    except (RaftError, TypeError, ValueError, OverflowError) as error:
+        state = f"the lines up to {done.imported} are imported" if done.imported else "nothing was imported"
+        if done.sent > done.imported and isinstance(error, RaftError) and error.outcome is Outcome.UNKNOWN:
+            state = f"the lines up to {done.sent} may have been imported: check before you repeat it"
+        raise CommandError(f"{error}; {state}", exit_status_of(error)) from error
+
+
+@contextlib.asynccontextmanager
+async def _temporary_state(groups: Any) -> AsyncGenerator[Any]:
+    """Yield the state of a new group, which is removed afterwards.
+
+    Only a group knows the types of its kind. The user's group is not opened for a check: that would create it, and
+    removing it again could remove what another process has written meanwhile.
+    """
+    name = f"aioraft-import-{secrets.token_hex(8)}"
+    try:
+        yield (await groups.open(name)).state
+    finally:
+        with contextlib.suppress(RaftError):
+            await groups.remove(name)
+
+
+async def _check_on_nodes(targets: dict[str, Any], batches: list[list[_Line]], done: _Progress) -> None:
+    """Raise `LineError` for the first line that the nodes would refuse."""
+
+    async def refusal(batch: list[_Line]) -> Exception | None:
+        target = targets[batch[0].object]
+        try:
+            await target._home.remote.check_command(target, *_call_for(batch))
+        except (TypeError, ConfigError, ProposalTooLargeError) as error:
+            return error
+        return None
+
+    for start in range(0, len(batches), _BATCH_LINES_MAX):
+        part = batches[start : start + _BATCH_LINES_MAX]  # concurrent checks share their requests
+        for batch, error in zip(part, await asyncio.gather(*map(refusal, part), return_exceptions=True), strict=True):
+            if isinstance(error, (TypeError, ConfigError, ProposalTooLargeError)):
+                for line in batch:
+                    if (own := await refusal([line])) is not None:
+                        raise LineError(line.number, str(own).removesuffix("; nothing was sent"))
+                raise LineError(batch[0].number, error)
+            if error is not None:
+                raise error
+        done.checked = part[-1][-1].number
+
+
+async def _check_empty(name: str, kind: str, target: Any, batches: list[list[_Line]]) -> None:
+    """Refuse to append to a `List` or `Queue`: a second import of the same file would add all items once more."""
+    size = await target.size() if kind in ("List", "Queue") else 0
+    if any(batch[0].object == name and batch[0].decoded.get("failed") for batch in batches):
+        size += len(await target.failed())
+    if size:
+        raise ValueError(f"{name!r} has {size} items already, and these would be appended to them: empty it first")
+
+
+def _batches(lines: list[_Line]) -> Iterator[list[_Line]]:
+    """Divide the lines into batches, one for each command."""
+    batch: list[_Line] = []
+    keys: set[Any] = set()
+    characters = 0
+    for line in lines:
+        is_full = len(batch) >= _BATCH_LINES_MAX or characters + line.characters > _BATCH_CHARACTERS_MAX
+        needs_new_batch = line.needs_own_command or (
+            batch and (batch[-1].needs_own_command or line.object != batch[-1].object)
+        )
+        # A batch becomes a dict, in which 1, 1.0 and True would be one key. In a Map they are three.
+        if batch and (is_full or needs_new_batch or (line.kind == "Map" and line.key in keys)):
+            yield batch
+            batch, characters = [], 0
+            keys.clear()
+        batch.append(line)
+        if not line.needs_own_command:
+            keys.add(line.key)
+        characters += line.characters
+    if batch:
+        yield batch
+
+
+_IMPORT = Subcommand(
+    name="import",
+    summary="put exported lines into replicated objects",
+    description="""\
+Puts the items that `aioraft export` has written into the objects of the same names. Values of existing keys are
+replaced, and everything else stays. Every line is checked before anything is written.
+
+With --group it puts them into the state of that group, which is created if there is none. The lines are checked with a
+temporary group of the same kind.
+""",
+    add_arguments=_import_arguments,
+    run=_run_import,
+)
+
+COMMANDS = (_IMPORT,)
