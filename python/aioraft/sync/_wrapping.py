@@ -9,19 +9,16 @@ interrupt. `asyncio.run_coroutine_threadsafe` does the same with a socket, a fut
 the loop. Each of these steps releases the GIL, for which all other threads then compete.
 
 A forked child has none of its parent's threads, and would wait for ever for a lock that one of them held. So each
-process creates its own `LoopThread`.
+process creates its own `LoopThread` (`_process`).
 """
 
 from __future__ import annotations
 
 import asyncio
-import atexit
 import contextlib
 import functools
 import inspect
-import os
 import re
-import sys
 import threading
 from collections import deque
 from collections.abc import AsyncIterator, Callable, Coroutine, Iterator
@@ -30,6 +27,7 @@ from typing import TYPE_CHECKING, Any, ClassVar, Concatenate, Final, Generic, Pa
 from .._core import CallQueue
 from .._errors import NodeClosedError, RaftError, ReentrantCallError
 from ..coordination import Grant
+from ._process import KeyedCache, check_threads, is_process_ending, process_state, register_multiprocessing_exit
 
 if TYPE_CHECKING:
     from .._core import Core
@@ -38,13 +36,11 @@ if TYPE_CHECKING:
 __all__ = [
     "WAIT_S",
     "ContextManagerProxy",
-    "KeyedCache",
     "LoopThread",
     "PerProcess",
     "Proxy",
     "Steps",
     "blocking",
-    "is_process_ending",
     "iterating",
     "non_blocking",
     "proposing",
@@ -92,6 +88,7 @@ class Runner:
 
     def __init__(self, make: Callable[[], Service], *, connects: bool) -> None:
         """`connects` is true for a client: it is started by its first call."""
+        check_threads()
         self._make = make
         self._is_client = connects
         self.service = make()
@@ -442,89 +439,8 @@ class value(Generic[T]):  # noqa: N801 - in lower case, as `property`
         return self._read(proxy._target(proxy._per_process.runner()))
 
 
-_EXIT_PRIORITY: Final = 20
-"""The priority of our finalizer in multiprocessing. It runs before those of queues (10) and pools (15)."""
-
 _STOPPED_WITHIN_S: Final = 1.0
 """How long the interpreter takes to stop its daemon threads at its end, at most."""
-
-
-class _ProcessState:
-    """The state of this process. Each forked child has its own."""
-
-    def __init__(self) -> None:
-        self.creation_lock = threading.RLock()  # reentrant, because a signal handler may make a call as well
-        self.open_threads: set[LoopThread] = set()
-        self.is_ending = False
-
-
-_process_state = _ProcessState()
-
-
-def _reset_after_fork() -> None:
-    global _process_state
-    _process_state = _ProcessState()
-
-
-def is_process_ending() -> bool:
-    return _process_state.is_ending
-
-
-def _close_all_loops() -> None:
-    """Close all loops at exit. The interpreter does not wait for their threads, which are daemons."""
-    _process_state.is_ending = True
-    threads = list(_process_state.open_threads)
-    for thread in threads:  # all at the same time
-        thread.close_soon()
-    for thread in threads:
-        thread.close()
-
-
-def _register_multiprocessing_exit() -> None:
-    """Call `_close_all_loops` at the end of a child of multiprocessing, which runs no `atexit` handlers."""
-    process = sys.modules.get("multiprocessing.process")
-    if process is not None and process.parent_process() is not None:
-        from multiprocessing.util import Finalize
-
-        Finalize(None, _join_threads_and_close, exitpriority=_EXIT_PRIORITY)
-
-
-def _join_threads_and_close() -> None:
-    for function in reversed(vars(threading).get("_threading_atexits", ())):
-        function()  # ends the threads of executors, as Python does before it joins them
-    for thread in threading.enumerate():
-        if not thread.daemon and thread is not threading.current_thread():
-            thread.join()  # as Python does before it runs `atexit` handlers
-    _close_all_loops()
-
-
-os.register_at_fork(after_in_child=_reset_after_fork)
-atexit.register(_close_all_loops)
-
-
-class KeyedCache(Generic[T]):
-    """A cache of one object and its key. It creates a new object when it is asked for another key."""
-
-    def __init__(self) -> None:
-        self._cached: tuple[object, T] | None = None
-
-    def of(self, key: object, make: Callable[[], T]) -> T:
-        """Return the object for `key`. Calls `make` only once, however many threads ask at the same time."""
-        cached = self._cached
-        if cached is None or cached[0] is not key:
-            with _process_state.creation_lock:
-                cached = self._cached
-                if cached is None or cached[0] is not key:
-                    cached = self._cached = key, make()
-        return cached[1]
-
-    def of_process(self, make: Callable[[], T]) -> T:
-        """Return the object of this process; a forked child has another one than its parent."""
-        return self.of(_process_state, make)
-
-    def get_for_process(self) -> T | None:
-        """Return the object of this process if there is one."""
-        return self._cached[1] if self._cached is not None and self._cached[0] is _process_state else None
 
 
 class LoopThread:
@@ -610,6 +526,7 @@ class LoopThread:
 
     def _start(self) -> None:
         """Start a loop and wait until it runs. After Ctrl-C, the next call uses this loop or starts another one."""
+        check_threads()  # they may have been patched since the client was made
         started = threading.Event()
         thread_args = asyncio.new_event_loop(), started
         # A daemon, so that it still runs when `_close_all_loops` is called.
@@ -627,13 +544,13 @@ class LoopThread:
             loop.add_reader(self._inbox.fileno(), self._start_queued_calls)
             self._thread = threading.current_thread()
             self._loop = loop
-            if not _process_state.open_threads:
-                _register_multiprocessing_exit()
-            _process_state.open_threads.add(self)
+            if not process_state().open_threads:
+                register_multiprocessing_exit()
+            process_state().open_threads.add(self)
             return True
 
     def _run(self, loop: asyncio.AbstractEventLoop, started: threading.Event) -> None:
-        process = _process_state
+        process = process_state()
         try:
             is_adopted = self._adopt_loop(loop)
         finally:
@@ -765,7 +682,7 @@ class _Call:
         error, self._error = self._error, None
         if error is None:
             return self._result
-        if _process_state.is_ending and threading.current_thread().daemon:
+        if process_state().is_ending and threading.current_thread().daemon:
             # The process is ending, and the interpreter stops this daemon thread in a moment: wait for that, and print
             # no traceback. If an exit handler joins this thread instead, SystemExit ends it silently.
             threading.Event().wait(_STOPPED_WITHIN_S)

@@ -58,3 +58,28 @@ def test_the_end_of_a_program_frees_its_locks(node: aioraft.sync.Node[Never]) ->
     assert node.object(List[str], "seen").items() == ["all at work"]
     with node.lock("held", timeout=0):
         pass  # the lock is free at once, before its lease ends
+
+
+FORKS_WITHOUT_HANDLERS = """
+import ctypes, os, sys
+import aioraft.sync
+from aioraft.objects import Counter
+cluster = aioraft.sync.connect(sys.argv[1])
+hits = cluster.object(Counter, "hits")
+hits.add()
+with cluster.lock("held"):
+    # As uWSGI forks: in C, with the GIL. A long interval keeps other threads from asking for the GIL at that moment.
+    sys.setswitchinterval(1000)
+    if child := ctypes.PyDLL(None).fork():
+        assert os.waitpid(child, 0)[1] == 0
+    else:
+        import signal
+        signal.alarm(int(sys.argv[2]))
+    print(hits.add(), flush=True)
+"""
+
+
+def test_a_fork_that_runs_no_handlers_reconnects(node: aioraft.sync.Node[Never]) -> None:
+    command = [sys.executable, "-c", FORKS_WITHOUT_HANDLERS, node.address, f"{DEADLINE_S:.0f}"]
+    done = subprocess.run(command, capture_output=True, text=True, timeout=DEADLINE_S, check=False)
+    assert (done.returncode, done.stdout, done.stderr) == (0, "2\n3\n", "")
