@@ -34,7 +34,7 @@ from ._errors import RaftError, safe_repr
 from ._node import Node
 from ._status import Status
 from ._web._admin import RETRY_AFTER_S, SLOW_READER_S, Admin, Recorder, Request, member_urls, refusal_for
-from ._web._shutdown import SIGNALS, GracefulShutdown, hand_over, running
+from ._web._shutdown import SIGNALS, GracefulShutdown, hand_over, interruptible, running
 
 try:
     from aiohttp import (
@@ -102,7 +102,10 @@ def setup(
         answer_errors(app)
 
     async def lifetime(app: web.Application) -> AsyncIterator[None]:
-        async with running(node):
+        async with contextlib.AsyncExitStack() as stack:
+            # `web.run_app` cancels the start by itself. Other servers, such as gunicorn's worker, do not.
+            async with contextlib.nullcontext() if _is_run_by_aiohttp() else interruptible():
+                await stack.enter_async_context(running(node))
             if _is_run_by_aiohttp():
                 _shutdown_handler(app).add(node, linger)
             yield

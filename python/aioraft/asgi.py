@@ -22,7 +22,7 @@ from ._calls import Calls
 from ._config import warn_if_milliseconds
 from ._errors import RaftError
 from ._web._admin import SLOW_READER_S, Admin, Answer, Recorder, Request, refusal_for
-from ._web._shutdown import hand_over, handle_signals_first, running
+from ._web._shutdown import hand_over, handle_signals_first, interruptible, running
 
 __all__ = ["admin", "hand_over", "lifespan"]
 
@@ -50,7 +50,8 @@ def lifespan(
 
     Under uvicorn, SIGTERM and Ctrl-C end the service in three steps, and a failed or full disk of the node ends the
     process. `aioraft.aiohttp.setup` describes the steps and `linger`. If the server handles the signals with
-    `loop.add_signal_handler` instead, the node transfers its leadership when it closes.
+    `loop.add_signal_handler` instead, the node transfers its leadership when it closes. During the start, also of
+    `own`, these signals end any wait: the start then fails with `NodeClosedError`.
 
     If a FastAPI or Starlette application does not handle an error of aioraft, the HTTP response is one sentence. Its
     status is 503 with Retry-After if there is no majority, 504 if it is unknown whether a change was made, and so on
@@ -63,17 +64,14 @@ def lifespan(
     async def run_node(app: A) -> AsyncGenerator[Any, None]:
         if answers_errors:
             _answer_errors(app)
-        async with running(node):
-            undo = handle_signals_first(node, linger)
-            try:
-                if own is None:
-                    yield None
-                else:
-                    async with own(app) as state:
-                        yield state
-            finally:
-                undo()
-                Recorder.of(node).end()
+        async with contextlib.AsyncExitStack() as stack:
+            async with interruptible():
+                await stack.enter_async_context(running(node))
+                stack.callback(Recorder.of(node).end)
+                handlers = stack.enter_context(contextlib.ExitStack())  # they stay until `own` has ended
+                state = None if own is None else await stack.enter_async_context(own(app))
+            handlers.callback(handle_signals_first(node, linger))
+            yield state
 
     return run_node
 

@@ -18,11 +18,11 @@ from types import FrameType
 from typing import Any, Final
 
 from .._calls import Calls
-from .._errors import ConfigError, FatalError, RaftError
+from .._errors import ConfigError, FatalError, NodeClosedError, RaftError
 from .._node import Node
 from ._admin import Recorder
 
-__all__ = ["SIGNALS", "GracefulShutdown", "hand_over", "handle_signals_first", "running"]
+__all__ = ["SIGNALS", "GracefulShutdown", "hand_over", "handle_signals_first", "interruptible", "running"]
 
 SIGNALS: Final = (signal.SIGTERM, signal.SIGINT)
 _PORT_TIMEOUT_S: Final = 25.0
@@ -65,6 +65,61 @@ def _can_transfer_leadership(node: Node[Any]) -> bool:
     except RaftError:  # it is not started
         return False
     return status.role == "leader" and any(peer.votes and peer.connected for peer in status.peers)
+
+
+class _InterruptingHandler:
+    """A signal handler that calls `interrupt`, and then the handler that it has replaced."""
+
+    def __init__(self, previous: Callable[[int, FrameType | None], object], interrupt: Callable[[int], None]) -> None:
+        self.previous = previous
+        self.__self__: object = getattr(previous, "__self__", None)
+        """The server, as on the replaced handler."""
+        self._interrupt = interrupt
+
+    def __call__(self, number: int, frame: FrameType | None) -> None:
+        self._interrupt(number)
+        self.previous(number, frame)
+
+
+@contextlib.asynccontextmanager
+async def interruptible() -> AsyncGenerator[None]:
+    """Cancel the body at SIGTERM or Ctrl-C, and raise `NodeClosedError`. The server's own handler gets the signal too.
+
+    Servers such as uvicorn only note a signal, and act on it once the application has started. But a start can wait for
+    ever, for a cluster that does not run.
+    """
+    if threading.current_thread() is not threading.main_thread():
+        yield
+        return
+    loop, limit, is_waiting = asyncio.get_running_loop(), asyncio.timeout(None), True
+
+    def cancel() -> None:
+        if is_waiting and not limit.expired():
+            limit.reschedule(loop.time())
+
+    def interrupt(_: int) -> None:
+        if is_waiting:
+            loop.call_soon_threadsafe(cancel)
+
+    handlers = {it: _InterruptingHandler(found, interrupt) for it in SIGNALS if callable(found := signal.getsignal(it))}
+    try:
+        async with limit:
+            for number, handler in handlers.items():
+                signal.signal(number, handler)
+                if getattr(handler.__self__, "should_exit", False):  # uvicorn got it while it imported the application
+                    cancel()
+            try:
+                yield
+            finally:
+                is_waiting = False
+    except TimeoutError:
+        if not limit.expired():
+            raise
+        raise NodeClosedError("a signal has ended the application while it was starting") from None
+    finally:
+        for number, handler in handlers.items():
+            if signal.getsignal(number) is handler:
+                signal.signal(number, handler.previous)
 
 
 @contextlib.asynccontextmanager
