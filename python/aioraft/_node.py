@@ -28,6 +28,7 @@ from ._start import (
     log_listening,
     log_memory_storage,
     log_no_compaction,
+    warn_of_missing_members,
 )
 from ._state_machine import ComparedMachine, StateMachine, claim, has_batch, has_snapshot, read_durable_applied
 from ._status import GroupInfo, GroupOrder
@@ -129,9 +130,10 @@ class Node(ReplicaCalls[R], ChangesMembers):
 
         - `id`: this node's key in `members`. Never use an id with a second data directory, even if the first is lost.
         - `members`: the address, "host:port", of every member by its id. The first nodes of a cluster need the same
-          `members`. Later the log records the members, and the addresses given here are tried as well. A new node for
-          an existing cluster lists itself and existing members, and waits until it is added (`add_learner`). Host names
-          are resolved again at each reconnect. In a test with one node, port 0 lets the system choose.
+          `members`. Later the log records the members, and the addresses given here are tried as well. Listing more
+          nodes adds none, and logs a warning. A new node for an existing cluster lists itself and existing members, and
+          waits until it is added (`add_learner`). Host names are resolved again at each reconnect. In a test with one
+          node, port 0 lets the system choose.
         - `data_dir`: a directory for this node only, created if it is missing. None keeps the log in memory, for tests
           and demos: when the node stops, its data is lost. The other members then refuse its id, because it no longer
           knows its votes and what it has acknowledged.
@@ -187,6 +189,7 @@ class Node(ReplicaCalls[R], ChangesMembers):
                 raise ConfigError('the key "name" in metadata is reserved for the value of name=: leave it out')
             check_metadata({**self._metadata, "name": self._seeds.name})  # the size limit includes the name
         self._is_starting = False
+        self._members_check: asyncio.Task[None] | None = None
         self._is_memory_meant = False  # set by aioraft.testing
         self._faults: Faults | None = None  # set by aioraft.testing
         if objects is None and state_machine is not None:
@@ -236,7 +239,7 @@ class Node(ReplicaCalls[R], ChangesMembers):
 
         Raises `ConfigError` if the address is not available; if other machines can reach it and neither `Config.tls`
         nor `Config.insecure` is set; if a file of `TLS` is wrong; or if the data directory is in use, or belongs to
-        another node or to a cluster with other members. Raises `FatalError` if the log cannot be opened or written. If
+        another node or to a cluster of another name. Raises `FatalError` if the log cannot be opened or written. If
         it fails or is cancelled, it leaves nothing open. Call it again if only the address was not available or the
         seeds did not answer; otherwise create a new Node with a new state machine.
         """
@@ -261,6 +264,9 @@ class Node(ReplicaCalls[R], ChangesMembers):
             log_memory_storage(self._id, is_meant=self._is_memory_meant)
         if not has_snapshot(self._state_machine):
             log_no_compaction(self._id)
+        if self._seeds is None and not self._members.keys() <= self.members().keys():
+            check = warn_of_missing_members(self._core, self._id, self._members, self.members)
+            self._members_check = asyncio.create_task(check)  # it ends with the node, at the latest
 
     async def _start_from_seeds(self, bound: socket.socket, seeds: Seeds) -> None:
         """Find the `Place` of a node with a `name`, which is its id and initial members, and start the core with it."""

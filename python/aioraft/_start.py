@@ -19,13 +19,13 @@ import logging
 import os
 import secrets
 import socket
-from collections.abc import Sequence
+from collections.abc import Callable, Collection, Mapping, Sequence
 from typing import Any, cast
 
 from ._admin import AdminError, Kind
 from ._config import TLS, canonical_host, check_reachable, is_loopback, is_short_text, parse_address
 from ._core import AdminClient, Core, listeners, recorded
-from ._errors import ConfigError, safe_repr
+from ._errors import ConfigError, RaftError, safe_repr
 from ._leadership import wait_until_leader_known
 
 __all__ = [
@@ -37,6 +37,7 @@ __all__ = [
     "log_listening",
     "log_memory_storage",
     "log_no_compaction",
+    "warn_of_missing_members",
 ]
 
 _log = logging.getLogger("aioraft.node")
@@ -162,6 +163,31 @@ def log_no_compaction(node_id: int) -> None:
         f"the state machine of node {node_id} has no snapshot(), so its log is kept whole and applied from its "
         "beginning at each start",
     )
+
+
+async def warn_of_missing_members(
+    core: Core, node_id: int, listed: Mapping[int, str], members: Callable[[], Collection[int]]
+) -> None:
+    """Log a warning if `listed`, the node's `members=`, has new nodes that its cluster lacks. `members=` cannot add
+    them: the cluster would stay as small as it is, while its operator counts on more copies.
+    """
+    with contextlib.suppress(RaftError):  # the node has ended
+        await wait_until_leader_known(core)
+        await core.read_barrier(None)  # the log may have changes of the members that are not applied yet
+        found = members()
+        # A lower id than that of a member is most likely one of a removed node.
+        missing = {it: listed[it] for it in sorted(listed) if it not in found and (len(found) == 1 or it > max(found))}
+        if not missing:
+            return
+        size = "is the only member of its cluster" if len(found) == 1 else f"is in a cluster of {len(found)} members"
+        steps = ", ".join(f"`aioraft add {address} --id {it}`" for it, address in missing.items())
+        _log_node(
+            logging.WARNING,
+            node_id,
+            f"node {node_id} {size}, although members= also lists {' and '.join(f'node {it}' for it in missing)}: "
+            f"members= only forms a new cluster. To grow this one, start the new nodes, and run {steps}, and "
+            f"`aioraft promote {' '.join(map(str, missing))}`. Take removed nodes out of members=",
+        )
 
 
 def _log_node(level: int, node_id: int, message: str) -> None:

@@ -332,3 +332,20 @@ async def test_applied_commands_survive_a_restart(tmp_path: pathlib.Path) -> Non
     for total in (1, 2, 3):
         async with single(tmp_path) as node:
             assert await node.propose(b"1") == total
+
+
+@pytest.mark.asyncio
+async def test_a_node_warns_of_listed_members_that_its_cluster_lacks(
+    tmp_path: pathlib.Path, caplog: pytest.LogCaptureFixture
+) -> None:
+    with reserved_addresses(3) as members:
+        for listed in ({1: members[1]}, members):
+            assert "aioraft add" not in caplog.text
+            machine = Adder()
+            async with aioraft.Node(
+                id=1, members=listed, data_dir=tmp_path, state_machine=machine, config=TEST_CONFIG
+            ) as node:
+                await node.propose(b"1")
+    [warning] = (it for it in caplog.records if "aioraft add" in it.getMessage())
+    assert warning.levelname == "WARNING"
+    assert f"`aioraft add {members[3]} --id 3`, and `aioraft promote 2 3`" in warning.getMessage()
