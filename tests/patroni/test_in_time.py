@@ -97,10 +97,8 @@ class Patroni:
     def sleep(self) -> None:
         """See `patroni.__main__.Patroni.schedule_next_run`."""
         self.next_run += LOOP_WAIT_S
-        if self.next_run <= self.world.now:
+        if self.next_run <= self.world.now or self.store.watch(None, self.next_run - self.world.now):
             self.next_run = self.world.now
-        else:
-            self.store.watch(None, self.next_run - self.world.now)
 
 
 @contextlib.contextmanager
@@ -196,3 +194,12 @@ def test_deleting_the_leader_key_clears_the_demotion_deadline() -> None:
         assert patroni.store.take_leader()
         world.now += TTL_S
         assert not patroni.store.take_leader()
+
+
+def test_a_sleep_that_ends_early_does_not_lengthen_the_next_one() -> None:
+    with primary() as (world, patroni):
+        for _ in range(6):  # the third sleep ends at the deadline for the demotion
+            began = world.now
+            patroni.sleep()
+            assert world.now - began <= LOOP_WAIT_S
+            patroni.cycle(renews=False)

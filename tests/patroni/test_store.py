@@ -91,3 +91,30 @@ def test_a_node_without_postgresql_needs_an_address(tmp_path: pathlib.Path) -> N
     ended = subprocess.run([command, configuration], capture_output=True, text=True, timeout=DEADLINE_S)
     assert ended.returncode == 1
     assert ended.stderr.splitlines()[-1].startswith("raft.self_addr is missing")
+
+
+AS_PROCESS_1 = """
+import multiprocessing, os, sys
+import patroni.daemon
+from aioraft._patroni import patroni as main
+
+def report_store(*_):
+    import patroni.dcs.raft
+    print(sys.modules["patroni.dcs.raft"].__name__, flush=True)
+
+patroni.daemon.abstract_main = report_store  # a child that is not forked runs this again
+
+if __name__ == "__main__":
+    multiprocessing.set_start_method(sys.argv.pop())
+    import patroni.__main__
+    patroni.__main__.os = type("Os", (), {**vars(os), "getpid": staticmethod(lambda: 1)})
+    main()
+"""
+
+
+@pytest.mark.parametrize("method", ["fork", "forkserver", "spawn"])
+def test_as_process_1_the_daemon_gets_this_store_with_any_start_method(tmp_path: pathlib.Path, method: str) -> None:
+    (tmp_path / "program.py").write_text(AS_PROCESS_1)
+    command = [sys.executable, str(tmp_path / "program.py"), "patroni.yml", method]
+    done = subprocess.run(command, capture_output=True, text=True, timeout=4 * DEADLINE_S, check=False)
+    assert done.stdout == f"{raft.__name__}\n", done.stderr

@@ -16,7 +16,19 @@ __all__ = ["patroni", "patroni_raft_controller", "patronictl"]
 
 
 def patroni() -> Any:
-    return _import_patched("patroni.__main__").main()
+    program = _import_patched("patroni.__main__")
+    if not hasattr(program, "patroni_main"):
+        sys.exit("this version of Patroni starts in a way that aioraft does not know: upgrade aioraft")
+    program.own_patroni_main, program.patroni_main = program.patroni_main, _patroni_main
+    return program.main()
+
+
+def _patroni_main(configfile: str) -> None:
+    """Replaces Patroni's `patroni_main`. As process 1, Patroni runs that in a child of `multiprocessing`. Unless the
+    child is forked, it imports everything anew, and would get Patroni's own store.
+    """
+    program = _import_patched("patroni.__main__")
+    getattr(program, "own_patroni_main", program.patroni_main)(configfile)
 
 
 def patronictl() -> Any:

@@ -13,6 +13,7 @@ import hashlib
 import ipaddress
 import os
 import sys
+import tempfile
 from typing import Final
 
 from cryptography import x509
@@ -25,6 +26,7 @@ from .._errors import ConfigError
 __all__ = ["certificates"]
 
 _SALT: Final = b"aioraft patroni"
+_MEMORY_FOLDER: Final = "/dev/shm"  # noqa: S108 - for a file without a name
 _CURVE: Final = ec.SECP256R1()
 _CURVE_ORDER: Final = 0xFFFFFFFF00000000FFFFFFFFFFFFFFFFBCE6FAADA7179E84F3B9CAC2FC632551
 # Certificates are created at each start. They are valid for a century, because clocks may be wrong.
@@ -88,6 +90,11 @@ def _write_memory_file(text: bytes) -> str:
     """Write `text` to a file in memory, which is gone when this process ends, and return its path."""
     if sys.platform != "linux":
         raise ConfigError("raft.password works on Linux only: give cacert, cert and key in its place")
-    descriptor = os.memfd_create("aioraft")
+    if hasattr(os, "memfd_create"):
+        descriptor = os.memfd_create("aioraft")
+    else:  # as in conda-forge's builds. The file has no name, and only this user can read it.
+        folder = _MEMORY_FOLDER if os.access(_MEMORY_FOLDER, os.W_OK) else None
+        with tempfile.TemporaryFile(dir=folder) as file:
+            descriptor = os.dup(file.fileno())
     os.write(descriptor, text)
     return f"/proc/self/fd/{descriptor}"

@@ -271,12 +271,15 @@ class Raft(AbstractDCS):  # type: ignore[misc]  # Patroni has no types
     # Waking up
 
     def watch(self, leader_version: int | None, timeout: float) -> bool:
-        """Sleep until something happens to which Patroni must react, for `timeout` seconds at most."""
+        """Sleep until something happens to which Patroni must react, for `timeout` seconds at most.
+
+        Return True if the sleep has ended early. Otherwise Patroni counts its next sleep from the end of `timeout`.
+        """
         # Wake up no later than `_held_until`. That time can be near, because a cycle in which PostgreSQL does not
         # answer does not renew the key.
         left_s = max(0.0, self._held_until - steady())
         try:
-            return bool(super().watch(leader_version, min(timeout, left_s)))
+            return bool(super().watch(leader_version, min(timeout, left_s))) or left_s < timeout
         finally:
             self.event.clear()
 

@@ -3,6 +3,8 @@
 from __future__ import annotations
 
 import errno
+import os
+import pathlib
 import subprocess
 import sys
 import threading
@@ -12,6 +14,7 @@ import pytest
 
 import aioraft
 from aioraft._patroni import _node as _node
+from aioraft._patroni import _password
 from aioraft._patroni._node import Settings
 
 SECTION = {"self_addr": "127.0.0.1:2222", "password": "secret"}
@@ -45,3 +48,13 @@ def test_a_password_without_cryptography_names_the_extra_to_install(monkeypatch:
     monkeypatch.setitem(sys.modules, "cryptography", None)
     with pytest.raises(aioraft.ConfigError, match=r"pip install 'aioraft\[patroni\]'"):
         Settings.read(SECTION).tls(is_node=False)
+
+
+@pytest.mark.skipif(sys.platform != "linux", reason="a password works on Linux only")
+def test_a_password_needs_no_memfd_create(monkeypatch: pytest.MonkeyPatch) -> None:
+    monkeypatch.delattr(os, "memfd_create", raising=False)
+    path = _password._write_memory_file(b"a key")
+    try:
+        assert (pathlib.Path(path).read_bytes(), os.stat(path).st_nlink) == (b"a key", 0)
+    finally:
+        os.close(int(path.rpartition("/")[2]))
