@@ -250,3 +250,27 @@ LOW_CONTRAST_TEXTS = """() => {
   return [...found];
 }"""
 """A script that returns the texts with too little contrast to their background."""
+
+
+CUT_OFF_NUMBERS = """async () => {
+  const { fill } = await import("./tables.js");
+  const index = "1,895,123,456,789", term = "31,012,345";
+  fill(document.querySelector("#nodes"), [["orders-a", "follower", "healthy", "12,345,678", index, index, term]]);
+  fill(document.querySelector("#leaderships"), [["12:00:00", "orders-a", "59\u00a0min\u00a059\u00a0s", term]]);
+  const cells = [...document.querySelectorAll("#nodes td.number, #leaderships td.number")];
+  const isWrapped = (cell) => {
+    const range = document.createRange();
+    range.selectNodeContents(cell);
+    return range.getClientRects().length > 1;
+  };
+  const isCut = (cell) => cell.scrollWidth > cell.clientWidth || (innerWidth > 1000 && isWrapped(cell));
+  return [cells.length, cells.filter(isCut).map((cell) => cell.textContent)];
+}"""
+
+
+def test_long_numbers_are_shown_whole(cluster: Cluster, open_page: OpenPage) -> None:
+    """A restored cluster has such indexes and terms."""
+    for width in (1120, 800, 390):
+        page = open_page(cluster.page(1), viewport={"width": width, "height": 800})
+        expect(page.locator(HEALTHY)).to_have_count(3, timeout=DEADLINE_MS)
+        assert page.evaluate(CUT_OFF_NUMBERS) == [6, []], width

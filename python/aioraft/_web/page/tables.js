@@ -16,6 +16,11 @@ export function fill(table, rows, none = "") {
     while (row.cells.length > cells.length) row.deleteCell(-1);
     cells.forEach((cell, column) => fillCell(row.cells[column] ?? row.insertCell(), cell, heads[column]));
   });
+  heads.forEach((head, column) => {
+    if (!head.classList.contains("number")) return;
+    const letters = [...body.rows].map((row) => row.cells[column]?.textContent.length ?? 0);
+    head.style.setProperty("--letters", Math.max(0, ...letters));
+  });
 }
 
 function fillCell(cell, value, head) {
