@@ -1,12 +1,16 @@
-"""Celery's beat on one machine at a time. Start it on all of them: when the active one fails, another one takes over.
+"""Celery's beat on several machines: each task is sent by one of them. When that one fails, another one takes over.
 
 app.conf.cluster_nodes = ["node-1:7400", "node-2:7400", "node-3:7400"]
 celery -A your_app beat --scheduler celery_beat.ElectedScheduler
 """
 
 import contextlib
+import logging
+import threading
+import time
 from typing import Any
 
+from celery import schedules
 from celery.beat import Scheduler
 
 import aioraft.sync
@@ -14,27 +18,51 @@ from aioraft.coordination import Grant
 
 
 class ElectedScheduler(Scheduler):  # type: ignore[misc]  # Celery has no types
-    """Sends tasks while it is elected. It skips those due before its election: another process had to send them."""
+    """A task with an interval follows a timer of the cluster, which keeps counting across deployments. It is first
+    sent at once. The elected process sends the other tasks, such as crontabs, and skips those due before its election.
+    """
 
     def __init__(self, app: Any, *args: Any, **kwargs: Any) -> None:
-        self._election = aioraft.sync.connect(app.conf.cluster_nodes).election("celery beat")
+        self._cluster = aioraft.sync.connect(app.conf.cluster_nodes, timeout=None)  # waits while the cluster is away
+        self._election = self._cluster.election("celery beat")
         self._leading = contextlib.ExitStack()
         self._grant: Grant | None = None
+        self._timed: set[str] = set()
+        self._sending = threading.Lock()  # the threads share one connection to the broker
         super().__init__(app, *args, **kwargs)
 
     def tick(self, *args: Any, **kwargs: Any) -> Any:
         """Send the tasks that are due. Beat calls this in a loop, and sleeps for the returned number of seconds."""
+        for name, entry in self.schedule.items():
+            if isinstance(entry.schedule, schedules.schedule) and name not in self._timed:
+                self._timed.add(name)
+                threading.Thread(target=self._follow_timer, args=[entry], daemon=True).start()
         if self._grant is None or self._grant.lost:
             self._resign()
             self._grant = self._leading.enter_context(self._election)  # waits until this process is elected
             for entry in self.schedule.values():
                 entry.last_run_at = self.app.now()
             self._heap = None  # beat rebuilds it from the entries
-        return super().tick(*args, **kwargs)
+        with self._sending:
+            return super().tick(*args, **kwargs)
+
+    def is_due(self, entry: Any) -> Any:
+        return (False, self.max_interval) if entry.name in self._timed else super().is_due(entry)
 
     def close(self) -> None:
         self._resign()
         super().close()
+
+    def _follow_timer(self, entry: Any) -> None:
+        while True:
+            try:
+                for tick in self._cluster.every(entry.schedule.seconds, name=f"celery beat: {entry.name}"):
+                    with tick, self._sending:
+                        self.apply_entry(entry, producer=self.producer)
+                return  # the process ends
+            except Exception:  # such as a broker that is away
+                logging.exception("%s was not sent", entry.name)
+                time.sleep(1)
 
     def _resign(self) -> None:
         with contextlib.suppress(aioraft.LockLostError):

@@ -316,7 +316,11 @@ def read_lines(source: str | None) -> list[str]:
         raw = sys.stdin.buffer.read() if source == "-" else pathlib.Path(source).read_bytes()
     except OSError as error:
         raise DemoError(f"--input {source} cannot be read ({error.strerror}): give a text file, or -") from error
-    lines = raw.decode("utf-8", "replace").splitlines()
+    try:
+        lines = raw.decode(json.detect_encoding(raw)).splitlines()  # UTF-8, -16 or -32, without a byte-order mark
+    except UnicodeDecodeError:
+        print("The input is not in UTF-8, so it is read as Windows-1252.", file=sys.stderr)
+        lines = raw.decode("cp1252", "replace").splitlines()
     if not lines:
         raise DemoError("the input has no lines, so there is nothing to agree on: give a text with at least one")
     for number, line in enumerate(lines, start=1):

@@ -1,4 +1,4 @@
-"""Django's cache in the cluster, shared by all workers on all machines. `add` is atomic across all workers.
+"""Django's cache in the cluster, shared by all workers on all machines. `add` and `incr` are atomic.
 
 CACHES = {"default": {"BACKEND": "django_cache.ClusterCache", "LOCATION": "node-1:7400,node-2:7400,node-3:7400"}}
 
@@ -9,6 +9,7 @@ import functools
 import pickle
 from typing import Any
 
+from asgiref.sync import sync_to_async
 from django.core.cache.backends.base import DEFAULT_TIMEOUT, BaseCache
 
 import aioraft.sync
@@ -21,6 +22,15 @@ def connected(location: str) -> aioraft.sync.Client:
     return aioraft.sync.connect(location.split(","))
 
 
+def dumps(value: Any) -> bytes:
+    """Whole numbers are stored as their digits, to which the cluster can add."""
+    return b"%d" % value if type(value) is int and -(2**63) <= value < 2**63 else pickle.dumps(value)
+
+
+def loads(data: bytes) -> Any:
+    return pickle.loads(data) if data.startswith(pickle.PROTO) else int(data)
+
+
 class ClusterCache(BaseCache):  # type: ignore[misc]  # Django has no types
     """Values are pickled, as in Django's other caches: only trusted programs may write to this cluster."""
 
@@ -30,20 +40,20 @@ class ClusterCache(BaseCache):  # type: ignore[misc]  # Django has no types
 
     def get(self, key: str, default: Any = None, version: int | None = None) -> Any:
         found = self._items.get(self.make_and_validate_key(key, version))
-        return default if found is None else pickle.loads(found)
+        return default if found is None else loads(found)
 
     def set(self, key: str, value: Any, timeout: Any = DEFAULT_TIMEOUT, version: int | None = None) -> None:
         name, ttl = self.make_and_validate_key(key, version), self._ttl(timeout)
         if ttl is not None and ttl <= 0:
             self._items.delete(name)
         else:
-            self._items.put(name, pickle.dumps(value), ttl)
+            self._items.put(name, dumps(value), ttl)
 
     def add(self, key: str, value: Any, timeout: Any = DEFAULT_TIMEOUT, version: int | None = None) -> bool:
         name, ttl = self.make_and_validate_key(key, version), self._ttl(timeout)
         if ttl is not None and ttl <= 0:
             return self._items.get(name) is None
-        return self._items.compare_and_set(name, None, pickle.dumps(value), ttl)
+        return self._items.compare_and_set(name, None, dumps(value), ttl)
 
     def touch(self, key: str, timeout: Any = DEFAULT_TIMEOUT, version: int | None = None) -> bool:
         name, ttl = self.make_and_validate_key(key, version), self._ttl(timeout)
@@ -55,13 +65,17 @@ class ClusterCache(BaseCache):  # type: ignore[misc]  # Django has no types
         return False
 
     def incr(self, key: str, delta: int = 1, version: int | None = None) -> int:
-        """Add to a number. No worker's addition is lost. As with `set`, the number then has the default timeout."""
-        name = self.make_and_validate_key(key, version)
-        while (found := self._items.get(name)) is not None:
-            total: int = pickle.loads(found) + delta
-            if self._items.compare_and_set(name, found, pickle.dumps(total), self._ttl(DEFAULT_TIMEOUT) or None):
-                return total
-        raise ValueError(f"Key {key!r} not found")
+        """Add to a whole number. No worker's addition is lost, and the number keeps its expiry."""
+        try:
+            return self._items.increment(self.make_and_validate_key(key, version), delta, create=False)
+        except aioraft.ApplyError as error:
+            is_missing = isinstance(error.__cause__, KeyError)
+            raise ValueError(f"Key {key!r} not found" if is_missing else str(error.__cause__)) from error
+
+    async def aincr(self, key: str, delta: int = 1, version: int | None = None) -> int:
+        """Django's own `aincr` reads and then writes, which loses additions. `adecr` calls this too."""
+        total: int = await sync_to_async(self.incr)(key, delta, version)
+        return total
 
     def delete(self, key: str, version: int | None = None) -> bool:
         return self._items.delete(self.make_and_validate_key(key, version))

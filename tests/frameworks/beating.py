@@ -12,7 +12,7 @@ from aioraft.objects import List
 app = Celery("beating", broker="memory://")
 app.conf.update(
     cluster_nodes=os.environ["NODES"].split(","),
-    beat_schedule={"note": {"task": "note", "schedule": 0.2}},
+    beat_schedule={"note": {"task": "note", "schedule": float(os.environ.get("INTERVAL_S", 0.2))}},
     beat_max_loop_interval=0.2,
     task_always_eager=True,  # the beat runs the task itself, without a worker
 )

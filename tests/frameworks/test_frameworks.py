@@ -1,7 +1,8 @@
-"""Django under gunicorn, and Celery's beat, on `aioraft.sync`: `make test-frameworks`."""
+"""Django under gunicorn and uWSGI, Celery's beat, and gevent, on `aioraft.sync`: `make test-frameworks`."""
 
 from __future__ import annotations
 
+import asyncio
 import contextlib
 import importlib
 import itertools
@@ -12,16 +13,18 @@ import signal
 import subprocess
 import sys
 import time
+import types
 import urllib.error
 import urllib.request
 from collections.abc import Callable, Iterator
 from concurrent.futures import ThreadPoolExecutor
-from typing import Never
+from typing import Any, Never
 
 import pytest
 
 import aioraft.sync
 from aioraft.objects import Dict, List
+from aioraft.sync._wrapping import WAIT_S
 from aioraft.testing import TEST_CONFIG
 from processes import DEADLINE_S, FAULT, reserved_addresses
 
@@ -29,6 +32,7 @@ HERE = pathlib.Path(__file__).parent
 EXAMPLES = HERE.parents[1] / "examples"
 LONG_DEADLINE_S = 4 * DEADLINE_S
 """A long deadline, because several interpreters load a framework at the same time."""
+BEAT = ("celery", "--app", "beating", "beat", "--scheduler", "celery_beat.ElectedScheduler", "--pidfile=")
 
 pytestmark = pytest.mark.timeout(4 * LONG_DEADLINE_S)
 
@@ -45,7 +49,7 @@ def node() -> Iterator[aioraft.sync.Node[Never]]:
 
 
 @contextlib.contextmanager
-def running(folder: pathlib.Path, node: aioraft.sync.Node[Never], *command: str) -> Iterator[subprocess.Popen[bytes]]:
+def running(folder: pathlib.Path, node: Any, *command: str) -> Iterator[subprocess.Popen[bytes]]:
     """Run `python -m COMMAND` during the `with` block, then check that it exits cleanly."""
     environment = {"NODES": node.address, "PYTHONPATH": f"{HERE}:{EXAMPLES}"}
     log = folder / f"{len(list(folder.iterdir()))}.log"
@@ -106,9 +110,99 @@ def test_what_django_expects_of_a_cache(node: aioraft.sync.Node[Never], monkeypa
     assert cache.touch("spam", 60)
     assert cache.touch("spam", 0)
     assert not cache.touch("spam", -1)
-    assert cache.add("tries", 0, 60)
+    for value in (True, -5, 2**70, "7"):
+        cache.set("value", value, 60)
+        assert repr(cache.get("value")) == repr(value)
+    for key in ("value", "missing"):
+        with pytest.raises(ValueError, match=key):
+            cache.incr(key)
+
+
+def test_counters_lose_no_addition_and_keep_their_expiry(node: aioraft.sync.Node[Never]) -> None:
+    cache = importlib.import_module("django_cache").ClusterCache(node.address, {"TIMEOUT": None})
+
+    async def count() -> list[int]:
+        return await asyncio.gather(*(cache.aincr("hits") for _ in range(20)))
+
+    cache.set("hits", 0)
+    assert sorted(asyncio.run(count())) == list(range(1, 21))
+    assert asyncio.run(cache.adecr("hits", 5)) == 15
+    assert cache.add("tries", 0, 2)
     assert cache.incr("tries") == 1
     wait_until(lambda: cache.get("tries") is None, "a number that was added to still expires")
+
+
+def test_django_under_uwsgi_which_forks_without_handlers(node: aioraft.sync.Node[Never]) -> None:
+    with reserved_addresses(1) as free:
+        options = ("--master", "--processes", "2", "--enable-threads", "--die-on-term", "--home", sys.prefix)
+        program = pathlib.Path(sys.executable).with_name("uwsgi")
+        command = [str(program), "--http-socket", free[1], "--module", "django_site", *options]
+        variables = os.environ | {"NODES": node.address, "PYTHONPATH": f"{HERE}:{EXAMPLES}"}
+        with subprocess.Popen(command, env=variables, stdin=subprocess.DEVNULL) as server:
+            added: list[int] = []
+
+            def count() -> bool:
+                with (
+                    contextlib.suppress(urllib.error.URLError),
+                    urllib.request.urlopen(f"http://{free[1]}/count", timeout=DEADLINE_S) as response,
+                ):
+                    added.append(json.load(response)["added"])
+                return len(added) == 10
+
+            try:
+                wait_until(count, "it serves")
+            finally:
+                server.terminate()
+    assert added == list(range(1, 11))
+
+
+@pytest.mark.parametrize("steps", ["patch(); client = connect()", "client = connect(); patch(); client.read_barrier()"])
+def test_the_patches_of_gevent_are_refused(steps: str) -> None:
+    program = f"""
+import aioraft.sync
+from gevent.monkey import patch_all as patch
+connect = lambda: aioraft.sync.connect("127.0.0.1:1")
+try:
+    {steps}
+except aioraft.ConfigError as error:
+    print(error)
+"""
+    done = subprocess.run([sys.executable, "-c", program], capture_output=True, text=True, timeout=DEADLINE_S)
+    assert "gevent" in done.stdout, done.stderr
+
+
+def test_an_interval_of_celery_keeps_counting_across_deployments(
+    tmp_path: pathlib.Path, node: aioraft.sync.Node[Never], monkeypatch: pytest.MonkeyPatch
+) -> None:
+    interval_s, beats, seen_at = 15, node.object(List[int], "beats"), list[float]()
+    monkeypatch.setenv("INTERVAL_S", str(interval_s))
+
+    def note_beats() -> bool:
+        seen_at.extend([time.monotonic()] * (beats.size() - len(seen_at)))
+        return time.monotonic() > elected_at + 1
+
+    began = time.monotonic()
+    while len(seen_at) < 2:
+        assert time.monotonic() < began + LONG_DEADLINE_S, "the task is sent twice"
+        with running(tmp_path, node, *BEAT):
+            wait_until(lambda: any(it.kind == "election" for it in node.locks()), "it is elected")
+            elected_at = time.monotonic()
+            wait_until(note_beats, "it runs for a second")
+    assert seen_at[1] - began >= interval_s
+
+
+def test_celery_waits_for_a_cluster_that_is_away(tmp_path: pathlib.Path) -> None:
+    with reserved_addresses(1) as members:
+        objects = {"beats": List[int]()}
+        node = aioraft.sync.Node(id=1, members=members, data_dir=None, objects=objects, config=TEST_CONFIG)
+        with running(tmp_path, types.SimpleNamespace(address=members[1]), *BEAT) as beat:
+            wait_until(lambda: "still trying" in (tmp_path / "0.log").read_text(), "it tries to connect")
+            with pytest.raises(subprocess.TimeoutExpired):
+                beat.wait(WAIT_S + 2)
+            with node:
+                wait_until(lambda: node.object(List[int], "beats").size() > 0, "it beats")
+                beat.terminate()
+                beat.wait(DEADLINE_S)
 
 
 def test_celery_beats_in_one_of_three_processes(tmp_path: pathlib.Path, node: aioraft.sync.Node[Never]) -> None:
@@ -118,9 +212,8 @@ def test_celery_beats_in_one_of_three_processes(tmp_path: pathlib.Path, node: ai
         """Return the ids of the processes that have run the beat, in order."""
         return [process for process, _ in itertools.groupby(beats.items())]
 
-    beat = ("celery", "--app", "beating", "beat", "--scheduler", "celery_beat.ElectedScheduler", "--pidfile=")
     with contextlib.ExitStack() as stack:
-        processes = {one.pid: one for one in (stack.enter_context(running(tmp_path, node, *beat)) for _ in range(3))}
+        processes = {one.pid: one for one in (stack.enter_context(running(tmp_path, node, *BEAT)) for _ in range(3))}
         for turn, end in enumerate((signal.SIGKILL, signal.SIGTERM), start=1):
             wait_until(lambda turn=turn: len(beat_pids()) == turn, "another one beats")  # type: ignore[misc]
             before = beats.size()
