@@ -97,7 +97,7 @@ test-alerts: venv build ## Test the documented alerts in a real Prometheus; down
 	@mkdir -p .tools && cd .tools && { apt-get update -qq && apt-get download -qq prometheus && dpkg -x prometheus_*.deb . && rm prometheus_*.deb; } >&2 || \
 		{ echo "install Prometheus, or say where it is: make test-alerts PROMETHEUS=/path/to/it" >&2; exit 1; }
 
-test-frameworks: $(FRAMEWORK_TOOLS) build ## Test Django under gunicorn, and Celery's beat, on aioraft.sync
+test-frameworks: $(FRAMEWORK_TOOLS) build ## Test Django under gunicorn and uWSGI, Celery's beat, and gevent, on aioraft.sync
 	$(BIN)/python -m pytest $(or $(ARGS),tests/frameworks)
 
 # The tests mount the disks of three machines, which vanish with the mount namespace.
@@ -201,12 +201,14 @@ judge: $(BUILD_TOOLS)
 exits: venv build ## Repeat the tests that interrupt a node or end its process (RUNS=200)
 	AIORAFT_EXIT_RUNS=$(or $(RUNS),200) $(BIN)/python -m pytest -n $(WORKERS) --dist worksteal --timeout 3600 -rP tests/python/processes/test_node_exit.py tests/python/processes/test_core_exit.py
 
+# Later versions of cryptography have no wheels for Intel Macs, on which the release job runs tests.
 constraints: ## Update .ci/constraints.txt to the newest version of every tool
 	@rm -rf target/newest
 	@$(PYTHON) -m venv target/newest
 	@PIP_CONSTRAINT= target/newest/bin/python -m pip install --quiet --upgrade 'pip>=25.1'
 	@PIP_CONSTRAINT= target/newest/bin/python -m pip install --quiet $(addprefix --group ,dev browser frameworks patroni docs wheel bench)
-	@target/newest/bin/python -m pip freeze --all --exclude setuptools >.ci/constraints.txt
+	@target/newest/bin/python -m pip freeze --all --exclude setuptools | sed '/^cryptography==/s/$$/; sys_platform != "darwin" or platform_machine != "x86_64"/' >.ci/constraints.txt
+	@echo 'cryptography==48.0.1; sys_platform == "darwin" and platform_machine == "x86_64"' >>.ci/constraints.txt
 
 stubs: $(BUILD_TOOLS) ## Regenerate the stubs of the extension module from the Rust sources
 	$(STUBS) --out stubs

@@ -7,7 +7,6 @@ import html
 import json
 import math
 import pathlib
-import statistics
 import sys
 from collections.abc import Iterator, Sequence
 from typing import Any
@@ -96,11 +95,11 @@ def _abbreviate(value: float) -> str:
     return f"{value / 1000:.0f}k" if value >= 10_000 else f"{value / 1000:.1f}k" if value >= 1000 else f"{value:.0f}"
 
 
-def side_by_side(cells: Sequence[dict[str, Any]], pauses_s: dict[str, list[list[float]]]) -> str:
+def side_by_side(cells: Sequence[dict[str, Any]], kills: Sequence[dict[str, Any]]) -> str:
     """Return a chart of proposals per second with the smallest values, and of the time until the next answer after the
     leader was killed.
 
-    `pauses_s` has for each system the pauses that `make bench-failover` has measured.
+    `kills` has for each system the median and the longest pause, from `make bench-failover`.
     """
     size = min(cell["load"]["value_bytes"] for cell in cells)
     shown = [cell for cell in cells if (cell["load"]["value_bytes"], cell["load"]["what"]) == (size, "propose")]
@@ -122,10 +121,9 @@ def side_by_side(cells: Sequence[dict[str, Any]], pauses_s: dict[str, list[list[
         )
     ]
     failovers = []
-    for system, kills in pauses_s.items():
-        first_ms = [pauses[0] * 1000 for pauses in kills]
-        name = next((who for who in names if who.startswith(system)), system)
-        failovers.append((name, [statistics.median(first_ms), max(first_ms)]))
+    for kill in kills:
+        name = next((who for who in names if who.startswith(kill["who"])), kill["who"])
+        failovers.append((name, [kill["median_ms"], kill["longest_ms"]]))
     if failovers:
         panels.append(Panel("ms to the next answer after kill -9", ["median", "longest"], failovers))
     return draw(*panels)
@@ -135,13 +133,13 @@ def main() -> None:
     """Draw from the committed results."""
     results, out = map(pathlib.Path, sys.argv[1:])
     cells = json.loads((results / "side-by-side.json").read_text())["medians"]
-    out.write_text(side_by_side(cells, read_pauses(results)))
+    out.write_text(side_by_side(cells, read_failovers(results)))
 
 
-def read_pauses(results: pathlib.Path) -> dict[str, list[list[float]]]:
-    """Return the pauses that `make bench-failover` has written to this folder; none if it has not run."""
-    path = results / "failover.json"
-    return json.loads(path.read_text())["pauses_s"] if path.exists() else {}
+def read_failovers(results: pathlib.Path) -> list[dict[str, Any]]:
+    """Return the figures that `make bench-failover ARGS=--publish` has written to this folder."""
+    medians: list[dict[str, Any]] = json.loads((results / "failover.json").read_text())["medians"]
+    return medians
 
 
 if __name__ == "__main__":

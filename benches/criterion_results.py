@@ -1,4 +1,4 @@
-"""Prints the results of `cargo bench` in target/criterion as a table, and writes them to benches/results."""
+"""Prints the results of `cargo bench` in target/criterion as a table, and writes them to target/bench."""
 
 from __future__ import annotations
 

@@ -10,6 +10,7 @@ from __future__ import annotations
 import argparse
 import asyncio
 import pathlib
+import statistics
 import sys
 import tempfile
 import time
@@ -19,7 +20,7 @@ from contextlib import AsyncExitStack
 from child import Child, agreed_leader
 from contenders import HERE, aioraft_node, etcd_member, etcd_missing, reserved_addresses
 from load import percentile_ms
-from report import RESULTS, machine_info, table, write_json
+from report import RESULTS, machine_info, publish_medians, table, write_json
 
 NAME = "failover"
 SETTLE_S = 2.0
@@ -143,6 +144,12 @@ async def main(options: argparse.Namespace) -> None:
     print(table(("", "median", "p90", "p99", "longest"), rows))
     result = {"machine": machine, "nodes": options.nodes, "pauses_s": results}
     print(f"written: {write_json(NAME, result, options.out)}", file=sys.stderr)
+    if options.publish:
+        first_ms = {who: [pauses[0] * 1000 for pauses in kills] for who, kills in results.items()}
+        figures = [
+            {"who": who, "median_ms": statistics.median(ms), "longest_ms": max(ms)} for who, ms in first_ms.items()
+        ]
+        publish_medians(NAME, machine, figures)
 
 
 if __name__ == "__main__":
@@ -153,4 +160,5 @@ if __name__ == "__main__":
     parser.add_argument("--clients", type=int, default=0, help='the slowest one counts among "all others"')
     parser.add_argument("--dir", default=".", help="on the disk to measure")
     parser.add_argument("--out", type=pathlib.Path, default=RESULTS, help="where the JSON goes")
+    parser.add_argument("--publish", action="store_true", help="also update benches/results, for the next chart")
     asyncio.run(main(parser.parse_args()))

@@ -19,7 +19,10 @@ from typing import Any
 from load import Load
 
 HERE = pathlib.Path(__file__).parent
-RESULTS = HERE / "results"
+RESULTS = HERE.parent / "target" / "bench"
+"""Where every run writes its results. Git ignores it."""
+PUBLISHED = HERE / "results"
+"""The medians that the pages use, in git. Only `--publish` changes them."""
 TITLES = {
     "propose": "Proposals of {size:,} bytes",
     "propose_many": "Calls of `propose_many`, each of 256 values of {size:,} bytes",
@@ -211,10 +214,16 @@ def _version(package: str) -> str | None:
 
 def write_json(name: str, result: dict[str, Any], folder: pathlib.Path = RESULTS) -> pathlib.Path:
     """Write the results to a file, which replaces an earlier one."""
-    folder.mkdir(exist_ok=True)
+    folder.mkdir(parents=True, exist_ok=True)
     path = folder / f"{name}.json"
     path.write_text(json.dumps(result, indent=1, default=_to_json) + "\n")
     return path
+
+
+def publish_medians(name: str, machine: dict[str, Any], medians: Iterable[object]) -> None:
+    """Replace the published medians, one on each line."""
+    lines = ",\n".join(json.dumps(median, default=_to_json) for median in medians)
+    (PUBLISHED / f"{name}.json").write_text(f'{{"machine": {json.dumps(machine)},\n"medians": [\n{lines}\n]}}\n')
 
 
 def _to_json(value: object) -> object:

@@ -18,6 +18,7 @@ from contenders import DISK, aioraft, etcd, from_command, pysyncobj, without_pyt
 from load import Load
 from report import (
     PAGE,
+    PUBLISHED,
     README,
     RESULTS,
     comparison,
@@ -26,6 +27,7 @@ from report import (
     machine_info,
     medians,
     publish,
+    publish_medians,
     write_json,
 )
 from rounds import Plan, run_rounds
@@ -85,9 +87,10 @@ async def main(options: argparse.Namespace) -> None:
     path = write_json(NAME, result, options.out)
     svg = path.with_suffix(".svg")
     cells_drawn = [dataclasses.asdict(cell) for cell in median_cells]
-    svg.write_text(chart.side_by_side(cells_drawn, chart.read_pauses(RESULTS)))
+    svg.write_text(chart.side_by_side(cells_drawn, chart.read_failovers(PUBLISHED)))
     print(f"written: {path}, {svg}", file=sys.stderr)
     if options.publish:
+        publish_medians(NAME, machine, median_cells)
         publish(NAME, f"{describe_run(machine, options.rounds, options.seconds)}\n\n{comparison(median_cells)}", PAGE)
         shutil.copy(svg, PAGE.with_name(svg.name))
         publish(NAME, f"![Proposals a second and failover, side by side](docs/{svg.name})\n", README)
@@ -107,7 +110,5 @@ if __name__ == "__main__":
     )
     parser.add_argument("--dir", default=".", help="on the disk to measure")
     parser.add_argument("--out", type=pathlib.Path, default=RESULTS, help="where the JSON and the chart go")
-    parser.add_argument(
-        "--publish", action="store_true", help="also put the tables and the chart into docs/ and README"
-    )
+    parser.add_argument("--publish", action="store_true", help="also update benches/results, docs/ and README")
     asyncio.run(main(parser.parse_args()))

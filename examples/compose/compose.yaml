@@ -7,7 +7,7 @@
 name: aioraft
 
 x-node: &node
-  image: aioraft-serve
+  # No `image:`, so that each service has its own tag: Compose refuses to build one tag from several services.
   build:
     context: ../..
     dockerfile: examples/compose/Dockerfile

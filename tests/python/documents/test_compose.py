@@ -42,3 +42,9 @@ def test_the_containers_run_with_least_privilege() -> None:
         assert user != "0"
         assert (service["read_only"], service["cap_drop"]) == (True, ["ALL"])
         assert service["security_opt"] == ["no-new-privileges:true"]
+
+
+def test_no_two_services_build_the_same_tag() -> None:
+    services = yaml.safe_load((FOLDER / "compose.yaml").read_text())["services"]
+    tags = [service.get("image", name) for name, service in services.items() if "build" in service]
+    assert len(set(tags)) == len(tags)

@@ -1,0 +1,36 @@
+"""Files of the repository that only a release or a measurement would find to be wrong."""
+
+from __future__ import annotations
+
+import json
+import tomllib
+
+from packaging.requirements import Requirement
+
+import chart
+import report
+from documents import ROOT
+
+
+def test_intel_macs_get_a_version_of_cryptography_that_has_a_wheel() -> None:
+    pins = [Requirement(it) for it in (ROOT / ".ci/constraints.txt").read_text().splitlines() if "cryptography" in it]
+    for system, machine in (("darwin", "x86_64"), ("darwin", "arm64"), ("linux", "x86_64")):
+        environment = {"sys_platform": system, "platform_machine": machine}
+        [pin] = (it for it in pins if it.marker is None or it.marker.evaluate(environment))
+        major = int(str(pin.specifier).removeprefix("==").partition(".")[0])
+        assert (major < 49) == ((system, machine) == ("darwin", "x86_64"))
+
+
+def test_the_advisory_about_fxhash_is_ignored_as_long_as_it_is_a_dependency() -> None:
+    ignored = {it["id"] for it in tomllib.loads((ROOT / "deny.toml").read_text())["advisories"]["ignore"]}
+    assert ("RUSTSEC-2025-0057" in ignored) == ('name = "fxhash"' in (ROOT / "Cargo.lock").read_text())
+
+
+def test_git_has_only_the_medians_from_which_the_chart_is_drawn() -> None:
+    published = {it.stem: json.loads(it.read_text()) for it in report.PUBLISHED.glob("*.json")}
+    assert {name: list(it) for name, it in published.items()} == {
+        name: ["machine", "medians"] for name in ("side-by-side", "failover")
+    }
+    drawn = chart.side_by_side(published["side-by-side"]["medians"], published["failover"]["medians"])
+    assert drawn == (ROOT / "docs/side-by-side.svg").read_text()
+    assert report.RESULTS.is_relative_to(ROOT / "target")
