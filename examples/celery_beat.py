@@ -27,16 +27,14 @@ class ElectedScheduler(Scheduler):  # type: ignore[misc]  # Celery has no types
         self._election = self._cluster.election("celery beat")
         self._leading = contextlib.ExitStack()
         self._grant: Grant | None = None
-        self._timed: set[str] = set()
         self._sending = threading.Lock()  # the threads share one connection to the broker
         super().__init__(app, *args, **kwargs)
 
     def tick(self, *args: Any, **kwargs: Any) -> Any:
         """Send the tasks that are due. Beat calls this in a loop, and sleeps for the returned number of seconds."""
-        for name, entry in self.schedule.items():
-            if isinstance(entry.schedule, schedules.schedule) and name not in self._timed:
-                self._timed.add(name)
-                threading.Thread(target=self._follow_timer, args=[entry], daemon=True).start()
+        for name, entry in list(self.schedule.items()):
+            if isinstance(entry.schedule, schedules.schedule):  # an interval
+                threading.Thread(target=self._follow_timer, args=[self.schedule.pop(name)], daemon=True).start()
         if self._grant is None or self._grant.lost:
             self._resign()
             self._grant = self._leading.enter_context(self._election)  # waits until this process is elected
@@ -45,9 +43,6 @@ class ElectedScheduler(Scheduler):  # type: ignore[misc]  # Celery has no types
             self._heap = None  # beat rebuilds it from the entries
         with self._sending:
             return super().tick(*args, **kwargs)
-
-    def is_due(self, entry: Any) -> Any:
-        return (False, self.max_interval) if entry.name in self._timed else super().is_due(entry)
 
     def close(self) -> None:
         self._resign()

@@ -205,7 +205,11 @@ def test_celery_waits_for_a_cluster_that_is_away(tmp_path: pathlib.Path) -> None
                 beat.wait(DEADLINE_S)
 
 
-def test_celery_beats_in_one_of_three_processes(tmp_path: pathlib.Path, node: aioraft.sync.Node[Never]) -> None:
+@pytest.mark.parametrize("schedule", ["interval", "calendar"])
+def test_celery_beats_in_one_of_three_processes(
+    tmp_path: pathlib.Path, node: aioraft.sync.Node[Never], monkeypatch: pytest.MonkeyPatch, schedule: str
+) -> None:
+    monkeypatch.setenv("SCHEDULE", schedule)
     beats = node.object(List[int], "beats")
 
     def beat_pids() -> list[int]:
