@@ -122,7 +122,7 @@ def test_counters_lose_no_addition_and_keep_their_expiry(node: aioraft.sync.Node
     cache = importlib.import_module("django_cache").ClusterCache(node.address, {"TIMEOUT": None})
 
     async def count() -> list[int]:
-        return await asyncio.gather(*(cache.aincr("hits") for _ in range(20)))
+        return list(await asyncio.gather(*(cache.aincr("hits") for _ in range(20))))
 
     cache.set("hits", 0)
     assert sorted(asyncio.run(count())) == list(range(1, 21))

@@ -65,11 +65,10 @@ def run() -> NoReturn:
     _open_closed_streams()
     # Warnings are about command-line arguments here, so the default format, with a line of Python code, would not help.
     warnings.showwarning = _show_warning
-    for stream in (sys.stdout, sys.stderr):
-        if isinstance(stream, io.TextIOWrapper):  # a path may have characters that the terminal cannot show
+    # A path may have characters that the terminal cannot show. An answer in another encoding is a wrong answer.
+    for stream in (sys.stdin, sys.stdout, sys.stderr):
+        if isinstance(stream, io.TextIOWrapper):
             stream.reconfigure(errors="backslashreplace")
-    if isinstance(sys.stdin, io.TextIOWrapper):  # an answer in another encoding is a wrong answer
-        sys.stdin.reconfigure(errors="surrogateescape")
     try:
         status = main()
         signal.signal(signal.SIGINT, signal.SIG_DFL)  # an event loop has restored Python's own handler

@@ -247,7 +247,7 @@ def _check(arguments: argparse.Namespace, path: str, name: str) -> str:
 
 def _write_data_dir(arguments: argparse.Namespace, path: str) -> str:
     def describe() -> str:
-        files = (os.path.join(folder, name) for folder, _, names in os.walk(arguments.data_dir) for name in names)
+        files = (os.path.join(folder, name) for folder, _, names in os.walk(str(arguments.data_dir)) for name in names)
         written, size = sum(map(_size_of, files)), format_bytes(_size_of(path))
         return f"{format_bytes(written)} written, from a backup of {size}" if written else f"checking {size}"
 

@@ -38,8 +38,7 @@ def decode_text(data: bytes, *, may_have_zeros: bool = False) -> str:
         return data.decode(encoding)
     except UnicodeDecodeError as error:
         before = error.object[: error.start].decode(encoding, errors="replace")
-        problem = f"it is not in UTF-8 (byte 0x{error.object[error.start]:02x}): save the file as UTF-8"
-        raise LineError(before.count("\n") + 1, problem) from error
+        raise LineError(before.count("\n") + 1, "it is not in UTF-8: save the file as UTF-8") from error
 
 
 @contextlib.contextmanager

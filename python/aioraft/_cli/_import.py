@@ -116,7 +116,7 @@ class _Line:
 def _has_more_levels(values: list[Any], levels: int) -> bool:
     for _ in range(levels):
         containers: list[Any] = [it for it in values if isinstance(it, (list, dict))]
-        values = [part for it in containers for part in (it if type(it) is list else it.values())]
+        values = [part for it in containers for part in (it.values() if hasattr(it, "values") else it)]
         if not values:
             return False
     return True

@@ -118,8 +118,9 @@ async def interruptible() -> AsyncGenerator[None]:
         raise NodeClosedError("a signal has ended the application while it was starting") from None
     finally:
         for number, handler in handlers.items():
+            previous = handler.previous
             if signal.getsignal(number) is handler:
-                signal.signal(number, handler.previous)
+                signal.signal(number, previous)
 
 
 @contextlib.asynccontextmanager

@@ -19,6 +19,7 @@ import aioraft
 import aioraft.sync
 from aioraft.objects import Counter, Dict, Queue
 from aioraft.sync import _wrapping
+from aioraft.sync._process import process_state
 from aioraft.testing import TEST_CONFIG
 from core_help import DEADLINE
 from machines import Kept
@@ -402,7 +403,7 @@ def test_a_daemon_thread_that_calls_during_interpreter_shutdown_exits_silently(
     client.ready()
     client.close()
     with monkeypatch.context() as ending:
-        ending.setattr(_wrapping._process_state, "is_ending", True)
+        ending.setattr(process_state(), "is_ending", True)
         ending.setattr(_wrapping, "_STOPPED_WITHIN_S", 0)
         calling = threading.Thread(target=client.ready, daemon=True)
         calling.start()
