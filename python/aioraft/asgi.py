@@ -51,7 +51,7 @@ def lifespan(
     Under uvicorn, SIGTERM and Ctrl-C end the service in three steps, and a failed or full disk of the node ends the
     process. `aioraft.aiohttp.setup` describes the steps and `linger`. If the server handles the signals with
     `loop.add_signal_handler` instead, the node transfers its leadership when it closes. During the start, also of
-    `own`, these signals end any wait: the start then fails with `NodeClosedError`.
+    `own`, these signals end any wait after three seconds: the start then fails with `NodeClosedError`.
 
     If a FastAPI or Starlette application does not handle an error of aioraft, the HTTP response is one sentence. Its
     status is 503 with Retry-After if there is no majority, 504 if it is unknown whether a change was made, and so on

@@ -28,6 +28,8 @@ SIGNALS: Final = (signal.SIGTERM, signal.SIGINT)
 _PORT_TIMEOUT_S: Final = 25.0
 """How long a node waits for a port in use. gunicorn kills workers that have not started within 30 s."""
 _PORT_PAUSE_S: Final = 0.25
+_START_GRACE_S: Final = 3.0
+"""How long a start may continue after the first signal. If it completes, the server ends cleanly."""
 _log: Final = logging.getLogger("aioraft.node")
 
 
@@ -83,7 +85,8 @@ class _InterruptingHandler:
 
 @contextlib.asynccontextmanager
 async def interruptible() -> AsyncGenerator[None]:
-    """Cancel the body at SIGTERM or Ctrl-C, and raise `NodeClosedError`. The server's own handler gets the signal too.
+    """Cancel the body `_START_GRACE_S` after SIGTERM or Ctrl-C, or at a second signal, and raise `NodeClosedError`. The
+    server's own handler gets the signals too.
 
     Servers such as uvicorn only note a signal, and act on it once the application has started. But a start can wait for
     ever, for a cluster that does not run.
@@ -95,7 +98,7 @@ async def interruptible() -> AsyncGenerator[None]:
 
     def cancel() -> None:
         if is_waiting and not limit.expired():
-            limit.reschedule(loop.time())
+            limit.reschedule(loop.time() + (_START_GRACE_S if limit.when() is None else 0))
 
     def interrupt(_: int) -> None:
         if is_waiting:
@@ -106,8 +109,8 @@ async def interruptible() -> AsyncGenerator[None]:
         async with limit:
             for number, handler in handlers.items():
                 signal.signal(number, handler)
-                if getattr(handler.__self__, "should_exit", False):  # uvicorn got it while it imported the application
-                    cancel()
+            if any(getattr(handler.__self__, "should_exit", False) for handler in handlers.values()):
+                cancel()  # uvicorn got the signal while it imported the application
             try:
                 yield
             finally:

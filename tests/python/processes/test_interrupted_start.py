@@ -14,6 +14,7 @@ PROGRAM = """
 import asyncio, contextlib, signal, sys
 import aioraft, aioraft.aiohttp, aioraft.asgi
 server, wait, own_address, absent = sys.argv[1:]
+aioraft._web._shutdown._START_GRACE_S = 0.01
 
 def make():
     if wait == "own":
