@@ -122,9 +122,9 @@ impl Driver {
 
     /// Continues a backup that has its read index.
     ///
-    /// Replicated time advances only with entries. So if the state waits for a time, as for the end of a `ttl`, an entry
-    /// comes first: otherwise the time since the last entry would count again after a restore or an export. The entry
-    /// renews no session, which every release can apply.
+    /// Replicated time advances only with entries. So if the state waits for a time, as for the end of a `ttl`, an
+    /// entry comes first: otherwise the time since the last entry would count again after a restore or an export. The
+    /// entry renews no session, which every release can apply.
     pub(super) fn back_up_after_read(&mut self, token: Token, index: u64) {
         let Some(BackupRequest { group, deadline_ns }) = self.admin_calls.backups.calls.get(&token).copied() else {
             return;
