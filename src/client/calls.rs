@@ -7,7 +7,7 @@ use super::in_flight::{InFlight, QUERY_BYTES_MIN, REQUEST_BYTES_MIN};
 use crate::engine::command::CommandKind;
 use crate::engine::send_budget::RequestTimes;
 use crate::port::{ClaimId, Token, WatchUntil};
-use crate::transport::client::messages::{ClientRead, ClientRequest};
+use crate::transport::client::messages::{request_bytes_max, ClientRead, ClientRequest};
 
 /// What a call asks of the host: a [`ClientRead`] that owns its data.
 #[derive(Debug)]
@@ -172,6 +172,20 @@ impl Calls {
             }
         }
         too_long
+    }
+
+    /// Passes the stale queries with numbers above `after` to `put`. A host answers these without a session. Returns
+    /// the number of the last call.
+    pub fn send_stale_queries(&self, after: u64, mut put: impl FnMut(&ClientRequest<'_>)) -> u64 {
+        for (number, call) in self.pending.range(after.saturating_add(1)..) {
+            let request = ClientRequest::Ask { call: *number, timeout_ms: u64::MAX, ask: call.question.ask() };
+            // The host's limit is not known yet. Longer queries wait for the session.
+            if matches!(call.question, Question::Query { is_stale: true, .. }) && request.size() <= request_bytes_max(0)
+            {
+                put(&request);
+            }
+        }
+        self.last_number
     }
 
     /// Marks all calls as not sent, because there is a new connection.

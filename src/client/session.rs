@@ -504,6 +504,11 @@ impl Client {
             });
             let is_awaited = self.proposals.len() > 0 || self.calls.in_flight().any(|it| it.is_awaited());
             link.host.quiet_since = is_awaited.then(|| link.host.quiet_since.unwrap_or_else(Instant::now));
+        } else if !self.session.has_started && self.options.group.is_none() {
+            // A session needs a majority, and a stale query does not. Once the client has had a session, its queries
+            // wait for it: the host then has caught up with all that this client has seen.
+            let after = link.host.stale_sent_through;
+            link.host.stale_sent_through = self.calls.send_stale_queries(after, |request| link.put(request));
         }
         let (id, limit) = (link.host.id, link.host.payload_bytes_max);
         let (is_cut_short, flushed) = (!is_free(link), link.duplex.flush());
