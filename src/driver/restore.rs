@@ -135,7 +135,7 @@ pub fn restore(file: &Path, dir: &Path, founder: &Founder) -> Result<Restored, R
 /// The backup could not be restored.
 pub fn check(file: &Path) -> Result<Restored, RestoreError> {
     let backup = backup::open(file)?;
-    let params = RestoreParams { file, id: 1, identity: 1, wall_ns: clock::wall_ns() };
+    let params = RestoreParams::new(file, backup.first.as_ref(), 1, 1, clock::wall_ns());
     let first = params.plan_group(backup.first.as_ref(), FIRST_GROUP)?;
     let (_, groups_without_copy) = groups::table(file, &backup, &first.groups, params.id)?;
     let mut groups = 0;

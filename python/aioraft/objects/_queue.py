@@ -11,6 +11,7 @@ from .._config import check_timeout
 from .._errors import RaftError, ReadTimeoutError
 from .._pacing import Deadline
 from .._status import NO_LEADER
+from ._levels import since_level
 from ._replicated import Local, Replicated, command, query
 from ._values import Table
 from ._waiting import Deadlines, Waiters
@@ -92,6 +93,7 @@ class Queue(Replicated, Generic[T]):
         self._offer(number, priority)
 
     @command
+    @since_level(3)
     def _put_exported(
         self, item: T, priority: int = 0, delay: float = 0.0, attempts: int = 0, failed: bool = False
     ) -> None:

@@ -10,6 +10,7 @@ from collections.abc import Iterable, Iterator
 from itertools import islice, repeat
 from typing import Any, Final, Generic, TypeVar, cast
 
+from ._levels import since_level
 from ._replicated import Local, Replicated, command, query
 from ._values import Table, encoder, plain_types
 from ._waiting import DELETED, Changes, Deadlines, RemoteChanges, Update, Watch
@@ -153,6 +154,7 @@ class Dict(Replicated, Generic[V]):
             self._put(key, value, ttl)
 
     @command
+    @since_level(3)
     def increment(
         self, key: str, n: int = 1, ttl: float | None = None, *, renew: bool = False, create: bool = True
     ) -> int:
@@ -180,6 +182,7 @@ class Dict(Replicated, Generic[V]):
         return total
 
     @command
+    @since_level(3)
     def delete_prefix(self, prefix: str) -> int:
         """Remove all keys that begin with `prefix`; return how many."""
         keys = [key for key in self._items if key.startswith(prefix)]
