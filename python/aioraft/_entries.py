@@ -221,14 +221,15 @@ class Commits(AsyncIterator["Entry"]):
             raise ReentrantCallError("two tasks read from the same commits() at once: make one for each task")
         self._is_reading = True
         try:
-            if self._core.applied <= self._fetched_index:
+            applied = self._core.applied
+            if applied <= self._fetched_index and epoch_of(applied) == epoch_of(self._fetched_index):
                 await self._core.wait_applied(self._fetched_index)
             applied = self._core.applied
             entries, through = await self._core.read_applied(self._fetched_index, _READ_BYTES)
             if epoch_of(self._core.applied) != epoch_of(applied):
                 return []  # the read did not know of the recovery yet, so the position was not checked
-            if through == self._fetched_index and epoch_of(through) < epoch_of(applied):
-                await self._core.wait_applied(applied)  # this node has yet to replay the entries before a recovery
+            if through == self._fetched_index and epoch_of(through) != epoch_of(applied):
+                await self._core.wait_applied(applied)  # this node cannot check the position until it has caught up
         except NodeClosedError:
             raise StopAsyncIteration from None
         finally:

@@ -230,7 +230,8 @@ class Groups(Generic[S]):
         the removed group. A lock that was held at the removal stays taken until its `ttl` has passed.
 
         `force`: do not wait for the group's majority, because it is lost for good. Copies that are only cut off go on
-        acknowledging writes, which are lost, and granting locks that a new group of this name grants too.
+        acknowledging writes, which are lost, and granting locks that a new group of this name grants too. Locks that
+        were held are free in the new group at once.
 
         `timeout`: seconds, by default `Config.propose_timeout`; None waits for ever.
 

@@ -163,9 +163,16 @@ impl Client {
 
     /// Gives the session up if the cluster was recovered since it was opened. The recovered log may lack the release of a
     /// lock, which this client would then renew for ever, or the grant of one (rule N1).
-    pub(super) fn check_recoveries(&mut self, recoveries: u64) {
+    pub(super) fn check_recoveries(&mut self, recoveries: u64, lineage: u128) {
         let known = self.session.recoveries;
-        self.session.recoveries = known.max(recoveries);
+        if recoveries >= known {
+            (self.session.recoveries, self.session.lineage) = (recoveries, lineage);
+        } else if recoveries > 0 && lineage != self.session.lineage {
+            // A new member reports no recoveries until it has a snapshot. This host's indexes have really gone back.
+            let message =
+                "the cluster was restored from an older backup, and its indexes have gone back: connect again";
+            self.fatal = Some(Fatal::new(message.to_owned()));
+        }
         if recoveries > known && self.session.id != 0 {
             self.links.host = None;
             self.end_session("the cluster was recovered or restored");

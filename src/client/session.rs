@@ -80,6 +80,8 @@ pub(super) struct SessionState {
     pub outlives_client: bool,
     /// The highest number of the cluster's recoveries that a host has reported.
     pub recoveries: u64,
+    /// The lineage of the last host that has reported that number.
+    pub lineage: u128,
 }
 
 /// The state of a client's failed attempts to reach a node.
@@ -377,7 +379,7 @@ impl Client {
             }
             Ok(reached) => {
                 self.hosts.add_addresses([address.clone()]);
-                self.check_recoveries(reached.recoveries);
+                self.check_recoveries(reached.recoveries, reached.lineage);
                 let mut link = Link::new(reached, address, self.options.dialling.silence_timeout, now);
                 self.request_session(&mut link);
                 self.failures.consecutive_refusals = 0;

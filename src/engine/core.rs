@@ -194,6 +194,12 @@ impl Engine {
         qualified <= epoch::qualify(self.applied(), self.applied_term())
     }
 
+    /// Whether this qualified index has a higher epoch than the leader's term. It is then from a cluster that has been
+    /// replaced by an older backup.
+    pub fn is_of_another_cluster(&self, qualified: u64) -> bool {
+        self.leader().0.is_some() && epoch::of_index(qualified) > epoch::of_term(self.raw.raft.term)
+    }
+
     /// Records that the persist thread has written every Ready up to this number.
     pub fn handle_persisted(&mut self, number: u64) {
         self.writes.queue.mark_durable(number);
@@ -442,7 +448,8 @@ impl Engine {
         let (index, log) = (epoch::plain(after), self.raw.store());
         let qualify = |index| epoch::qualify(index, self.term_at(index));
         // The reader has seen an entry that a recovery has lost (rule N1).
-        if index > 0 && epoch::of_term(self.term_at(index.min(log.end()))) > epoch::of_index(after) {
+        let is_overwritten = epoch::of_term(self.term_at(index.min(log.end()))) > epoch::of_index(after);
+        if index > 0 && is_overwritten || self.is_of_another_cluster(after) {
             return Ok(Err(qualify(log.truncated_index())));
         }
         let read = self.read_applied_plain(index, max_bytes)?;

@@ -152,7 +152,7 @@ impl Node {
         let engine = &self.replica.engine;
         let Some(Group { kind, .. }) = engine.groups().get(group).filter(|_| !self.groups.is_sealed(group)) else {
             // A group's id is the index of the entry that created it.
-            return match engine.has_passed(group) {
+            return match engine.has_passed(group) || engine.is_of_another_cluster(group) {
                 true => GroupAccess::Refused(ReadFailure::Refused, GROUP_REMOVED_REASON.to_owned(), Vec::new()),
                 false => GroupAccess::Pending,
             };

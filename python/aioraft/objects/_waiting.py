@@ -271,8 +271,10 @@ class Changes(Generic[V]):
         """Whether a reader's index may be from entries that a recovery has lost, or from a removed group."""
         last, caller = self._owner.entry.index, self._owner._home.open_caller
         applied = last if caller is None else max(last, caller.core.applied)
-        if index in (0, last) or index > applied:
+        if index in (0, last):
             return False
+        if index > applied:  # this node lags, unless an older backup was restored
+            return last > 0 and epoch_of(index) > epoch_of(applied)
         # A removed group's indexes are all lower than those of its successor.
         may_precede_log = self._complete_after == 0 and (last == 0 or index < self._first_seen)
         return may_precede_log or epoch_of(index) != epoch_of(applied)

@@ -63,7 +63,8 @@ impl Node {
         let GroupReplicas { replicas, awake, balance, .. } = &mut self.groups;
         let (mut resting, mut settled) = (Vec::new(), Vec::new());
         for group in &*awake {
-            let Some(local) = replicas.get_mut(group).filter(|local| local.internal_calls.may_begin(now) && !local.is_ending())
+            let Some(local) =
+                replicas.get_mut(group).filter(|local| local.internal_calls.may_begin(now) && !local.is_ending())
             else {
                 continue;
             };

@@ -67,6 +67,8 @@ pub struct HostConnection {
     pub serves_groups: bool,
     /// How often the node's cluster was recovered.
     pub recoveries: u64,
+    /// Identifies the node's cluster. A restored cluster has a new one.
+    pub lineage: u128,
     /// Half of the node's election timeout, within bounds; zero if it has reported none.
     pub keepalive_interval: Duration,
     /// The connection.
@@ -185,6 +187,7 @@ impl ClientDialer {
             host,
             endpoint,
             serves_groups,
+            lineage: hello.lineage,
             recoveries: hello.incarnation >> crate::engine::membership::RECOVERY_SHIFT,
             keepalive_interval: Duration::from_millis(hello.keepalive_interval_ms.into()),
             duplex: Duplex::new(stream, version, FrameKind::ClientRequest),

@@ -169,7 +169,7 @@ class Claims:
     `aioraft.Node.election` and `aioraft.Node.every`.
 
     A claim is a request to hold the name of a lock, an election or a timer. The caller chooses its number, which must
-    be unique since the node's start. The node repeats a command until it is applied; there is no deadline. A future
+    be unique since the node's start, also across the copies of a group that the node has had. The node repeats a command until it is applied; there is no deadline. A future
     resolves when the state machine on this node has applied everything up to the answer. So the new holder of a lock
     sees what earlier holders have written. Cancelling stops the waiting, not the work. Concurrent calls can take effect
     in any order.
@@ -186,6 +186,11 @@ class Claims:
         of replicated time (the clock that the leaders' timestamps in the log define). Raises ValueError if `name` is
         empty or longer than 1,024 bytes, or `permits` or `ttl` is 0. `note` says who holds the lock and why; it has at
         most 1,024 bytes.
+        """
+    def finish(self, /) -> None:
+        """
+        Call this once the node has ended, and all work under its locks too. Until then, or until this process exits, a
+        node that starts in the same data directory lets these locks expire instead of freeing them.
         """
     def finish_tick(self, /, claim: "int", at: "int") -> Future[None]:
         """
@@ -336,6 +341,10 @@ class Core:
         """
         For clients: why no node serves this client now, as a short text; None while one does. Never waits.
         """
+    def peers_below(self, /, level: "int") -> list[int]:
+        """
+        The peers that are not known to run a release of this level or a higher one.
+        """
     def prepare_to_close(self, /) -> None:
         """
         Announce that `close` follows. From now on, a call fails with `NodeClosedError` if it cannot succeed because
@@ -427,7 +436,7 @@ class Core:
         """
     def wait_applied(self, /, beyond: "int") -> Future[None]:
         """
-        Wait until `applied` is greater than `beyond`.
+        Wait until `applied` is greater than `beyond`, or until this node or client learns of a recovery of the cluster.
         """
     def wait_capture_room(self, /, capture: Capture) -> Future[None]:
         """
@@ -483,7 +492,8 @@ class Entry:
     def index(self, /) -> int:
         """
         The entry's index in the log. Indexes grow from entry to entry, with gaps: the log also contains entries of the
-        cluster itself.
+        cluster itself. An index is never used again: it jumps after `aioraft recover` and `aioraft restore`, and a group
+        that is created again begins beyond the removed one.
         """
     @property
     def kind(self, /) -> int:
@@ -580,16 +590,20 @@ class Groups:
         name in errors. Call this once each time this node gets a copy of the group. The group's `Core` ends with that
         of the node.
         """
-    def remove(self, /, kind: "str", name: "str") -> Future[int]:
+    def remove(self, /, kind: "str", name: "str", force: "bool" = False) -> Future[int]:
         """
-        Remove the group of this kind and name with its state. The future resolves with its id, or with 0 if there is no
-        such group.
+        Remove the group of this kind and name with its state. Without `force`, that needs the group's majority. The
+        future resolves with its id once it is gone, or with 0 if there is no such group.
         """
     def table(self, /, kind: "str", name: "str", order: "str", most: "int") -> Future[tuple[list[tuple[int, str, str, list[int], tuple[int | None, int, int, float, bool] | None]], int]]:
         """
         List the groups of this kind whose names contain `name`; empty strings match all. The future resolves with at
         most `most` rows, like those of `AdminClient.groups`, and the total number of matches. `order` is "name",
         "size" or "rate": the largest or busiest groups come first.
+        """
+    def wait_removed(self, /, kind: "str", name: "str") -> Future[int]:
+        """
+        If the group of this kind and name is being removed, wait until it is gone.
         """
 
 @final

@@ -7,6 +7,7 @@ import asyncio
 import contextlib
 import dataclasses
 import pathlib
+import shutil
 
 import pytest
 
@@ -317,3 +318,36 @@ async def test_a_node_that_joins_a_recovered_cluster_sees_the_same_indexes(start
                 assert await new[100].jobs.done(job.lease)
                 entries = new[100].node.commits(after=0)
                 assert [await first(entries), await first(entries)] == expected
+
+
+async def test_numbers_from_before_the_restore_of_an_older_backup_count_as_lost(start, tmp_path):
+    """Tuesday's backup is restored, and then Monday's, whose cluster has lower indexes."""
+
+    async def back_up(day):
+        tool = _core.AdminClient(members[3], cluster="default")
+        await asyncio.to_thread(tool.backup, str(tmp_path / day), False, True, DEADLINE_S)
+
+    def restore_from(day):
+        shutil.rmtree(tmp_path / "3")
+        _core.restore(str(tmp_path / day), str(tmp_path / "3"), id=3, cluster="default")
+
+    with reserved_addresses(1) as addresses:
+        members = {3: addresses[1]}
+        for day in ("monday", "tuesday"):
+            async with start(members) as started:
+                await started[3].keys.put(day, 1)
+                await back_up(day)
+            restore_from(day)
+        async with contextlib.AsyncExitStack() as stack:
+            async with start(members) as started:
+                client = await stack.enter_async_context(aioraft.connect(members[3], config=CONFIG))
+                seen = await started[3].node.read_barrier()
+            restore_from("monday")
+            async with start(members) as started:
+                update = await first(started[3].keys.watch(after=seen))
+                assert update.is_whole
+                assert "tuesday" not in update.items
+                with pytest.raises(aioraft.Compacted):
+                    await first(started[3].node.commits(after=seen))
+                with pytest.raises(aioraft.FatalError, match="older backup"):
+                    await asyncio.wait_for(client.wait_stopped(), DEADLINE_S)
