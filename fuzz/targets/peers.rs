@@ -176,7 +176,14 @@ fuzz_target!(|steps: Vec<Step>| {
     };
     disk.writer.write(WriteBatch { groups: vec![first], node_records: vec![], sync: true }).unwrap();
     let logger = slog::Logger::root(slog::Discard, slog::o!());
-    let opening = InitialState { group: FIRST_GROUP, start: Default::default(), state, snapshot: None, durable: None, is_new_cluster: false };
+    let opening = InitialState {
+        group: FIRST_GROUP,
+        start: Default::default(),
+        state,
+        snapshot: None,
+        durable: None,
+        is_new_cluster: false,
+    };
     let mut engine = Engine::new(&settings(), opening, disk.reader.clone(), &logger).unwrap();
     let mut capture = None;
     let mut now = Now { boottime_ns: 1, wall_ns: 1 };
