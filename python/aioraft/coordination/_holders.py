@@ -96,10 +96,6 @@ _CLOCK_DRIFT_MAX: Final = 0.002
 # The fraction at the end of `ttl` in which the cancelled body can end, before another node can hold the lock.
 _GRACE_FRACTION: Final = 0.1
 
-# One series for the whole process: a node's claims in a group can outlive its copy of that group, and meet those that
-# it makes through its next copy.
-_claim_numbers: Final = itertools.count(1)
-
 
 class Lease:
     """The lease of all claims with the same time to live. They expire together, and are renewed together."""
@@ -260,6 +256,8 @@ class Leftovers:
     """
 
     def __init__(self) -> None:
+        self.new_numbers = itertools.count(1)
+        """All copies number their claims in one series, so that no new claim is mistaken for an old one."""
         self._numbers: set[int] = set()
         self._table: Table | None = None
 
@@ -310,6 +308,7 @@ class Claims:
         self.loop = asyncio.get_running_loop()
         self._slices = JobQueue(self.loop)
         self._losses = JobQueue(self.loop)  # separate, so that losses never wait for other work (rule L1)
+        self._numbers = itertools.count(1) if leftovers is None else leftovers.new_numbers
         self._claims: dict[int, Claim] = {}
         self._held = 0  # how many of `_claims` have their lock
         self._lost = 0  # how many locks were lost since the start
@@ -371,7 +370,7 @@ class Claims:
         return f": held by {' and '.join(held)}" if held else ""
 
     def _new_claim(self, what: str, ttl: float, note: str) -> Claim:
-        return Claim(self, what, next(_claim_numbers), min(ttl, self._session_ttl), note)
+        return Claim(self, what, next(self._numbers), min(ttl, self._session_ttl), note)
 
     async def _acquire(self, claim: Claim, name: str, permits: int, *, may_wait: bool) -> Claim:
         outcome: asyncio.Future[int] = self.loop.create_future()

@@ -84,13 +84,13 @@ async def test_a_thousand_waiters_get_the_lock_in_order_of_arrival(raft_cluster:
     place = Place()
     async with raft_cluster(3, Adder) as cluster:
         served: dict[int, list[int]] = {node.id: [] for node in cluster.nodes}
-        async with cluster.nodes[0].lock("one") as first:
+        async with cluster.nodes[0].lock("one"):
             waiting = [asyncio.create_task(work(cluster.nodes[number % 3])) for number in range(1000)]
             await until(lambda: in_line(*cluster.nodes) == 1001, "all to stand in line")
             # Each node keeps its claims in the order of the log.
             came = {node.id: list(node._held._claims) for node in cluster.nodes if node._held is not None}
         await asyncio.gather(*waiting)
-        assert came[1].pop(0) == first._claim.number
+        assert came[1].pop(0) == 1  # the claim that held the lock first
         assert served == came
 
 
