@@ -2,7 +2,7 @@
 
 During a rolling upgrade the nodes run different builds of the application. So each node writes a *note* into the log: a
 list of the commands and versions that its build knows (`KnownCommands`). `Caller` proposes a command in the newest
-version that every member knows.
+version that every voter knows.
 """
 
 from __future__ import annotations
@@ -317,23 +317,22 @@ class Caller:
         return lacking
 
     def _voters(self, method: Method) -> list[int]:
-        """Return the members that must know a command before it is sent: the voters, and the learners that have written
-        a note (rule R1).
+        """Return the members that must know a command before it is sent: the voters, and any member whose release of
+        aioraft is too old for it (rule R1).
 
         Further Raft groups (`Node.groups`) are created at any time, also while a node is down. So a group's commands do
-        not wait for a node that is not connected and has written no note into the group's log, unless its release of
-        aioraft is too old for the command. If that node returns with an older build of the program that does not know a
-        command, its replica of the group stops, until the node runs the newer build.
+        not wait for a node that is not connected and has written no note into the group's log. If that node returns
+        with an older build of the program that does not know a command, its replica of the group stops, until the node
+        runs the newer build.
         """
         members, unreachable = self._node.members(), self._node._unreachable_nodes()
         level = level_of(method.signature.function)
         too_old = self._node._nodes_below(level) if level else []
+        skipped = {node_id for node_id in members if node_id in unreachable} - self._known_commands.nodes.keys()
         return [
             node_id
             for node_id, member in members.items()
-            if node_id in self._known_commands.nodes
-            or node_id in too_old
-            or (member.votes and node_id not in unreachable)
+            if node_id in too_old or (member.votes and node_id not in skipped)
         ]
 
     def _request_notes(self, voters: list[int]) -> None:
