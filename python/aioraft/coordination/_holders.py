@@ -277,9 +277,13 @@ class Leftovers:
 
     def _release(self, number: int, table: Table) -> None:
         try:
-            table.release(number).add_done_callback(lambda it: _is_applied(it) or self.add(number, table))
+            table.release(number).add_done_callback(functools.partial(self._on_release_done, number, table))
         except RaftError:
             self._numbers.add(number)
+
+    def _on_release_done(self, number: int, table: Table, releasing: asyncio.Future[None]) -> None:
+        if not _is_applied(releasing):
+            self.add(number, table)
 
 
 class Claims:
@@ -545,8 +549,12 @@ class Claims:
         except RaftError:
             self._leave_over(claim)
             return None
-        claim.releasing.add_done_callback(lambda releasing: _is_applied(releasing) or self._leave_over(claim))
+        claim.releasing.add_done_callback(functools.partial(self._on_release_done, claim))
         return claim.releasing
+
+    def _on_release_done(self, claim: Claim, releasing: asyncio.Future[None]) -> None:
+        if not _is_applied(releasing):
+            self._leave_over(claim)
 
     def _leave_over(self, claim: Claim) -> None:
         """The node or its copy has ended. The claim expires, unless the node's exit, next run or next copy ends it."""
