@@ -193,7 +193,7 @@ async def test_a_hanging_fsync_on_one_node_does_not_block_the_others(
         terms = {process.number: process.leaderships[-1] for process in processes.all}
         changes = {process.number: len(process.leaderships) for process in processes.all}
 
-        disks.fail(f"node-{one.number}", "hang 0 0 *")
+        disks.fail(f"node-{one.number}", "hang 0 0 raftlog")
         own = one.asking("propose", count=1)
         await until(lambda: disks.was_hit(f"node-{one.number}"), "an fsync to be under way")
         hangs = asyncio.create_task(asyncio.sleep(SLOW_MS / 1000))
