@@ -24,7 +24,7 @@ pub enum TableAction {
         group: GroupId,
     },
     /// Record that the replicas of these groups have finished moving: only their hosts vote. Each pair is a group and
-    /// the [`Placement::version`] that it has reached.
+    /// the `Placement::version` that it has reached.
     FinishMoves(Vec<(GroupId, u64)>),
     /// Mark a member as unreachable (absent), or as reachable again. An absent member gets no replicas.
     Absent {
