@@ -39,6 +39,8 @@ impl Log {
 
     /// Appends a batch of entries. They are durable when this returns.
     pub fn append(&mut self, entries: u64) {
+        // Before the write: single-stepping it can take a second, and the periodic checks would then be counted too.
+        self.opened.writer.maintain().expect("the disk writes");
         let first = self.last + 1;
         self.last += entries;
         self.appends += 1;
@@ -49,7 +51,6 @@ impl Log {
         let write = GroupWrite { group: FIRST_GROUP, truncated, entries, ..Default::default() };
         let batch = WriteBatch { groups: vec![write], sync: true, ..Default::default() };
         self.opened.writer.write(batch).expect("the disk writes");
-        self.opened.writer.maintain().expect("the disk writes");
     }
 }
 
