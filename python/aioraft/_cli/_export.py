@@ -99,7 +99,7 @@ class _BackupObjects:
         """`now_ns` is the backup's replicated time. Raises `CommandError` if the backup has no replicated objects; its
         message begins with `error_prefix`.
         """
-        from aioraft.objects._objects import _SNAPSHOT_MAGIC
+        from aioraft.objects._snapshot_codec import _SNAPSHOT_MAGIC
         from aioraft.objects._values import decoder
 
         decode = decoder(Any)

@@ -9,10 +9,10 @@ async with aioraft.Node(..., objects={"stock": stock}):
 Needs `pip install 'aioraft[objects]'`. docs/objects.md has the guarantees, and says how a class may change later.
 
 Inside, `_objects` applies log entries: it finds the command that an entry names, and decodes the arguments (`_values`)
-by the types that the class declares (`_replicated`). It also takes and restores snapshots. `_caller` proposes a node's
-commands. If a command has several versions, it proposes the newest one that every voter knows. `_remote` sends a
-client's commands. `_ready_made` and `_queue` have the ready-made objects, and `_waiting` has `Waiters`, `Deadlines` and
-`Watch`.
+by the types that the class declares (`_replicated`). `_snapshot_codec` takes and restores snapshots of the tables and
+the fields (`_fields`). `_caller` proposes a node's commands. If a command has several versions, it proposes the newest
+one that every voter knows. `_remote` sends a client's commands, and `_answers` checks them on the node. `_ready_made`
+and `_queue` have the ready-made objects, and `_waiting` has `Waiters`, `Deadlines` and `Watch`.
 """
 
 from ._objects import Objects, ObjectsMismatch

@@ -33,7 +33,7 @@ if TYPE_CHECKING:
     from .._core import Core
     from .._groups import Group
     from .._node import Node
-    from ._objects import InitialFields
+    from ._fields import InitialFields
     from ._replicated import Replicated, Signature
 
 __all__ = [

@@ -14,7 +14,7 @@ import make_archive
 from aioraft._cli._command import ExitStatus as Status
 from aioraft._cli._export import _BackupObjects
 from aioraft.objects import Counter, Dict, List, Map, Objects, Queue, Set
-from aioraft.objects._objects import _SNAPSHOT_MAGIC
+from aioraft.objects._snapshot_codec import _SNAPSHOT_MAGIC
 from aioraft.objects._values import decoder, encoder
 from aioraft.testing.plugin import RaftCluster
 from replicas import alone, snapshot

@@ -1,0 +1,97 @@
+"""`Answers` handles the read-only requests of clients about a node's objects, which `_remote` calls *questions*.
+
+A client has no copy of the objects, and may run another build of the application. So its node checks a command before
+the client proposes it: an entry that some node could not apply would stop that node.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Mapping
+from typing import TYPE_CHECKING, Any
+
+from .._errors import ConfigError, safe_repr
+from ._caller import Caller, Method, Methods
+from ._remote import Admission
+from ._replicated import Replicated
+from ._values import command_header, decoder, split_header
+
+if TYPE_CHECKING:
+    pass
+
+__all__ = ["Answers"]
+
+
+class Answers:
+    """Answers a client's read-only requests: runs its queries, and checks its commands before they are proposed."""
+
+    def __init__(self, targets: Mapping[str, Replicated], methods: Methods) -> None:
+        self._targets = targets
+        self._methods = methods
+        self._read = decoder(Any)
+
+    def answer(self, question: bytes, caller: Caller | None) -> Any:
+        """Return the answer. Exceptions are sent to the client. `caller` is None before the node has started."""
+        match self._read(question):
+            case ["command", target, command, calls]:
+                return self._admit(self._target(target), command, calls, caller)
+            case ["entries", entries]:
+                return caller is not None and self._admits_all(entries, caller)
+            case ["query", target, query, arguments]:
+                return self._query(self._target(target), query, arguments)
+            case other:
+                raise ConfigError(
+                    f"the client asks for {safe_repr(other)}, which needs a newer aioraft: upgrade the nodes"
+                )
+
+    def _target(self, name: str) -> Replicated:
+        if name not in self._targets:
+            raise ConfigError(f"the nodes have no object {name!r}: they have {', '.join(map(repr, self._targets))}")
+        return self._targets[name]
+
+    def _admits_all(self, entries: list[bytes], caller: Caller) -> bool:
+        """Return whether every voter can apply all these commands, which a client's `AdmissionBatcher` has sent."""
+        methods = set[Method]()
+        for data in entries:
+            beginning, arguments = split_header(data)
+            method = self._methods.by_head.get(beginning)
+            if method is None:
+                return False
+            try:
+                method.signature.decode(arguments)
+            except ValueError:
+                return False
+            methods.add(method)
+        return not any(caller.lacking(method) for method in methods)
+
+    def _admit(
+        self, target: Replicated, command: str, calls: list[tuple[int, bytes]], caller: Caller | None
+    ) -> Admission:
+        known = [
+            (method, arguments)
+            for version, arguments in calls
+            if (method := self._methods.by_head.get(command_header(target._name, command, version))) is not None
+        ]
+        if not known:
+            raise _unknown_method_error(target, command)
+        if caller is None:
+            return 0, []
+        lacking = [caller.lacking(method) for method, _ in known]
+        for (method, arguments), nodes in zip(known, lacking, strict=True):
+            if not nodes:
+                method.signature.read_arguments(arguments)
+                return method.version, []
+        return 0, lacking[0]
+
+    def _query(self, target: Replicated, query: str, arguments: bytes) -> Any:
+        signature = target._schema().queries.get(query)
+        if signature is None:
+            raise _unknown_method_error(target, query)
+        result = signature.function(target, *signature.read_arguments(arguments))
+        return result if type(result) in signature.plain else signature.copy(result)
+
+
+def _unknown_method_error(target: Replicated, method: str) -> ConfigError:
+    return ConfigError(
+        f"the nodes do not know {method} of {target._name!r}, which is a {type(target).__name__} there, in the form "
+        "that this client calls: use the same class, and upgrade nodes before their clients"
+    )
