@@ -54,6 +54,8 @@ async fn run(id: u64, members: BTreeMap<u64, String>, data_dir: PathBuf) {
         has_objects: false,
         client_socket: None,
         durable_applied: None,
+        has_durable_state: false,
+        checks_replays: false,
         logger: slog::Logger::root(slog::Discard, slog::o!()),
         dispatch: tracing::Dispatch::none(),
         metadata: None,

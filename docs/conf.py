@@ -41,6 +41,7 @@ site_map = {
         "docs/recipes",
         "docs/objects",
         "docs/state-machines",
+        "docs/changing-code",
         "docs/groups",
         "docs/web",
         "docs/clients",

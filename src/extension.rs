@@ -24,6 +24,7 @@ pub mod _core {
             listen_at::listeners,
             owner::notice_fork,
             recover::recover,
+            replay::order_replay,
             restore::{check_backup, cluster_of_backup, read_backup, restore},
             row_digest::RowDigest,
             world::World,

@@ -36,6 +36,10 @@ pub enum Mutant {
     SameBootAgain,
     /// An idle leader sleeps past the time of its heartbeats.
     SleepThroughHeartbeats,
+    /// A node takes a snapshot during a replay that its application has yet to check (rule E2).
+    SnapshotBeforeCheck,
+    /// A node takes the state of another one although its own application is further (rule E3).
+    RepairGoesBack,
     /// A node that closes does not answer its pending calls.
     CloseWithoutAnswers,
     /// If a snapshot replaces the entry of a call, the call does not end at its deadline, but only when the application
@@ -211,7 +215,7 @@ pub enum Mutant {
 #[cfg(feature = "mutants")]
 impl Mutant {
     /// All bugs.
-    pub const ALL: [Self; 92] = [
+    pub const ALL: [Self; 94] = [
         Self::AcknowledgeBeforeFsync,
         Self::AnswerEmptyReadyAtOnce,
         Self::PersistOutOfOrder,
@@ -304,6 +308,8 @@ impl Mutant {
         Self::RemoveWithoutSeal,
         Self::GroupsReuseIndexes,
         Self::FreeEarlierLocks,
+        Self::SnapshotBeforeCheck,
+        Self::RepairGoesBack,
     ];
 }
 

@@ -20,8 +20,8 @@ use std::time::Duration;
 use parking_lot::Mutex;
 
 pub use self::messages::{
-    ApplicationAnswer, Completion, Exclusion, Fatal, GroupListing, GroupOrder, Proposal, Request, CLAIM_TEXT_BYTES_MAX,
-    URGENT_TOKEN,
+    ApplicationAnswer, Completion, Exclusion, Fatal, GroupListing, GroupOrder, Proposal, ReplayRequest, Request,
+    CLAIM_TEXT_BYTES_MAX, URGENT_TOKEN,
 };
 use self::results::Results;
 pub use self::status::{ClientCommandMetrics, NodeMetrics, PeerStatus, SnapshotCounts, Status};

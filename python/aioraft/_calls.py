@@ -34,6 +34,7 @@ from ._leadership import Leadership, LeadershipChanges, Leading, wait_until_lead
 from ._metrics import LockMetrics, Metrics
 from ._metrics import from_core as metrics_from_core
 from ._pacing import paced_calls, paced_iterator, paces_itself, pause_after_failures
+from ._replay import ReplayCheck
 from ._state_machine import StateMachine
 from ._status import Status, from_core, why_no_leader
 from .coordination._holders import (
@@ -650,6 +651,8 @@ class ReplicaCalls(Calls[R]):
 
     _state_machine: StateMachine[R]
     _is_group: ClassVar = False
+    _replay: ReplayCheck | None = None
+    """Set if the state is checked after a restart. It must not be shown before."""
 
     def _unreachable_nodes(self) -> Container[int]:
         """Return the nodes that are not connected, if this is a group; otherwise none.
@@ -666,9 +669,8 @@ class ReplicaCalls(Calls[R]):
     async def snapshot(self, *, timeout: float | None = None) -> int:
         """Take a snapshot of the state machine on this node now, and return its index once it is durable.
 
-        Nodes also take snapshots by themselves (`Config.snapshot_entries`, `snapshot_bytes`); this is for a planned
-        moment, such as before an upgrade. If a snapshot is being taken, this waits for that one. The log is compacted
-        afterwards.
+        Nodes also take snapshots by themselves (`Config.snapshot_entries`, `snapshot_bytes`, and when they close); this
+        is for a planned moment. If a snapshot is being taken, this waits for that one. The log is compacted afterwards.
 
         `timeout`: seconds; None waits for ever. Cancelling stops the waiting, not the snapshot.
 
@@ -684,6 +686,8 @@ class ReplicaCalls(Calls[R]):
         core = self._running_core()
         if not stale:
             await core.read_barrier(seconds)
+        elif self._replay is not None:
+            await self._replay.wait()
         return self.state_machine.query(question)
 
     # Leadership

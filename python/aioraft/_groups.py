@@ -44,6 +44,7 @@ if TYPE_CHECKING:
     from ._client import Client
     from ._core import Core
     from ._node import Node
+    from ._replay import ReplayCheck
 
 __all__ = [
     "STATE",
@@ -201,7 +202,8 @@ class Groups(Generic[S]):
         - `ConfigError`: the name is not valid, there are too many groups (10,000), or `make` has raised.
         - `OutcomeUnknownError` (also a TimeoutError): the deadline passed; the group may be created. Call `open` again.
         - `NotCommittedError`: this would be the cluster's first group, and a member runs a release without groups.
-        - `NodeClosedError`, `FatalError`.
+        - `FatalError`: the node has stopped, or the replay of its copy gives another state than it had.
+        - `NodeClosedError`.
         """
         self._check_name(name)
         seconds = resolve_timeout(timeout, self._node_groups.node.config.propose_timeout)
@@ -212,6 +214,8 @@ class Groups(Generic[S]):
                     await self._node_groups.catch_up()
                 group = None if name in self._leaving_ids else self._get(name)
                 if group is not None or (group := await self._get_remote(name)) is not None:
+                    if group._replay is not None and not group._replay.is_passed:
+                        await _wait_for_replay(group._replay)
                     return group
                 if (error := self._failed.get(name)) is not None:
                     cause = error.__cause__ or error
@@ -402,6 +406,7 @@ class NodeGroups:
         machine = group._state_machine
         compared = machine if isinstance(machine, Objects) else ComparedMachine(machine)
         compared.copies.node = self.node.id
+        group._replay = compared.replay = self.node._new_replay_check(compared, machine, f"{group.kind}/{group.name}")
         core = group._running = self.core.open(
             group_id,
             group._display_name,
@@ -410,6 +415,8 @@ class NodeGroups:
             has_snapshot(machine),
         )
         group._address = self.node.address
+        if group._replay is not None:
+            group._replay.attach(core)
         if isinstance(machine, Objects):
             machine.attach(group, core)
         compared.copies.attach(core)
@@ -467,6 +474,15 @@ class NodeGroups:
         self.leftovers.pop(group_id, None)
         if (row := self._table.pop(group_id, None)) is not None and row.kind in self._kinds:
             self._kinds[row.kind]._forget(row.name)
+
+
+async def _wait_for_replay(replay: ReplayCheck) -> None:
+    """Raise `FatalError` if the replay gives another state. If the copy ends for another reason, its calls say so."""
+    try:
+        await replay.wait()
+    except FatalError:
+        if replay.has_failed:
+            raise
 
 
 async def _remove(table: _core.Groups, kind: str, name: str, seconds: float | None, *, force: bool) -> None:

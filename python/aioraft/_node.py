@@ -19,6 +19,7 @@ from ._errors import ConfigError, NodeClosedError, RaftError, WrongLoopError
 from ._groups import Group, Groups, NodeGroups
 from ._metrics import Metrics
 from ._pacing import paced_calls
+from ._replay import CheckSchedule, ReplayCheck
 from ._start import (
     Place,
     Seeds,
@@ -30,7 +31,15 @@ from ._start import (
     log_no_compaction,
     warn_of_missing_members,
 )
-from ._state_machine import ComparedMachine, StateMachine, claim, has_batch, has_snapshot, read_durable_applied
+from ._state_machine import (
+    ComparedMachine,
+    StateMachine,
+    claim,
+    has_batch,
+    has_snapshot,
+    is_durable,
+    read_durable_applied,
+)
 from ._status import GroupInfo, GroupOrder
 from .objects._objects import Objects
 from .objects._replicated import Replicated
@@ -189,6 +198,7 @@ class Node(ReplicaCalls[R], ChangesMembers):
                 raise ConfigError('the key "name" in metadata is reserved for the value of name=: leave it out')
             check_metadata({**self._metadata, "name": self._seeds.name})  # the size limit includes the name
         self._is_starting = False
+        self._checks: CheckSchedule | None = None
         self._members_check: asyncio.Task[None] | None = None
         self._is_memory_meant = False  # set by aioraft.testing
         self._faults: Faults | None = None  # set by aioraft.testing
@@ -239,9 +249,10 @@ class Node(ReplicaCalls[R], ChangesMembers):
 
         Raises `ConfigError` if the address is not available; if other machines can reach it and neither `Config.tls`
         nor `Config.insecure` is set; if a file of `TLS` is wrong; or if the data directory is in use, or belongs to
-        another node or to a cluster of another name. Raises `FatalError` if the log cannot be opened or written. If
-        it fails or is cancelled, it leaves nothing open. Call it again if only the address was not available or the
-        seeds did not answer; otherwise create a new Node with a new state machine.
+        another node or to a cluster of another name. Raises `FatalError` if the log cannot be opened or written, or if
+        its replay gives another state than the node had (docs/changing-code.md). If it fails or is cancelled, it leaves
+        nothing open. Call it again if only the address was not available or the seeds did not answer; otherwise create
+        a new Node with a new state machine.
         """
         if self._closing:
             raise NodeClosedError(f"{self._display_name} is closed: make a new Node with a fresh state machine")
@@ -318,6 +329,8 @@ class Node(ReplicaCalls[R], ChangesMembers):
             self._state_machine if isinstance(self._state_machine, Objects) else ComparedMachine(self._state_machine)
         )
         machine.copies.node = self._id
+        self._checks = None if self._data_dir is None else CheckSchedule(self._data_dir)
+        self._replay = machine.replay = self._new_replay_check(machine, self._state_machine, None)
         host, colon, port = self._members[self._id].rpartition(":")
         members = self._members if int(port) else {self._id: f"{host}{colon}{bound.getsockname()[1]}"}
         core = Core(
@@ -341,20 +354,40 @@ class Node(ReplicaCalls[R], ChangesMembers):
             client_socket=self._client_socket,
             metadata=self._metadata,
             own_socket=not isinstance(self._listen, socket.socket),
+            durable=is_durable(self._state_machine),
+            checks_replays=self._checks is not None,
         )
         self._running = core
+        if self._replay is not None:
+            self._replay.attach(core)
         try:
             self._address = await core.start()
             if isinstance(self._state_machine, Objects):
                 self._state_machine.attach(self, core)
             machine.copies.attach(core)
             self._groups.attach(core)
+            if self._replay is not None:
+                await self._replay.wait()
         except BaseException:
             # The state machine may have seen entries: this node cannot be started again.
             self._closing = True
             await wait_uninterrupted(core.close(0))
             self._running = None
             raise
+
+    def _new_replay_check(
+        self, wrapper: Objects | ComparedMachine, machine: StateMachine[Any], group: str | None
+    ) -> ReplayCheck | None:
+        """Return the check for the replays of a log, if it has a data directory, and a state with snapshots."""
+        if self._checks is None or not has_snapshot(machine) or is_durable(machine):
+            return None
+        return ReplayCheck(self._checks, wrapper, group)
+
+    def _close_core(self, seconds: float) -> asyncio.Future[None] | None:
+        began = time.monotonic()
+        if self._checks is not None:
+            self._checks.close(seconds / 10)
+        return super()._close_core(max(0.0, seconds - (time.monotonic() - began)))
 
     async def aclose(self) -> None:
         """Close the node, after a transfer of its leadership and the end of pending calls.
@@ -367,7 +400,9 @@ class Node(ReplicaCalls[R], ChangesMembers):
         3. Pending calls end, if necessary under the next leader. Those that have not ended `Config.close_timeout` after
            the call of `aclose` raise `NodeClosedError`. Calls to groups on other nodes have half that time.
            If a majority of the nodes has closed, calls that need it raise at once.
-        4. The log is written and closed, and the peers are notified. This waits for an fsync that has begun.
+        4. Each state that has changed gets a snapshot, within the same time. So the next start applies no command
+           again, and does not depend on its code (docs/changing-code.md).
+        5. The log is written and closed, and the peers are notified. This waits for an fsync that has begun.
 
         With `close_timeout` = 0 it closes at once. Several tasks may call `aclose`: all calls return when the node is
         closed. A cancelled call stops waiting, but the node closes. A pending `start` raises `NodeClosedError`.

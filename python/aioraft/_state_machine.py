@@ -31,6 +31,7 @@ from ._snapshots import SnapshotData
 
 if TYPE_CHECKING:
     from ._core import Core, Entry
+    from ._replay import ReplayCheck
 
 __all__ = [
     "LOCAL_ERRORS",
@@ -49,6 +50,7 @@ __all__ = [
     "has_batch",
     "has_snapshot",
     "is_claimed",
+    "is_durable",
     "read_durable_applied",
     "value_digest",
 ]
@@ -74,8 +76,8 @@ class StateMachine(abc.ABC, Generic[R]):
     other replicas do not have.
 
     An instance serves one node, once. After a restart the node needs a new instance, to which it restores the last
-    snapshot and applies the later entries. A state that is durable by itself continues where it was
-    (`durable_applied`).
+    snapshot and applies the later entries; docs/changing-code.md says what that means for edited code. A state that is
+    durable by itself continues where it was (`durable_applied`).
     """
 
     __slots__ = ("__weakref__",)
@@ -112,7 +114,8 @@ class StateMachine(abc.ABC, Generic[R]):
         """Override, with `restore`, so that the node can compact its log: return the state after the last `apply`.
 
         The node calls this on the event loop, between two calls of `apply`, as `Config.snapshot_entries` and
-        `snapshot_bytes` say, and for `Node.snapshot`. Return one of these:
+        `snapshot_bytes` say, for `Node.snapshot`, and when the node closes. A state of less than 1 MiB also gets one
+        within seconds of a change. Return one of these:
 
         - bytes: the whole state. This is the simplest, for a state that is serialised within milliseconds.
         - an iterable of chunks of bytes, such as a generator: the node reads it on the event loop, for a millisecond at
@@ -145,8 +148,11 @@ class StateMachine(abc.ABC, Generic[R]):
         """Override to let the nodes compare their states, and log an error if they differ.
 
         Return something small that is equal for equal states, such as a checksum that `apply` keeps up to date. All
-        nodes call this at the same entry, at most once in 20 seconds. Nodes without replicated objects also compare
-        what `apply` returned for that entry, even without this method.
+        nodes call this at the same entry, once in 20 seconds and after a restart. Nodes without replicated objects also
+        compare what `apply` returned for that entry, even without this method.
+
+        Each node also stores the digest, up to twice a second, and refuses to start if a replay gives another one.
+        Without this method it can compare only the results of `apply`.
         """
         return None
 
@@ -234,6 +240,10 @@ def has_snapshot(machine: StateMachine[Any]) -> bool:
     return _overrides(machine, "snapshot")
 
 
+def is_durable(machine: StateMachine[Any]) -> bool:
+    return _overrides(machine, "durable_applied")
+
+
 def read_durable_applied(machine: StateMachine[Any]) -> tuple[int, int] | None:
     """Call `durable_applied`. Raises `FatalError` if that raises, and `ConfigError` for a wrong result."""
     try:
@@ -296,8 +306,13 @@ _log = logging.getLogger("aioraft.copies")
 class StateComparison:
     """Compares this node's state with that of the other nodes, by exchanging digests through the log."""
 
-    def __init__(self, encode_note: Callable[[int, bytes], bytes], find_key: FindKey | None = None) -> None:
-        """`encode_note` makes the entry that carries a node's report; `find_key` is needed only for tables."""
+    def __init__(
+        self, subject: str, encode_note: Callable[[int, bytes], bytes], find_key: FindKey | None = None
+    ) -> None:
+        """`subject` names what applies the entries, for errors. `encode_note` makes the entry that carries a node's
+        report; `find_key` is needed only for tables.
+        """
+        self.subject = subject
         self.due_ns = 0
         """The state is compared at the first entry with this replicated time or a later one. 0 before the first
         entry."""
@@ -327,8 +342,23 @@ class StateComparison:
         # an earlier entry, so this one is skipped.
         is_first = self.due_ns == 0
         self.due_ns = (entry.timestamp_ns // PERIOD_NS + 1) * PERIOD_NS
-        if is_first:
+        if not is_first:
+            self._compare_at(entry, digests)
+
+    def request(self, change: asyncio.Future[None] | None = None) -> None:
+        """Have all nodes compare their states now, or once there is a leader. The request is a report for index 0,
+        which older releases ignore.
+        """
+        if self._core is None or (change is not None and (change.cancelled() or change.exception() is not None)):
             return
+        with contextlib.suppress(NodeClosedError, FatalError):
+            version, _, leader, _ = self._core.leadership
+            if leader is None:
+                self._core.wait_leadership(version).add_done_callback(self.request)
+            elif self._core.status()["peers"]:
+                self._propose(self._core, 0, {})
+
+    def _compare_at(self, entry: Entry, digests: Callable[[], Digests]) -> None:
         try:
             self._record_digests(entry.index, digests())
         except Exception:
@@ -360,15 +390,22 @@ class StateComparison:
         ):
             return
         index, digests = next(reversed(self._digests_by_index.items()))
-        report = json.dumps([index, digests], separators=(",", ":")).encode()
         with contextlib.suppress(NodeClosedError, FatalError):
-            self._pending_report = self._core.propose(self._encode_note(self.node, report), _REPORT_TIMEOUT_S, NOTE)
-            # A failed report does no harm. Retrieve its exception, so that asyncio does not log it.
-            self._pending_report.add_done_callback(lambda sent: sent.cancelled() or sent.exception())
+            self._pending_report = self._propose(self._core, index, digests)
+            self._pending_report.add_done_callback(lambda _: max(self._digests_by_index) > index and self._report())
 
-    def receive(self, node: int, report: bytes) -> None:
-        """Compare the report of another node with this node's digests. Called inside `apply`."""
+    def _propose(self, core: Core, index: int, digests: Digests) -> asyncio.Future[Any]:
+        report = json.dumps([index, digests], separators=(",", ":")).encode()
+        proposed = core.propose(self._encode_note(self.node, report), _REPORT_TIMEOUT_S, NOTE)
+        # A failed report does no harm. Retrieve its exception, so that asyncio does not log it.
+        proposed.add_done_callback(lambda sent: sent.cancelled() or sent.exception())
+        return proposed
+
+    def receive(self, entry: Entry, node: int, report: bytes, digests: Callable[[], Digests]) -> None:
+        """Compare the report of another node with this node's digests, or answer a `request`. Called inside `apply`."""
         index, theirs = json.loads(report)
+        if index == 0:
+            return self._compare_at(entry, digests)
         ours = self._digests_by_index.get(index)
         if node == self.node or ours is None:
             return
@@ -382,11 +419,12 @@ class StateComparison:
                     "the copies of node %d and node %d are equal again", self.node, node, extra={"aioraft": fields}
                 )
             return
-        part = self._describe_part(part, ours[part], theirs[part])
+        part = self.describe_part(part, ours[part], theirs[part])
         if node not in self._differences:
             _log.error(
                 "the copies of the state differ: %s is not the same on node %d and node %d, as of entry %d; do all "
-                "nodes run the same program, and does applying an entry depend only on the log and the state?",
+                "nodes run the same program, and does applying an entry depend only on the log and the state? Once "
+                "they do, `aioraft repair --from NODE` makes the copies equal",
                 part,
                 self.node,
                 node,
@@ -397,7 +435,7 @@ class StateComparison:
         if self._core is not None:
             self._core.set_difference(node, self._differences[node])
 
-    def _describe_part(self, part: str, ours: Sequence[int], theirs: Sequence[int]) -> str:
+    def describe_part(self, part: str, ours: Sequence[int], theirs: Sequence[int]) -> str:
         """Return the name of the part, with the key of the row if exactly one row of a table differs."""
         if self._find_key is None or len(ours) < 3 or len(theirs) < 3:
             return part
@@ -476,7 +514,8 @@ class ComparedMachine:
     """
 
     def __init__(self, machine: StateMachine[Any]) -> None:
-        self.copies = StateComparison(encode_report)
+        self.copies = StateComparison(f"{type(machine).__name__}.apply", encode_report)
+        self.replay: ReplayCheck | None = None
         self._machine = machine
         self.own_apply = machine.apply
         """The core calls this instead of `apply` for entries of `Node.propose` while no comparison is due."""
@@ -519,6 +558,12 @@ class ComparedMachine:
         self._machine.restore(data)
         self.copies.restart()
 
+    def digests_for_check(self) -> tuple[Digests, bool]:
+        state = self._machine.state_digest()
+        digest = None if state is None else value_digest(state)
+        name = f"{type(self._machine).__name__}.state_digest()"
+        return ({}, False) if digest is None else ({name: (0, digest)}, True)
+
     def _compare(self, entry: Entry, result: Any) -> None:
         self.copies.compare(entry, lambda: digests_of(self._machine, result))
 
@@ -530,7 +575,7 @@ class ComparedMachine:
             )
         report = decode_report(entry.data) if entry.kind == NOTE else None
         if report is not None:
-            self.copies.receive(*report)
+            self.copies.receive(entry, *report, lambda: digests_of(self._machine, None))
 
 
 def digests_of(machine: StateMachine[Any], result: Any) -> Digests:

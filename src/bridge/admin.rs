@@ -28,7 +28,7 @@ use crate::transport::admin::download::{DownloadError, Downloaded, Scope};
 use crate::transport::admin::groups::{Filter, GroupOperation, InGroup, ListGroups};
 use crate::transport::admin::messages::{
     self, AdminOperation, Answer, Changed, Join, Joined, ListLocks, Member, MemberList, Problem, ProblemKind, Release,
-    Status,
+    Repair, Status,
 };
 use crate::transport::tls::TlsFiles;
 
@@ -99,6 +99,15 @@ impl AdminClient {
     #[pyo3(signature = (timeout: "float", group: "tuple[str, str] | None" = None))]
     fn snapshot(&self, py: Python<'_>, timeout: f64, group: Option<GroupName>) -> PyResult<u64> {
         match self.call(py, request_for_group(group, GroupOperation::Snapshot(())), timeout)? {
+            Answer::Snapshot(index) => Ok(index),
+            _ => Err(wrong_answer_error()),
+        }
+    }
+
+    /// Make the member `node` replace its state by that of `source`. Return the index of that state once it is durable.
+    #[pyo3(signature = (node: "int", source: "int", timeout: "float", group: "tuple[str, str] | None" = None))]
+    fn repair(&self, py: Python<'_>, node: u64, source: u64, timeout: f64, group: Option<GroupName>) -> PyResult<u64> {
+        match self.call(py, request_for_group(group, GroupOperation::Repair(Repair { node, source })), timeout)? {
             Answer::Snapshot(index) => Ok(index),
             _ => Err(wrong_answer_error()),
         }
@@ -320,6 +329,7 @@ fn request_for_group(group: Option<GroupName>, ask: GroupOperation) -> AdminOper
         (None, GroupOperation::Release(release)) => AdminOperation::Release(release),
         (None, GroupOperation::TransferLeader(to)) => AdminOperation::TransferLeader(to),
         (None, GroupOperation::Snapshot(())) => AdminOperation::Snapshot(()),
+        (None, GroupOperation::Repair(repair)) => AdminOperation::Repair(repair),
     }
 }
 

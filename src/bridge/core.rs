@@ -41,7 +41,7 @@ use crate::engine::command::{Command, CommandKind};
 use crate::engine::epoch;
 use crate::ids::{GroupId, NodeId};
 use crate::measures::Limit;
-use crate::port::{now_ns, Fatal, Port, Proposal, Request, Status, Token, Wake};
+use crate::port::{now_ns, Fatal, Port, Proposal, ReplayRequest, Request, Status, Token, Wake};
 use crate::python::exit::PythonCall;
 use crate::python::hints::{AnyDict, AwaitableOf, Data, EventLoop, FutureOf, Items, Nothing};
 use crate::python::logging::Loggers;
@@ -62,7 +62,8 @@ use crate::python::logging::Loggers;
 /// attributes of `aioraft.Config`. With `batch` the entries go to `state_machine.apply_batch`, at most 256 in a call.
 /// With `objects` the state machine also gets the entries of replicated objects (`Entry.kind`). With `snapshots` the
 /// node takes snapshots of the state machine. `durable_applied` is the result of the state machine's method with that
-/// name.
+/// name, and `durable` says that it has that method. With `checks_replays` the node takes snapshots when it closes, and
+/// calls the methods of `state_machine.replay`, an `aioraft._replay.ReplayCheck`.
 #[pyclass(frozen, weakref, module = "aioraft._core")]
 pub struct Core {
     pub(super) owner: Owner,
@@ -120,7 +121,8 @@ impl Core {
         state_machine, batch: "bool" = false, snapshots: "bool" = false, objects: "bool" = false,
         durable_applied: "tuple[int, int] | None" = None, faults: "Faults | None" = None,
         joins: "tuple[str, int | None] | None" = None, client_socket: "str | None" = None,
-        metadata: "dict[str, str] | None" = None, own_socket: "bool" = false
+        metadata: "dict[str, str] | None" = None, own_socket: "bool" = false, durable: "bool" = false,
+        checks_replays: "bool" = false
     ))]
     #[allow(clippy::too_many_arguments)] // Python passes all of them by name
     fn new(
@@ -142,6 +144,8 @@ impl Core {
         client_socket: Option<String>,
         metadata: Option<BTreeMap<String, String>>,
         own_socket: bool,
+        durable: bool,
+        checks_replays: bool,
     ) -> PyResult<Self> {
         let waker = Arc::new(LoopWaker::new()?);
         let mut core = Self::new_unstarted(
@@ -165,6 +169,8 @@ impl Core {
             takes_snapshots: snapshots,
             has_objects: objects,
             durable_applied: durable_applied.map(|(index, term)| (epoch::plain(index), term)),
+            has_durable_state: durable,
+            checks_replays,
             logger: slog::Logger::root(RaftDrain(Arc::clone(&core.logs.queue)), slog::o!()),
             dispatch: tracing::Dispatch::new(Subscriber(Arc::clone(&core.logs.queue))),
             metadata,
@@ -462,6 +468,28 @@ impl Core {
         }
         let (port, _, deadline_ns) = self.port_and_deadline(py, timeout, errors::no_time_for_snapshot)?;
         self.call(py, Call::Snapshot, |token| port.inbox.request(Request::Snapshot { token, deadline_ns }))
+    }
+
+    /// Take a snapshot if a replay would apply a command, and keep the log. Does nothing if the node does not run.
+    fn checkpoint(&self, py: Python<'_>) -> PyResult<()> {
+        self.check_loop(py)?;
+        if let Ok(port) = self.running_port(py) {
+            port.inbox.request(Request::Replay(ReplayRequest::Checkpoint));
+        }
+        Ok(())
+    }
+
+    /// Store what `digests` returns, for the check of the next replay. It gets a digest of all results so far, and
+    /// describes the present state. Does nothing if the node does not run, or its own replay is not checked yet.
+    #[pyo3(signature = (digests: "object"))]
+    fn store_check(&self, py: Python<'_>, digests: &Bound<'_, PyAny>) -> PyResult<()> {
+        self.check_call(py)?;
+        let results = self.machine.replay.take_results();
+        if let (Ok(port), false) = (self.running_port(py), self.machine.replay.is_pending()) {
+            let digests = digests.call1((results,))?.extract()?;
+            port.inbox.request(Request::Replay(ReplayRequest::Check { index: port.cursor.applied(), digests }));
+        }
+        Ok(())
     }
 
     /// Transfer leadership from this node to `to`, or to the member with the most complete log. The future resolves

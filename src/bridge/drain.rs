@@ -23,14 +23,14 @@ use super::futures::Futures;
 use super::group_rows;
 use super::lifecycle::Phase;
 use super::locks;
-use super::machine::{self, ApplyFailed, ApplyOutcome, BATCH};
+use super::machine::{self, ApplyFailed, ApplyOutcome};
 use super::state::{Backlog, CursorResult, CursorWaiter, UnappliedEntries};
 use super::task_future::{Resolver, TaskFuture};
 use crate::engine::epoch;
 use crate::port::capture::Capture;
 use crate::port::{
-    now_ns, ApplicationAnswer, AppliedCommand, CallEnd, ClaimAnswer, Completion, Failure, Port, Request, Token,
-    URGENT_TOKEN,
+    now_ns, ApplicationAnswer, AppliedCommand, CallEnd, ClaimAnswer, Completion, Failure, Port, ReplayRequest, Request,
+    Token, URGENT_TOKEN,
 };
 use crate::storage::snapshot::SnapshotFile;
 
@@ -189,13 +189,26 @@ impl Drain<'_> {
     }
 
     fn handle(&mut self, this: &Bound<'_, Core>, backlog: &mut Backlog) -> Result<(), ApplyFailed> {
-        let py = this.py();
-        while !self.slice.is_over {
+        let (py, replay) = (this.py(), &self.core.machine.replay);
+        loop {
+            if !backlog.held.is_empty() && !replay.is_pending() {
+                backlog.completions.extend(backlog.held.drain(..));
+            }
+            if self.slice.is_over {
+                return Ok(());
+            }
             if let Some(batch) = &mut backlog.batch {
+                if batch.entries.as_slice().iter().any(AppliedCommand::may_change_state) {
+                    replay.report_change(py)?;
+                }
                 self.apply(py, batch)?;
                 if batch.entries.len() == 0 {
                     let (through, bytes) = (batch.through, batch.bytes);
                     backlog.batch = None;
+                    if !self.core.has_stopped_applying() {
+                        // In the slice that has applied the entry: no call that waits for it has ended yet.
+                        replay.verify(py, through)?;
+                    }
                     self.port.cursor.set_applied(through);
                     self.release_bytes(bytes);
                 }
@@ -239,6 +252,8 @@ impl Drain<'_> {
                         self.core.futures.resolve(py, future.bind(py), address.to_string());
                     }
                 }
+                Completion::Replay(record) => replay.begin(py, *record)?,
+                query @ Completion::Query { .. } if replay.is_pending() => backlog.held.push(query),
                 Completion::Query { token, kind, payload } => {
                     let apply_guard = self.core.enter_apply();
                     let outcome = self.core.machine.query(py, kind, &payload)?;
@@ -250,7 +265,7 @@ impl Drain<'_> {
                     });
                     self.slice.read_clock();
                 }
-                Completion::Capture(capture) => self.capture(this, capture),
+                Completion::Capture(capture) => self.capture(this, capture)?,
                 Completion::Restore { file } => self.restore(py, file)?,
                 Completion::Ended(token, CallEnd::Snapshot(index)) => {
                     self.end_call(py, token, self.core.qualify(index))
@@ -273,7 +288,6 @@ impl Drain<'_> {
                 Completion::Stopped { fatal } => self.core.handle_stopped(py, fatal),
             }
         }
-        Ok(())
     }
 
     /// The epoch has changed, and with it the meaning of the indexes that `Core.wait_applied` waits for.
@@ -323,7 +337,8 @@ impl Drain<'_> {
 
     fn apply_next_batch(&mut self, py: Python<'_>, batch: &mut UnappliedEntries) -> Result<(), ApplyFailed> {
         let rest = batch.entries.as_slice();
-        let part = &rest[..rest.len().min(BATCH)];
+        let most = self.core.machine.replay.batch_len(rest.first().map_or(0, |applied| applied.index));
+        let part = &rest[..rest.len().min(most)];
         let apply_guard = self.core.enter_apply();
         let outcomes = self.core.machine.apply_batch(py, part)?;
         drop(apply_guard);
@@ -340,6 +355,7 @@ impl Drain<'_> {
     /// receives.
     fn resolve_proposal(&mut self, py: Python<'_>, applied: &AppliedCommand, outcome: ApplyOutcome<'_>) {
         let (index, token) = (applied.index, applied.token);
+        self.core.machine.replay.add(py, index, &outcome);
         if let Some(client) = applied.command.client_header() {
             // Every node keeps a client's result, because the client may ask any of them for it again.
             if let (Err(error), None) = (&outcome, token) {
@@ -391,10 +407,11 @@ impl Drain<'_> {
     }
 
     /// Takes a snapshot before the state machine applies another entry (rules C2, C3).
-    fn capture(&mut self, this: &Bound<'_, Core>, capture: Arc<Capture>) {
+    fn capture(&mut self, this: &Bound<'_, Core>, capture: Arc<Capture>) -> Result<(), ApplyFailed> {
         if self.core.has_stopped_applying() {
-            return;
+            return Ok(());
         }
+        self.core.machine.replay.on_capture(this.py(), capture.index())?;
         capture.set_extra_meta(self.port.results.encode_for_snapshot());
         let apply_guard = self.core.enter_apply();
         let taken = self.core.machine.capture(this, capture);
@@ -404,6 +421,7 @@ impl Drain<'_> {
             self.slice.is_over = true;
         }
         self.slice.read_clock();
+        Ok(())
     }
 
     fn restore(&mut self, py: Python<'_>, file: Arc<dyn SnapshotFile>) -> Result<(), ApplyFailed> {
@@ -417,7 +435,7 @@ impl Drain<'_> {
         self.port.results.restore(&file.head().meta);
         self.port.cursor.set_applied(index);
         self.slice.read_clock();
-        Ok(())
+        self.core.machine.replay.on_restore(py, index)
     }
 
     /// Reports that entries of this size are applied. Wakes the driver if it can now deliver more entries.
@@ -664,6 +682,9 @@ impl Core {
         // callback.
         let loop_error = cause.as_ref().filter(|it| errors::stops_event_loop(py, it)).map(|it| it.clone_ref(py));
         backlog.batch = None;
+        if let (Some(stop), Some(port)) = (failed.stop, self.port.get()) {
+            port.inbox.request(Request::Replay(ReplayRequest::Stopped(*stop)));
+        }
         self.fail(py, failed.message, cause);
         loop_error.map_or(Ok(()), Err)
     }

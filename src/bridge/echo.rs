@@ -266,6 +266,7 @@ impl Echo {
                 Request::Query { token, .. } => self.refuse(token, "the echo has no state to look at"),
                 Request::Locks { token, .. } => self.refuse(token, "the echo has no locks"),
                 Request::Alarm { .. }
+                | Request::Replay(_)
                 | Request::ReportDifference { .. }
                 | Request::Follow
                 | Request::KeepSession

@@ -10,6 +10,7 @@ use super::errors::{ConfigError, FatalError, RaftError};
 use crate::driver::inspect::{GroupName, GroupReport, GuardReport, Report};
 use crate::engine::formation::{FormationStage, Identity};
 use crate::engine::membership::Membership;
+use crate::engine::replay::ReplayRecord;
 use crate::engine::{NodeId, FIRST_GROUP};
 use crate::node::identity::NodeRecord;
 use crate::node::peer_record::PeerRecord;
@@ -53,6 +54,15 @@ fn to_dict<'py>(py: Python<'py>, report: &Report) -> PyResult<Bound<'py, PyDict>
     let committed_members = replicated.map(|replicated| members_to_dict(py, replicated.index, &replicated.conf_state));
     let shown = report.groups.iter().find(|group| Some(group.id) == report.group);
     let groups = report.groups.iter().map(|group| group_to_dict(py, group));
+    let is_notable = |record: &ReplayRecord| record.stop.is_some() || record.source != 0 || !record.skips.is_empty();
+    let replays = report.replays.iter().filter(|(_, record)| is_notable(record)).map(|(group, record)| {
+        Ok(dict!(py, {
+            group: (*group != FIRST_GROUP).then_some(group),
+            stop: record.stop.clone(),
+            skips: &record.skips,
+            source: (record.source != 0).then_some(record.source),
+        }))
+    });
     Ok(dict!(py, {
         data_dir: report.data_dir.display().to_string(),
         format: report.format,
@@ -73,6 +83,7 @@ fn to_dict<'py>(py: Python<'py>, report: &Report) -> PyResult<Bound<'py, PyDict>
         sessions: replicated.map(|replicated| replicated.sessions.statuses()),
         timestamp_ns: replicated.map(|replicated| replicated.timestamp_ns),
         snapshots: report.snapshots.iter().map(|file| file_to_dict(py, file)).collect::<PyResult<Vec<_>>>()?,
+        replays: replays.collect::<PyResult<Vec<_>>>()?,
         guard: report.guard.as_ref().map(|guard| guard_to_dict(py, guard)).transpose()?,
     }))
 }

@@ -16,7 +16,9 @@ use super::chunks::Chunks;
 use super::core::Core;
 use super::entry::Entry;
 use super::errors::ApplyError;
+use super::replay::Replay;
 use crate::engine::command::CommandKind;
+use crate::engine::replay::Stop;
 use crate::port::capture;
 use crate::port::AppliedCommand;
 use crate::storage::snapshot::{SnapshotFile, SnapshotForm};
@@ -40,6 +42,8 @@ pub struct Machine {
     outcomes: Py<PyModule>,
     // `collections.abc.Coroutine`
     coroutine: Py<PyAny>,
+    /// Checks the state that a replay gives.
+    pub replay: Replay,
     /// The name of the group whose state this is; `None` for the state of the node itself.
     pub group: Option<String>,
 }
@@ -62,6 +66,8 @@ pub struct ApplyFailed {
     pub message: String,
     /// The exception, if there was one.
     pub cause: Option<PyErr>,
+    /// What `aioraft inspect` shows, if the failure is at a known entry.
+    pub stop: Option<Box<Stop>>,
 }
 
 impl Machine {
@@ -81,6 +87,7 @@ impl Machine {
             snapshots,
             outcomes,
             coroutine,
+            replay: Replay::new(object)?,
             group: None,
         })
     }
@@ -131,14 +138,27 @@ impl Machine {
         }
     }
 
-    fn not_applied_error(&self, py: Python<'_>, method: &str, index: u64, error: PyErr) -> ApplyFailed {
+    /// `method` has raised for one of `entries`.
+    fn not_applied_error(&self, py: Python<'_>, method: &str, entries: &[AppliedCommand], error: PyErr) -> ApplyFailed {
         let (stopped, to_restart) = self.stop_phrases();
+        let index = entries.first().map_or(0, |applied| applied.index);
+        let is_by_command = error.is_instance_of::<PyException>(py);
+        let way_out = match entries.len() {
+            _ if !is_by_command => String::new(),
+            1 => format!(". If it stops every node, and its code cannot be mended, pass over it: `aioraft replay DATA_DIR --skip {index}`"),
+            count => format!(". The cause may be any of {count} entries from there: the next start names it"),
+        };
         let message = format!(
             "{method} raised {} for index {index}, which other replicas might not raise; the entry is not applied here \
-             and {stopped}: remove the cause and start {to_restart} again",
+             and {stopped}: remove the cause and start {to_restart} again{way_out}",
             describe(py, &error)
         );
-        ApplyFailed { message, cause: Some(error) }
+        // Only the exception's type is stored: its text may quote the command.
+        let kind = error.get_type(py).name().map_or_else(|_| "an exception".to_owned(), |name| name.to_string());
+        let at = if entries.len() > 1 { ", for this entry or a later one of its batch" } else { "" };
+        let stop =
+            is_by_command.then(|| Stop { index, is_check: false, reason: format!("{method} raised {kind}{at}") });
+        ApplyFailed { message, cause: Some(error), stop: stop.map(Box::new) }
     }
 
     fn not_converted_error(&self, index: u64, error: PyErr) -> ApplyFailed {
@@ -147,7 +167,7 @@ impl Machine {
             "the entry at index {index} could not be converted for apply, so {stopped}: see the cause, and start \
              {to_restart} again"
         );
-        ApplyFailed { message, cause: Some(error) }
+        ApplyFailed { message, cause: Some(error), stop: None }
     }
 
     /// Answers a client's query. If the application raises a BaseException that is not an Exception, the node stops, as
@@ -161,7 +181,7 @@ impl Machine {
                 "a query raised {}, so {stopped}: remove the cause and start {to_restart} again",
                 describe(py, &cause)
             );
-            ApplyFailed { message, cause: Some(cause) }
+            ApplyFailed { message, cause: Some(cause), stop: None }
         })
     }
 
@@ -188,7 +208,7 @@ impl Machine {
             Ok(value) if is_awaitable(&value) => Ok(Err(self.refuse_awaitable("apply", &value))),
             Ok(value) => Ok(Ok(value)),
             Err(error) if is_deterministic(py, &error) => Ok(Err(error)),
-            Err(error) => Err(self.not_applied_error(py, "apply", applied.index, error)),
+            Err(error) => Err(self.not_applied_error(py, "apply", std::slice::from_ref(applied), error)),
         }
     }
 
@@ -215,13 +235,13 @@ impl Machine {
             .apply_method
             .bind(py)
             .call1((entries,))
-            .map_err(|error| self.not_applied_error(py, "apply_batch", first, error))?;
+            .map_err(|error| self.not_applied_error(py, "apply_batch", batch, error))?;
         if is_awaitable(&returned) {
             let error = self.refuse_awaitable("apply_batch", &returned);
-            return Err(self.not_applied_error(py, "apply_batch", first, error));
+            return Err(self.not_applied_error(py, "apply_batch", batch, error));
         }
         let outcomes = returned.try_iter().and_then(Iterator::collect::<PyResult<Vec<_>>>);
-        let outcomes = outcomes.map_err(|error| self.not_applied_error(py, "apply_batch", first, error))?;
+        let outcomes = outcomes.map_err(|error| self.not_applied_error(py, "apply_batch", batch, error))?;
         if outcomes.len() != batch.len() {
             let (found, expected) = (outcomes.len(), batch.len());
             let (stopped, to_restart) = self.stop_phrases();
@@ -230,14 +250,14 @@ impl Machine {
                  which entries they belong, and {stopped}: make it return one result or exception for each entry, and \
                  start {to_restart} again"
             );
-            return Err(ApplyFailed { message, cause: None });
+            return Err(ApplyFailed { message, cause: None, stop: None });
         }
         let mut results = Vec::with_capacity(outcomes.len());
         for (outcome, applied) in outcomes.into_iter().zip(batch) {
             results.push(if outcome.is_instance_of::<PyBaseException>() {
                 let error = PyErr::from_value(outcome);
                 if !is_deterministic(py, &error) {
-                    return Err(self.not_applied_error(py, "apply_batch", applied.index, error));
+                    return Err(self.not_applied_error(py, "apply_batch", std::slice::from_ref(applied), error));
                 }
                 Err(error)
             } else if is_awaitable(&outcome) {
@@ -280,7 +300,7 @@ impl Machine {
                 (message, Some(error))
             }
         };
-        Err(ApplyFailed { message, cause })
+        Err(ApplyFailed { message, cause, stop: None })
     }
 
     /// The result of an entry for which `method` returned an awaitable. Closes a coroutine, because it is never
@@ -300,6 +320,7 @@ impl Machine {
     /// For the garbage collector.
     pub fn traverse(&self, visit: pyo3::PyVisit<'_>) -> Result<(), PyTraverseError> {
         visit.call(&self.object)?;
+        self.replay.traverse(&visit)?;
         visit.call(self.fast_path.as_ref().map(|fast_path| &fast_path.apply))?;
         visit.call(&self.apply_method)
     }

@@ -6,6 +6,7 @@
 //! | `lifecycle` | the phases of a `Core`: connects it to its event loop, and stops it |
 //! | [`drain`] | handles the driver's messages (completions) on the loop's thread, in bounded slices |
 //! | [`machine`] | calls the user's state machine, and decides which exceptions stop the node |
+//! | [`replay`] | lets Python check the state that a replay gives |
 //! | [`capture`], [`chunks`] | `Capture` and `Chunks`: a snapshot that Python writes, and one that it reads |
 //! | [`state`], [`calls`], [`slab`], [`cursor_waiters`], [`leadership`] | pending calls, and what they wait for |
 //! | [`call_queue`] | passes calls of other threads to an event loop |
@@ -68,6 +69,7 @@ pub mod outbox;
 pub mod owner;
 pub mod payload;
 pub mod recover;
+pub mod replay;
 pub mod restore;
 pub mod row_digest;
 pub mod settings;

@@ -51,6 +51,8 @@ pub struct Backlog {
     pub completions: VecDeque<Completion>,
     /// The rest of a `Completion::Apply`, if [`super::drain`] used up its time slice before it had applied all entries.
     pub batch: Option<UnappliedEntries>,
+    /// Clients' queries that wait until the replay is checked (rule E2).
+    pub held: Vec<Completion>,
 }
 
 /// The rest of a `Completion::Apply`.
@@ -64,7 +66,7 @@ pub struct UnappliedEntries {
 }
 
 impl Backlog {
-    /// Whether all completions are handled.
+    /// Whether all completions are handled, apart from the held ones.
     pub fn is_empty(&self) -> bool {
         self.batch.is_none() && self.completions.is_empty()
     }

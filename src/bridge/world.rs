@@ -177,7 +177,7 @@ impl Replica {
                 Err(ApplyFailed { cause: Some(cause), .. }) if !cause.is_instance_of::<PyException>(py) => {
                     return Err(cause);
                 }
-                Err(ApplyFailed { message, cause }) => {
+                Err(ApplyFailed { message, cause, .. }) => {
                     self.refuse.bind(py).call1((message, cause.map(|cause| cause.into_value(py))))?;
                     return Ok(applied);
                 }

@@ -205,6 +205,7 @@ impl Client {
                 return self.fail(token, Failure::Refused { reason });
             }
             Request::Alarm { .. }
+            | Request::Replay(_)
             | Request::ReportDifference { .. }
             | Request::OfferGroups { .. }
             | Request::OpenGroup { .. } => return,

@@ -15,6 +15,7 @@ use raft::eraftpb::{Entry, EntryType};
 pub use self::groups::GroupName;
 use self::groups::SnapshotsByGroup;
 pub use self::report::{EntryCounts, GroupReport, GuardReport, LogReport, Report};
+use super::replay::record_of;
 use super::start::StartError;
 use crate::engine::command::{self, CommandKind};
 use crate::engine::formation::{FormationStage, Identities};
@@ -173,6 +174,8 @@ impl Report {
             return Ok(());
         };
         self.hard_state = Some(state.hard_state.clone());
+        // `read_snapshots` reports the damage that keeps a record from being read.
+        self.replays = log.groups.iter().filter_map(|(id, state)| Some((*id, record_of(state).ok()?))).collect();
         self.log = Some(self.read_log(&log, FIRST_GROUP, &state));
         let mut snapshots = self.read_snapshots(&snapshots, &log)?;
         let snapshot = snapshots.remove(&FIRST_GROUP);

@@ -11,6 +11,7 @@
 //! | `work_mark` | whether the process of an earlier run still works under locks |
 //! | [`inspect`] | reports what a data directory contains, without a node |
 //! | [`recover`] | continues a cluster that has lost its majority for good, from one data directory |
+//! | [`replay`] | stores an operator's order for the next replay in a data directory |
 //! | [`restore`] | starts a new cluster with the state in a backup |
 
 pub mod faults;
@@ -19,6 +20,7 @@ mod node;
 pub mod options;
 pub(crate) mod persister;
 pub mod recover;
+pub mod replay;
 pub mod restore;
 pub(crate) mod start;
 #[cfg(test)]

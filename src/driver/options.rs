@@ -35,6 +35,10 @@ pub struct NodeOptions {
     pub has_objects: bool,
     /// The index and term of the last entry that a durable state machine contains (rule D2).
     pub durable_applied: Option<(u64, u64)>,
+    /// Whether the state machine is durable by itself, even if it contains no entry yet.
+    pub has_durable_state: bool,
+    /// See [`NodeSettings::checks_replays`].
+    pub checks_replays: bool,
     /// The logger of raft-rs.
     pub logger: slog::Logger,
     /// The destination of all other log messages, for the node's threads.
@@ -77,6 +81,8 @@ impl NodeOptions {
             name: self.joins.as_ref().map(|joins| joins.name.clone()),
             metadata: self.metadata.clone(),
             tuning: self.tuning.clone(),
+            checks_replays: self.checks_replays,
+            has_durable_state: self.has_durable_state,
             session_ttl_min: SESSION_TTL_MIN,
             load_warm_up: LOAD_WARM_UP,
         }

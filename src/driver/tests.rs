@@ -144,6 +144,7 @@ impl TestNode {
                 }
                 Completion::Stopped { fatal } => self.stopped = Some(fatal),
                 Completion::Capture(capture) => self.captures.push(capture),
+                Completion::Replay(_) => {}
                 Completion::Restore { .. }
                 | Completion::Ended(_, CallEnd::Snapshot(_) | CallEnd::Answered { .. } | CallEnd::Transferred(_))
                 | Completion::Query { .. }
@@ -203,6 +204,8 @@ pub(super) fn options(
         has_objects: false,
         client_socket: None,
         durable_applied: None,
+        has_durable_state: false,
+        checks_replays: false,
         logger: slog::Logger::root(slog::Discard, slog::o!()),
         dispatch: tracing::Dispatch::none(),
         metadata: None,

@@ -61,6 +61,8 @@ pub struct ApplicationQueue {
     pub applied: u64,
     /// Replicated time at which the application's next timeout is due; `u64::MAX` for none.
     pub alarm_ns: u64,
+    /// The application checks its replay when it has applied this index, so a batch ends there (rule E2).
+    pub checked: u64,
     /// Every entry through this index has been delivered to the application.
     delivered: u64,
     buffer: VecDeque<AppliedCommand>,
@@ -149,6 +151,30 @@ impl ApplicationQueue {
         lost
     }
 
+    /// Replaces the application's state by a snapshot of another node, while the log stays (rule E3). The application
+    /// gets it when it is durable here ([`Self::mark_replacement_durable`]), and then the later entries from the log.
+    /// Returns the calls whose entries will never be delivered to the application.
+    pub fn replace_state(&mut self, name: SnapshotName) -> Vec<Token> {
+        let buffered = self.buffer.drain(..).filter_map(|applied| Some((applied.index, applied.token?)));
+        self.tokens.extend(buffered);
+        let later = self.tokens.split_off(&name.index.saturating_add(1));
+        let lost = self.install(name);
+        self.tokens = later;
+        lost
+    }
+
+    /// Records that the log names this snapshot durably.
+    pub fn mark_replacement_durable(&mut self, name: SnapshotName) {
+        if self.restore == PendingRestore::WhenDurable(name) {
+            self.mark_snapshot_durable();
+        }
+    }
+
+    /// Every entry through this index has been delivered to the application.
+    pub fn delivered(&self) -> u64 {
+        self.delivered
+    }
+
     /// Records that the last installed snapshot is durable, so that the application may restore it.
     pub fn mark_snapshot_durable(&mut self) {
         if let PendingRestore::WhenDurable(name) = self.restore {
@@ -225,6 +251,7 @@ impl ApplicationQueue {
             }
             return Ok(marker.map(ApplicationStep::Capture));
         }
+        let end = if self.delivered < self.checked { end.min(self.checked) } else { end };
         if self.buffer.is_empty() && self.buffered_through == self.delivered {
             return self.batch_from_log(state, log, end, max_bytes).map(ApplicationStep::Apply).map(Some);
         }

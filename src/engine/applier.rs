@@ -44,6 +44,10 @@ pub struct Applier {
     /// The number of commands that were skipped since the node started: most were applied before, and the others were
     /// refused.
     pub skipped_commands: u64,
+    /// The index of the last entry for the application that may change its state.
+    pub last_command: u64,
+    /// The entries that an operator has told this node to pass over (rule E4).
+    pub skips: Vec<u64>,
     /// Whether the group is sealed for its removal (rule G6). No snapshot contains this: the node closes the group's
     /// application, which takes the snapshots, before it gets the seal.
     pub is_sealed: bool,
@@ -298,14 +302,18 @@ impl Applier {
         let command = Command::from_bytes(entry.data).map_err(|source| Fault::Entry { index, source })?;
         let header = command.header();
         let verdict = self.admit(index, &command)?;
-        if verdict == Verdict::Apply && self.queue.accepts(header.kind) {
+        let takes_effect = verdict == Verdict::Apply && !self.skips.contains(&index);
+        if takes_effect && self.queue.accepts(header.kind) {
+            if header.may_change_state() {
+                self.last_command = index;
+            }
             let token = waiter(&header);
             self.queue.push(AppliedCommand { index, term, command, token });
             self.state.index = index;
             return Ok((header, verdict));
         }
         self.advance_past(index);
-        if verdict != Verdict::Apply {
+        if !takes_effect {
             self.state.skipped.push(index);
         } else if header.kind == CommandKind::Object {
             // The command is for a replicated object, but the application has none. Skipping it would make this replica

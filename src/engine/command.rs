@@ -127,6 +127,14 @@ pub struct Header {
     pub client_header: Option<ClientHeader>,
 }
 
+impl Header {
+    /// Whether the command may change the application's state. Messages between the nodes' applications do not, and an
+    /// entry that only advances the time does.
+    pub fn may_change_state(&self) -> bool {
+        self.kind != CommandKind::Note || self.number == 0
+    }
+}
+
 /// A client's session, and the number of its command. They stay the same when another node proposes the command again.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct ClientHeader {

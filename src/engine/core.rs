@@ -9,6 +9,8 @@ mod installs;
 mod members;
 mod opening;
 mod proposing;
+mod repairs;
+mod replays;
 mod rest;
 mod status;
 #[cfg(test)]
@@ -24,6 +26,7 @@ use raft::{RawNode, StateRole};
 
 use self::elections::Elections;
 use self::held::EarlierRuns;
+use self::repairs::{is_of_repair, Repairs};
 use self::rest::Rest;
 use super::admission::{self, DropReason};
 use super::application_queue::ApplicationStep;
@@ -35,6 +38,7 @@ use super::leader_state::LeaderState;
 use super::level::{self, KnownLevels};
 use super::log_view::LogView;
 use super::persist::{PersistQueue, PersistRequest};
+use super::replay::ReplayRecord;
 use super::snapshots::Snapshots;
 use super::time::Now;
 use super::transfer::Transfers;
@@ -112,6 +116,8 @@ pub struct Engine {
     leader_state: Option<Box<LeaderState>>,
     transfers: Transfers,
     snapshots: Snapshots,
+    replay: ReplayRecord,
+    repairs: Repairs,
     writes: Writes,
     peers: Peers,
     rest: Rest,
@@ -160,6 +166,7 @@ impl Engine {
             }
         }
         self.finish_replay();
+        self.continue_repairs(now.boottime_ns);
         self.request_snapshot_if_due();
         self.publish_leadership();
         if let Some(error) = self.take_read_failure() {
@@ -271,7 +278,8 @@ impl Engine {
             let (truncated, snapshot) = (installed, name);
             let levels = entries.iter().map(|entry| level::needed_for(&entry.data));
             let format = levels.fold(self.groups().level(), u64::max);
-            let persist = PersistRequest { number, entries, hard_state, truncated, snapshot, sync: true, format };
+            let persist =
+                PersistRequest { number, entries, hard_state, truncated, snapshot, replay: None, sync: true, format };
             self.effects.push(Effect::Persist(persist));
         }
         // An installed snapshot may add or remove groups. Report them after the effect that writes the snapshot, so
@@ -377,6 +385,10 @@ impl Engine {
             return Err(DropReason::NotAMember);
         }
         admission::admit(&self.raw, from, &message)?;
+        if message.msg_type == MessageType::MsgHeartbeatResponse as i32 && is_of_repair(&message) {
+            self.handle_repair_message(from, &message);
+            return Ok(());
+        }
         if message.msg_type == MessageType::MsgTimeoutNow as i32 && self.cannot_campaign() {
             return Err(DropReason::CannotCampaign);
         }
@@ -402,6 +414,7 @@ impl Engine {
     /// The connection to this peer has ended. Messages may be lost.
     pub fn handle_disconnected(&mut self, peer: NodeId) {
         self.peers.connected.remove(&peer);
+        self.repairs.handle_disconnected(peer);
         if let Some(leading) = &mut self.leader_state {
             leading.waiting_for_room.remove(&peer);
         }
@@ -435,6 +448,9 @@ impl Engine {
 
     /// The next step for the application, with about `max_bytes` of commands; `None` if there is nothing to deliver.
     pub fn next_application_step(&mut self, max_bytes: usize) -> Result<Option<ApplicationStep>, Fault> {
+        if self.repairs.is_receiving() {
+            return Ok(None);
+        }
         self.applier.queue.next_step(&self.applier.state, self.raw.store(), max_bytes)
     }
 

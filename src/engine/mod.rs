@@ -20,6 +20,7 @@
 //! | `leader_state`, `appended`, `changes`, `commit_broadcast`, `snapshot_catch_up` | the state of a leader |
 //! | `election_timeout`, `succession`, `transfer`, `quorum` | when to campaign, leadership transfers, majorities |
 //! | `snapshots` | when a snapshot is taken, and which one the node uses |
+//! | [`replay`] | what a node remembers to check its next replay, and an operator's orders for it |
 //! | [`formation`] | forming a cluster |
 //! | `admission` | checks the messages of peers |
 
@@ -48,6 +49,7 @@ mod persist;
 mod proposals;
 mod quorum;
 mod reads;
+pub mod replay;
 mod replicated;
 pub mod send_budget;
 mod session;
@@ -241,6 +243,13 @@ pub struct AppliedCommand {
     pub command: Command,
     /// The call that proposed it, if that was made since this node started and is still pending.
     pub token: Option<Token>,
+}
+
+impl AppliedCommand {
+    /// Whether it may change the application's state.
+    pub fn may_change_state(&self) -> bool {
+        self.command.header().may_change_state()
+    }
 }
 
 /// Why a call ended without a result, and what that means for its proposal (rules S4 and S5).

@@ -10,6 +10,7 @@ use std::collections::VecDeque;
 use prost::Message as _;
 use raft::eraftpb::{Entry, HardState, Message};
 
+use super::replay::ReplayRecord;
 use super::GroupId;
 use crate::mutants::{self, Mutant};
 use crate::storage::snapshot::{self, SnapshotName};
@@ -28,6 +29,8 @@ pub struct PersistRequest {
     pub truncated: Option<(u64, u64)>,
     /// The name of a snapshot file, which this batch records in the log as the group's current snapshot (rule D1).
     pub snapshot: Option<SnapshotName>,
+    /// Replaces what the node remembers for its next replay.
+    pub replay: Option<Box<ReplayRecord>>,
     /// Whether the write needs an fsync before it is confirmed.
     pub sync: bool,
     /// See [`GroupWrite::format`].
@@ -49,7 +52,7 @@ impl PersistRequest {
             truncated: self.truncated,
             entries: self.entries,
             hard_state: self.hard_state,
-            records: name.into_iter().collect(),
+            records: name.into_iter().chain(self.replay.map(|replay| replay.as_stored())).collect(),
             is_removed: false,
             format: self.format,
         }

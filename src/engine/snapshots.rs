@@ -50,6 +50,12 @@ pub struct Snapshots {
     in_progress: Option<(u64, ConfState)>,
     /// The snapshot that is being taken will not be used.
     is_discarded: bool,
+    /// The snapshot that is being taken is a checkpoint: the log is not compacted after it (`core/replays.rs`).
+    pub is_checkpoint: bool,
+    /// A checkpoint is wanted, with this index or a higher one.
+    checkpoint_from: Option<u64>,
+    /// Once this index is applied, a snapshot is taken without a trail.
+    pub compacts_after: Option<u64>,
     /// Index of the last snapshot, and the bytes of all commands that were applied until then.
     last_position: (u64, u64),
     /// The same pairs for earlier snapshots, oldest first. A trail that is limited by bytes begins at one of them.
@@ -92,7 +98,8 @@ pub enum SnapshotCallAnswer {
 impl Snapshots {
     /// Starts from the snapshot that the log names, or from the beginning of the log.
     pub fn new(policy: SnapshotPolicy, begin: u64, newest: Option<(SnapshotName, ConfState)>) -> Self {
-        let index = newest.as_ref().map_or(begin, |(name, _)| name.index);
+        // The entries before a checkpoint still count, or a node that often restarts would never compact its log.
+        let index = newest.as_ref().map_or(begin, |(name, _)| name.index.min(begin.saturating_add(policy.trail)));
         Self {
             policy,
             recorded: newest.as_ref().map(|(name, _)| *name),
@@ -104,6 +111,36 @@ impl Snapshots {
 
     pub fn bytes(&self) -> u64 {
         self.newest.as_ref().map_or(0, |(name, _)| name.bytes)
+    }
+
+    /// The index of the newest snapshot; 0 without one.
+    pub fn newest_index(&self) -> u64 {
+        self.newest.as_ref().map_or(0, |(name, _)| name.index)
+    }
+
+    /// Asks for a checkpoint with this index or a higher one, unless a snapshot has just failed.
+    pub fn want_checkpoint(&mut self, index: u64) {
+        if self.attempts.ticks >= self.attempts.retry_tick {
+            self.checkpoint_from = self.checkpoint_from.max(Some(index));
+        }
+    }
+
+    pub fn give_up_checkpoint(&mut self) {
+        self.checkpoint_from = None;
+    }
+
+    fn wanted_checkpoint(&self) -> Option<u64> {
+        self.checkpoint_from.filter(|index| self.policy.is_supported && *index > self.newest_index())
+    }
+
+    pub fn is_checkpoint_due(&self, applied: u64) -> bool {
+        self.wanted_checkpoint().is_some_and(|index| index <= applied) && self.is_possible(applied)
+    }
+
+    /// Whether a checkpoint is wanted, or a snapshot is being taken or recorded.
+    pub fn is_busy(&self) -> bool {
+        let is_taking = self.in_progress.is_some() && self.policy.is_supported;
+        is_taking || self.wanted_checkpoint().is_some() || !self.being_recorded.is_empty()
     }
 
     pub fn in_use(&self) -> Vec<SnapshotName> {
@@ -181,8 +218,13 @@ impl Snapshots {
     /// A snapshot begins at index `applied`.
     pub fn begin(&mut self, applied: u64, bytes: u64, conf_state: ConfState) {
         self.earlier_positions.push_back(std::mem::replace(&mut self.last_position, (applied, bytes)));
-        self.is_wanted = false;
+        (self.is_wanted, self.is_checkpoint) = (false, false);
         self.in_progress = Some((applied, conf_state));
+    }
+
+    /// A checkpoint begins at index `applied`. It does not postpone the next snapshot.
+    pub fn begin_checkpoint(&mut self, applied: u64, conf_state: ConfState) {
+        (self.in_progress, self.is_checkpoint) = (Some((applied, conf_state)), true);
     }
 
     /// The snapshot is complete. Returns false if it will not be used, because it was discarded or there is a newer
@@ -207,8 +249,9 @@ impl Snapshots {
         }
         self.attempts.retry_tick = self.attempts.ticks + (RETRY_PAUSE_TICKS << self.attempts.failures.min(4));
         self.attempts.failures += 1;
-        // The next attempt does not wait until the log has grown again.
-        self.is_wanted = true;
+        // The next attempt does not wait until the log has grown again. A checkpoint is not repeated.
+        self.is_wanted |= !self.is_checkpoint;
+        self.checkpoint_from = None;
         true
     }
 

@@ -19,6 +19,7 @@
 //! | [`replica`] | one Raft group on this node: its engine, and the progress of its application |
 //! | [`groups`] | the replicas of all groups besides the first group, which holds the cluster's members |
 //! | `requests` | requests of the application |
+//! | `last_checkpoints` | the snapshots that a closing node takes |
 //! | `snapshot_files` | when the files of unused snapshots are removed |
 //! | `members` | changes of the members, and which peers to dial and to inform |
 //! | [`auto_changes`] | changes of the members that a node requests by itself |
@@ -42,6 +43,7 @@ mod group_clients;
 pub mod groups;
 pub(crate) mod identity;
 mod internal_calls;
+mod last_checkpoints;
 mod members;
 pub mod output;
 pub(crate) mod peer_record;
@@ -57,6 +59,7 @@ use self::clients::HostedClients;
 use self::gate::Members;
 use self::group_clients::GroupClients;
 use self::groups::GroupReplicas;
+use self::last_checkpoints::LastCheckpoints;
 use self::members::PendingChanges;
 pub use self::output::{DurableReadies, DurableWrites, Output, Packet, Routes, WriteTask};
 use self::records::Records;
@@ -105,6 +108,10 @@ pub struct NodeSettings {
     pub metadata: Option<Metadata>,
     /// Times and limits.
     pub tuning: Tuning,
+    /// Whether the applications check their replays, and take a checkpoint when the node closes (rules E1, E2).
+    pub checks_replays: bool,
+    /// Whether the first group's application stores its state by itself.
+    pub has_durable_state: bool,
     /// The shortest time to live of a client's session.
     pub session_ttl_min: Duration,
     /// [`LOAD_WARM_UP`], or less in the simulator, in which few processes live that long.
@@ -154,6 +161,8 @@ struct Closing {
     until: Option<Duration>,
     /// Peers that have closed properly and not come back.
     closed_peers: BTreeSet<NodeId>,
+    /// Set while a node closes that takes checkpoints.
+    checkpoints: Option<LastCheckpoints>,
 }
 
 impl Closing {
@@ -211,6 +220,9 @@ impl Node {
             reporting: Reporting { is_status_changed: true, log_limiter: LogLimiter::default() },
         };
         node.store_stage(next);
+        if node.settings.checks_replays {
+            node.replica.announce_replay(&mut node.outputs);
+        }
         node
     }
 
@@ -328,6 +340,7 @@ impl Node {
             self.replica.answer_expired_overtaken(now.clock.boottime_ns, &mut self.outputs);
         }
         self.poll_groups(routes)?;
+        self.continue_last_checkpoints();
         self.open_pending_sessions(routes);
         self.with_clients_no_wake(self.replica.group, routes, |clients, context| clients.send_due_answers(context));
         Ok(has_ticked)
@@ -449,19 +462,19 @@ impl Node {
         self.closing.has_begun()
     }
 
-    /// Whether a closing node can end now, because no call is pending or it has waited long enough.
+    /// Whether a closing node can end now, because no call or checkpoint is pending, or it has waited long enough.
     pub fn is_drained(&self) -> bool {
-        let is_busy = || {
-            self.replica.engine.has_pending_calls_beyond(self.changes.internal_calls.pending())
-                || self.groups.has_pending_calls()
-        };
-        // When a whole cluster closes, the last nodes have no majority left, so their pending calls cannot succeed.
-        let can_end = |until| {
-            !is_busy()
-                || self.now.uptime >= until
-                || !self.replica.engine.has_quorum_without(&self.closing.closed_peers)
-        };
-        self.closing.until.is_some_and(can_end)
+        let is_idle =
+            || self.closing.checkpoints.as_ref().map_or_else(|| self.have_calls_ended(), LastCheckpoints::is_done);
+        self.closing.until.is_some_and(|until| self.now.uptime >= until || is_idle())
+    }
+
+    /// Whether no call is pending that can still succeed. When a whole cluster closes, the last nodes have no majority
+    /// left.
+    fn have_calls_ended(&self) -> bool {
+        let is_busy = self.replica.engine.has_pending_calls_beyond(self.changes.internal_calls.pending())
+            || self.groups.has_pending_calls();
+        !is_busy || !self.replica.engine.has_quorum_without(&self.closing.closed_peers)
     }
 
     /// Ends all pending calls, because the application closes this node.

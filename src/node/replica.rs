@@ -3,12 +3,13 @@
 use std::collections::VecDeque;
 use std::sync::Arc;
 
+use super::last_checkpoints::CATCH_UP_TOKEN;
 use super::{Output, Packet, Tuning, WriteTask};
 use crate::engine::{
     ApplicationStep, AppliedBatch, CallEnd, Effect, Engine, Failure, Fault, GroupId, Reader, Rejection, Token,
 };
 use crate::port::results::Results;
-use crate::port::{Completion, Proposal, Request, SnapshotCounts};
+use crate::port::{Completion, Proposal, ReplayRequest, Request, SnapshotCounts};
 use crate::transport::admin::messages::LockList;
 use crate::transport::Rejected;
 
@@ -128,6 +129,12 @@ impl Replica {
         (self.application_applied, self.delivered_through) = (0, 0);
     }
 
+    /// Informs a new application, before it gets any entry, what its replay must reach (rule E2).
+    pub(super) fn announce_replay(&self, outputs: &mut VecDeque<Output>) {
+        let record = Box::new(self.engine.replay_record().clone());
+        outputs.push_back(Output::Deliver(self.group, Completion::Replay(record)));
+    }
+
     /// Removes the results of clients whose sessions have ended.
     pub(super) fn sweep_results(&self) {
         self.results.retain(|client| self.engine.clients().floor(client).is_some());
@@ -164,6 +171,9 @@ impl Replica {
             Request::Snapshot { token, deadline_ns } => {
                 self.engine.handle_snapshot_call(token, deadline_ns.unwrap_or(u64::MAX));
             }
+            Request::Replay(ReplayRequest::Checkpoint) => self.engine.handle_checkpoint(),
+            Request::Replay(ReplayRequest::Check { index, digests }) => self.engine.handle_check(index, digests),
+            Request::Replay(ReplayRequest::Stopped(stop)) => self.engine.handle_application_stop(stop),
             Request::TransferLeader { token, to, deadline_ns } => {
                 self.engine.handle_transfer(token, to, deadline_ns.unwrap_or(u64::MAX));
             }
@@ -228,6 +238,7 @@ impl Replica {
             }
             // These effects matter only in the first group (the cluster's own log), where `Node` handles them.
             Effect::Membership | Effect::Groups(_) => return,
+            Effect::Ended(CATCH_UP_TOKEN, _) => return,
             Effect::Ended(token, end) => Completion::Ended(token, end),
             Effect::Leadership(leadership) => Completion::Leadership(leadership),
         };

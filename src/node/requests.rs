@@ -4,7 +4,7 @@ use std::time::Duration;
 
 use super::{Node, Output, Routes};
 use crate::engine::membership::Change;
-use crate::engine::Fault;
+use crate::engine::{Fault, GroupId, NodeId, Reader};
 use crate::port::{transfer_timeout_ns, Proposal, Request};
 
 impl Node {
@@ -44,8 +44,16 @@ impl Node {
         Ok(())
     }
 
+    /// An operator has `node` replace the state of a group's application by that of node `source` (rule E3).
+    pub fn repair(&mut self, group: GroupId, node: NodeId, source: NodeId, call: Reader) {
+        if let Some(engine) = self.engine_of(group) {
+            engine.handle_repair(call, node, source);
+        }
+    }
+
     fn handle_close(&mut self, drain: Duration) {
         self.push_output(Output::RedirectClients);
+        self.prepare_last_checkpoints(drain);
         // A leader that must close at once has no time to transfer its leadership.
         if let Some(transfer_timeout_ns) = transfer_timeout_ns(drain) {
             let until_ns = self.now.clock.boottime_ns.saturating_add(transfer_timeout_ns);

@@ -13,6 +13,7 @@ use super::{now_ns, Completions, Cursor};
 use crate::engine::command::{Command, CommandKind};
 use crate::engine::coordination::{ClaimId, HeldClaim};
 use crate::engine::membership::Change;
+use crate::engine::replay::{ReplayRecord, Stop};
 use crate::engine::{AppliedCommand, CallEnd, GroupId, Leadership, NodeId, Token, WatchUntil};
 use crate::ids::DRIVER_TOKEN;
 use crate::storage::snapshot::SnapshotFile;
@@ -64,6 +65,8 @@ pub enum Request {
         /// When it times out, in nanoseconds of [`now_ns`]; `None` for no timeout.
         deadline_ns: Option<u64>,
     },
+    /// Prepare for the next replay.
+    Replay(ReplayRequest),
     /// Transfer leadership to another node ([`CallEnd::Transferred`]).
     TransferLeader {
         /// The pending call.
@@ -178,6 +181,22 @@ pub enum Request {
     Unguarded(Box<raft::eraftpb::Message>),
 }
 
+/// What the application does for its next replay: after a restart, it applies the entries after its snapshot again.
+#[derive(Debug)]
+pub enum ReplayRequest {
+    /// Take a snapshot if a replay would apply a command, and keep the log (rule E1).
+    Checkpoint,
+    /// Store digests of the state, which come back in the next [`Completion::Replay`] (rule E2).
+    Check {
+        /// The application's cursor.
+        index: u64,
+        /// The digests.
+        digests: Vec<u8>,
+    },
+    /// Store where and why the application has stopped.
+    Stopped(Stop),
+}
+
 /// A call for the list of groups ([`Completion::Groups`]).
 #[derive(Clone, Debug)]
 pub struct GroupListing {
@@ -222,6 +241,9 @@ pub enum Completion {
         /// The bound address.
         address: SocketAddr,
     },
+    /// What the node remembers of the application's last run. It comes before any entry, if the node checks replays. A
+    /// [`Completion::Apply`] ends at the index of the check, unless a [`Completion::Restore`] passes it.
+    Replay(Box<ReplayRecord>),
     /// Apply these commands in order, then set the application's cursor to `through` ([`Cursor::set_applied`]). Indexes
     /// without a command belong to entries of the engine or to duplicates.
     Apply {

@@ -103,6 +103,7 @@ impl World {
                 }
                 process.application.unapplied_bytes -= bytes;
                 process.application.applied = through;
+                process.application.verify_replay();
                 self.report(machine, &MachineEvent::AppliedThrough { through });
                 let digest = process.application.state.digest;
                 self.report(machine, &MachineEvent::ApplicationDigest { applied: through, digest });
@@ -121,6 +122,7 @@ impl World {
                     answer,
                 }]));
             }
+            Completion::Replay(record) => process.application.unchecked = record.check,
             Completion::Restore { file } => self.restore(machine, process, file),
             Completion::Ended(token, CallEnd::Barrier(index)) => {
                 process.application.barriers.push((index, token));
@@ -222,6 +224,10 @@ impl World {
             None => (process.application.applied, process.application.state.to_bytes()),
         };
         assert_eq!(applied, index, "a snapshot was requested at the wrong index");
+        assert!(
+            group != FIRST_GROUP || process.application.unchecked.is_none(),
+            "a snapshot was taken before the check"
+        );
         let meta = [meta.encode(), results.encode_for_snapshot()].concat();
         let head = Head { group, index, term, form: SnapshotForm::Bytes, meta };
         let duration_max = [MS, 20 * MS, 2000 * MS][self.rng.usize(0..3)];
@@ -256,6 +262,7 @@ impl World {
         let bytes = file.chunks().collect::<Result<Vec<_>, _>>().expect("the file is whole").concat();
         process.application.state = ApplicationState::from_bytes(&bytes).expect("an application wrote it");
         process.application.applied = index;
+        process.application.unchecked.take_if(|check| check.index <= index);
         self.figures.restored += 1;
         let digest = process.application.state.digest;
         self.trace.note(self.now, &[18, machine as u64, index, digest], || {
@@ -297,6 +304,9 @@ impl World {
             }
         });
         if ran.is_some() {
+            if self.plan.checks_replays {
+                self.prepare_replay(pid);
+            }
             self.wake_soon(pid.machine);
             self.schedule(self.now + pause, ScheduledEvent::Read(pid));
         }

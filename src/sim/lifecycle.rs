@@ -108,6 +108,8 @@ impl World {
             has_objects: false,
             client_socket: None,
             durable_applied: kept.as_ref().map(|kept| kept.through),
+            has_durable_state: self.plan.has_durable_state,
+            checks_replays: self.plan.checks_replays,
             logger: slog::Logger::root(slog::Discard, slog::o!()),
             dispatch: tracing::Dispatch::none(),
             metadata: None,

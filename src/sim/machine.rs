@@ -202,6 +202,8 @@ pub struct Application {
     /// Whether the guest, a user's state machine that runs in the simulator, has refused an entry. Then the node stops,
     /// and nothing more is applied.
     pub is_poisoned: bool,
+    /// The check that its replay has yet to reach.
+    pub unchecked: Option<crate::engine::replay::Check>,
     /// Read barriers that wait for the applied index: that index, and the call.
     pub barriers: Vec<(u64, u64)>,
     /// Whether a read of `commits()` is pending.

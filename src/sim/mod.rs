@@ -16,6 +16,7 @@
 //! | `remotes` | clients without a replica, and their messages to and from the nodes that serve them |
 //! | `groups`, `group_remotes` | groups besides the first one, with their applications and clients |
 //! | `snapshots` | how snapshots get from one machine to another |
+//! | `replays` | checks of replays, checkpoints, and repairs |
 //! | `transfers` | calls for leadership transfers |
 //! | `members` | the members as the simulator knows them, and the faults that come with membership changes |
 //! | `operator` | calls for membership changes, and machines that join |
@@ -59,6 +60,7 @@ mod operator;
 mod plan;
 mod recover;
 mod remotes;
+mod replays;
 mod round;
 #[cfg(feature = "mutants")]
 mod shrink;

@@ -271,6 +271,8 @@ pub struct Plan {
     pub detects_process_ends: bool,
     /// Whether nodes learn for certain that a peer's process has exited, as if all ran on one machine.
     pub sees_exits: bool,
+    /// Whether applications check their replays, closing nodes take checkpoints, and operators repair states.
+    pub checks_replays: bool,
     /// Whether all faults that hit the leader end long before an election timeout: it must continue to lead.
     pub keeps_leader: bool,
     /// Pairs of machines of which the first can never open a connection to the second. The second can dial the first,
@@ -289,7 +291,7 @@ pub struct Plan {
 /// The edition of the rules by which plans are drawn now. A change that draws something new must increase it, and draw
 /// from a random generator of its own: then a seed in the corpus (`tests/corpus.txt`, seeds that once failed) still
 /// stands for the plan with which it failed.
-pub const EDITION: u32 = 29;
+pub const EDITION: u32 = 30;
 
 impl Plan {
     /// The plan of `seed`.
@@ -461,6 +463,7 @@ impl Plan {
                 plan.draw_compacted_calls(&mut rng);
             }
         }
+        plan.checks_replays = plan.takes_snapshots && plan.idle_periods.is_empty() && rare(30, 0x30, 2).is_some();
         // Editions before 4 keep the faults during the cluster's formation in the order in which they were drawn.
         if edition >= 4 {
             plan.sort_faults();
@@ -921,6 +924,7 @@ impl Plan {
             has_short_read_deadlines: false,
             detects_process_ends: false,
             sees_exits: false,
+            checks_replays: false,
             keeps_leader: false,
             faults: draw_faults(&mut rng, nodes),
         }

@@ -32,6 +32,7 @@ _MODULES: Final = {
     "_data_dir": ("inspect", "recover"),
     "_backup": ("backup", "restore"),
     "_members": ("status", "members", "add", "promote", "demote", "remove", "transfer", "snapshot", "groups"),
+    "_repair": ("repair", "replay"),
     "_top": ("top",),
     "_locks": ("lock", "elect", "locks", "clients"),
     "_bench": ("bench",),

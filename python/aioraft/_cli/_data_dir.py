@@ -26,7 +26,17 @@ from ._command import (
     sections,
 )
 
-__all__ = ["COMMANDS", "Recovery", "Report", "Session", "Snapshot", "StoredGroup"]
+__all__ = [
+    "COMMANDS",
+    "Recovery",
+    "Replay",
+    "Report",
+    "Session",
+    "Snapshot",
+    "StoredGroup",
+    "describe_log",
+    "read_report",
+]
 
 
 def _inspect_arguments(parser: argparse.ArgumentParser) -> None:
@@ -37,13 +47,19 @@ def _inspect_arguments(parser: argparse.ArgumentParser) -> None:
     add_group_argument(parser)
 
 
-def _run_inspect(arguments: argparse.Namespace) -> ExitStatus:
+def read_report(data_dir: str, group: tuple[str, str] | None) -> Report:
+    """Raises CommandError if the directory cannot be read, or has no such group."""
     try:
-        report = cast("Report", _core.inspect(arguments.data_dir, arguments.group))
+        report = cast("Report", _core.inspect(data_dir, group))
     except RaftError as error:
         raise CommandError(str(error), ExitStatus.UNREADABLE) from error
-    if arguments.group is not None and report["group"] is None:
-        raise CommandError(_unknown_group_message("/".join(arguments.group), report), ExitStatus.REFUSED)
+    if group is not None and report["group"] is None:
+        raise CommandError(_unknown_group_message("/".join(group), report), ExitStatus.REFUSED)
+    return report
+
+
+def _run_inspect(arguments: argparse.Namespace) -> ExitStatus:
+    report = read_report(arguments.data_dir, arguments.group)
     text = json.dumps(report, indent=2) + "\n" if arguments.json else sections(_report_sections(report))
     sys.stdout.write(text)
     return ExitStatus.PROBLEM_FOUND if report["damage"] else ExitStatus.OK
@@ -84,6 +100,27 @@ def _unknown_group_message(wanted: str, report: Report) -> str:
 
 def _group_name(group: StoredGroup) -> str:
     return f"number {group['id']}" if group["name"] is None else f"{group['kind']}/{group['name']}"
+
+
+def describe_log(report: Report, group: int | None) -> str:
+    """Name the log of the group with this number, or the cluster's own."""
+    names = (f"group {_group_name(it)}" for it in report["groups"] if it["id"] == group)
+    return next(names, "the cluster's own log")
+
+
+def _replay_lines(report: Report) -> Iterator[str]:
+    for it in report["replays"][:_LISTED_MAX]:
+        log, stop = describe_log(report, it["group"]), it["stop"]
+        if stop is not None:
+            yield f"stopped at entry {stop['index']} of {log}: {stop['reason']}"
+        if it["skips"]:
+            yield f"passes over entry {', '.join(map(str, it['skips']))} of {log}"
+        if it["source"] is not None:
+            yield f"takes the state of node {it['source']} for {log}"
+    if more := len(report["replays"][_LISTED_MAX:]):
+        yield f"and {more} more groups: --json lists all"
+    if any(it["stop"] for it in report["replays"]):
+        yield "if the node stops there again, see `aioraft replay --help`"
 
 
 def _group_note(group: StoredGroup) -> str:
@@ -127,6 +164,7 @@ def _report_sections(report: Report) -> Iterator[tuple[str, list[str]]]:
     in_use = "; a running node has it open" if report["locked"] else ""
     yield "directory", [f"{report['data_dir']}: {format_}{in_use}"]
     yield "damage", report["damage"] or ["none was found"]
+    yield "replay", list(_replay_lines(report))
     if (node := report["node"]) is not None:
         yield "node", [f"{node['id']} of cluster {node['cluster']!r}, {node['stage']}, start {node['boot']}"]
         yield "identity", [node["identity"]]
@@ -410,6 +448,29 @@ class Guard(TypedDict):
     """The last batch that can be read; None if none can."""
 
 
+class Stop(TypedDict):
+    """Where the application's code has stopped a node, or its copy of a group."""
+
+    index: int
+    """The entry that could not be applied, or after which the state was not the expected one."""
+    is_check: bool
+    """Whether a replay has given another state than the node had. Otherwise a command has raised."""
+    reason: str
+
+
+class Replay(TypedDict):
+    """What is special about the next replay of a log: the entries that a starting node applies again."""
+
+    group: int | None
+    """The number of the group; None for the cluster's own log."""
+    stop: Stop | None
+    """None unless the last run has stopped."""
+    skips: list[int]
+    """The entries that `aioraft replay --skip` has ordered the node to pass over."""
+    source: int | None
+    """The node whose state `aioraft replay --from` has ordered it to take."""
+
+
 class Report(TypedDict):
     """The whole report. None means that a value does not exist, or cannot be read."""
 
@@ -433,6 +494,8 @@ class Report(TypedDict):
     timestamp_ns: int | None
     """Replicated time, the clock that the leaders' timestamps in the log define, as of `membership.committed`."""
     snapshots: list[Snapshot]
+    replays: list[Replay]
+    """The logs, of all groups, that have stopped or have an order of `aioraft replay`."""
     guard: Guard | None
 
 

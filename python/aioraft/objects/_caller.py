@@ -220,6 +220,8 @@ class Caller:
         arguments = signature.decode(signature.encode(args, kwargs))
         if not stale:
             await self._node.read_barrier(timeout=timeout)
+        elif self._node._replay is not None and not self._node._replay.is_passed:
+            await self._node._replay.wait()
         result = signature.function(target, *arguments)
         return result if type(result) in signature.plain else signature.copy(result)
 

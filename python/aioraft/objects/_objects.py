@@ -1,4 +1,4 @@
-"""`Objects`: the state machine that a node's replicated objects form together, and the digests of their state."""
+"""`Objects`: the state machine that a node's replicated objects form together."""
 
 from __future__ import annotations
 
@@ -6,8 +6,8 @@ import asyncio
 import logging
 import types
 from collections.abc import Mapping, Sequence
+from itertools import islice
 from typing import TYPE_CHECKING, Any, Final
-from zlib import crc32
 
 from .._core import Entry
 from .._entries import OBJECT, TIME
@@ -22,19 +22,20 @@ from .._state_machine import (
     check_state_machine,
     has_batch,
     has_snapshot,
-    value_digest,
 )
 from ._answers import Answers
 from ._caller import Caller, KnownCommands, Method, Methods
-from ._fields import Fields, InitialFields, read_fields, write_fields
+from ._digests import ObjectDigests
+from ._fields import InitialFields, read_fields, write_fields
 from ._replicated import Replicated, check_objects, check_target
 from ._snapshot_codec import SnapshotCodec
-from ._values import form, split_header
+from ._values import split_header
 
 if TYPE_CHECKING:
     from .._core import Core
     from .._groups import Group
     from .._node import Node
+    from .._replay import ReplayCheck
     from .._state_machine import StateMachine
     from ._remote import Remote
 
@@ -90,7 +91,8 @@ class Objects(StateMachine[Any]):
         self._core: Core | None = None
         self._is_applying = False
         self._alarm: float | None = None
-        self._too_long: set[str] = set()  # fields that are too long to be compared
+        self._digests = ObjectDigests(self.targets, state_machine)
+        self.replay: ReplayCheck | None = None
         self._due = 0.0
         """When an object's `wake` or the comparison of the state is next due, whichever is earlier. This is replicated
         time: `_run_due` runs before the first entry whose timestamp has reached it."""
@@ -102,7 +104,7 @@ class Objects(StateMachine[Any]):
         self._methods = Methods(self.targets)
         self._dispatch_info = {head: _dispatch_info(method) for head, method in self._methods.by_head.items()}
         self._known_commands = KnownCommands(self._methods.versions(), InitialFields(self.targets))
-        self.copies = StateComparison(self._known_commands.encode_report, self._find_key)
+        self.copies = StateComparison(_describe(self.targets), self._known_commands.encode_report, self._find_key)
         self._answers = Answers(self.targets, self._methods)
         self._snapshot_codec = SnapshotCodec(self.targets, self._known_commands, state_machine)
         self._load({name: read_fields(target, write_fields(target)) for name, target in self.targets.items()})
@@ -184,7 +186,13 @@ class Objects(StateMachine[Any]):
         finally:
             self.is_frozen = self.caller is not None
 
+    def digests_for_check(self) -> tuple[Digests, bool]:
+        return self._digests.for_check(self._known_commands.initial_fields.logged_values)
+
     # Internal methods
+
+    def _digests_for_comparison(self) -> Digests:
+        return self._digests.for_comparison(self._known_commands.initial_fields.logged_values)
 
     def _load(self, saved: Mapping[str, Any]) -> None:
         """Call `load` of all objects. New objects need it too, so that they equal restored ones."""
@@ -207,7 +215,7 @@ class Objects(StateMachine[Any]):
 
     def _apply_other(self, entry: Entry) -> Any:
         if entry.kind == TIME:
-            return self._receive(entry.data)
+            return self._receive(entry)
         if self.own is None:
             raise ConfigError("these nodes have no state_machine that could apply it: call one of their objects")
         if not has_batch(self.own):
@@ -217,18 +225,17 @@ class Objects(StateMachine[Any]):
             raise result
         return result
 
-    def _receive(self, note: bytes) -> None:
-        if note:
-            node, asks, report = self._known_commands.receive(note)
+    def _receive(self, entry: Entry) -> None:
+        if entry.data:
+            node, asks, report = self._known_commands.receive(entry.data)
             if asks and self.caller is not None:
                 self.caller.answer(node)
             if report is not None:
-                self.copies.receive(node, report)
+                self.copies.receive(entry, node, report, self._digests_for_comparison)
 
     def _run_due(self, entry: Entry) -> None:
         if entry.kind != TIME and self.copies.due_ns <= entry.timestamp_ns:
-            logged = self._known_commands.initial_fields.logged_values
-            self.copies.compare(entry, lambda: digests_of(self.targets, logged, self.own, self._too_long))
+            self.copies.compare(entry, self._digests_for_comparison)
             self._update_due()
         if self._alarm is not None and self._alarm <= entry.timestamp:
             self._wake(entry)
@@ -276,6 +283,12 @@ class Objects(StateMachine[Any]):
             )
 
 
+def _describe(targets: Mapping[str, Replicated]) -> str:
+    """Name what applies the entries, for errors."""
+    names = ", ".join(map(repr, islice(targets, 5))) + (", ..." if len(targets) > 5 else "")
+    return f"a command of {names}" if targets else "apply"
+
+
 def _dispatch_info(method: Method) -> tuple[Any, ...]:
     """Return what `apply_batch` needs of a method, looked up once instead of for each entry."""
     signature = method.signature
@@ -295,36 +308,3 @@ def _check_state_machine(machine: StateMachine[Any]) -> None:
             f"state_machine = {safe_repr(machine)} is durable by itself, and objects are not: what it has applied "
             "would not be applied to them after a restart"
         )
-
-
-# Longer fields are not compared: a digest encodes the whole field, and no entry can be applied meanwhile.
-_FIELD_BYTES_MAX: Final = 1 << 16
-
-
-def digests_of(
-    targets: Mapping[str, Replicated], logged: Mapping[str, Fields], own: StateMachine[Any] | None, too_long: set[str]
-) -> Digests:
-    """Return a digest of each field and table, by the names of the object and the attribute, and the digest of the
-    state machine `own`, if it has one.
-
-    Only the fields in `logged` are compared: their initial values are in the log (`InitialFields`), while others may
-    still differ between nodes. Fields in `too_long` are left out. So is what `Replicated.save` returns, since it may
-    contain sets, whose order differs between processes.
-    """
-    digests: dict[str, tuple[int, ...]] = {}
-    for name, target in targets.items():
-        schema, fields = target._schema(), logged.get(name, {})
-        for field in fields.keys() & schema.writers.keys():
-            if f"{name}.{field}" in too_long:
-                continue
-            try:
-                data = schema.writers[field](getattr(target, field))
-            except (TypeError, ValueError, OverflowError):  # then a snapshot fails as well, with an error
-                continue
-            if len(data) > _FIELD_BYTES_MAX:
-                too_long.add(f"{name}.{field}")
-            digests[f"{name}.{field}"] = form(schema.hints[field]), crc32(data)
-        for table in schema.tables if fields else ():
-            digests[f"{name}.{table}"] = (form(schema.hints[table]), *getattr(target, table)._digest())
-    digest = None if own is None else value_digest(own.state_digest())
-    return digests if digest is None else {**digests, "state_digest()": (0, digest)}

@@ -1,10 +1,12 @@
 //! The report on a data directory.
 
+use std::collections::BTreeMap;
 use std::path::PathBuf;
 
 use raft::eraftpb::{ConfState, HardState};
 
 use super::GroupName;
+use crate::engine::replay::ReplayRecord;
 use crate::engine::{GroupId, ReplicatedState};
 use crate::node::identity::NodeRecord;
 use crate::storage::disk::GuardView;
@@ -37,6 +39,8 @@ pub struct Report {
     pub replicated: Option<ReplicatedState>,
     /// The snapshot files of [`Self::group`]; those of all groups if that is `None`.
     pub snapshots: Vec<FileView>,
+    /// What the node remembers for the next replay of each group, the first one included.
+    pub replays: BTreeMap<GroupId, ReplayRecord>,
     /// The guard file, which records how much of the log was synced (rule D3).
     pub guard: Option<GuardReport>,
     /// The errors with which a node would refuse to start from this directory; empty if it would start.

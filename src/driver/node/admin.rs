@@ -16,13 +16,13 @@ use crate::engine::command::{Command, CommandKind};
 use crate::engine::coordination::{self, HeldClaim};
 use crate::engine::formation::Identity;
 use crate::engine::membership::{decode_changes, is_guarded, Change, Metadata};
-use crate::engine::{membership, CallEnd, Failure, GroupId, NodeId, Token, FIRST_GROUP};
+use crate::engine::{level, membership, CallEnd, Failure, GroupId, NodeId, Reader, Token, FIRST_GROUP};
 use crate::node::auto_changes::{running_member_named, NAME_KEY};
 use crate::port::{Exclusion, PeerStatus, DRIVER_TOKEN};
 use crate::transport::admin::clients::{ClientConnection, ClientList, ListedClient};
 use crate::transport::admin::messages::{
     AdminOperation, AdminRequest, Answer, Changed, GroupPiece, Join, Joined, ListLocks, ListedPeer, Member, MemberList,
-    Problem, ProblemKind, Release, Response, Status,
+    Problem, ProblemKind, Release, Repair, Response, Status,
 };
 
 /// Where an answer goes: a tool's connection, and its request.
@@ -88,6 +88,7 @@ impl Driver {
             }
             Some(AdminOperation::Groups(query)) => Ok(Answer::Groups(self.groups_for_operators(query))),
             Some(AdminOperation::Snapshot(())) => return self.take_snapshot(caller, FIRST_GROUP, deadline_ns),
+            Some(AdminOperation::Repair(repair)) => return self.repair(caller, FIRST_GROUP, repair, deadline_ns),
             Some(AdminOperation::Backup(is_stale)) => return self.back_up(caller, is_stale, deadline_ns),
             Some(AdminOperation::Piece(offset)) => {
                 return self.read_backup(caller, &GroupPiece { group: FIRST_GROUP, offset })
@@ -147,6 +148,23 @@ impl Driver {
         if let Some(replica) = self.node.replica_of(group) {
             replica.engine.handle_snapshot_call(token, deadline_ns);
         }
+    }
+
+    /// Has `node` replace the state of a group's application by that of node `source`.
+    fn repair(&mut self, caller: Caller, group: GroupId, Repair { node, source }: Repair, deadline_ns: u64) {
+        let (me, too_old) = (self.id, self.node.replica.engine.members_below(level::EPOCHS));
+        let refusal = [source, node].into_iter().filter(|id| *id != me).find_map(|id| {
+            if !self.network.is_connected(id) {
+                return Some(format!("node {me} is not connected to node {id}"));
+            }
+            too_old.contains(&id).then(|| format!("node {id} runs a release of aioraft without repairs: upgrade it"))
+        });
+        if let Some(reason) = refusal {
+            return self.answer(caller, Err(Problem::new(ProblemKind::Refused, reason)));
+        }
+        tracing::warn!(node = me, group, peer = node, "an operator has node {node} take the state of node {source}");
+        let token = self.admin_calls.begin(caller);
+        self.node.repair(group, node, source, Reader { token, deadline_ns });
     }
 
     /// Transfers the leadership of a group to node `to`; 0 means the voter with the most entries.

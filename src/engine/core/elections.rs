@@ -57,6 +57,8 @@ impl Engine {
         self.transfers.tick(self.raw.raft.raft_log.committed);
         self.tick_leader();
         self.tick_rest();
+        self.tick_repairs();
+        self.forget_passed_stop();
         if self.writes.is_commit_unsaved {
             self.writes.is_commit_unsaved = false;
             let hard_state = Some(self.raw.store().hard_state.clone());

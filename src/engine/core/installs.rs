@@ -3,6 +3,7 @@
 use raft::eraftpb::Message;
 use raft::{SnapshotStatus, StateRole, Storage};
 
+use super::repairs::STATE_CONTEXT;
 use super::Engine;
 use crate::engine::admission::{self, DropReason};
 use crate::engine::calls::Waiter;
@@ -27,6 +28,10 @@ impl Engine {
             return Err(DropReason::NotAMember);
         }
         admission::admit_snapshot(&self.raw, from, &message, &name, &state)?;
+        if message.context[..] == *STATE_CONTEXT {
+            self.repairs.handle_state(from, name, state.conf_state);
+            return Ok(());
+        }
         let before = self.snapshots.received.replace((name, Box::new(state)));
         // For a snapshot that came too late, this does nothing.
         let _ = self.raw.step(message);
@@ -42,6 +47,7 @@ impl Engine {
     /// The snapshot that was sent to the peer `to` is durable there, or sending it has failed. Until this call, or
     /// until the peer acknowledges the snapshot's index, raft-rs sends it no entries.
     pub fn handle_snapshot_sent(&mut self, to: NodeId, is_durable: bool) {
+        self.repairs.handle_snapshot_sent(to);
         let status = if is_durable { SnapshotStatus::Finish } else { SnapshotStatus::Failure };
         self.raw.report_snapshot(to, status);
     }
@@ -60,10 +66,24 @@ impl Engine {
     pub fn handle_snapshot_call_from(&mut self, token: Token, index: u64, deadline_ns: u64) {
         match self.snapshots.answer_call(index) {
             SnapshotCallAnswer::Wait => self.calls.snapshots.push(Waiter { token, deadline_ns }, index),
-            SnapshotCallAnswer::Recorded(index) => self.effects.push(Effect::Ended(token, CallEnd::Snapshot(index))),
+            SnapshotCallAnswer::Recorded(index) => {
+                self.compact_after_checkpoint();
+                self.effects.push(Effect::Ended(token, CallEnd::Snapshot(index)));
+            }
             SnapshotCallAnswer::Impossible(failure) => {
                 self.effects.push(Effect::Ended(token, CallEnd::Failed(failure)))
             }
+        }
+    }
+
+    /// Compacts the log if the newest snapshot was a checkpoint, which has left more than the trail.
+    fn compact_after_checkpoint(&mut self) {
+        let is_in_use = |name: &SnapshotName| name.index <= self.applier.queue.applied && !self.snapshots.is_busy();
+        let has_more_than_trail = |name: &SnapshotName| {
+            name.index.saturating_sub(self.snapshots.policy.trail) > self.raw.store().truncated_index()
+        };
+        if let Some(name) = self.snapshots.recorded.filter(is_in_use).filter(has_more_than_trail) {
+            self.compact_up_to(name);
         }
     }
 
@@ -72,8 +92,9 @@ impl Engine {
     pub fn handle_captured(&mut self, index: u64, outcome: Result<SnapshotName, String>) {
         match outcome {
             Ok(name) => {
+                let keeps_log = self.snapshots.is_checkpoint && self.calls.snapshots.is_empty();
                 if self.snapshots.handle_taken(name) {
-                    self.compact_up_to(name);
+                    self.record_snapshot(name, keeps_log);
                 }
             }
             Err(reason) => {
@@ -93,13 +114,16 @@ impl Engine {
     pub fn handle_snapshot_recorded(&mut self, name: SnapshotName) {
         let index = name.index;
         self.snapshots.record(name);
+        self.finish_repair(name);
         let answered = self.calls.snapshots.take_where(|at| *at <= index).into_iter();
         self.effects.extend(answered.map(|Waiter { token, .. }| Effect::Ended(token, CallEnd::Snapshot(index))));
     }
 
     /// Snapshots whose files must stay.
     pub fn snapshots_in_use(&self) -> Vec<SnapshotName> {
-        self.snapshots.in_use()
+        let mut in_use = self.snapshots.in_use();
+        in_use.extend(self.repairs.file());
+        in_use
     }
 
     /// A new application (the state machine and its callers) replaces the previous one, whose calls have ended. The new
@@ -116,6 +140,7 @@ impl Engine {
         let snapshot = if self.writes.snapshot_ready.is_some() { self.snapshots.recorded } else { newest };
         let begin = snapshot.map_or(self.raw.store().origin, |name| name.index);
         self.applier.queue.restart(begin, snapshot);
+        self.applier.queue.checked = self.replay.checked_index();
     }
 
     /// Replaces log and replicated state by a snapshot of another node (rules D1, S5). Also returns the groups that
@@ -133,11 +158,8 @@ impl Engine {
         self.writes.snapshot_ready = Some(number);
         self.end_changes_after_install();
         self.answer_watches_after_install();
+        self.end_undelivered_calls(undelivered, name.index);
         let (effects, index) = (&mut self.effects, name.index);
-        for token in undelivered {
-            let deadline_ns = self.calls.application.take(token).map_or(u64::MAX, |waiter| waiter.deadline_ns);
-            effects.push(Effect::AppliedWithoutResult { token, index, deadline_ns });
-        }
         let (clients, keys, now_ns) =
             (&self.applier.state.clients, &self.applier.state.keys, self.applier.state.timestamp_ns);
         let mut answered = Vec::new();
@@ -171,6 +193,14 @@ impl Engine {
         Ok((name, changed))
     }
 
+    /// Ends the calls whose entries the application never gets, because the snapshot at `index` contains them (rule S5).
+    pub(super) fn end_undelivered_calls(&mut self, tokens: Vec<Token>, index: u64) {
+        for token in tokens {
+            let deadline_ns = self.calls.application.take(token).map_or(u64::MAX, |waiter| waiter.deadline_ns);
+            self.effects.push(Effect::AppliedWithoutResult { token, index, deadline_ns });
+        }
+    }
+
     /// The disk is almost full, or the log is much too long. When all committed entries are applied, the engine takes a
     /// snapshot and removes the log before it.
     pub fn handle_low_disk_space(&mut self) {
@@ -193,7 +223,13 @@ impl Engine {
         if applied >= log.committed.min(log.persisted) {
             self.snapshots.must_free_space |= std::mem::take(&mut self.snapshots.is_low_space_reported);
         }
-        let is_possible = self.writes.snapshot_ready.is_none() && !self.applier.queue.is_ahead_of(applied);
+        // An entry that was passed over leaves the log, so that no further node gets it (rule E4).
+        self.snapshots.must_free_space |=
+            self.snapshots.compacts_after.take_if(|skipped| *skipped <= applied).is_some();
+        // A snapshot would make a replay permanent that may still fail its check (rule E2).
+        let is_checked = applied >= self.applier.queue.checked || mutants::on(Mutant::SnapshotBeforeCheck);
+        let is_replaced = self.writes.snapshot_ready.is_some() || self.repairs.is_receiving();
+        let is_possible = is_checked && !is_replaced && !self.applier.queue.is_ahead_of(applied);
         let is_at_applied = |name: &SnapshotName| name.index == applied && self.applier.queue.applied >= applied;
         if let Some(name) =
             self.snapshots.recorded.filter(is_at_applied).filter(|_| is_possible && self.snapshots.must_free_space)
@@ -202,13 +238,17 @@ impl Engine {
         }
         let is_requested =
             self.calls.snapshots.iter().any(|index| *index <= applied) && self.snapshots.is_possible(applied);
-        if !is_possible || !(is_requested || self.snapshots.is_due(applied, bytes)) {
+        let compacts = is_requested || self.snapshots.is_due(applied, bytes);
+        if !is_possible || !(compacts || self.snapshots.is_checkpoint_due(applied)) {
             return;
         }
         // The log still has the entry: it is compacted only up to the last snapshot.
         let Ok(term) = self.raw.store().term(applied) else { return };
         let state = ReplicatedState { conf_state: self.conf_state(), ..self.applier.state.clone() };
-        self.snapshots.begin(applied, bytes, state.conf_state.clone());
+        match compacts {
+            true => self.snapshots.begin(applied, bytes, state.conf_state.clone()),
+            false => self.snapshots.begin_checkpoint(applied, state.conf_state.clone()),
+        }
         self.applier.request_snapshot(term, state);
     }
 
@@ -226,13 +266,23 @@ impl Engine {
     /// Compacts the log up to this snapshot, except for the *trail*: the last entries, which stay for followers that
     /// lag. The application has applied the snapshot's index already (rule C1).
     pub(super) fn compact_up_to(&mut self, name: SnapshotName) {
+        self.record_snapshot(name, false);
+    }
+
+    /// Makes the log name the newest snapshot (rule D1), and compacts it unless it `keeps_log`.
+    fn record_snapshot(&mut self, name: SnapshotName, keeps_log: bool) {
         let begin = self.raw.store().truncated_index();
         // Without room on the disk, a follower gets another snapshot instead of the log.
         if self.raw.raft.state != StateRole::Leader || self.snapshots.must_free_space {
             self.snapshots.catch_up.clear();
         }
-        let index = self.snapshots.trail_start(name.index);
-        let index = self.snapshots.catch_up.limit_compaction(index).max(begin);
+        let index = match keeps_log {
+            true => begin,
+            false => {
+                let trail_start = self.snapshots.trail_start(name.index);
+                self.snapshots.catch_up.limit_compaction(trail_start).max(begin)
+            }
+        };
         let conf_state = self.snapshots.newest.as_ref().map(|(_, conf_state)| conf_state.clone()).unwrap_or_default();
         let log = self.raw.mut_store();
         log.snapshot = Some((name, conf_state));

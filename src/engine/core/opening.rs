@@ -6,6 +6,7 @@ use raft::eraftpb::ConfState;
 use raft::RawNode;
 
 use super::elections::Elections;
+use super::repairs::Repairs;
 use super::rest::Rest;
 use super::{Engine, Peers, Writes, APPLIED_BYTES_PER_POLL};
 use crate::engine::applier::{Applier, Origin};
@@ -16,6 +17,7 @@ use crate::engine::formation::Identities;
 use crate::engine::group_table::GroupStart;
 use crate::engine::log_view::LogView;
 use crate::engine::membership::Membership;
+use crate::engine::replay::ReplayRecord;
 use crate::engine::replicated::ReplicatedState;
 use crate::engine::send_budget::{SendBudget, BUDGET_BYTES_MIN};
 use crate::engine::snapshots::{SnapshotPolicy, Snapshots};
@@ -93,11 +95,12 @@ impl Engine {
         if begin > origin && snapshot.as_ref().is_none_or(|(name, _)| name.index < begin) {
             return Err(Fault::NoSnapshot { begin });
         }
-        // A snapshot and the application's own durable state contain only committed entries. So the commit index is at
-        // least the index of each (rule D2).
+        // A snapshot, a check and the application's own durable state cover only committed entries. So the commit index
+        // is at least the index of each (rule D2).
         let snapshot_index = snapshot.as_ref().map_or(0, |(name, _)| name.index);
-        state.hard_state.commit =
-            state.hard_state.commit.max(snapshot_index).max(durable.map_or(0, |(index, _)| index));
+        let replay = ReplayRecord::read(&state, snapshot_index);
+        let known = snapshot_index.max(replay.checked_index()).max(durable.map_or(0, |(index, _)| index));
+        state.hard_state.commit = state.hard_state.commit.max(known);
         let (commit, last) = (state.hard_state.commit, state.last_index);
         check_durable(&state, durable)?;
         if commit < begin || commit > last {
@@ -138,6 +141,10 @@ impl Engine {
         applier.begin_group(&start);
         applier.resume(snapshot, durable.map(|(index, _)| index))?;
         applier.queue.has_objects = settings.has_objects;
+        applier.queue.checked = replay.checked_index();
+        applier.skips.clone_from(&replay.skips);
+        let mut snapshots = Snapshots::new(settings.snapshots, begin, newest);
+        snapshots.compacts_after = replay.skips.iter().copied().max();
         let budget_bytes_min = settings.max_message_bytes.min(BUDGET_BYTES_MIN as u64) as usize;
         let budget = SendBudget::new(budget_bytes_min, settings.election_timeout_ns / 2);
         let groups = applier.state.groups.iter().map(|(group, _)| group).collect::<Vec<_>>();
@@ -150,7 +157,9 @@ impl Engine {
             elections: Elections::new(settings, first_election_ticks),
             leader_state: None,
             transfers: Transfers::new(settings.id, settings.election_ticks),
-            snapshots: Snapshots::new(settings.snapshots, begin, newest),
+            snapshots,
+            repairs: Repairs::new(replay.source),
+            replay,
             writes: Writes { replays_until: Some(commit), ..Writes::default() },
             peers: Peers::default(),
             rest: Rest::default(),

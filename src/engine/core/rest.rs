@@ -8,6 +8,7 @@
 use raft::eraftpb::{Message, MessageType};
 use raft::{StateRole, INVALID_ID};
 
+use super::repairs::is_of_repair;
 use super::timekeeping::TIME_CONTEXT;
 use super::{send_effect, Engine};
 use crate::engine::NodeId;
@@ -38,12 +39,12 @@ pub struct Rest {
 }
 
 /// Whether this message is no reason to wake a leader. That holds for the answer to the last heartbeat and, if the
-/// leader `is_resting`, for every answer to a heartbeat without the context `WAKE_CONTEXT` or `TIME_CONTEXT`.
+/// leader `is_resting`, for every answer to a heartbeat whose context asks for nothing.
 pub fn lets_leader_rest(message: &Message, is_resting: bool) -> bool {
     let is_answer = message.msg_type == MessageType::MsgHeartbeatResponse as i32;
     is_answer
         && (message.context[..] == *REST_CONTEXT
-            || is_resting && ![WAKE_CONTEXT, TIME_CONTEXT].contains(&&message.context[..]))
+            || is_resting && ![WAKE_CONTEXT, TIME_CONTEXT].contains(&&message.context[..]) && !is_of_repair(message))
 }
 
 impl Engine {
@@ -133,6 +134,7 @@ impl Engine {
         let has_work = self.has_more || self.writes.is_commit_unsaved || self.writes.snapshot_ready.is_some();
         is_settled
             && !has_work
+            && self.repairs.is_idle()
             && !self.has_pending_calls()
             && self.peers.forwarded.is_empty()
             && self.leader_state.as_ref().and_then(|leading| leading.time_entry).is_none_or(|entry| entry.is_appended)

@@ -29,6 +29,7 @@ impl Engine {
     /// Prepares for closing the node: a leader transfers its leadership. [`Self::has_pending_calls`] is true until the
     /// transfer has ended, at `deadline_ns` at the latest.
     pub fn prepare_to_close(&mut self, deadline_ns: u64) {
+        self.close_repairs();
         self.transfers.prepare_to_close(deadline_ns);
         self.leader_state.iter_mut().for_each(|leading| leading.must_save_time = true);
     }
@@ -180,6 +181,7 @@ impl Engine {
 
     /// Fails every pending call of the application, because the node closes.
     pub fn close(&mut self) -> Vec<Effect> {
+        self.close_repairs();
         let effects = &mut self.effects;
         self.calls.close(&mut |token, failure| effects.push(Effect::Ended(token, CallEnd::Failed(failure))));
         self.transfers.close();

@@ -20,6 +20,7 @@ mod outcomes;
 mod overload;
 mod pipeline;
 mod reading;
+mod replays;
 mod routes;
 mod snapshots;
 mod starting;

@@ -46,6 +46,9 @@ impl Node {
         local.application = Application::Open(cursor);
         local.replica.results = results;
         local.replica.engine.set_snapshots_possible(takes_snapshots);
+        if self.settings.checks_replays {
+            local.replica.announce_replay(&mut self.outputs);
+        }
         // The new application has missed the earlier notifications about which node leads.
         self.outputs.push_back(Output::Deliver(group, Completion::Leadership(local.replica.engine.leadership())));
         self.groups.due.insert(group);

@@ -6,7 +6,7 @@ use prost::Message;
 
 use crate::engine::{GroupId, NodeId};
 use crate::transport::admin::client::{mismatched_answer, CallError, ToolCall};
-use crate::transport::admin::messages::{take_fitting, AdminOperation, Answer, ListLocks, Release};
+use crate::transport::admin::messages::{take_fitting, AdminOperation, Answer, ListLocks, Release, Repair};
 
 /// Which groups to list.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
@@ -123,7 +123,7 @@ pub struct InGroup {
     #[prost(string, tag = "2")]
     pub name: String,
     /// The content of the request; `None` if only newer builds know its kind.
-    #[prost(oneof = "GroupOperation", tags = "3, 4, 5, 6")]
+    #[prost(oneof = "GroupOperation", tags = "3, 4, 5, 6, 7")]
     pub ask: Option<GroupOperation>,
 }
 
@@ -142,6 +142,9 @@ pub enum GroupOperation {
     /// As [`AdminOperation::Snapshot`].
     #[prost(message, tag = "6")]
     Snapshot(()),
+    /// As [`AdminOperation::Repair`].
+    #[prost(message, tag = "7")]
+    Repair(Repair),
 }
 
 impl GroupList {

@@ -40,7 +40,7 @@ pub struct AdminRequest {
     #[prost(uint64, tag = "2")]
     pub timeout_ms: u64,
     /// The content of the request; `None` if only newer builds know its kind.
-    #[prost(oneof = "AdminOperation", tags = "3, 4, 5, 6, 7, 8, 9, 10, 11, 12, 13, 21, 22, 23, 24")]
+    #[prost(oneof = "AdminOperation", tags = "3, 4, 5, 6, 7, 8, 9, 10, 11, 12, 13, 14, 21, 22, 23, 24")]
     pub ask: Option<AdminOperation>,
 }
 
@@ -80,6 +80,9 @@ pub enum AdminOperation {
     /// A request about one group besides the first one.
     #[prost(message, tag = "13")]
     InGroup(InGroup),
+    /// Have a member replace its application's state. The answer is [`Answer::Snapshot`].
+    #[prost(message, tag = "14")]
+    Repair(Repair),
     /// Take a snapshot that this connection can download. The value says whether it may be stale. With `false`, it
     /// contains everything that was committed before the request. With `true`, it contains what this node has applied.
     #[prost(bool, tag = "21")]
@@ -95,6 +98,17 @@ pub enum AdminOperation {
     /// [`AdminOperation::GroupBackup`] requests open.
     #[prost(message, tag = "24")]
     GroupPiece(GroupPiece),
+}
+
+/// Which member takes the state of which other one.
+#[derive(Clone, Copy, PartialEq, Message)]
+pub struct Repair {
+    /// The member whose state is replaced.
+    #[prost(uint64, tag = "1")]
+    pub node: NodeId,
+    /// The member whose state it takes.
+    #[prost(uint64, tag = "2")]
+    pub source: NodeId,
 }
 
 /// A snapshot of a group that the tool requests.

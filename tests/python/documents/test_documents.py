@@ -76,6 +76,7 @@ ONLY_CHECKED: tuple[tuple[str, Callable[[str], None], str], ...] = (
     ("pip install ", extras, "`make wheel` installs what was built; here, whether there are such extras"),
     ("python examples/operated.py ", nothing, "run by test_operations.py, with all that stands around them"),
     ("python examples/upgraded.py ", nothing, "the same"),
+    ("python examples/greedy.py ", nothing, "the same"),
     ("kill -9 node ", nothing, "the same"),
     ("rm -r data", nothing, "the same"),
     ("Ctrl-C node ", nothing, "the same"),

@@ -17,6 +17,7 @@ from collections.abc import Iterator
 import pytest
 
 import aioraft
+from aioraft import _core
 from documents import blocks
 from processes import reserved_addresses
 from test_cli import OPERATIONS
@@ -175,6 +176,21 @@ def test_everything_is_lost_and_restored(three: Walk) -> None:
     assert [three.add(number, 1) for number in (1, 2, 3)] == [6, 7, 8]
     three.run_all(["kill -9 node 1"])
     assert three.add(2, 1) == 9
+
+
+def test_all_nodes_pass_over_a_command_that_stops_them(walk: Walk) -> None:
+    start, way_out = chapters("## A command stops every node")
+    walk.run_all(start)
+    assert [walk.add(number, amount) for number, amount in ((1, 5), (2, 0), (3, 0))] == [5, 5, 5]
+    print(10**15, file=walk.nodes[1].stdin, flush=True)
+    assert walk.nodes[1].wait(DEADLINE) != 0
+    stops = _core.inspect(str(walk.path / "data/1"))["replays"]
+    for number in (1, 2, 3):
+        walk.end(number, signal.SIGINT)
+    # A node that has ended before it learned of the commit needs --force, as the page says.
+    walk.run_all([line.replace("--skip 7", f"--skip {stops[0]['stop']['index']} --force") for line in way_out])
+    walk.run_all(start)
+    assert [walk.add(number, 1) for number in (1, 2, 3)] == [6, 7, 8]
 
 
 def test_the_crontab_line_makes_a_backup(walk: Walk) -> None:

@@ -25,6 +25,7 @@ impl Driver {
             Some(GroupOperation::Release(release)) => self.release(caller, group, release, deadline_ns),
             Some(GroupOperation::TransferLeader(to)) => self.transfer(caller, group, to, deadline_ns),
             Some(GroupOperation::Snapshot(())) => self.take_snapshot(caller, group, deadline_ns),
+            Some(GroupOperation::Repair(repair)) => self.repair(caller, group, repair, deadline_ns),
             None => self.answer(caller, Err(self.unsupported_request_problem())),
         }
     }

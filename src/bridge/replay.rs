@@ -1,0 +1,196 @@
+//! Lets Python check a replay (rule E2), and stores an operator's orders for one. `aioraft._replay` has the digests, and
+//! decides when they are stored.
+
+use std::path::PathBuf;
+use std::sync::atomic::{AtomicBool, AtomicU64, Ordering::Relaxed};
+
+use pyo3::prelude::*;
+use pyo3::types::{PyBytes, PyDict, PyFloat, PyInt, PyList, PyString, PyTuple};
+use pyo3::PyTraverseError;
+
+use super::errors::RaftError;
+use super::machine::{ApplyFailed, ApplyOutcome, BATCH};
+use crate::driver::replay::{store_order, Order};
+use crate::engine::replay::{ReplayRecord, Stop};
+use crate::ids::{GroupId, NodeId, FIRST_GROUP};
+
+/// How much of a long text or `bytes` counts for the digest of a result, besides its length.
+const DIGESTED_BYTES_MAX: usize = 64;
+
+/// The part of a `Core` that serves its `aioraft._replay.ReplayCheck`. Only the event loop's thread uses it.
+#[derive(Default)]
+pub struct Replay {
+    /// The `ReplayCheck`; `None` if the application has none.
+    check: Option<Py<PyAny>>,
+    /// The index at which the replay is checked; 0 if it is not, or has passed.
+    pending: AtomicU64,
+    /// The entry at which the application has stopped in its last run; 0 for none.
+    stopped_at: AtomicU64,
+    /// The sum of a digest of each entry's result or exception, with its index.
+    results: AtomicU64,
+    /// Whether Python knows that the state has changed since it last stored a check.
+    is_change_reported: AtomicBool,
+}
+
+impl Replay {
+    /// Uses the attribute `replay` of the state machine's wrapper, if it has one.
+    pub fn new(machine: &Bound<'_, PyAny>) -> PyResult<Self> {
+        let check = machine.getattr_opt("replay")?.filter(|check| !check.is_none()).map(Bound::unbind);
+        Ok(Self { check, ..Self::default() })
+    }
+
+    /// Whether the state must not be shown yet.
+    pub fn is_pending(&self) -> bool {
+        self.pending.load(Relaxed) != 0
+    }
+
+    /// The most entries for a call of `apply_batch` that begins at `index`. If it raises, the entry at fault is unknown.
+    /// So the next run applies that batch one entry at a time.
+    pub fn batch_len(&self, index: u64) -> usize {
+        let stopped_at = self.stopped_at.load(Relaxed);
+        match stopped_at != 0 && (stopped_at..stopped_at.saturating_add(1 << 16)).contains(&index) {
+            true => 1,
+            false => BATCH,
+        }
+    }
+
+    /// Handles [`Completion::Replay`](crate::port::Completion::Replay).
+    pub fn begin(&self, py: Python<'_>, record: ReplayRecord) -> Result<(), ApplyFailed> {
+        let ReplayRecord { check, stop, source, .. } = record;
+        self.stopped_at.store(stop.filter(|stop| !stop.is_check).map_or(0, |stop| stop.index), Relaxed);
+        let (index, digests) = check.map_or((0, Vec::new()), |check| (check.index, check.digests));
+        // A node that takes another's state gets no entry before it, so any index makes it wait for that.
+        let index = if source == 0 { index } else { index.max(1) };
+        self.pending.store(if self.check.is_some() { index } else { 0 }, Relaxed);
+        self.call(py, "begin", (index, PyBytes::new(py, &digests), source)).map(drop)
+    }
+
+    /// Adds the outcome of the entry at `index`.
+    #[inline]
+    pub fn add(&self, py: Python<'_>, index: u64, outcome: &ApplyOutcome<'_>) {
+        let digest = match outcome {
+            _ if self.check.is_none() => return,
+            Ok(value) if value.is_none() => return,
+            Ok(value) => digest_of(value),
+            Err(error) => error.get_type(py).name().map_or(0, |name| digest_of(&name)),
+        };
+        self.results.store(self.results.load(Relaxed).wrapping_add(mix(mix(index) ^ digest)), Relaxed);
+    }
+
+    /// The state may have changed.
+    pub fn report_change(&self, py: Python<'_>) -> Result<(), ApplyFailed> {
+        match self.is_change_reported.swap(true, Relaxed) {
+            true => Ok(()),
+            false => self.call(py, "on_change", ()).map(drop),
+        }
+    }
+
+    /// Returns the digest of the results so far, for a check. The next change is reported again.
+    pub fn take_results(&self) -> u64 {
+        self.is_change_reported.store(false, Relaxed);
+        self.results.load(Relaxed)
+    }
+
+    /// The application has applied everything through `index`. Fails if it should have another state there.
+    pub fn verify(&self, py: Python<'_>, index: u64) -> Result<(), ApplyFailed> {
+        if !self.is_pending() || index < self.pending.load(Relaxed) {
+            return Ok(());
+        }
+        let verdict = self.call(py, "verify", (self.results.load(Relaxed),))?;
+        if let Some((reason, advice)) = verdict.and_then(|verdict| verdict.extract::<(String, String)>().ok()) {
+            let message = format!("{reason}. {advice}");
+            return Err(ApplyFailed {
+                message,
+                cause: None,
+                stop: Some(Box::new(Stop { index, is_check: true, reason })),
+            });
+        }
+        self.pending.store(0, Relaxed);
+        Ok(())
+    }
+
+    /// A snapshot is taken at `index`: a replay may begin there.
+    pub fn on_capture(&self, py: Python<'_>, index: u64) -> Result<(), ApplyFailed> {
+        self.call(py, "on_capture", (index, self.results.load(Relaxed))).map(drop)
+    }
+
+    /// The snapshot at `index` was restored. If it is not older than the check, nothing is replayed.
+    pub fn on_restore(&self, py: Python<'_>, index: u64) -> Result<(), ApplyFailed> {
+        if index >= self.pending.load(Relaxed) {
+            self.pending.store(0, Relaxed);
+        }
+        self.call(py, "on_restore", (index, self.results.load(Relaxed))).map(drop)
+    }
+
+    fn call<'py>(
+        &self,
+        py: Python<'py>,
+        method: &str,
+        arguments: impl pyo3::call::PyCallArgs<'py>,
+    ) -> Result<Option<Bound<'py, PyAny>>, ApplyFailed> {
+        let returned = self.check.as_ref().map(|check| check.bind(py).call_method1(method, arguments));
+        returned.transpose().map_err(|cause| {
+            let message =
+                "the state could not be checked, so it is not used any more: see the cause, and start the node again";
+            ApplyFailed { message: message.into(), cause: Some(cause), stop: None }
+        })
+    }
+
+    /// For the garbage collector.
+    pub fn traverse(&self, visit: &pyo3::PyVisit<'_>) -> Result<(), PyTraverseError> {
+        visit.call(self.check.as_ref())
+    }
+}
+
+/// A digest that is the same in every process and release, and takes nanoseconds. Of a container only the length
+/// counts: its order may come from a set, or change with a restore. All other types have the same digest.
+fn digest_of(value: &Bound<'_, PyAny>) -> u64 {
+    let of_bytes = |bytes: &[u8]| {
+        let start = &bytes[..bytes.len().min(DIGESTED_BYTES_MAX)];
+        u64::from(crc32fast::hash(start)) << 32 | bytes.len() as u64
+    };
+    // A restore may turn an `int` into a `float`, so equal numbers have equal digests.
+    if let Ok(number) = value.cast::<PyInt>() {
+        number.extract::<i64>().map_or(0, |number| (number as f64).to_bits())
+    } else if let Ok(number) = value.cast::<PyFloat>() {
+        number.value().to_bits()
+    } else if let Ok(bytes) = value.cast::<PyBytes>() {
+        of_bytes(bytes.as_bytes())
+    } else if let Ok(text) = value.cast::<PyString>() {
+        text.to_str().map_or(0, |text| of_bytes(text.as_bytes()))
+    } else if let Ok(list) = value.cast::<PyList>() {
+        list.len() as u64
+    } else if let Ok(tuple) = value.cast::<PyTuple>() {
+        tuple.len() as u64
+    } else {
+        value.cast::<PyDict>().map_or(0, |dict| dict.len() as u64)
+    }
+}
+
+/// The finaliser of SplitMix64: each bit of the result depends on all bits of `word`.
+fn mix(word: u64) -> u64 {
+    let word = (word ^ word >> 30).wrapping_mul(0xbf58_476d_1ce4_e5b9);
+    let word = (word ^ word >> 27).wrapping_mul(0x94d0_49bb_1331_11eb);
+    word ^ word >> 31
+}
+
+/// Store an order for the next replay of these groups in a data directory; None is the cluster's own log. With `skip`,
+/// the node passes over that entry. With `source`, it takes the state of that node. With neither, it accepts the result
+/// of its replay. Private: use `aioraft replay`.
+///
+/// Releases the GIL. Raises RaftError if it cannot be done; nothing has changed then.
+#[pyfunction]
+#[pyo3(signature = (
+    data_dir: "str", groups: "list[int | None]", *, skip: "int | None" = None, source: "int | None" = None
+))]
+pub fn order_replay(
+    py: Python<'_>,
+    data_dir: PathBuf,
+    groups: Vec<Option<GroupId>>,
+    skip: Option<u64>,
+    source: Option<NodeId>,
+) -> PyResult<()> {
+    let groups = groups.into_iter().map(|group| group.unwrap_or(FIRST_GROUP)).collect::<Vec<_>>();
+    let order = skip.map(Order::Skip).or(source.map(Order::TakeState)).unwrap_or(Order::Accept);
+    py.detach(|| store_order(&data_dir, &groups, order)).map_err(|error| RaftError::new_err(error.to_string()))
+}

@@ -1,0 +1,285 @@
+//! Replaces the application's state by that of another node, the *source* (rule E3).
+//!
+//! The logs are equal, so raft-rs takes no part, and any member can be the source. The receiver stops delivering
+//! entries to its application, and asks the source for a snapshot that is not older. Once it has applied the log that
+//! far itself, it uses the file like a snapshot of its own, and its application continues from there.
+//!
+//! An operator reaches only the nodes on one machine, so the node that gets the call *orders* the repair. Orders and
+//! requests are repeated after each election timeout. They, and the answer to an order, have the type of a heartbeat's
+//! answer, with a context of their own.
+
+use std::collections::BTreeMap;
+
+use prost::Message as _;
+use raft::eraftpb::{ConfState, Message, MessageType};
+
+use super::{send_effect, Engine};
+use crate::engine::calls::Waiter;
+use crate::engine::{CallEnd, Effect, Failure, NodeId};
+use crate::mutants::{self, Mutant};
+use crate::storage::snapshot::SnapshotName;
+
+/// The `Message::context` of a request for the state, with the lowest index in `index`; and of the snapshot's message.
+pub(super) const STATE_CONTEXT: &[u8] = b"repair: state";
+/// The context of an order, with the source in `index`.
+const ORDER_CONTEXT: &[u8] = b"repair: order";
+/// The context of the answer to an order, with the index of the new state in `index`.
+const DONE_CONTEXT: &[u8] = b"repair: done";
+
+/// An order ends if it was not repeated for this many election timeouts. The application then continues with its own
+/// state.
+const ORDER_ELECTION_TIMEOUTS: usize = 3;
+
+/// Whether a message that has the type of a heartbeat's answer belongs to a repair.
+pub(super) fn is_of_repair(message: &Message) -> bool {
+    [STATE_CONTEXT, ORDER_CONTEXT, DONE_CONTEXT].contains(&&message.context[..])
+}
+
+/// The repairs in which this node takes part.
+#[derive(Debug, Default)]
+pub(super) struct Repairs {
+    /// Operators' calls, by the node that is to be repaired, each with its source.
+    orders: BTreeMap<NodeId, (Waiter, NodeId)>,
+    /// Set while this node waits for a state. Its application gets no entries meanwhile.
+    incoming: Option<Box<IncomingState>>,
+    /// The node whose order is carried out as soon as the log names this snapshot durably.
+    adopted: Option<(NodeId, u64)>,
+    /// The peers that have asked for this node's state.
+    outgoing: BTreeMap<NodeId, OutgoingState>,
+    ticks: usize,
+}
+
+/// The state that this node waits for.
+#[derive(Debug)]
+struct IncomingState {
+    source: NodeId,
+    /// The node that has ordered it, and the tick at which the order ends; `None` for an order in the replay record.
+    order: Option<(NodeId, usize)>,
+    /// The snapshot, while this node has yet to apply the log that far.
+    arrived: Option<(SnapshotName, ConfState)>,
+}
+
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+enum OutgoingState {
+    /// The peer gets the first snapshot with this index or a higher one.
+    Requested(u64),
+    /// The snapshot is on its way. Further requests are ignored: a newer snapshot would end the transfer.
+    Sent,
+}
+
+impl Repairs {
+    /// `source` is that of the node's replay record; 0 for none.
+    pub fn new(source: NodeId) -> Self {
+        let incoming = (source != 0).then(|| Box::new(IncomingState { source, order: None, arrived: None }));
+        Self { incoming, ..Self::default() }
+    }
+
+    /// Whether this node waits for a state.
+    pub fn is_receiving(&self) -> bool {
+        self.incoming.is_some()
+    }
+
+    /// Whether this node needs no ticks for repairs.
+    pub fn is_idle(&self) -> bool {
+        self.incoming.is_none() && self.orders.is_empty()
+    }
+
+    /// The received snapshot that is not in use yet.
+    pub fn file(&self) -> Option<SnapshotName> {
+        self.incoming.as_ref()?.arrived.as_ref().map(|(name, _)| *name)
+    }
+
+    /// A snapshot has reached this peer, or has failed to.
+    pub fn handle_snapshot_sent(&mut self, peer: NodeId) {
+        self.outgoing.retain(|to, state| (*to, *state) != (peer, OutgoingState::Sent));
+    }
+
+    /// The connection to a peer has ended. The peer asks again.
+    pub fn handle_disconnected(&mut self, peer: NodeId) {
+        self.outgoing.remove(&peer);
+    }
+
+    /// The snapshot of `source` has arrived, and is durable.
+    pub fn handle_state(&mut self, source: NodeId, name: SnapshotName, conf_state: ConfState) {
+        if let Some(incoming) = self.incoming.as_mut().filter(|incoming| incoming.source == source) {
+            incoming.arrived.get_or_insert((name, conf_state));
+        }
+    }
+}
+
+impl Engine {
+    /// Has the member `node` replace its application's state by that of the member `source`. The call ends with the
+    /// index of that state, once it is durable there.
+    pub fn handle_repair(&mut self, call: Waiter, node: NodeId, source: NodeId) {
+        let stranger = [node, source].into_iter().find(|id| self.raw.raft.prs().get(*id).is_none());
+        let reason = if let Some(stranger) = stranger {
+            format!("node {stranger} has no copy of this state")
+        } else if node == source {
+            format!("node {node} cannot take its own state")
+        } else {
+            // A later call replaces an earlier one, whose operator may have given up.
+            let reason = "another repair of that node has begun".to_owned();
+            self.end_order(node, CallEnd::Failed(Failure::Unknown { reason }));
+            self.repairs.orders.insert(node, (call, source));
+            return self.send_order(node, source);
+        };
+        self.effects.push(Effect::Ended(call.token, CallEnd::Failed(Failure::Refused { reason })));
+    }
+
+    fn end_order(&mut self, node: NodeId, end: CallEnd) {
+        self.effects.extend(self.repairs.orders.remove(&node).map(|(call, _)| Effect::Ended(call.token, end)));
+    }
+
+    fn send_order(&mut self, node: NodeId, source: NodeId) {
+        self.send_for_repair(node, ORDER_CONTEXT, source);
+    }
+
+    fn send_for_repair(&mut self, to: NodeId, context: &[u8], index: u64) {
+        let message = Message { index, ..self.repair_message(to, MessageType::MsgHeartbeatResponse, context) };
+        match to == self.id {
+            true => self.handle_repair_message(to, &message),
+            false => self.effects.push(send_effect(message)),
+        }
+    }
+
+    fn repair_message(&self, to: NodeId, kind: MessageType, context: &[u8]) -> Message {
+        let (term, context) = (self.raw.raft.term, context.to_vec());
+        let mut message = Message { from: self.id, to, term, context, ..Default::default() };
+        message.set_msg_type(kind);
+        message
+    }
+
+    /// Handles a message for which [`is_of_repair`] holds.
+    pub(super) fn handle_repair_message(&mut self, from: NodeId, message: &Message) {
+        match &message.context[..] {
+            ORDER_CONTEXT => self.handle_order(from, message.index),
+            DONE_CONTEXT => self.end_order(from, CallEnd::Snapshot(message.index)),
+            _ => {
+                // The snapshot must contain all that this node has applied: the peer's code could apply it differently.
+                let index = message.index.max(self.applier.last_command).max(self.replay.checked_index()).max(1);
+                self.repairs.outgoing.entry(from).or_insert(OutgoingState::Requested(index));
+            }
+        }
+    }
+
+    fn handle_order(&mut self, from: NodeId, source: NodeId) {
+        let order = Some((from, self.repairs.ticks + ORDER_ELECTION_TIMEOUTS * self.settings.election_ticks));
+        match &mut self.repairs.incoming {
+            Some(incoming) if incoming.source == source && incoming.order.is_some() => incoming.order = order,
+            None if source != self.id && self.repairs.adopted.is_none() => {
+                self.repairs.incoming = Some(Box::new(IncomingState { source, order, arrived: None }));
+                self.snapshots.give_up_checkpoint();
+                self.request_state();
+            }
+            _ => {} // it is repeated
+        }
+    }
+
+    fn request_state(&mut self) {
+        if let Some(incoming) = self.repairs.incoming.as_ref().filter(|incoming| incoming.arrived.is_none()) {
+            self.send_for_repair(incoming.source, STATE_CONTEXT, self.lowest_incoming_index());
+        }
+    }
+
+    /// The lowest index that the incoming state may have. Neither the application nor the log may go back.
+    fn lowest_incoming_index(&self) -> u64 {
+        let stopped = self.replay.stop.as_ref().map_or(0, |stop| stop.index);
+        let stored = self.snapshots.newest_index().max(self.replay.checked_index()).max(stopped);
+        if mutants::on(Mutant::RepairGoesBack) {
+            return stored;
+        }
+        stored.max(self.applier.queue.delivered())
+    }
+
+    /// Repeats orders and requests, and gives up those that were not repeated.
+    pub(super) fn tick_repairs(&mut self) {
+        if self.repairs.is_idle() {
+            return;
+        }
+        let ticks = self.repairs.ticks + 1;
+        self.repairs.ticks = ticks;
+        self.repairs.incoming.take_if(|incoming| incoming.order.is_some_and(|(_, end)| end <= ticks));
+        if (ticks - 1) % self.settings.election_ticks == 0 {
+            self.request_state();
+            for (node, (_, source)) in self.repairs.orders.clone() {
+                self.send_order(node, source);
+            }
+        }
+    }
+
+    /// Does the next step of each repair.
+    pub(super) fn continue_repairs(&mut self, now_ns: u64) {
+        if self.repairs.is_idle() && self.repairs.outgoing.is_empty() {
+            return;
+        }
+        for (node, (call, source)) in self.repairs.orders.clone() {
+            if call.deadline_ns <= now_ns {
+                let reason = format!("node {node} has not got the state of node {source}: can that take snapshots?");
+                self.end_order(node, CallEnd::Failed(Failure::ChangeTimedOut { reason }));
+            }
+        }
+        if !self.repairs.is_receiving() {
+            self.send_states();
+        } else if self.repairs.file().is_some_and(|name| name.index <= self.applied()) {
+            self.adopt_state();
+        }
+    }
+
+    /// Ends the operators' calls and orders, because the node closes.
+    pub(super) fn close_repairs(&mut self) {
+        self.repairs.incoming.take_if(|incoming| incoming.order.is_some());
+        while let Some(node) = self.repairs.orders.keys().next().copied() {
+            self.end_order(node, CallEnd::Failed(Failure::Closed));
+        }
+    }
+
+    fn send_states(&mut self) {
+        for (peer, state) in self.repairs.outgoing.clone() {
+            let OutgoingState::Requested(index) = state else { continue };
+            let Some((name, conf_state)) = self.snapshots.newest.clone().filter(|(name, _)| name.index >= index) else {
+                self.snapshots.want_checkpoint(index);
+                continue;
+            };
+            let mut message = self.repair_message(peer, MessageType::MsgSnapshot, STATE_CONTEXT);
+            let snapshot = message.mut_snapshot();
+            snapshot.data = name.encode_to_vec();
+            let metadata = snapshot.mut_metadata();
+            (metadata.index, metadata.term, metadata.conf_state) = (name.index, name.term, Some(conf_state));
+            self.effects.push(send_effect(message));
+            self.repairs.outgoing.insert(peer, OutgoingState::Sent);
+        }
+    }
+
+    fn adopt_state(&mut self) {
+        if self.writes.snapshot_ready.is_some() {
+            return;
+        }
+        let lowest = self.lowest_incoming_index();
+        let arrived = self.repairs.incoming.as_mut().and_then(|incoming| incoming.arrived.take());
+        // A snapshot that is too old answers an earlier request, or the leader has sent a newer one. The next request
+        // asks for a higher index.
+        let is_usable = |name: &SnapshotName| name.index >= lowest && name.term == self.term_at(name.index);
+        let Some((name, conf_state)) = arrived.filter(|(name, _)| is_usable(name)) else { return };
+        let order = self.repairs.incoming.take().and_then(|incoming| incoming.order);
+        self.repairs.adopted = order.map(|(node, _)| (node, name.index));
+        let undelivered = self.applier.queue.replace_state(name);
+        self.end_undelivered_calls(undelivered, name.index);
+        self.snapshots.handle_installed(name, conf_state, self.applier.applied_bytes);
+        // No trail stays: the snapshot lists the skipped commands only as far back as the source's log goes (rule C5).
+        self.snapshots.must_free_space = true;
+        self.compact_up_to(name);
+        // After the write that names the snapshot: until then, a crash must not end the operator's order.
+        (self.replay.check, self.replay.source) = (None, 0);
+        self.store_replay_record();
+    }
+
+    /// The log names this snapshot durably, so the application may restore it if it is from a repair.
+    pub(super) fn finish_repair(&mut self, name: SnapshotName) {
+        if self.writes.snapshot_ready.is_none() {
+            self.applier.queue.mark_replacement_durable(name);
+        }
+        if let Some((node, _)) = self.repairs.adopted.take_if(|(_, index)| *index <= name.index) {
+            self.send_for_repair(node, DONE_CONTEXT, name.index);
+        }
+    }
+}

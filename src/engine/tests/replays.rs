@@ -1,0 +1,102 @@
+//! Checkpoints, checks of a replay, repairs, and entries that are passed over (rules E1 to E4).
+
+use super::*;
+use crate::engine::replay::ReplayRecord;
+
+const CALL: Reader = Reader { token: 100, deadline_ns: u64::MAX };
+
+fn with_commands(policy: SnapshotPolicy, payloads: &[&[u8]]) -> TestCluster {
+    let mut world = TestCluster::with(3, policy);
+    world.elect(1);
+    for (token, payload) in (1..).zip(payloads) {
+        world.propose(1, token, payload);
+        world.settle();
+    }
+    world
+}
+
+fn payloads(machine: &Machine) -> Vec<&[u8]> {
+    machine.applied.iter().map(|(_, payload, _)| payload.as_slice()).collect()
+}
+
+#[test]
+fn e1_a_checkpoint_keeps_the_log_until_a_call_asks_for_a_snapshot() {
+    let mut world = with_commands(ON_DEMAND, &[b"a", b"b"]);
+    world.machine(1).engine.handle_checkpoint();
+    world.tick(3);
+    let status = world.machine(1).engine.status();
+    assert_eq!((status.snapshot_index, status.first_index), (status.applied, BOOTSTRAP.0 + 1));
+    assert!(!world.machine(1).engine.has_commands_to_replay());
+    world.machine(1).engine.handle_snapshot_call(100, u64::MAX);
+    world.tick(1);
+    assert_eq!(world.machine(1).engine.status().first_index, status.applied + 1);
+}
+
+#[test]
+fn e1_a_node_that_restarts_after_each_checkpoint_still_compacts_its_log() {
+    let mut world = with_commands(SnapshotPolicy { entries: 10, ..ON_DEMAND }, &[]);
+    for token in 1..=20 {
+        world.propose(1, token, b"x");
+        world.tick(3);
+        world.machine(3).engine.handle_checkpoint();
+        world.tick(3);
+        world.restart(3);
+    }
+    assert!(world.machine(3).engine.status().first_index > 10);
+}
+
+#[test]
+fn e2_a_replay_reaches_its_check_without_a_majority() {
+    let mut world = with_commands(ON_DEMAND, &[b"a", b"b"]);
+    let index = world.machine(3).engine.applied();
+    world.machine(3).engine.handle_check(index, b"digests".to_vec());
+    world.settle();
+    assert!(world.machine(3).state.hard_state.commit < index, "the commit index is saved at the next tick");
+    world.restart(3);
+    world.isolate(3);
+    world.settle();
+    assert_eq!(payloads(world.machine(3)), [b"a", b"b"]);
+    assert_eq!(world.machine(3).engine.replay_record().check.as_ref().unwrap().digests, b"digests");
+}
+
+#[test]
+fn e3_the_leader_takes_the_state_of_a_follower_on_the_order_of_a_third_node() {
+    let mut world = with_commands(ON_DEMAND, &[b"a", b"b"]);
+    world.machine(1).applied[0].1 = b"wrong".to_vec();
+    world.machine(3).engine.handle_repair(CALL, 1, 2);
+    world.tick(3);
+    assert_eq!(world.machine(3).snapshots.len(), 1);
+    world.propose(1, 9, b"c");
+    world.settle();
+    assert_eq!(payloads(world.machine(1)), [b"a", b"b", b"c"]);
+    world.restart(1);
+    world.tick(4 * ELECTION_TICKS);
+    assert_eq!(payloads(world.machine(1)), [b"a", b"b", b"c"], "the state is durable");
+}
+
+#[test]
+fn e3_a_node_goes_on_with_its_own_state_if_the_source_sends_none() {
+    let mut world = with_commands(ON_DEMAND, &[b"a"]);
+    world.machine(2).engine.set_snapshots_possible(false);
+    let call = Reader { deadline_ns: world.now.boottime_ns + 5 * TICK_NS, ..CALL };
+    world.machine(1).engine.handle_repair(call, 3, 2);
+    world.settle();
+    world.propose(1, 9, b"b");
+    world.tick(ELECTION_TICKS);
+    assert!(matches!(world.machine(1).failed[..], [(100, Failure::ChangeTimedOut { .. })]));
+    assert_eq!(payloads(world.machine(3)), [b"a"]);
+    world.tick(3 * ELECTION_TICKS);
+    assert_eq!(payloads(world.machine(3)), [b"a", b"b"]);
+}
+
+#[test]
+fn e4_an_entry_that_is_passed_over_is_not_applied_and_leaves_the_log() {
+    let mut world = with_commands(SnapshotPolicy { trail: 1000, ..ON_DEMAND }, &[b"a", b"poison", b"c"]);
+    let machine = world.machine(3);
+    let index = machine.applied[1].0;
+    machine.state.records.extend([ReplayRecord { skips: vec![index], ..ReplayRecord::default() }.as_stored()]);
+    world.restart(3);
+    world.tick(ELECTION_TICKS);
+    assert_eq!(payloads(world.machine(3)), [b"a", b"c"]);
+    assert!(world.machine(3).engine.status().first_index > index);
+}
