@@ -362,11 +362,11 @@ mod tests {
     fn a_large_state_is_written_once_the_log_has_grown_by_as_much() {
         let policy = SnapshotPolicy { is_supported: true, entries: 5, bytes: 9000, trail: 0 };
         let long = |bytes| SnapshotName { group: 1, index: 10, term: 1, bytes, checksum: 0 };
-        let snapshots = Snapshots::new(policy, 1, Some((long(700), ConfState::default())));
+        let snapshots = Snapshots::new(policy, 10, Some((long(700), ConfState::default())));
         assert!(!snapshots.is_due(14, 2000), "too few entries");
         assert!(!snapshots.is_due(1000, 699));
         assert!(snapshots.is_due(15, 700));
-        let snapshots = Snapshots::new(policy, 1, Some((long(50_000), ConfState::default())));
+        let snapshots = Snapshots::new(policy, 10, Some((long(50_000), ConfState::default())));
         assert!(!snapshots.is_due(1000, 8999));
         assert!(snapshots.is_due(11, 9000), "`SnapshotPolicy::bytes` applies however large the last snapshot is");
     }
