@@ -19,7 +19,7 @@ from ._objects import Objects, ObjectsMismatch
 from ._queue import Job, Queue
 from ._ready_made import Counter, Dict, List, Map, Set
 from ._replicated import Command, Local, Query, QueryCall, Replicated, command, query
-from ._values import Table
+from ._table import Table
 from ._waiting import Deadlines, Update, Waiters, Watch
 
 __all__ = [

@@ -13,7 +13,7 @@ from .._pacing import Deadline
 from .._status import NO_LEADER
 from ._levels import since_level
 from ._replicated import Local, Replicated, command, query
-from ._values import Table
+from ._table import Table
 from ._waiting import Deadlines, Waiters
 
 __all__ = ["Job", "Queue"]

@@ -12,7 +12,8 @@ from typing import Any, Final, Generic, TypeVar, cast
 
 from ._levels import since_level
 from ._replicated import Local, Replicated, command, query
-from ._values import Table, encoder, plain_types
+from ._table import Table
+from ._values import encoder, plain_types
 from ._waiting import DELETED, Changes, Deadlines, RemoteChanges, Update, Watch
 
 __all__ = ["Counter", "Dict", "List", "Map", "Set"]

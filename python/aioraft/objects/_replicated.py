@@ -31,15 +31,14 @@ from .._config import DEFAULT_TIMEOUT, Timeout
 from .._core import Entry
 from .._errors import ConfigError, NodeClosedError, RaftError, describe_type, safe_repr
 from .._pacing import raise_paced
+from ._table import Table, frozen_state_error
 from ._values import (
     ARGUMENT_LEVELS_MAX,
     ObjectCommand,
-    Table,
     check_encodable,
     command_header,
     decoder,
     encoder,
-    frozen_state_error,
     plain_types,
     writer,
 )

@@ -22,7 +22,7 @@ from .._pacing import paced_call
 if TYPE_CHECKING:
     from ._remote import Remote
     from ._replicated import Replicated
-    from ._values import Table
+    from ._table import Table
 
 __all__ = [
     "DELETED",

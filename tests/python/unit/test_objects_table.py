@@ -10,7 +10,7 @@ from hypothesis import given, settings
 from hypothesis import strategies as st
 
 from aioraft.objects import Table
-from aioraft.objects import _values as _table
+from aioraft.objects import _table as _table
 from thorough import rounds
 
 KEYS = st.integers(0, 9)
