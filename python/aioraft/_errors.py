@@ -34,7 +34,7 @@ from __future__ import annotations
 
 import enum
 import re
-from typing import Final
+from typing import Any, Final
 
 __all__ = [
     "AppliedWithoutResultError",
@@ -289,8 +289,11 @@ class RemoteError(RaftError):
 
     This is for an application's own exceptions, whose classes the client may not have. Builtin ones, such as
     ValueError, and those of aioraft reach the client as they are. After an error in `apply`, this is the `__cause__` of
-    the `ApplyError`.
+    the `ApplyError`. An exception that a command or query declares with `raises=` reaches the client as itself.
     """
+
+    _details: dict[str, Any] | None = None
+    """The attributes of an exception that a method of a replicated object declares."""
 
     def __init__(self, message: str, type: str) -> None:
         """`type` is the class of the original exception, such as "shop.OutOfStock"."""

@@ -22,10 +22,26 @@ from ._errors import ApplyError, ConfigError, RemoteError
 if TYPE_CHECKING:
     from ._state_machine import StateMachine
 
-__all__ = ["ask", "await_query", "decode", "msgpack", "of_error", "of_result", "too_long", "unwrap_result"]
+__all__ = [
+    "WHY_STOPPED",
+    "Encoded",
+    "ask",
+    "await_query",
+    "declare_error",
+    "decode",
+    "msgpack",
+    "of_error",
+    "of_result",
+    "too_long",
+    "unwrap_result",
+]
 
 _RESULT: Final = b"\0"
 _ERROR: Final = b"\1"
+
+WHY_STOPPED: Final = b"\xc1"
+"""Begins the question why the node's copy of a group has stopped. The group's id follows, as digits. No MessagePack
+begins with this byte."""
 
 _SHARED_ERROR_MODULES: Final = {module.__name__: module for module in (builtins, _errors)}
 """Modules whose exceptions every client has."""
@@ -36,6 +52,26 @@ _TRUNCATED_CHARS: Final = 10_000
 
 _PROCESS_LOCAL_ERRORS: Final = (OSError, MemoryError, RecursionError, BaseExceptionGroup)
 """Errors of the node's process. If a client raised them as they are, they would look like errors of its own process."""
+
+_declared_errors: dict[type, Callable[[BaseException], object]] = {}
+
+
+def declare_error(kind: type, describe: Callable[[BaseException], object]) -> None:
+    """Send `describe(error)` to clients in the place of the arguments, for this class and its subclasses."""
+    _declared_errors[kind] = describe
+
+
+class Encoded:
+    """A result that cannot be encoded without its declared type. A client gets `data`, a caller on the node `value`."""
+
+    __slots__ = ("data", "value")
+
+    def __init__(self, value: object, data: bytes) -> None:
+        self.value = value
+        self.data = data
+
+    def __repr__(self) -> str:
+        return repr(self.value)
 
 
 # On a node. These functions do not raise: they encode any Exception for the client.
@@ -56,7 +92,9 @@ def of_error(error: BaseException) -> bytes:
     except Exception:
         text = kind.__name__
     try:
-        payload = json.dumps([kind.__module__, kind.__qualname__, text, error.args])
+        describe = next((_declared_errors[base] for base in kind.__mro__ if base in _declared_errors), None)
+        args = error.args if describe is None or kind.__module__ in _SHARED_ERROR_MODULES else describe(error)
+        payload = json.dumps([kind.__module__, kind.__qualname__, text, args])
     except Exception:  # JSON cannot encode its arguments
         payload = json.dumps([kind.__module__, kind.__qualname__, text, None])
     if len(payload) > _ERROR_BYTES_MAX:
@@ -76,6 +114,9 @@ def ask(machine: StateMachine[Any], kind: int, question: bytes) -> bytes:
     try:
         if kind == APPLICATION:
             return of_result(machine.query(question))
+        if question[:1] == WHY_STOPPED:
+            why_stopped: Callable[[int], str | None] | None = getattr(machine, "why_group_stopped", None)
+            return of_result(why_stopped and why_stopped(int(question[1:])))
         answer: Callable[[bytes], object] | None = getattr(machine, "query_object", None)
         if answer is None:
             raise ConfigError("these nodes have no replicated objects")
@@ -97,7 +138,7 @@ def unwrap_result(outcome: bytes) -> bytes:
     raise _decode_error(*json.loads(outcome[1:]))
 
 
-def _decode_error(module: str, name: str, text: str, args: list[Any] | None) -> Exception:
+def _decode_error(module: str, name: str, text: str, args: list[Any] | dict[str, Any] | None) -> Exception:
     kind = getattr(_SHARED_ERROR_MODULES.get(module), name, None)
     if (
         args is not None
@@ -107,7 +148,10 @@ def _decode_error(module: str, name: str, text: str, args: list[Any] | None) -> 
     ):
         with contextlib.suppress(TypeError):  # its constructor takes other arguments than `args`
             return kind(*args)
-    return RemoteError(text, f"{module}.{name}")
+    error = RemoteError(text, f"{module}.{name}")
+    if isinstance(args, dict):
+        error._details = args
+    return error
 
 
 def decode(outcome: bytes) -> Any:
@@ -138,8 +182,16 @@ def msgpack() -> types.ModuleType:
 
 @functools.cache
 def _encoder() -> Callable[[object], bytes]:
-    encode: Callable[[object], bytes] = msgpack().Encoder().encode
+    encode: Callable[[object], bytes] = msgpack().Encoder(enc_hook=_lower).encode
     return encode
+
+
+def _lower(value: object) -> object:
+    """Return what to encode for a value of a class that msgspec does not know."""
+    from .objects._composite import lower_untyped  # not at the top, because that package imports this module
+    from .objects._values import raw
+
+    return raw()(value.data) if type(value) is Encoded else lower_untyped(value)
 
 
 @functools.cache

@@ -54,7 +54,7 @@ from ._node import Node
 from ._snapshots import SnapshotData
 from ._state_machine import StateMachine
 from ._status import GroupCounts, GroupInfo, GroupOrder, PeerState, PeerStatus, Role, Status
-from .objects import Replicated, command, query
+from .objects import Replicated, command, migration, query
 
 __all__ = [
     "DEFAULT_TIMEOUT",
@@ -133,5 +133,6 @@ __all__ = [
     "WrongLoopError",
     "command",
     "connect",
+    "migration",
     "query",
 ]

@@ -89,3 +89,30 @@ def the_tests() -> None:
     make: Callable[[], Objects] = lambda: Objects({"stock": Stock()})  # noqa: E731
     assert_type(Cluster(3, make), Cluster[Any])
     Simulation(1, 3, make, command=lambda rng: Stock.add.encode("stock", "bolt", rng.randrange(9)))
+
+
+class Refused(Exception):
+    pass
+
+
+class Guarded(aioraft.Replicated):
+    @aioraft.command(raises=Refused)
+    def take(self, n: int) -> int:
+        return n
+
+    @aioraft.query(raises=(Refused, KeyError))
+    def left(self) -> str:
+        return ""
+
+
+@aioraft.migration(Guarded, version=2)
+def unchanged(old: dict[str, Any]) -> dict[str, Any]:
+    return old
+
+
+async def declared_exceptions_and_migrations(guarded: Guarded, client: aioraft.Client) -> None:
+    assert_type(await guarded.take(1), int)
+    assert_type(await guarded.left(), str)
+    assert_type(unchanged({}), dict[str, Any])
+    assert_type(await Dict[bytes].on(client, "files").get("a"), bytes | None)
+    assert_type(await Dict[Any].on(client, "files").items(), dict[str, Any])

@@ -139,7 +139,10 @@ class _BackupObjects:
         The class is recognised by its commands: `versions` must list exactly those of one of its releases.
         """
         from aioraft.objects._caller import Methods
+        from aioraft.objects._stored_types import GENERATION
 
+        # Each migration of a value's type lists all commands again, with higher versions.
+        versions = {name: {at: it for at, it in known.items() if at < GENERATION} for name, known in versions.items()}
         for kind_name, kind in ready_made_classes().items():
             target = kind()
             now = Methods({"": target}).versions()[""]

@@ -13,8 +13,14 @@ by the types that the class declares (`_replicated`). `_snapshot_codec` takes an
 the fields (`_fields`). `_caller` proposes a node's commands. If a command has several versions, it proposes the newest
 one that every voter knows. `_remote` sends a client's commands, and `_answers` checks them on the node. `_ready_made`
 and `_queue` have the ready-made objects, and `_waiting` has `Waiters`, `Deadlines` and `Watch`.
+
+`_table` has `Table`. `_hints` reads annotations, `_shapes` describes the types in them, and `_composite` encodes those
+that msgspec does not. `_raised` brings declared exceptions to clients. When types change, `_stored_types` and
+`_logged_types` know with which shapes the snapshot and the log were written, and `_conversion` refuses the values or
+runs their `_migrations`.
 """
 
+from ._migrations import migration
 from ._objects import Objects, ObjectsMismatch
 from ._queue import Job, Queue
 from ._ready_made import Counter, Dict, List, Map, Set
@@ -43,5 +49,6 @@ __all__ = [
     "Waiters",
     "Watch",
     "command",
+    "migration",
     "query",
 ]

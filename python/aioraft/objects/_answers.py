@@ -11,8 +11,9 @@ from typing import TYPE_CHECKING, Any
 
 from .._errors import ConfigError, safe_repr
 from ._caller import Caller, Method, Methods
-from ._remote import Admission
+from ._remote import OTHER_GENERATION, Admission
 from ._replicated import Replicated
+from ._stored_types import GENERATION, types_of
 from ._values import command_header, decoder, split_header
 
 if TYPE_CHECKING:
@@ -36,7 +37,8 @@ class Answers:
                 return self._admit(self._target(target), command, calls, caller)
             case ["entries", entries]:
                 return caller is not None and self._admits_all(entries, caller)
-            case ["query", target, query, arguments]:
+            case ["query", target, query, arguments, *generation] if len(generation) < 2:
+                _check_generation(self._target(target), generation[0] if generation else 0)
                 return self._query(self._target(target), query, arguments)
             case other:
                 raise ConfigError(
@@ -54,10 +56,10 @@ class Answers:
         for data in entries:
             beginning, arguments = split_header(data)
             method = self._methods.by_head.get(beginning)
-            if method is None:
+            if method is None or method.is_former:
                 return False
             try:
-                method.signature.decode(arguments)
+                method.signature.check(arguments)
             except ValueError:
                 return False
             methods.add(method)
@@ -66,6 +68,8 @@ class Answers:
     def _admit(
         self, target: Replicated, command: str, calls: list[tuple[int, bytes]], caller: Caller | None
     ) -> Admission:
+        for version, _ in calls:
+            _check_generation(target, version // GENERATION)
         known = [
             (method, arguments)
             for version, arguments in calls
@@ -87,7 +91,19 @@ class Answers:
         if signature is None:
             raise _unknown_method_error(target, query)
         result = signature.function(target, *signature.read_arguments(arguments))
-        return result if type(result) in signature.plain else signature.copy(result)
+        return result if type(result) in signature.plain else signature.reply(result)
+
+
+def _check_generation(target: Replicated, generation: int) -> None:
+    """Refuse a client whose types have had other migrations than this node's: each would misread the other's values."""
+    own = types_of(target._schema()).generation
+    if generation != own:
+        raise ConfigError(
+            f"the types of {target._name!r} have had {own} migrations on the node, and {generation} in this client: "
+            "run the same build in both",
+            OTHER_GENERATION,
+            own,
+        )
 
 
 def _unknown_method_error(target: Replicated, method: str) -> ConfigError:

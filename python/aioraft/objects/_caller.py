@@ -10,7 +10,7 @@ from __future__ import annotations
 import asyncio
 import contextlib
 import copy
-from collections.abc import Container, Iterable, Mapping
+from collections.abc import Container, Iterable, Mapping, Sequence
 from typing import TYPE_CHECKING, Any, Final, TypeAlias
 
 from .._config import DEFAULT_TIMEOUT, Timeout, check_timeout
@@ -22,9 +22,12 @@ from .._errors import (
     ProposalTimeoutError,
     ProposalTooLargeError,
 )
+from .._outcomes import Encoded
 from .._pacing import Deadline, paced_call, pause_after_failures
 from .._status import why_no_leader
 from ._levels import level_of
+from ._logged_types import LoggedTypes
+from ._stored_types import GENERATION, types_of
 from ._values import command_header, decoder, encoder
 
 if TYPE_CHECKING:
@@ -51,17 +54,32 @@ __all__ = [
 class Method:
     """A command of one object, in one version."""
 
-    __slots__ = ("command", "head", "signature", "target", "version")
+    __slots__ = ("command", "declared_version", "generation", "head", "is_former", "signature", "target", "version")
 
-    def __init__(self, target: Replicated, command: str, version: int, signature: Signature) -> None:
+    def __init__(
+        self,
+        target: Replicated,
+        command: str,
+        version: int,
+        signature: Signature,
+        generation: int,
+        *,
+        is_former: bool = False,
+    ) -> None:
         self.target = target
         self.command = command
-        self.version = version
+        self.declared_version, self.generation = version, generation
+        self.version = version + generation * GENERATION
+        """The version that entries and notes name."""
+        self.is_former = is_former
+        """Whether the arguments in its entries need migrations."""
         self.signature = signature
-        self.head = command_header(target._name, command, version)
+        self.head = command_header(target._name, command, self.version)
 
     def encode(self, args: tuple[Any, ...], kwargs: dict[str, Any]) -> bytes:
         """Encode a call as the data of a log entry. Raises TypeError if the command does not take these arguments."""
+        if self.is_former and self.signature.has_migrations:
+            raise TypeError(f"{self.signature.what} takes a type that cannot be written in its former version")
         return self.head + self.signature.encode(args, kwargs)
 
 
@@ -72,8 +90,13 @@ class Methods:
         self.by_head: dict[bytes, Method] = {}
         self._newest_first: dict[tuple[str, str], list[Method]] = {}
         for name, target in targets.items():
+            own = types_of(target._schema()).generation
             for command, versions in target._schema().commands.items():
-                methods = [Method(target, command, version, signature) for version, signature in versions.items()]
+                methods = [
+                    Method(target, command, version, signature, generation, is_former=generation < own)
+                    for generation in range(own, -1, -1)
+                    for version, signature in versions.items()
+                ]
                 self._newest_first[name, command] = methods
                 self.by_head |= {method.head: method for method in methods}
 
@@ -99,18 +122,20 @@ class KnownCommands:
     Snapshots contain all of this, because a node that is down cannot repeat its note.
     """
 
-    def __init__(self, own: Versions, initial_fields: InitialFields) -> None:
+    def __init__(self, own: Versions, initial_fields: InitialFields, types: LoggedTypes) -> None:
         self.nodes: dict[int, Versions] = {}
         self.initial_fields = initial_fields
+        self.types = types
         self.agreed: dict[tuple[str, str], Method] = {}
         """Caches each command's newest version once every voter knows it. Cleared when a node's commands change."""
         self._own = own
 
-    def note(self, node: int, *, asks: bool) -> bytes:
+    def note(self, node: int, *, asks: bool, gone: Sequence[int] = ()) -> bytes:
         """Return the note that lists the commands of this node. With `asks` it asks the other nodes to repeat
-        theirs.
+        theirs. `gone` are former members, whose types no longer count.
         """
-        return encoder()({"node": node, "knows": self._own, "new": self.initial_fields.fields, "asks": asks})
+        note = {"node": node, "knows": self._own, "new": self.initial_fields.fields, "asks": asks}
+        return encoder()({**note, "types": self.types.announced, "gone": gone})
 
     def encode_report(self, node: int, report: bytes) -> bytes:
         """Return a note that carries a report: the digests by which `StateComparison` compares the nodes' states. The
@@ -126,12 +151,15 @@ class KnownCommands:
         if self.nodes.get(note["node"]) != note["knows"]:
             self.nodes[note["node"]] = note["knows"]
             self.agreed.clear()
-        self.initial_fields.receive(note["new"])
+        described = {name: note.get("types", {}).get(name) for name in note["knows"]}
+        if "state" not in note and self.types.receive(note["node"], described, note.get("gone", ())):
+            self.agreed.clear()
+        self.initial_fields.receive(note["new"], described)
         return note["node"], note["asks"], note.get("state")
 
     def lacking(self, nodes: Iterable[int], method: Method) -> list[int]:
         """Return those of `nodes` that do not know this version of a command, or have not written a note yet."""
-        return [node for node in nodes if not self._knows(node, method)]
+        return [node for node in nodes if not self._knows(node, method)] or self.types.blocking(method)
 
     def _knows(self, node: int, method: Method) -> bool:
         versions = self.nodes.get(node, {}).get(method.target._name, {}).get(method.command, {})
@@ -142,13 +170,16 @@ class KnownCommands:
         self.nodes = {node: known for node, known in self.nodes.items() if node in members}
 
     def save(self) -> dict[str, Any]:
-        return {"nodes": dict(sorted(self.nodes.items())), "new": self.initial_fields.logged_values}
+        self.initial_fields.update_types()
+        types = {"own": self.types.own, "nodes": self.types.save(), "new": self.initial_fields.logged_types}
+        return {"nodes": dict(sorted(self.nodes.items())), "new": self.initial_fields.logged_values, "types": types}
 
     def restore(self, saved: dict[str, Any]) -> None:
         """Replace everything by what a snapshot contains."""
         self.nodes = saved["nodes"]
         self.agreed.clear()
-        self.initial_fields.restore(saved["new"])
+        self.types.restore(saved.get("types", {}).get("nodes", {}))
+        self.initial_fields.restore(saved["new"], saved.get("types", {}).get("new", {}))
 
 
 CHECK_AGAIN_S: Final = 0.5
@@ -169,6 +200,7 @@ class Caller:
         self._core = core
         self._methods = methods
         self._known_commands = known_commands
+        known_commands.types.node = node.id
         self._loop = asyncio.get_running_loop()
         self._waiting: set[asyncio.Future[None]] = set()
         self._pending_note: asyncio.Future[Any] | None = None
@@ -199,7 +231,8 @@ class Caller:
                 data = method.head + method.signature.encode(args, kwargs)
             if core.full:
                 seconds = await wait_for_room(core, seconds)
-            return await core.propose_in_task(data, seconds, OBJECT)
+            result = await core.propose_in_task(data, seconds, OBJECT)
+            return result.value if type(result) is Encoded else result
         except Exception:
             await pause_after_failures()  # inlined, because `@paced_call` would add a coroutine to each call
             raise
@@ -270,18 +303,20 @@ class Caller:
                         async with asyncio.timeout(CHECK_AGAIN_S):
                             await self._core.wait_applied(self._core.applied)
         except TimeoutError as error:
-            raise not_sent_error(newest.signature.what, self._explain_wait(newest.version, lacking)) from error
+            raise not_sent_error(newest.signature.what, self._explain_wait(newest, lacking)) from error
         except (FatalError, NodeClosedError) as error:  # the command has not been proposed yet
             error.outcome = Outcome.NOT_COMMITTED
             raise
 
-    def _explain_wait(self, version: int, lacking: list[int]) -> str:
+    def _explain_wait(self, method: Method, lacking: list[int]) -> str:
         """Return why a command waits for the voters in `lacking`. A problem of the whole cluster takes precedence."""
         status = self._node.status()
         if status.leader is None:
             return f"there was no leader: {why_no_leader(status)}"
-        if self._node.id in lacking and self._node.id not in self._known_commands.nodes:
+        if self._node.id in lacking and self._known_commands.types.lacks_own_note(method.target._name):
             return self._note_error or "a majority did not answer in time"
+        if (conflict := self._known_commands.types.conflict(method)) is not None:
+            return conflict
         connection_errors = {peer.id: peer.trouble for peer in status.peers if peer.trouble is not None}
         unreported = [
             node_id for node_id in lacking if node_id in connection_errors and node_id not in self._known_commands.nodes
@@ -298,7 +333,7 @@ class Caller:
             ]
             unreported += stateless
         if outdated := [node_id for node_id in lacking if node_id not in unreported]:
-            reasons.append(describe_unknown_version(version, outdated))
+            reasons.append(describe_unknown_version(method.version, outdated))
         return "; ".join(reasons)
 
     def lacking(self, method: Method) -> list[int]:
@@ -344,6 +379,8 @@ class Caller:
         if not self._has_requested_notes and self._node.id in known and not known.keys() >= set(voters):
             self._has_requested_notes = True
             self._propose_note(asks=True)
+        elif self._core.leadership[2] is not None and self._known_commands.types.needs_note(self._node.members):
+            self._propose_note()
 
     def answer(self, node: int) -> None:
         """Repeat the note of this node, because `node` has asked for it. Called inside `apply`."""
@@ -363,11 +400,15 @@ class Caller:
 
     def _propose_note(self, *, asks: bool = False) -> None:
         if asks or self._pending_note is None or self._pending_note.done():
-            note = self._known_commands.note(self._node.id, asks=asks)
             with contextlib.suppress(NodeClosedError, FatalError):
+                gone = self._known_commands.types.gone(self._node.members)
+                note = self._known_commands.note(self._node.id, asks=asks, gone=gone)
                 try:
                     self._pending_note = self._core.propose(note, None, NOTE)
                 except ProposalTooLargeError as error:
+                    if self._known_commands.types.leave_out():
+                        self._propose_note(asks=asks)
+                        return
                     self._note_error = f"the initial values of this node's objects are too large together: {error}"
                     return
                 self._pending_note.add_done_callback(lambda note: note.cancelled() or note.exception())
@@ -380,7 +421,9 @@ def not_sent_error(what: str, reason: str) -> ProposalTimeoutError:
 
 def describe_unknown_version(version: int, nodes: list[int]) -> str:
     """Return the part of an error message that says which voters run another build."""
+    migrations = ", with the migrations of its types," if version > GENERATION else ""
+    names = " and ".join(f"node {node_id}" for node_id in nodes)
     return (
-        f"version {version} of it is not known to {' and '.join(f'node {node_id}' for node_id in nodes)}, according to "
-        "their last report: start them with the build that this process runs, or remove them if they are gone for good"
+        f"version {version % GENERATION} of it{migrations} is not known to {names}, according to their last report: "
+        "start them with the build that this process runs, or remove them if they are gone for good"
     )

@@ -12,6 +12,7 @@ from zlib import crc32
 from .._core import Entry
 from .._entries import OBJECT, TIME
 from .._errors import ConfigError, NodeClosedError, RaftError, ReentrantCallError, safe_repr
+from .._outcomes import Encoded
 from .._snapshots import SnapshotData
 from .._state_machine import (
     LOCAL_ERRORS,
@@ -26,7 +27,9 @@ from .._state_machine import (
 )
 from ._answers import Answers
 from ._caller import Caller, KnownCommands, Method, Methods
+from ._conversion import TypeChanged
 from ._fields import Fields, InitialFields, read_fields, write_fields
+from ._logged_types import LoggedTypes
 from ._replicated import Replicated, check_objects, check_target
 from ._snapshot_codec import SnapshotCodec
 from ._values import form, split_header
@@ -101,7 +104,12 @@ class Objects(StateMachine[Any]):
                 getattr(target, table)._attach(self, hint)
         self._methods = Methods(self.targets)
         self._dispatch_info = {head: _dispatch_info(method) for head, method in self._methods.by_head.items()}
-        self._known_commands = KnownCommands(self._methods.versions(), InitialFields(self.targets))
+        self._known_commands = KnownCommands(
+            self._methods.versions(), InitialFields(self.targets), LoggedTypes(self.targets)
+        )
+        self._known_commands.types.on_change = self._update_decoders
+        if any(method.is_former for method in self._methods.by_head.values()):
+            self._update_decoders()
         self.copies = StateComparison(self._known_commands.encode_report, self._find_key)
         self._answers = Answers(self.targets, self._methods)
         self._snapshot_codec = SnapshotCodec(self.targets, self._known_commands, state_machine)
@@ -125,7 +133,7 @@ class Objects(StateMachine[Any]):
         [result] = self.apply_batch([entry])
         if isinstance(result, Exception):
             raise result
-        return result
+        return result.value if type(result) is Encoded else result
 
     def apply_batch(self, entries: Sequence[Entry]) -> list[Any]:
         """Apply several entries in one call from the core, which is faster. An exception takes the place of a
@@ -192,7 +200,14 @@ class Objects(StateMachine[Any]):
             target.load(saved[name])
         self.move_alarm()
 
+    def _update_decoders(self) -> None:
+        for head, method in self._methods.by_head.items():
+            call, _, *rest = self._dispatch_info[head]
+            self._dispatch_info[head] = call, self._known_commands.types.decoder(method), *rest
+
     def _mismatch_error(self, data: bytes, error: Exception) -> ObjectsMismatch:
+        if isinstance(error, TypeChanged):
+            return ObjectsMismatch(str(error))
         head, _ = split_header(data)
         method = self._methods.by_head.get(head)
         if method is None:
@@ -219,7 +234,10 @@ class Objects(StateMachine[Any]):
 
     def _receive(self, note: bytes) -> None:
         if note:
-            node, asks, report = self._known_commands.receive(note)
+            try:
+                node, asks, report = self._known_commands.receive(note)
+            except TypeChanged as error:
+                raise ObjectsMismatch(str(error)) from None
             if asks and self.caller is not None:
                 self.caller.answer(node)
             if report is not None:
@@ -279,7 +297,7 @@ class Objects(StateMachine[Any]):
 def _dispatch_info(method: Method) -> tuple[Any, ...]:
     """Return what `apply_batch` needs of a method, looked up once instead of for each entry."""
     signature = method.signature
-    return types.MethodType(signature.function, method.target), signature.decode, signature.plain, signature.copy
+    return types.MethodType(signature.function, method.target), signature.decode, signature.plain, signature.reply
 
 
 def _check_state_machine(machine: StateMachine[Any]) -> None:

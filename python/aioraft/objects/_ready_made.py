@@ -4,16 +4,18 @@
 
 from __future__ import annotations
 
+import functools
 import re
 from bisect import bisect_left, bisect_right
-from collections.abc import Iterable, Iterator
+from collections.abc import Callable, Iterable, Iterator
 from itertools import islice, repeat
 from typing import Any, Final, Generic, TypeVar, cast
 
 from ._levels import since_level
 from ._replicated import Local, Replicated, command, query
+from ._shapes import shape_of
 from ._table import Table
-from ._values import encoder, plain_types
+from ._values import encoder, plain_types, writer
 from ._waiting import DELETED, Changes, Deadlines, RemoteChanges, Update, Watch
 
 __all__ = ["Counter", "Dict", "List", "Map", "Set"]
@@ -503,43 +505,43 @@ class Map(Replicated, Generic[K, V]):
     @command
     def put(self, key: K, value: V) -> None:
         """Store a value."""
-        self._items[_encode_key(key)] = (key, value)
+        self._items[self._encode_key(key)] = (key, value)
 
     @command
     def update(self, items: dict[K, V]) -> None:
         """Store several values."""
         for key, value in items.items():
-            self._items[_encode_key(key)] = (key, value)
+            self._items[self._encode_key(key)] = (key, value)
 
     @command
     def setdefault(self, key: K, value: V) -> V:
         """Store a value if the key has none; return the value that it has now."""
-        return self._items.setdefault(_encode_key(key), (key, value))[1]
+        return self._items.setdefault(self._encode_key(key), (key, value))[1]
 
     @command
     def compare_and_set(self, key: K, expected: V | None, value: V) -> bool:
         """Store `value` if the present value is `expected` (None: there is no value); return whether it was stored."""
         if self._get(key) != expected:
             return False
-        self._items[_encode_key(key)] = (key, value)
+        self._items[self._encode_key(key)] = (key, value)
         return True
 
     @command
     def pop(self, key: K) -> V | None:
         """Remove a key; return its value, or None."""
-        return self._items.pop(_encode_key(key), (key, None))[1]
+        return self._items.pop(self._encode_key(key), (key, None))[1]
 
     @command
     def delete(self, key: K) -> bool:
         """Remove a key; return whether it was there."""
-        return self._items.pop(_encode_key(key), None) is not None
+        return self._items.pop(self._encode_key(key), None) is not None
 
     @command
     def compare_and_delete(self, key: K, expected: V) -> bool:
         """Remove a key if it has the value `expected`; return whether it was removed."""
-        if _encode_key(key) not in self._items or self._get(key) != expected:
+        if self._encode_key(key) not in self._items or self._get(key) != expected:
             return False
-        del self._items[_encode_key(key)]
+        del self._items[self._encode_key(key)]
         return True
 
     @command
@@ -563,13 +565,24 @@ class Map(Replicated, Generic[K, V]):
         return len(self._items)
 
     def _get(self, key: K) -> V | None:
-        found = self._items.get(_encode_key(key))
+        found = self._items.get(self._encode_key(key))
         return None if found is None else found[1]
 
+    def _encode_key(self, key: K) -> str:
+        """Return the encoded key as a string: the keys of a `Table` are strings or whole numbers."""
+        return self._write_key(key).decode("latin-1")
 
-def _encode_key(key: object) -> str:
-    """Return the encoded key as a string: the keys of a `Table` are strings or whole numbers."""
-    return encoder()(key).decode("latin-1")
+    @functools.cached_property
+    def _write_key(self) -> Callable[[object], bytes]:
+        hint, _ = self._schema().tables["_items"].__args__
+        return encoder() if shape_of(hint).is_native else writer(hint)
+
+    def _after_new_types(self) -> None:
+        """Encode the keys again: a key whose class has gained a field would not be found otherwise."""
+        if any(self._encode_key(key) != encoded for encoded, (key, _) in self._items.items()):
+            items = list(self._items.values())
+            self._items.clear()
+            self._items.update((self._encode_key(key), (key, value)) for key, value in items)
 
 
 def _hashable(key: Any) -> Any:

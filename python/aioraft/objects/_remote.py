@@ -10,7 +10,8 @@ import asyncio
 import contextlib
 import functools
 import time
-from collections.abc import Callable, Mapping, Sequence
+import typing
+from collections.abc import Awaitable, Callable, Mapping, Sequence
 from typing import TYPE_CHECKING, Any, Final, Never, TypeAlias
 
 from .._config import DEFAULT_TIMEOUT, Timeout, check_timeout, resolve_timeout
@@ -25,11 +26,15 @@ from .._errors import (
     ProposalTooLargeError,
     RaftError,
     ReadTimeoutError,
+    RemoteError,
 )
 from .._outcomes import await_query
 from .._pacing import Deadline, paced_call, pause_after_failures
 from ._caller import CHECK_AGAIN_S, Method, describe_unknown_version, not_sent_error
+from ._hints import parameters
+from ._raised import revive
 from ._replicated import check_object_name, check_objects, check_target, schema_of
+from ._stored_types import types_of
 from ._values import decoder, encoder
 
 if TYPE_CHECKING:
@@ -37,7 +42,11 @@ if TYPE_CHECKING:
     from .._core import Core
     from ._replicated import Replicated, Signature
 
-__all__ = ["Admission", "Poll", "Remote"]
+__all__ = ["OTHER_GENERATION", "Admission", "Poll", "Remote"]
+
+OTHER_GENERATION: Final = "generation"
+"""The second argument of the `ConfigError` for a client whose types have another generation (see `_stored_types`). The
+third is the node's generation."""
 
 _POLL_INTERVAL_MIN_S: Final = 0.01
 """The shortest time between two polls for the same condition, if entries are applied all the time."""
@@ -66,25 +75,46 @@ class Remote:
         self._config = config
         self._core: Core | None = None
         self._admission: AdmissionBatcher | None = None
-        self._methods: dict[tuple[str, str], tuple[Method, list[Method]]] = {}
-        """The results of `_look_up`, by the names of the object and the command."""
-        for name, target in check_objects(objects).items():
+        self._methods: dict[tuple[int, str], tuple[Method, list[Method]]] = {}
+        """The results of `_look_up`, by `id(object)` and the name of the command."""
+        self._given = frozenset(check_objects(objects))
+        self._found: dict[tuple[str, Any], Replicated] = {}
+        """The objects that `find` has made, by their names and classes."""
+        self._generations: dict[str, int] = {}
+        """The generations of the nodes' objects, for the objects of this client that take values of any type."""
+        for name, target in objects.items():
             self._adopt(name, target)
 
     def attach(self, core: Core) -> None:
         self._core, self._admission = core, AdmissionBatcher(core)
 
     def find(self, kind: type[Replicated], name: str) -> Replicated:
-        """Return the object called `name`. If there is none, create it with `kind()`."""
-        if name not in self.targets:
+        """Return the object called `name`. If there is none with the type parameters of `kind`, create it."""
+        cls: Any = typing.get_origin(kind) or kind
+        first = self.targets.get(name)
+        if first is not None:
+            declared = parameters(getattr(first, "__orig_class__", None) or type(first))
+            asked = parameters(kind).items()
+            is_vague = name in self._given and all(hint is Any for _, hint in asked)
+            if (
+                cls not in type(first).__mro__
+                or kind is cls
+                or is_vague
+                or all(declared.get(it) == to for it, to in asked)
+            ):
+                return first
+        if (name, kind) not in self._found:
             try:
                 target = kind()
             except TypeError as error:
+                if first is not None:
+                    return first
                 raise ConfigError(
                     f"{kind.__name__} cannot be made without arguments: make one, and connect(objects={{{name!r}: it}})"
                 ) from error
             self._adopt(name, target)
-        return self.targets[name]
+            self._found[name, kind] = target
+        return self._found[name, kind]
 
     def _adopt(self, name: str, target: Replicated) -> None:
         former = getattr(target, "_home", None)
@@ -94,7 +124,7 @@ class Remote:
             check_target(name, target)
             _hide_state(target)
         target._home, target._name = self, name
-        self.targets[name] = target
+        self.targets.setdefault(name, target)
 
     # The methods of `Home` and `Sender` in `_replicated`, which the objects call
 
@@ -127,7 +157,7 @@ class Remote:
                 raise self.refusal("a call")
             began = time.monotonic()
             seconds = self._config.propose_timeout if timeout is DEFAULT_TIMEOUT else check_timeout(timeout)
-            method, earlier = self._methods.get((target._name, name)) or self._look_up(target, name)
+            method, earlier = self._methods.get((id(target), name)) or self._look_up(target, name)
             arguments = method.signature.encode(args, kwargs)
             calls = {method: arguments}
             for other in earlier:
@@ -144,11 +174,19 @@ class Remote:
                 seconds = max(0.0, seconds - (time.monotonic() - began))
             if not is_admitted:
                 deadline = Deadline(seconds)
-                method = await self._wait_for_admission(calls, deadline)
+                try:
+                    method = await self._wait_for_admission(calls, deadline)
+                except ConfigError as error:
+                    self._follow_generation(target, method.generation, error)
+                    return await self.command(target, name, args, kwargs, deadline.seconds())
                 data, seconds = method.head + calls[method], deadline.seconds()
             if core.full:
                 seconds = await wait_for_room(core, seconds)
-            index, encoded = await core.propose_in_task(data, seconds, OBJECT)
+            try:
+                index, encoded = await core.propose_in_task(data, seconds, OBJECT)
+            except ApplyError as error:
+                error.__cause__ = error.__cause__ and revive(error.__cause__, method.signature.raises)
+                raise
             try:
                 return method.signature.read(encoded)
             except ValueError as error:
@@ -167,13 +205,48 @@ class Remote:
         self._check_size({it: it.head + arguments for it, arguments in calls.items()})
         seconds = self._config.propose_timeout
         if self._admission is None or not await self._admission.admits(method.head + calls[method], seconds):
-            await self._wait_for_admission(calls, Deadline(seconds))
+            try:
+                await self._wait_for_admission(calls, Deadline(seconds))
+            except ConfigError as error:
+                self._follow_generation(target, method.generation, error)
+                await self.check_command(target, name, kwargs)
+
+    def _generation(self, target: Replicated) -> int:
+        types = types_of(target._schema())
+        return self._generations.get(target._name, 0) if types.is_untyped else types.generation
+
+    def _follow_generation(self, target: Replicated, sent: int, error: ConfigError) -> None:
+        """Take the node's generation from its refusal, if the object has no types that could differ from the node's.
+        Otherwise raise `error`.
+        """
+        is_untyped = types_of(target._schema()).is_untyped
+        if error.args[1:2] != (OTHER_GENERATION,) or error.args[2] == sent or not is_untyped:
+            raise error
+        self._generations[target._name] = error.args[2]
+        self._methods.clear()
+
+    async def ask(
+        self, target: Replicated, name: str, arguments: bytes, send: Callable[[bytes], Awaitable[tuple[int, bytes]]]
+    ) -> tuple[int, Any]:
+        """Run a query by `send`. Return the index of the last entry that the node had applied, and the result."""
+        signature = target._schema().queries[name]
+        while True:
+            generation = self._generation(target)
+            try:
+                index, encoded = await send(encode_query_question(target._name, name, arguments, generation))
+            except RemoteError as error:
+                raise revive(error, signature.raises) from None
+            except ConfigError as error:
+                self._follow_generation(target, generation, error)
+            else:
+                return index, _read(signature, encoded)
 
     def _look_up(self, target: Replicated, name: str) -> tuple[Method, list[Method]]:
         """Return the newest version of a command, and the earlier ones."""
         versions = target._schema().commands[name].items()
-        newest, *earlier = (Method(target, name, version, signature) for version, signature in versions)
-        return self._methods.setdefault((target._name, name), (newest, earlier))
+        generation = self._generation(target)
+        newest, *earlier = (Method(target, name, version, signature, generation) for version, signature in versions)
+        return self._methods.setdefault((id(target), name), (newest, earlier))
 
     def _check_size(self, calls: dict[Method, bytes]) -> None:
         """Raise `ProposalTooLargeError` if the arguments are too long in every version of the command."""
@@ -245,10 +318,11 @@ class Remote:
         stale: bool,
     ) -> Any:
         seconds = resolve_timeout(timeout, self._config.read_timeout)
-        signature = target._schema().queries[name]
-        question = encode_query_question(target._name, name, signature.encode(args, kwargs))
-        _, encoded = await await_query(self.core.query(question, OBJECT, stale, seconds))
-        return _read(signature, encoded)
+        arguments = target._schema().queries[name].encode(args, kwargs)
+        _, result = await self.ask(
+            target, name, arguments, lambda question: await_query(self.core.query(question, OBJECT, stale, seconds))
+        )
+        return result
 
     async def until(self, target: Replicated, name: str) -> None:
         poll = self.poll()
@@ -279,9 +353,7 @@ class Poll:
         """Run a query as with `stale=True`. Return the index of the last entry that the node had applied, and the
         result.
         """
-        signature = target._schema().queries[name]
-        index, encoded = await self.next(encode_query_question(target._name, name, signature.encode(args, {})))
-        return index, _read(signature, encoded)
+        return await self._remote.ask(target, name, target._schema().queries[name].encode(args, {}), self.next)
 
     @paced_call
     async def next(self, question: bytes, deadline: Deadline | None = None) -> tuple[int, bytes]:
@@ -298,7 +370,11 @@ class Poll:
                         await core.wait_applied(self._seen_index)
                 await asyncio.sleep(self._asked_at + _POLL_INTERVAL_MIN_S - loop.time())
         self._asked_at = loop.time()
-        index, encoded = await await_query(core.query(question, OBJECT, True, deadline.seconds()))
+        try:
+            index, encoded = await await_query(core.query(question, OBJECT, True, deadline.seconds()))
+        except ConfigError:
+            self._seen_index = None  # the next question is another one, and need not wait for an entry
+            raise
         self._seen_index = index
         return index, encoded
 
@@ -358,9 +434,11 @@ def encode_admission_question(target: str, command: str, calls: Sequence[tuple[i
     return encoder()(("command", target, command, calls))
 
 
-def encode_query_question(target: str, query: str, arguments: bytes) -> bytes:
-    """Encode the question for the result of a query."""
-    return encoder()(("query", target, query, arguments))
+def encode_query_question(target: str, query: str, arguments: bytes, generation: int = 0) -> bytes:
+    """Encode the question for the result of a query. The first release knows no generation but 0."""
+    return encoder()(
+        ("query", target, query, arguments, generation) if generation else ("query", target, query, arguments)
+    )
 
 
 class _Batch:

@@ -30,12 +30,17 @@ from typing import (
 from .._config import DEFAULT_TIMEOUT, Timeout
 from .._core import Entry
 from .._errors import ConfigError, NodeClosedError, RaftError, describe_type, safe_repr
+from .._outcomes import Encoded
 from .._pacing import raise_paced
+from ._hints import fill_in, hints_of, parameters, signature_of
+from ._raised import Raises, check_raises
+from ._shapes import shape_of
 from ._table import Table, frozen_state_error
 from ._values import (
     ARGUMENT_LEVELS_MAX,
     ObjectCommand,
     check_encodable,
+    checked_decoder,
     command_header,
     decoder,
     encoder,
@@ -67,9 +72,7 @@ __all__ = [
     "check_objects",
     "check_target",
     "command",
-    "fill_in",
-    "hints_of",
-    "parameters",
+    "find_on",
     "query",
     "schema_of",
 ]
@@ -184,11 +187,12 @@ class Replicated:
         print(await counter.add(5))
     ```
 
-    The state is what the class body annotates. Allowed types are builtin ones (no sets), dataclasses, named tuples and
-    `msgspec.Struct`. `Table` is for large dictionaries, `Local` for attributes that are not replicated. `wake_at` sets
-    a timer, `Waiters` let tasks wait for a condition without polling, and `save` and `load` convert state that the
-    codec cannot write. An instance belongs to one node. Arguments of `__init__` take effect only on the first node that
-    has the object: that node writes the initial values into the log, and all other nodes use them.
+    The state is what the class body annotates. Allowed types are builtin ones (no sets), dataclasses, pydantic models,
+    unions of those, named tuples and `msgspec.Struct`. A `list` or `dict` without a default starts empty. `Table` is
+    for large dictionaries, `Local` for attributes that are not replicated. `wake_at` sets a timer, `Waiters` let tasks
+    wait for a condition without polling, and `save` and `load` convert state that the codec cannot write. An instance
+    belongs to one node. Arguments of `__init__` take effect only on the first node that has the object: that node
+    writes the initial values into the log, and all other nodes use them.
     """
 
     __slots__ = ("__dict__", "__orig_class__", "__weakref__", "_alarm", "_checked", "_home", "_name")
@@ -206,6 +210,20 @@ class Replicated:
         def __delattr__(self, name: str) -> None:
             raise ConfigError(f"{type(self).__name__}.{name} belongs to the state: assign to it instead of deleting it")
 
+        def __class_getitem__(cls, arguments: Any) -> Any:
+            subscript = getattr(super(), "__class_getitem__", None)
+            if subscript is None:
+                raise TypeError(f"{cls.__name__} has no type parameters")
+            return _with_bound_methods(subscript(arguments))
+
+        def __init_subclass__(cls, **kwargs: Any) -> None:
+            super().__init_subclass__(**kwargs)
+            owner = next(base for base in cls.__mro__ if "__class_getitem__" in vars(base))
+            if owner is Generic:  # it comes first among the bases, and would hide the method above
+                cls.__class_getitem__ = classmethod(
+                    lambda kind, arguments: _with_bound_methods(super(cls, kind).__class_getitem__(arguments))
+                )
+
     def __new__(cls, *args: Any, **kwargs: Any) -> Self:
         """Create the tables and the default values that the class declares."""
         self = super().__new__(cls)
@@ -220,16 +238,10 @@ class Replicated:
     def on(cls, node: Calls[Any], name: str) -> Self:
         """Return the object called `name` of a node or client. Raises `ConfigError` if the node has none of this class.
 
-        A client returns an object for any name, whose first call fails if the nodes have no such object. Values of your
-        own classes reach a client as builtin types, unless `connect` was given an object that names their class, such
-        as `Dict[Price]()`.
+        A client returns an object for any name, whose first call fails if the nodes have no such object. It returns
+        values as the class says: `Dict[Price].on(client, "prices")` as `Price`, and `Dict[Any]` as builtin types.
         """
-        found = node._find_object(cls, name)
-        if not isinstance(found, cls):
-            raise ConfigError(
-                f"{cls.__name__}.on({node!r}, {safe_repr(name)}): "
-                + ("it has no such object" if found is None else f"that is a {type(found).__name__}")
-            )
+        found: Self = find_on(cls, node, name)
         return found
 
     # For commands and queries
@@ -286,6 +298,39 @@ class Replicated:
         kind: Any = getattr(self, "__orig_class__", None) or type(self)
         return schema_of(kind)
 
+    def _after_new_types(self) -> None:
+        """Called before `load` if the restored snapshot was written with other types."""
+
+
+def find_on(kind: Any, node: Calls[Any], name: str) -> Any:
+    """Do what `Replicated.on` does. `kind` may have type parameters."""
+    cls: Any = typing.get_origin(kind) or kind
+    found = node._find_object(kind, name)
+    if not isinstance(found, cls):
+        raise ConfigError(
+            f"{cls.__name__}.on({node!r}, {safe_repr(name)}): "
+            + ("it has no such object" if found is None else f"that is a {type(found).__name__}")
+        )
+    return found
+
+
+def _with_bound_methods(kind: Any) -> Any:
+    """Let `on` and `encode` of a class such as `Dict[Item]` know its type parameters. Python would pass them `Dict`."""
+    own: dict[str, Any] = getattr(kind, "__dict__", {})
+    if isinstance(kind, type) or "on" in own or "__origin__" not in own:
+        return kind
+    if getattr(kind.on, "__func__", None) is vars(Replicated)["on"].__func__:
+        own["on"] = functools.partial(find_on, kind)
+    for name, member in _members_of(kind.__origin__).items():
+        if isinstance(declared := getattr(member, "made_by", None), Command):
+            own[name] = functools.wraps(member)(functools.partial(member))
+            own[name].encode = functools.partial(declared._encode_for, kind)
+    return kind
+
+
+def _members_of(cls: type) -> dict[str, Any]:
+    return {name: value for base in reversed(cls.__mro__) for name, value in vars(base).items()}
+
 
 P = ParamSpec("P")
 Q = ParamSpec("Q")
@@ -309,8 +354,10 @@ class CommandCall(Protocol[P, R_co]):
 class Command(Generic[P, R]):
     """A method that changes the objects of a class, in all its versions. Made by `command`."""
 
-    def __init__(self, function: Callable[Concatenate[Any, P], R], version: int) -> None:
+    def __init__(self, function: Callable[Concatenate[Any, P], R], version: int, raises: Raises = ()) -> None:
         _check_plain(function, "command")
+        self.raises = check_raises(raises)
+        self._signatures: dict[Any, Signature] = {}
         self.name = function.__name__
         self.version = version
         self.functions: dict[int, Callable[..., Any]] = {version: function}
@@ -372,13 +419,16 @@ class Command(Generic[P, R]):
 
     def encode(self, name: str, /, *args: P.args, **kwargs: P.kwargs) -> bytes:
         """Encode a call on the object `name` as the data of a log entry. A `Simulation` can propose the result."""
-        return ObjectCommand(command_header(name, self.name, self.version) + self._signature.encode(args, kwargs))
+        return self._encode_for(None, name, *args, **kwargs)
 
-    @functools.cached_property
-    def _signature(self) -> Signature:
-
-        function = self.functions[self.version]
-        return Signature(function, {}, function.__qualname__)
+    def _encode_for(self, kind: Any, name: str, /, *args: Any, **kwargs: Any) -> bytes:
+        """`kind` is the class with its type parameters, or None."""
+        if kind not in self._signatures:
+            function = self.functions[self.version]
+            self._signatures[kind] = Signature(function, parameters(kind) if kind else {}, function.__qualname__)
+        return ObjectCommand(
+            command_header(name, self.name, self.version) + self._signatures[kind].encode(args, kwargs)
+        )
 
 
 class QueryCall(Protocol[P, R_co]):
@@ -398,9 +448,10 @@ class QueryCall(Protocol[P, R_co]):
 class Query(Generic[P, R]):
     """A method that reads the objects of a class. Made by `query`."""
 
-    def __init__(self, function: Callable[Concatenate[Any, P], R]) -> None:
+    def __init__(self, function: Callable[Concatenate[Any, P], R], raises: Raises = ()) -> None:
         _check_plain(function, "query")
-        if "stale" in inspect.signature(function).parameters:
+        self.raises = check_raises(raises)
+        if "stale" in signature_of(function).parameters:
             raise ConfigError(f"{function.__qualname__}: every query takes stale= already: rename the argument")
         self.name = function.__name__
         self.function: Callable[..., Any] = function
@@ -442,8 +493,10 @@ class Query(Generic[P, R]):
 @overload
 def command(function: Callable[Concatenate[Any, P], R], /) -> Command[P, R]: ...
 @overload
-def command(*, version: int) -> Callable[[Callable[Concatenate[Any, P], R]], Command[P, R]]: ...
-def command(function: Callable[..., Any] | None = None, /, *, version: int = 1) -> Any:
+def command(
+    *, version: int = 1, raises: Raises = ()
+) -> Callable[[Callable[Concatenate[Any, P], R]], Command[P, R]]: ...
+def command(function: Callable[..., Any] | None = None, /, *, version: int = 1, raises: Raises = ()) -> Any:
     """Make a method of a `Replicated` class a command, which changes its object on every node: `await counter.add(5)`.
 
     A call is proposed as by `Node.propose`, and raises the same errors. Each node applies it exactly once, and the call
@@ -455,34 +508,45 @@ def command(function: Callable[..., Any] | None = None, /, *, version: int = 1) 
     an `ApplyError`, and earlier changes remain, on every node. An OSError (such as a TimeoutError), a MemoryError or a
     RecursionError instead stops each node on which it is raised.
 
+    `raises` declares your own classes of exceptions. These and their subclasses are the cause of the `ApplyError` on a
+    client too, with their attributes; others arrive as `RemoteError`. An attribute has its type there if the class or
+    its `__init__` annotates it.
+
     If you change what the method does, or its arguments, give it the next `version`, and keep the former definition
     with `before`. A new method needs neither: its calls wait until every voter knows it.
     """
     if function is not None:
-        return Command(function, version).method()
+        return Command(function, version, raises).method()
     if type(version) is not int or version < 1:
         raise ConfigError(f"command(version={safe_repr(version)}): versions count from 1")
 
     def make(method: Callable[..., Any]) -> Any:
-        return Command[Any, Any](method, version).method()
+        return Command[Any, Any](method, version, raises).method()
 
     return make
 
 
-def query(function: Callable[Concatenate[Any, P], R], /) -> Query[P, R]:
+@overload
+def query(function: Callable[Concatenate[Any, P], R], /) -> Query[P, R]: ...
+@overload
+def query(*, raises: Raises) -> Callable[[Callable[Concatenate[Any, P], R]], Query[P, R]]: ...
+def query(function: Callable[..., Any] | None = None, /, *, raises: Raises = ()) -> Any:
     """Make a method of a `Replicated` class a query, which reads its object on any node: `await counter.value()`.
 
     A query sees everything that was committed before the call, and raises the errors of `Node.read_barrier`. With
-    `stale=True` it reads what this node has applied, without asking the others. `timeout=` is as for commands. The
-    method must not change anything.
+    `stale=True` it reads what this node has applied, without asking the others. `timeout=` and `raises` are as for
+    commands. The method must not change anything.
     """
-    made: Query[P, R] = Query(function).method()
-    return made
+
+    def make(method: Callable[..., Any]) -> Any:
+        return Query[Any, Any](method, raises).method()
+
+    return make if function is None else make(function)
 
 
 def _has_own_timeout(function: Callable[..., Any]) -> bool:
     """Whether the method has an argument called `timeout`. Then `timeout=` in a call goes to that argument."""
-    return "timeout" in inspect.signature(function).parameters
+    return "timeout" in signature_of(function).parameters
 
 
 def _check_plain(function: Callable[..., Any], what: str) -> None:
@@ -493,40 +557,6 @@ def _check_plain(function: Callable[..., Any], what: str) -> None:
         )
 
 
-def hints_of(what: Any, name: str) -> dict[str, Any]:
-    """Return the annotations of a function or class. Raises `ConfigError`, which mentions `name`, if one cannot be
-    resolved.
-    """
-    try:
-        return typing.get_type_hints(what, include_extras=True)
-    except NameError as error:
-        raise ConfigError(
-            f"{name}: {error}: its annotations are needed while the program runs, so import that name outside of "
-            "`if TYPE_CHECKING`"
-        ) from None
-
-
-def parameters(kind: Any) -> dict[Any, Any]:
-    """Return the types that replace the type parameters of `kind` and of its bases. `kind` is for example `Dict[int]`,
-    or a subclass of it.
-    """
-    origin = cast("type[Any]", typing.get_origin(kind) or kind)
-    found: dict[Any, Any] = dict(zip(getattr(origin, "__parameters__", ()), typing.get_args(kind), strict=False))
-    bases: tuple[Any, ...] = vars(origin).get("__orig_bases__", origin.__bases__)
-    for base in bases:
-        if typing.get_origin(base) is not Generic:
-            found |= parameters(fill_in(base, found))
-    return found
-
-
-def fill_in(hint: Any, known: dict[Any, Any]) -> Any:
-    """Return `hint` with its type parameters replaced by the `known` types. Unknown ones mean any type."""
-    if isinstance(hint, TypeVar):
-        return known.get(hint, Any if hint.__bound__ is None else hint.__bound__)
-    free = getattr(hint, "__parameters__", ()) if typing.get_origin(hint) is not None else ()
-    return hint[tuple(fill_in(variable, known) for variable in free)] if free else hint
-
-
 _ARGUMENT_POSITION: Final = re.compile(r" - at `\$\[(\d+)\]")
 
 
@@ -535,12 +565,18 @@ class Signature:
     type.
     """
 
-    def __init__(self, function: Callable[..., Any], known: Mapping[Any, Any], what: str) -> None:
+    def __init__(
+        self,
+        function: Callable[..., Any],
+        known: Mapping[Any, Any],
+        what: str,
+        raises: tuple[type[Exception], ...] = (),
+    ) -> None:
         """`known` has the type parameters of the class. Raises `ConfigError`, which mentions `what`, for types that
         cannot be encoded.
         """
         hints = {name: fill_in(hint, dict(known)) for name, hint in hints_of(function, what).items()}
-        signature = inspect.signature(function)
+        signature = signature_of(function)
         _, *params = signature.parameters.values()
         keyword_only = [parameter.name for parameter in params if parameter.kind is parameter.KEYWORD_ONLY]
         for parameter in params:
@@ -548,6 +584,7 @@ class Signature:
                 raise ConfigError(f"{what}: its argument {parameter.name} must be an ordinary one, without * or /")
             check_encodable(hints.get(parameter.name, Any), f"{what}: its argument {parameter.name}")
         self.what = what
+        self.raises = raises
         self.function = (
             _with_positional_args(function, len(params) - len(keyword_only), keyword_only) if keyword_only else function
         )
@@ -572,13 +609,21 @@ class Signature:
         """The type of the result."""
         check_encodable(self.hint, f"{what}: what it returns", sets=True)
         arguments = types.GenericAlias(tuple, tuple(hints.get(name, Any) for name in self._names))
+        self.arguments = arguments
+        """The type of all arguments together."""
+        self.has_migrations = any(part.migrations for part in shape_of(arguments).walk())
         self.decode: Callable[[bytes], Sequence[Any]] = decoder(arguments)
-        self._write = writer(arguments, ARGUMENT_LEVELS_MAX)
+        self.check = _checking(self.decode, arguments)
+        """As `decode`, for arguments that are not in the log yet."""
+        self._write = writer(arguments, ARGUMENT_LEVELS_MAX, keeps_unset=True)
         self._write_result = writer(self.hint)
         self.read: Callable[[bytes], Any] = decoder(self.hint)
         """Decodes a result; raises ValueError if it has another type."""
         self.plain = plain_types(self.hint)
         """Results of these types need no `copy`."""
+        is_tagged = any(part.is_tagged for part in shape_of(self.hint).walk())
+        self.reply = self._encode_result if is_tagged else self.copy
+        """As `copy`, for a result that a client may get. It may return an `Encoded`."""
 
     def encode(self, args: tuple[Any, ...], kwargs: dict[str, Any]) -> bytes:
         """Encode the arguments of a call; raises TypeError if the method does not take them."""
@@ -586,7 +631,7 @@ class Signature:
         args = self._bind_arguments(args, kwargs) if rest is None else args + rest
         try:
             data = self._write(args)
-            self.decode(data)  # check now that the nodes will be able to decode it
+            self.check(data)  # check now that the nodes will be able to decode it
         except Exception as error:
             raise TypeError(f"{self.what}: {self._with_argument_name(str(error))}; nothing was sent") from None
         return data
@@ -594,7 +639,7 @@ class Signature:
     def read_arguments(self, data: bytes) -> Sequence[Any]:
         """Decode arguments from a client; raises TypeError if they do not fit the annotations on this node."""
         try:
-            return self.decode(data)
+            return self.check(data)
         except ValueError as error:
             raise TypeError(f"{self.what}: {self._with_argument_name(str(error))}; nothing was sent") from None
 
@@ -606,6 +651,10 @@ class Signature:
             raise TypeError(
                 f"{self.what} returned {describe_type(result)}, where {self.hint} is declared: {error}"
             ) from None
+
+    def _encode_result(self, result: Any) -> Any:
+        value = self.copy(result)
+        return Encoded(value, self._write_result(value))
 
     def _bind_arguments(self, args: tuple[Any, ...], kwargs: dict[str, Any]) -> tuple[Any, ...]:
         """Return all arguments by position, including those given by name and the defaults."""
@@ -626,6 +675,21 @@ class Signature:
         """Replace the position of an argument by its name, in an error message of msgspec."""
         position = _ARGUMENT_POSITION.search(error)
         return error if position is None else _ARGUMENT_POSITION.sub(f" - at `{self._names[int(position[1])]}", error)
+
+
+def _checking(decode: Callable[[bytes], Sequence[Any]], hint: Any) -> Callable[[bytes], Sequence[Any]]:
+    """Return a decoder that also refuses a value without a field whose default would differ between the nodes."""
+    if not (shape_of(hint).is_native and shape_of(hint).has_fresh_defaults):
+        return decode
+    encode, decode_slowly = encoder(), checked_decoder(hint)
+
+    def check(data: bytes) -> Sequence[Any]:
+        values = decode(data)
+        if encode(values) != data:  # the decoder may have added a default
+            decode_slowly(data)
+        return values
+
+    return check
 
 
 def _with_positional_args(function: Callable[..., Any], count: int, keyword_only: list[str]) -> Callable[..., Any]:
@@ -662,11 +726,19 @@ class Schema:
         """`kind` is the class, perhaps with type parameters. Raises `ConfigError` if it cannot be replicated."""
         cls: type[Replicated] = typing.get_origin(kind) or kind
         known = parameters(kind)
+        self.cls = cls
+        variables = [variable for base in cls.__mro__ for variable in getattr(base, "__parameters__", ())]
+        self.is_bare = bool(variables) and all(known.get(variable, Any) is Any for variable in variables)
+        """Whether the class has type parameters, and all of them are left open."""
         self.fields: dict[str, Callable[[bytes], Any]] = {}
         self.writers: dict[str, Callable[[object], bytes]] = {}
         self.hints: dict[str, Any] = {}
         """The types of the fields, and of the values in tables."""
         self.tables: dict[str, Any] = {}
+        self.keys: dict[str, Any] = {}
+        """The types of the keys of tables."""
+        self._empty: dict[str, Callable[[], object]] = {}
+        """The attributes that start as an empty list or dict, unless they have a default."""
         self.names: set[str] = set()
         self.state: set[str] = set()
         """The names of all attributes that are replicated."""
@@ -677,11 +749,15 @@ class Schema:
             if typing.get_origin(hint) is ClassVar or hint is ClassVar:
                 continue
             self.names.add(name)
+            bare = hint.__origin__ if typing.get_origin(hint) is Annotated else hint
+            if (container := typing.get_origin(bare) or bare) in (list, dict):
+                self._empty[name] = container
             if _LOCAL in getattr(hint, "__metadata__", ()):
                 continue
             self.state.add(name)
             if (typing.get_origin(hint) or hint) is Table:
-                self.hints[name] = self.tables[name] = (typing.get_args(hint) or (Any, Any))[1]
+                self.keys[name], self.tables[name] = typing.get_args(hint) or (Any, Any)
+                self.hints[name] = self.tables[name]
                 check_encodable(self.tables[name], f"{cls.__name__}.{name}")
             else:
                 check_encodable(hint, f"{cls.__name__}.{name}")
@@ -690,25 +766,29 @@ class Schema:
                     self._floats.add(name)
         self.commands: dict[str, dict[int, Signature]] = {}
         self.queries: dict[str, Signature] = {}
-        members = {name: value for base in reversed(cls.__mro__) for name, value in vars(base).items()}
-        for name, member in members.items():
+        for name, member in _members_of(cls).items():
             what, value = f"{cls.__name__}.{name}", getattr(member, "made_by", None)
             if isinstance(value, Command | Query) and name in _RESERVED_NAMES:
                 raise ConfigError(f"{what}: every replicated object has a {name} already: rename the method")
             if isinstance(value, Command):
                 newest_first = sorted(value.functions.items(), reverse=True)
-                self.commands[name] = {version: Signature(function, known, what) for version, function in newest_first}
+                self.commands[name] = {
+                    version: Signature(function, known, what, value.raises) for version, function in newest_first
+                }
             elif isinstance(value, Query):
-                self.queries[name] = Signature(value.function, known, what)
+                self.queries[name] = Signature(value.function, known, what, value.raises)
 
     def begin(self, target: Replicated) -> None:
         """Give a new object its tables, and the default values that its class declares."""
         for name in self.tables:
             setattr(target, name, Table[Any, Any]())
+        for name, make in self._empty.items():
+            if not hasattr(type(target), name):
+                setattr(target, name, make())
         for name, read in self.fields.items():
             if hasattr(type(target), name):
                 default = getattr(type(target), name)
-                setattr(target, name, read(encoder()(default)))  # a copy, as after a restore
+                setattr(target, name, read(self.writers[name](default)))  # a copy, as after a restore
 
     def checked(self, target: Replicated, name: str, value: object) -> object:
         """Return the value to store when `value` is assigned to an attribute. Raises `ConfigError` if the attribute is

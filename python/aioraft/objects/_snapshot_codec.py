@@ -2,7 +2,7 @@
 
 from __future__ import annotations
 
-from collections.abc import Iterable, Iterator, Mapping
+from collections.abc import Container, Iterable, Iterator, Mapping
 from itertools import chain, islice
 from typing import TYPE_CHECKING, Any, Final, cast
 
@@ -13,8 +13,10 @@ from .._state_machine import (
     StateMachine,
 )
 from ._caller import KnownCommands
-from ._fields import Fields, check_fields, read_fields, write_fields
+from ._conversion import TypeChanged
+from ._fields import Fields, InitialFields, check_fields, encode_migrated, read_fields, write_fields
 from ._replicated import Replicated
+from ._stored_types import Upgrade, types_of, upgrade_of
 from ._values import decoder, encoder
 
 if TYPE_CHECKING:
@@ -53,6 +55,8 @@ class SnapshotCodec:
                 check_fields(target, fields)
                 parts.append([encoder()(("object", name, target._alarm, fields))])
             parts += [_table_chunks(name, table, getattr(target, table)) for table in target._schema().tables]
+        if any(types_of(target._schema()).generation for target in self._targets.values()):
+            parts.append([encoder()(("migrated",))])  # the first release would misread the values: it refuses this
         objects = chain.from_iterable(parts)
         if self._own is None:
             return objects
@@ -113,25 +117,34 @@ class SnapshotCodec:
         head = decode(beginning[len(_SNAPSHOT_MAGIC) :])
         self._known_commands.restore(head)
         entry = Entry(head["index"], head["term"], b"", timestamp_ns=head["timestamp_ns"])
+        described = head.get("types", {}).get("own", {})
+        # An object can have several names, and the snapshot may know only some of them.
+        names = {id(target): name for name, target in self._targets.items()}
+        names |= {id(self._targets[name]): name for name in described if name in self._targets}
+        readers = {
+            key: _ObjectReader(self._targets[name], upgrade_of(described.get(name), self._targets[name]._schema()))
+            for key, name in names.items()
+        }
+        machine, is_single_value = None, False
         for chunk in chunks:
             match decode(chunk):
                 case ["object", name, alarm, changed]:
-                    target = self._target(name)
-                    target._alarm = alarm
-                    _fill_tables(target, changed)
-                    _check_known(name, changed, self._known_commands.initial_fields.fields[name])
-                    fields[id(target)] = changed
+                    self._target(name)._alarm = alarm
+                    readers[id(self._target(name))].read_fields(name, changed)
                 case ["rows", name, table, keys, values]:
-                    target = self._target(name)
-                    _check_known(name, [table], target._schema().tables)
-                    getattr(target, table)._restore(keys, values)
+                    readers[id(self._target(name))].read_rows(name, table, keys, values)
+                case ["migrated"]:
+                    pass
                 case ["machine", is_single_value]:
-                    return entry, chunks, is_single_value
+                    machine = chunks
+                    break
                 case other:
                     raise ConfigError(
                         f"the snapshot holds {safe_repr(other)}, which a newer aioraft has written: upgrade"
                     )
-        return entry, None, False
+        for key, reader in readers.items():
+            fields[key] = reader.finish(names[key], self._known_commands.initial_fields)
+        return entry, machine, is_single_value
 
     def _target(self, name: str) -> Replicated:
         if name not in self._targets:
@@ -141,22 +154,67 @@ class SnapshotCodec:
         return self._targets[name]
 
 
-def _fill_tables(target: Replicated, changed: Fields) -> None:
-    """Move the rows of fields that were dictionaries in an earlier build, and are tables now."""
-    for name in changed.keys() & target._schema().tables.keys():
-        rows = decoder(Any)(changed[name])
-        if isinstance(rows, dict):
-            del changed[name]
-            found = cast("dict[Any, object]", rows)
-            getattr(target, name)._restore(list(found), list(map(encoder(), found.values())))
+class _ObjectReader:
+    """Restores one object, and converts what another build has written."""
 
+    def __init__(self, target: Replicated, upgrade: Upgrade) -> None:
+        self._target = target
+        self._upgrade = upgrade
+        self._fields: Fields = {}
+        self._values: dict[str, Any] = {}
+        """The fields and tables as builtin types, if the object's class has a migration to run."""
 
-def _check_known(name: str, found: Iterable[str], known: Mapping[str, Any]) -> None:
-    for field in found:
+    def read_fields(self, name: str, changed: Fields) -> None:
+        self._upgrade.check_version()
+        schema = self._target._schema()
+        for field, data in changed.items():
+            if field and self._upgrade.migrates_object:
+                self._values[field] = self._upgrade.builtin(field, data)
+            elif field in schema.tables and isinstance(rows := decoder(Any)(data), dict):  # it was a dict
+                found = cast("dict[Any, object]", rows)
+                self.read_rows(name, field, list(found), list(map(encoder(), found.values())))
+            else:
+                self._check_known(name, field, ("", *schema.fields))  # "" has the result of `Replicated.save`
+                self._fields[field] = self._upgrade.field(field, data)
+
+    def read_rows(self, name: str, table: str, keys: list[Any], values: list[bytes]) -> None:
+        self._upgrade.check_version()
+        if self._upgrade.migrates_object:
+            rows = {key: self._upgrade.builtin(table, data) for key, data in zip(keys, values, strict=True)}
+            self._values.setdefault(table, {}).update(rows)
+            return
+        self._check_known(name, table, self._target._schema().tables)
+        getattr(self._target, table)._restore(*self._upgrade.rows(table, keys, values))
+
+    def finish(self, name: str, initial: InitialFields) -> Fields:
+        """Return the fields that do not have their initial values."""
+        target, upgrade, schema = self._target, self._upgrade, self._target._schema()
+        if self._values:
+            stored = initial.builtin(name, upgrade.version) | self._values
+            for field, value in upgrade.migrate_object(stored, types_of(schema).version).items():
+                if field in schema.fields:
+                    [self._fields[field]] = encode_migrated(target, field, [value])
+                elif field in schema.tables:
+                    if type(value) is not dict:
+                        raise TypeChanged(f"the migration of {schema.cls.__name__} must return a dict for {field}")
+                    rows = cast("dict[Any, object]", value)
+                    getattr(target, field)._restore(list(rows), encode_migrated(target, field, rows.values()))
+                elif field in self._values or (field not in stored and value != {}):
+                    raise TypeChanged(
+                        f"the migration of {schema.cls.__name__} returns {field!r}, which the class does not declare: "
+                        "remove it from the dict"
+                    )
+        if not upgrade.is_same:
+            target._after_new_types()
+        return self._fields
+
+    def _check_known(self, name: str, field: str, known: Container[str]) -> None:
         if field not in known:
-            raise ConfigError(
+            schema = self._target._schema()
+            raise TypeChanged(
                 f"the snapshot holds {name}.{field}, which this build of the program does not know: upgrade this node, "
-                "or keep the field as it was"
+                "keep the field as it was, or convert the state by a function with "
+                f"@aioraft.migration({schema.cls.__name__}, version={types_of(schema).version + 1})"
             )
 
 

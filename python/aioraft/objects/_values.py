@@ -1,5 +1,5 @@
 """The codec of replicated objects. It encodes arguments, results and state as MessagePack, for the log and for
-snapshots, by the types that a class declares.
+snapshots, by the types that a class declares. msgspec does the work, except for the types in `_composite`.
 
 `writer` also limits how deeply values are nested. msgspec recurses until the stack is full, and `apply` has less stack
 left than the code that proposes a command. So that code could encode a value that `apply` cannot. Such a value would
@@ -10,13 +10,14 @@ from __future__ import annotations
 
 import enum
 import functools
-import json
 import types
-import zlib
-from collections.abc import Callable, Iterable, Iterator
+from collections.abc import Callable, Iterable, Iterator, Set
 from typing import Any, Final, Union, cast, get_args, get_origin
 
 from .._errors import ConfigError, safe_repr
+from ._composite import Lowering, Reading, lower_untyped, native_decoder
+from ._hints import is_model, msgspec
+from ._shapes import form, shape_of
 
 __all__ = [
     "ARGUMENT_LEVELS_MAX",
@@ -24,6 +25,7 @@ __all__ = [
     "ObjectCommand",
     "can_nest_deeply",
     "check_encodable",
+    "checked_decoder",
     "command_header",
     "decoder",
     "encoder",
@@ -40,20 +42,9 @@ PLAIN: Final[frozenset[type]] = frozenset({bool, bytes, float, int, str, type(No
 
 
 @functools.cache
-def _msgspec() -> types.ModuleType:
-    try:
-        import msgspec
-    except ImportError as error:
-        raise ImportError(
-            "replicated objects are encoded with msgspec, which is not installed: pip install 'aioraft[objects]'"
-        ) from error
-    return msgspec
-
-
-@functools.cache
 def encoder() -> Callable[[object], bytes]:
     """Return the function that encodes a value. It raises an exception if the value cannot be encoded."""
-    encode: Callable[[object], bytes] = _msgspec().msgpack.Encoder().encode
+    encode: Callable[[object], bytes] = msgspec().msgpack.Encoder(enc_hook=lower_untyped).encode
     return encode
 
 
@@ -61,23 +52,19 @@ def decoder(hint: Any) -> Callable[[bytes], Any]:
     """Return the function that decodes a value of the type `hint`. It raises ValueError if the value has another
     type.
     """
-    msgspec = _msgspec()
-    decode: Callable[[bytes], Any] = msgspec.msgpack.Decoder(hint).decode
-    if issubclass(msgspec.ValidationError, ValueError):
-        return decode
+    return native_decoder(hint) if shape_of(hint).is_native else Reading().of(shape_of(hint))
 
-    def decode_with_old_msgspec(data: bytes) -> Any:  # before 0.21, its errors were not ValueErrors
-        try:
-            return decode(data)
-        except msgspec.MsgspecError as error:
-            raise ValueError(str(error)) from None
 
-    return decode_with_old_msgspec
+def checked_decoder(hint: Any) -> Callable[[bytes], Any]:
+    """As `decoder`, but the function also refuses a value that lacks a field whose default would differ between nodes.
+    Other missing fields are encoded with their defaults afterwards. It is slower.
+    """
+    return Reading(sets_defaults=True).of(shape_of(hint))
 
 
 def raw() -> type[Any]:
     """Return msgspec's type for data that is already encoded, which it inserts unchanged."""
-    kind: type[Any] = _msgspec().Raw
+    kind: type[Any] = msgspec().Raw
     return kind
 
 
@@ -85,21 +72,26 @@ def check_encodable(hint: Any, what: str, *, sets: bool = False) -> None:
     """Raise `ConfigError`, about `what`, if the codec cannot encode a type, or if it contains a set, whose order
     differs between nodes. `sets` allows sets.
     """
-    inspect = _msgspec().inspect
+    inspect = msgspec().inspect
     try:
-        found = list(_type_parts(inspect.type_info(hint), inspect))
+        found = list(_native_parts(hint))
+        if not shape_of(hint).is_native:
+            decoder(hint)
     except TypeError as error:
         raise ConfigError(f"{what}: {error}") from None
     for part in found:
         if isinstance(part, inspect.CustomType):
             raise ConfigError(
                 f"{what} holds a {part.cls.__name__}, which the codec cannot write: use builtin types, dataclasses, "
-                "named tuples or msgspec.Struct; for other state, see Replicated.save"
+                "pydantic models, named tuples or msgspec.Struct; for other state, see Replicated.save"
             )
-        if not sets and isinstance(part, (inspect.SetType, inspect.FrozenSetType)):
-            raise ConfigError(
-                f"{what} holds a set, whose order differs between nodes: use dict[..., None], a list, or a Table"
-            )
+    has_sets = any(isinstance(part, (inspect.SetType, inspect.FrozenSetType)) for part in found) or any(
+        shape.kind == "list" and issubclass(shape.cls, Set) for shape in shape_of(hint).walk()
+    )
+    if has_sets and not sets:
+        raise ConfigError(
+            f"{what} holds a set, whose order differs between nodes: use dict[..., None], a list, or a Table"
+        )
 
 
 def can_nest_deeply(hint: Any) -> bool:
@@ -107,7 +99,7 @@ def can_nest_deeply(hint: Any) -> bool:
 
     True for all classes: a class can contain itself, and msgspec also encodes the fields that a subclass adds.
     """
-    inspect = _msgspec().inspect
+    inspect = msgspec().inspect
     kinds = (
         inspect.AnyType,
         inspect.DataclassType,
@@ -116,13 +108,20 @@ def can_nest_deeply(hint: Any) -> bool:
         inspect.StructType,
         inspect.TypedDictType,
     )
-    return any(isinstance(part, kinds) for part in _type_parts(inspect.type_info(hint), inspect))
+    return not shape_of(hint).is_native or any(isinstance(part, kinds) for part in _native_parts(hint))
 
 
 def has_floats(hint: Any) -> bool:
     """Whether a type contains `float`. A stored value may have an `int` there, which encodes differently."""
-    inspect = _msgspec().inspect
-    return any(isinstance(part, inspect.FloatType) for part in _type_parts(inspect.type_info(hint), inspect))
+    inspect = msgspec().inspect
+    return any(isinstance(part, inspect.FloatType) for part in _native_parts(hint))
+
+
+def _native_parts(hint: Any) -> Iterator[Any]:
+    """Yield msgspec's description of each part of a type that it handles."""
+    inspect, root = msgspec().inspect, shape_of(hint)
+    for native in [hint] if root.is_native else [shape.hint for shape in root.walk() if shape.is_native]:
+        yield from _type_parts(inspect.type_info(native), inspect)
 
 
 def _type_parts(root: Any, inspect: Any) -> Iterator[Any]:
@@ -136,16 +135,6 @@ def _type_parts(root: Any, inspect: Any) -> Iterator[Any]:
             seen.add(id(part))
             yield part
             stack.extend(getattr(part, name) for name in part.__struct_fields__)
-
-
-@functools.cache
-def form(hint: Any) -> int:
-    """Return a digest of the structure of a type. The structure may differ between versions of an application."""
-    try:
-        schema: Any = _msgspec().json.schema(hint)
-    except TypeError:  # JSON has no such type
-        return 0
-    return zlib.crc32(json.dumps(schema, sort_keys=True, default=repr).encode())
 
 
 def plain_types(hint: Any) -> frozenset[type]:
@@ -168,10 +157,12 @@ _NON_CONTAINER_BYTES: Final = bytes({*range(256)} - {*range(0x80, 0xA0), *range(
 """The bytes that cannot begin an array or a map in MessagePack. They include ASCII."""
 
 
-def writer(hint: Any, levels_max: int = _LEVELS_MAX) -> Callable[[object], bytes]:
+def writer(hint: Any, levels_max: int = _LEVELS_MAX, *, keeps_unset: bool = False) -> Callable[[object], bytes]:
     """Return the function that encodes values of the type `hint`. It raises TypeError for more than `levels_max`
     levels, on every node alike. Types that cannot be nested to any depth need no check: for them it is `encoder()`
     itself.
+
+    With `keeps_unset`, a pydantic model keeps its `model_fields_set`. Otherwise equal models are encoded alike.
     """
     encode = encoder()
     if not can_nest_deeply(hint):
@@ -192,7 +183,20 @@ def writer(hint: Any, levels_max: int = _LEVELS_MAX) -> Callable[[object], bytes
             encode(probe)  # raises RecursionError if the stack was nearly full before: then the value is not at fault
         raise TypeError(f"nested deeper than {levels_max} levels")
 
-    return write
+    if shape_of(hint).is_native:
+        return write
+    lower = Lowering(keeps_unset=keeps_unset).of(shape_of(hint))
+
+    def lower_and_write(value: object) -> bytes:
+        try:
+            lowered = lower(value)
+        except RecursionError:
+            if _is_deeper(value, levels_max):
+                raise TypeError(f"nested deeper than {levels_max} levels") from None
+            raise
+        return write(lowered)
+
+    return lower_and_write
 
 
 def _is_deeper(value: object, levels_max: int) -> bool:
@@ -220,6 +224,8 @@ def _fields(value: Any) -> Iterable[Any]:
         return [decoder(Any)(value)]
     if isinstance(value, enum.Enum):
         return [value.value]
+    if is_model(value.__class__):
+        return cast("dict[str, Any]", lower_untyped(value)).values()
     names: Iterable[str] = getattr(value, "__struct_fields__", ()) or getattr(value, "__dataclass_fields__", ())
     return [getattr(value, name, None) for name in names or (one.name for one in getattr(value, "__attrs_attrs__", ()))]
 

@@ -37,7 +37,8 @@ from .._errors import ConfigError, NodeClosedError, RaftError, safe_repr
 from .._node import _ById, _ByName, _JoinSettings
 from .._state_machine import StateMachine
 from ..coordination import Grant, _lock, _timer
-from ..objects._replicated import Replicated, fill_in
+from ..objects._hints import fill_in
+from ..objects._replicated import Replicated, find_on
 from ._wrapping import (
     WAIT_S,
     ContextManagerProxy,
@@ -616,9 +617,7 @@ def proxy_of(per_process: PerProcess, owner: Callable[[Any], Any], kind: Any, na
         )
 
     def find(service: Any) -> Replicated:
-        calls = owner(service)
-        calls._find_object(node_class, name)  # a client creates the object here, with its type parameters
-        found: Replicated = origin.on(calls, name)
+        found: Replicated = find_on(node_class, owner(service), name)
         return found
 
     proxy = _proxies(cast(Any, origin))(per_process, find)

@@ -129,7 +129,7 @@ class Undeclared(aioraft.Replicated):
 
 
 class Unset(aioraft.Replicated):
-    items: dict[str, int]
+    items: int
 
 
 class Wrong(aioraft.Replicated):
@@ -431,7 +431,7 @@ def test_a_dict_field_can_be_restored_as_a_table_but_not_as_a_list() -> None:
     large.restore(iter(chunks))
     target: Any = large.targets["it"]
     assert dict(target.items) == {"0": 0, "1": 1, "2": 2}
-    with pytest.raises(aioraft.ConfigError, match=r"RenamedStock\.items with another type .* a name never used before"):
+    with pytest.raises(aioraft.ConfigError, match=r"RenamedStock\.items was dict\[str, int\] and is list\[str\] now"):
         renamed.restore(iter(chunks))
 
 

@@ -9,8 +9,7 @@ import pytest
 from hypothesis import given, settings
 from hypothesis import strategies as st
 
-from aioraft.objects import Table
-from aioraft.objects import _table as _table
+from aioraft.objects import Table, _table
 from thorough import rounds
 
 KEYS = st.integers(0, 9)

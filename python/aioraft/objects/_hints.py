@@ -1,0 +1,204 @@
+"""Reads annotations: those of functions and classes, type parameters, and the fields of records."""
+
+from __future__ import annotations
+
+import copy
+import dataclasses
+import functools
+import inspect
+import sys
+import types
+import typing
+from collections.abc import Callable, Iterator
+from typing import Annotated, Any, Final, Generic, Literal, NamedTuple, TypeAlias, TypeVar, cast
+
+from .._errors import ConfigError
+
+__all__ = [
+    "Field",
+    "Style",
+    "fields_of",
+    "fill_in",
+    "hints_of",
+    "is_model",
+    "msgspec",
+    "parameters",
+    "signature_of",
+    "style_of",
+]
+
+
+@functools.cache
+def msgspec() -> types.ModuleType:
+    """Return the module, or raise an ImportError that says what to install."""
+    try:
+        import msgspec
+    except ImportError as error:
+        raise ImportError(
+            "replicated objects are encoded with msgspec, which is not installed: pip install 'aioraft[objects]'"
+        ) from error
+    return msgspec
+
+
+def signature_of(function: Callable[..., Any]) -> inspect.Signature:
+    """Return the signature of a function, whose annotations may name classes that are not defined yet."""
+    if sys.version_info >= (3, 14):
+        import annotationlib
+
+        return inspect.signature(function, annotation_format=annotationlib.Format.FORWARDREF)
+    return inspect.signature(function)
+
+
+def hints_of(what: Any, name: str) -> dict[str, Any]:
+    """Return the annotations of a function or class. Raises `ConfigError`, which mentions `name`, if one cannot be
+    resolved.
+    """
+    try:
+        return typing.get_type_hints(what, include_extras=True)
+    except NameError as error:
+        raise ConfigError(
+            f"{name}: {error}: its annotations are needed while the program runs, so import that name outside of "
+            "`if TYPE_CHECKING`"
+        ) from None
+
+
+def parameters(kind: Any) -> dict[Any, Any]:
+    """Return the types that replace the type parameters of `kind` and of its bases. `kind` is for example `Dict[int]`,
+    or a subclass of it.
+    """
+    origin = cast("type[Any]", typing.get_origin(kind) or kind)
+    found: dict[Any, Any] = dict(zip(getattr(origin, "__parameters__", ()), typing.get_args(kind), strict=False))
+    bases: tuple[Any, ...] = vars(origin).get("__orig_bases__", origin.__bases__)
+    for base in bases:
+        # `NamedTuple` and `TypedDict` are written as bases, and are functions.
+        if typing.get_origin(base) is not Generic and isinstance(typing.get_origin(base) or base, type):
+            found |= parameters(fill_in(base, found))
+    return found
+
+
+def fill_in(hint: Any, known: dict[Any, Any]) -> Any:
+    """Return `hint` with its type parameters replaced by the `known` types. Unknown ones mean any type."""
+    if isinstance(hint, TypeVar):
+        return known.get(hint, Any if hint.__bound__ is None else hint.__bound__)
+    is_generic = typing.get_origin(hint) is not None or (is_model(hint) and hint.__pydantic_generic_metadata__["args"])
+    free = getattr(hint, "__parameters__", ()) if is_generic else ()
+    return hint[tuple(fill_in(variable, known) for variable in free)] if free else hint
+
+
+Style: TypeAlias = Literal["attrs", "dataclass", "model", "named tuple", "struct", "typed dict"]
+"""The kinds of records: classes with declared fields."""
+
+
+def is_model(kind: object) -> bool:
+    """Whether `kind` is a model class of pydantic 2. A program that has one has imported pydantic itself."""
+    module = sys.modules.get("pydantic.main")
+    if module is None or not isinstance(kind, type):
+        return False
+    return hasattr(kind, "__pydantic_generic_metadata__") and module.BaseModel in kind.__mro__
+
+
+def style_of(kind: object) -> Style | None:
+    """Return which kind of record a class is, or None if it is no record."""
+    if not isinstance(kind, type):
+        return None
+    if is_model(kind):
+        return "model"
+    return next((style for mark, style in _MARKS.items() if hasattr(kind, mark)), None)
+
+
+_MARKS: Final[dict[str, Style]] = {
+    "__struct_fields__": "struct",
+    "__dataclass_fields__": "dataclass",
+    "__attrs_attrs__": "attrs",
+    "__required_keys__": "typed dict",
+    "_field_defaults": "named tuple",
+}
+
+
+class Field(NamedTuple):
+    """A field of a record."""
+
+    name: str
+    key: str
+    """Its name in encoded values."""
+    hint: Any
+    default: Callable[[], Any] | None
+    """Returns the value that stands for a missing one. None if the field is required."""
+
+    @property
+    def is_fresh(self) -> bool:
+        """Whether the default may differ between calls, and so between nodes, as that of `default_factory=uuid4`."""
+        return self.default is not None and not _is_constant(self.default)
+
+
+@dataclasses.dataclass
+class _Constant:
+    value: Any
+
+    def __call__(self) -> Any:
+        return copy.deepcopy(self.value)
+
+
+def _is_constant(factory: Any) -> bool:
+    if isinstance(factory, _Constant):
+        return True
+    if isinstance(factory, types.FunctionType):  # such as `lambda: ["new"]`, which uses no name
+        return not (factory.__code__.co_names or factory.__code__.co_freevars or factory.__code__.co_argcount)
+    origin = typing.get_origin(factory) or factory
+    if style_of(origin) is not None:
+        return not any(field.is_fresh for field in fields_of(factory))
+    return isinstance(origin, type) and origin.__module__ in ("builtins", "collections", "decimal")
+
+
+def fields_of(hint: Any) -> list[Field]:
+    """Return the fields of a record, such as `Item` or `Job[str]`. Raises `ConfigError`, as `hints_of` does."""
+    cls: Any = typing.get_origin(hint) or hint
+    style = style_of(cls)
+    if style == "model":
+        return list(_model_fields(cls))
+    hints, known = hints_of(cls, cls.__name__), parameters(hint)
+    return [
+        Field(name, key, fill_in(hints.get(name, Any), known), default)
+        for name, key, default in _declared_fields(cls, style, hints)
+    ]
+
+
+def _declared_fields(cls: Any, style: Style | None, hints: dict[str, Any]) -> Iterator[tuple[str, str, Any]]:
+    """Yield the name, the key and the default of each field."""
+    if style == "struct":
+        for field in msgspec().structs.fields(cls):
+            yield field.name, field.encode_name, _default(field, msgspec().NODEFAULT)
+    elif style == "dataclass":
+        for field in dataclasses.fields(cls):
+            yield field.name, field.name, _default(field, dataclasses.MISSING)
+    elif style == "attrs":
+        for field in cls.__attrs_attrs__:
+            is_required = field.default is sys.modules["attr"].NOTHING
+            factory = getattr(field.default, "factory", None) or _Constant(field.default)
+            yield field.name, field.name, None if is_required else factory
+    elif style == "typed dict":
+        for name, hint in hints.items():
+            is_required = name in cls.__required_keys__ and typing.get_origin(hint) is not typing.NotRequired
+            yield name, name, None if is_required else _Constant(msgspec().UNSET)
+    else:
+        for name in cls._fields:
+            yield name, name, _Constant(cls._field_defaults[name]) if name in cls._field_defaults else None
+
+
+def _default(field: Any, missing: object) -> Any:
+    if field.default_factory is not missing:
+        return field.default_factory
+    return None if field.default is missing else _Constant(field.default)
+
+
+def _model_fields(cls: Any) -> Iterator[Field]:
+    if not cls.__pydantic_complete__:  # it names a class that was defined after it
+        try:
+            cls.model_rebuild()
+        except NameError as error:
+            raise ConfigError(f"{cls.__name__}: {error}") from None
+    for name, field in cls.model_fields.items():
+        default: Any = None if field.is_required() else field.default_factory or _Constant(field.default)
+        hint = fill_in(field.annotation, {})
+        labels = [it for it in field.metadata if isinstance(it, str)]  # pydantic moves them out of `Annotated`
+        yield Field(name, name, cast("Any", Annotated)[hint, labels[0]] if labels else hint, default)

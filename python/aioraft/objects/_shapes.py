@@ -1,0 +1,297 @@
+"""`Shape`: the structure of a type, as far as it decides how values are encoded. Shapes are stored with the state.
+
+They are derived from annotations alone, so they are the same in all versions of Python, msgspec and pydantic.
+"""
+
+from __future__ import annotations
+
+import collections.abc
+import dataclasses
+import datetime
+import decimal
+import enum
+import functools
+import json
+import types
+import typing
+import uuid
+import zlib
+from collections.abc import Iterator
+from typing import Annotated, Any, Final, Literal, NewType, TypeVar, Union
+
+from .._errors import ConfigError
+from ._hints import Field, Style, fields_of, fill_in, msgspec, style_of
+from ._migrations import Migrations, label_of, migrations_of
+
+__all__ = ["TAG", "UNSET_KEY", "Shape", "dump", "form", "is_text_class", "load", "shape_of"]
+
+TAG: Final = "_type"
+"""In a union of several records, each value has the name of its class under this key."""
+
+UNSET_KEY: Final = "_unset"
+"""A model lists the fields under this key that are not in its `model_fields_set`."""
+
+
+@dataclasses.dataclass(eq=False, repr=False)
+class Shape:
+    """A type. Shapes can contain each other."""
+
+    kind: str
+    """One of the values of `_SCALARS` and `_CONTAINERS`; or "enum", "literal", "union", "record" (encoded as a map),
+    "row" (a record that is encoded as an array), or "other"."""
+    name: str = ""
+    """The name of a record or enum, or of a builtin type that has migrations."""
+    version: int = 1
+    parts: dict[str, Shape] = dataclasses.field(default_factory=dict[str, "Shape"])
+    """The fields of a record by their keys. Other parts by their positions."""
+    detail: dict[str, Any] = dataclasses.field(default_factory=dict[str, Any])
+    """The "values" of an enum or literal, the "tag" of a Struct, and the "defaults" that it leaves out."""
+
+    # The rest is not stored. Only the shapes of this build's own types have it.
+
+    hint: Any = Any
+    style: Style | None = None
+    fields: list[Field] = dataclasses.field(default_factory=list[Field])
+    migrations: Migrations = dataclasses.field(default_factory=dict[int, Any])
+    is_foreign: bool = False
+    """Whether msgspec cannot handle this type itself, whatever its parts are."""
+
+    @property
+    def cls(self) -> Any:
+        return typing.get_origin(self.hint) or self.hint
+
+    @property
+    def members(self) -> list[Shape]:
+        """The members of a union; for other types, the type itself."""
+        return list(self.parts.values()) if self.kind == "union" else [self]
+
+    @property
+    def records(self) -> list[Shape]:
+        return [member for member in self.members if member.kind == "record"]
+
+    @functools.cached_property
+    def is_tagged(self) -> bool:
+        """Whether this is a union whose records are told apart by `TAG`."""
+        return len(self.records) > 1 and not all("tag" in record.detail for record in self.records)
+
+    def walk(self) -> Iterator[Shape]:
+        """Yield this shape and all that it contains, each once."""
+        stack: list[Shape] = [self]
+        seen = set(stack)
+        while stack:
+            shape = stack.pop()
+            yield shape
+            stack += [part for part in dict.fromkeys(shape.parts.values()) if part not in seen]
+            seen.update(shape.parts.values())
+
+    @functools.cached_property
+    def is_native(self) -> bool:
+        """Whether msgspec handles the whole type. Otherwise `_composite` does."""
+        return not any(shape.is_foreign or shape.is_tagged for shape in self.walk())
+
+    @functools.cached_property
+    def has_fresh_defaults(self) -> bool:
+        return any(field.is_fresh for shape in self.walk() for field in shape.fields)
+
+    def __str__(self) -> str:
+        if self.name:
+            return self.name
+        if self.kind == "union":
+            return " | ".join(map(str, sorted(self.members, key=lambda member: member.kind == "None")))
+        return f"{self.kind}[{', '.join(map(str, self.parts.values()))}]" if self.parts else self.kind
+
+
+_SCALARS: Final[dict[Any, str]] = {
+    Any: "Any",
+    None: "None",
+    type(None): "None",
+    bool: "bool",
+    int: "int",
+    float: "float",
+    str: "str",
+    bytes: "bytes",
+    bytearray: "bytes",
+    memoryview: "bytes",
+    datetime.datetime: "datetime",
+    datetime.date: "date",
+    datetime.time: "time",
+    datetime.timedelta: "timedelta",
+    decimal.Decimal: "Decimal",
+    uuid.UUID: "UUID",
+}
+
+_CONTAINERS: Final[dict[Any, str]] = {
+    **dict.fromkeys((list, collections.abc.Collection, collections.abc.Sequence), "list"),
+    **dict.fromkeys((set, frozenset, collections.abc.Set, collections.abc.MutableSet), "list"),
+    **dict.fromkeys((dict, collections.abc.Mapping, collections.abc.MutableMapping), "dict"),
+    collections.abc.MutableSequence: "list",
+    tuple: "tuple",
+}
+
+_PYDANTIC_MARKERS: Final[dict[str, type]] = {
+    "EmailStr": str,
+    **dict.fromkeys(("PastDate", "FutureDate"), datetime.date),
+    **dict.fromkeys(("AwareDatetime", "NaiveDatetime", "PastDatetime", "FutureDatetime"), datetime.datetime),
+}
+"""Classes that only select a validator of pydantic, with the types of their values."""
+
+_WRAPPERS: Final[tuple[Any, ...]] = (Final, typing.Required, typing.NotRequired)
+
+
+def is_text_class(kind: type) -> bool:
+    """Whether `str(value)` encodes a value of this class, and `kind(text)` decodes it: paths, IP addresses and URLs."""
+    names = {(base.__module__.partition(".")[0], base.__name__) for base in kind.__mro__}
+    return not names.isdisjoint(
+        {("pathlib", "PurePath"), ("ipaddress", "_IPAddressBase"), ("pydantic", "_BaseUrl"), ("pydantic_core", "Url")}
+    )
+
+
+def shape_of(hint: Any) -> Shape:
+    """Return the shape of a type. A class that the codec does not know has the kind "other"."""
+    try:
+        hash(hint)
+    except TypeError:
+        return _Reader().read(hint)
+    return _cached_shape_of(hint)
+
+
+@functools.cache
+def _cached_shape_of(hint: Any) -> Shape:
+    return _Reader().read(hint)
+
+
+class _Reader:
+    def __init__(self) -> None:
+        self._records: list[Shape] = []
+
+    def read(self, hint: Any) -> Shape:
+        origin: Any = typing.get_origin(hint) or hint
+        arguments = typing.get_args(hint)
+        if isinstance(hint, NewType):
+            return self._read_alias(hint, hint.__supertype__, hint.__name__)
+        if origin is Annotated:
+            return self._read_alias(hint, arguments[0], label_of(hint))
+        if origin in _WRAPPERS and arguments:
+            return self.read(arguments[0])
+        if type(origin).__name__ == "TypeAliasType":  # made by the statement `type`
+            return self.read(fill_in(origin.__value__, dict(zip(origin.__type_params__, arguments, strict=False))))
+        if isinstance(hint, TypeVar):
+            return self.read(fill_in(hint, {}))
+        if origin in (Union, types.UnionType):
+            return self._read_union(hint)
+        if origin is Literal:
+            return Shape("literal", detail={"values": sorted(map(repr, arguments))}, hint=hint)
+        if origin in _SCALARS:
+            return Shape(_SCALARS[origin], hint=hint)
+        if origin in _CONTAINERS:
+            return self._read_container(hint, _CONTAINERS[origin], arguments)
+        return self._read_class(hint, origin) if isinstance(origin, type) else Shape("other", hint=hint)
+
+    def _read_alias(self, alias: Any, hint: Any, name: str) -> Shape:
+        shape = self.read(hint)
+        if shape.style is None and shape.kind != "union":  # the shape of a record is shared
+            shape.hint = shape.hint if shape.parts or shape.is_foreign or shape.name else alias  # keeps `msgspec.Meta`
+            if migrations := migrations_of(alias):
+                shape.name, shape.version, shape.migrations = name, max(migrations), migrations
+        return shape
+
+    def _read_union(self, hint: Any) -> Shape:
+        declared = [member for member in typing.get_args(hint) if member is not msgspec().UnsetType]
+        members = dict.fromkeys(member for it in declared for member in self.read(it).members)
+        ordered = sorted(members, key=lambda member: (member.kind, member.name))
+        return Shape("union", parts={str(place): member for place, member in enumerate(ordered)}, hint=hint)
+
+    def _read_container(self, hint: Any, kind: str, arguments: tuple[Any, ...]) -> Shape:
+        if kind == "tuple" and (... in arguments or not hasattr(hint, "__args__")):
+            kind, arguments = "list", arguments[:1]
+        elif kind == "dict":
+            arguments = arguments or (Any, Any)
+        if kind == "list":
+            arguments = arguments or (Any,)
+        return Shape(kind, parts={str(place): self.read(it) for place, it in enumerate(arguments)}, hint=hint)
+
+    def _read_class(self, hint: Any, cls: Any) -> Shape:
+        if enum.Enum in cls.__mro__:
+            values = {member.name: repr(member.value) for member in cls}
+            return _named(Shape("enum", detail={"values": values}, hint=hint), cls)
+        if cls.__module__.startswith("pydantic.") and cls.__name__ in _PYDANTIC_MARKERS:
+            actual = _PYDANTIC_MARKERS[cls.__name__]
+            return Shape(_SCALARS[actual], hint=actual, is_foreign=True)
+        if is_text_class(cls):
+            return Shape("text", hint=hint, is_foreign=True)
+        style = style_of(cls)
+        if style is None:
+            return Shape("other", hint=hint)
+        return next((it for it in self._records if it.hint == hint), None) or self._read_record(hint, cls, style)
+
+    def _read_record(self, hint: Any, cls: Any, style: Style) -> Shape:
+        config = cls.__struct_config__ if style == "struct" else None
+        is_row = style == "named tuple" or (config is not None and config.array_like)
+        try:
+            fields = fields_of(hint)
+        except ConfigError:
+            if style == "model":
+                raise
+            return Shape("other", hint=hint)  # msgspec may still resolve the annotations; if not, it says so
+        shape = Shape("row" if is_row else "record", hint=hint, style=style, fields=fields, is_foreign=style == "model")
+        self._records.append(_named(shape, cls))
+        if config is not None and config.tag is not None:
+            shape.detail["tag"] = [config.tag_field, config.tag]
+        if config is not None and config.omit_defaults:
+            constant = [(it.key, it.default()) for it in fields if it.default is not None and not it.is_fresh]
+            shape.detail["defaults"] = {key: _text_of(value) for key, value in constant}
+        shape.parts.update({field.key: self.read(field.hint) for field in fields})
+        return shape
+
+
+def _text_of(value: object) -> str:
+    try:
+        text: str = msgspec().msgpack.encode(value).hex()
+    except (TypeError, OverflowError):
+        return ""
+    return text
+
+
+def _named(shape: Shape, cls: type) -> Shape:
+    shape.name = cls.__name__.partition("[")[0]  # pydantic names a generic model with its parameters
+    shape.migrations = migrations_of(cls)
+    shape.version = max(shape.migrations, default=1)
+    return shape
+
+
+def dump(shape: Shape, seen: dict[Shape, int]) -> Any:
+    """Return a shape as builtin types. A record in `seen` is replaced by its number there; others are added."""
+    if shape in seen:
+        return seen[shape]
+    if not (shape.parts or shape.name or shape.detail):
+        return shape.kind
+    if shape.kind in ("record", "row"):
+        seen[shape] = len(seen)
+    parts = {key: dump(part, seen) for key, part in shape.parts.items()}
+    return (
+        [shape.kind, parts, shape.name, shape.version, shape.detail]
+        if shape.name or shape.detail
+        else [shape.kind, parts]
+    )
+
+
+def load(dumped: Any, seen: list[Shape]) -> Shape:
+    """Reverse `dump`. Shapes that were dumped with one `seen` are loaded in the same order, with one `seen`."""
+    if isinstance(dumped, int):
+        return seen[dumped]
+    if isinstance(dumped, str):
+        return Shape(dumped)
+    kind, parts, *rest = dumped
+    shape = Shape(kind, rest[0], rest[1], detail=rest[2]) if rest else Shape(kind)
+    if kind in ("record", "row"):
+        seen.append(shape)
+    shape.parts.update({key: load(part, seen) for key, part in parts.items()})
+    return shape
+
+
+@functools.cache
+def form(hint: Any) -> int:
+    """Return a digest of the shape of a type. It differs between two builds if they encode its values differently."""
+    shape = shape_of(hint)
+    has_models = any(part.style == "model" for part in shape.walk())  # they add `UNSET_KEY`
+    return zlib.crc32(json.dumps([dump(shape, {}), has_models]).encode())

@@ -1,0 +1,350 @@
+"""aioraft.objects: a build reads the snapshot, or the log, of a build with other types."""
+
+from __future__ import annotations
+
+import enum
+import time
+import types
+import uuid
+from collections.abc import Callable
+from typing import Annotated, Any, NamedTuple, NewType
+
+import msgspec
+import pydantic
+import pytest
+
+import aioraft
+from aioraft._entries import OBJECT, TIME
+from aioraft.objects import Dict, Map, Objects, ObjectsMismatch, Queue, Set, Table
+from aioraft.objects._snapshot_codec import _SNAPSHOT_MAGIC
+from aioraft.objects._values import decoder, encoder
+from records import BOLT, Item, doubled, migrated, record
+from replicas import snapshot
+
+
+class Stored:
+    """What a node has written: its log, and the state after it."""
+
+    def __init__(self, kind: Any) -> None:
+        self.log: list[aioraft.Entry] = []
+        self.machine = Objects({"it": kind()})
+        self._note()
+
+    def _note(self) -> None:
+        self._append(self.machine._known_commands.note(1, asks=False), TIME)
+
+    def _append(self, data: bytes, kind: int) -> Any:
+        self.log.append(aioraft.Entry(len(self.log) + 1, 1, data, kind=kind))
+        return self.machine.apply(self.log[-1])
+
+    def call(self, command: str, *args: Any) -> Any:
+        method, *_ = self.machine._methods.newest_first(self.target, command)
+        return self._append(method.encode(args, {}), OBJECT)
+
+    @property
+    def target(self) -> Any:
+        return self.machine.targets["it"]
+
+    def restart(self, kind: Any, source: str) -> Stored:
+        """Start the build `kind` from the "snapshot" or the "log". Sources "bare ..." are without types."""
+        machine = Objects({"it": kind()})
+        if source.endswith("snapshot"):
+            head, *chunks = snapshot(self.machine)
+            if source.startswith("bare"):
+                head = _SNAPSHOT_MAGIC + without_types(head[len(_SNAPSHOT_MAGIC) :])
+            machine.restore(iter([head, *chunks]))
+        else:
+            for entry in self.log:
+                data = without_types(entry.data) if source.startswith("bare") and entry.kind == TIME else entry.data
+                machine.apply(aioraft.Entry(entry.index, 1, data, kind=entry.kind))
+        self.machine = machine
+        self._note()
+        return self
+
+
+def without_types(data: bytes) -> bytes:
+    return encoder()({key: value for key, value in decoder(Any)(data).items() if key != "types"})
+
+
+def holding(hint: Any, value: Any) -> Stored:
+    stored = Stored(Dict[hint])
+    stored.call("put", "a", value)
+    return stored
+
+
+def read_as(new: Any, stored: Stored, source: str) -> Any:
+    """Restart with the type `new`, and return the stored value."""
+    return stored.restart(Dict[new], source).target._items["a"]
+
+
+def functional(maker: Any, *args: Any, **options: Any) -> Any:
+    """Make a class by a call that type checkers would allow only in an assignment to the class's name."""
+    return maker(*args, **options)
+
+
+REFUSED = (aioraft.ConfigError, ObjectsMismatch)
+sources = pytest.mark.parametrize("source", ["snapshot", "log"])
+
+Start, Stop = record("Start", job=int), record("Stop", job=int)
+Size = functional(enum.Enum, "Size", "S L")
+Place = functional(NamedTuple, "Place", [("shelf", int), ("box", int)])
+Sparse = msgspec.defstruct("Sparse", [("count", int, 1)], omit_defaults=True)
+
+COMPATIBLE: dict[str, tuple[Any, Any, Any, str]] = {
+    "a field with a default": (Item, BOLT, record(name=str, count=int, note=(str, "")), "count=7, note=''"),
+    "a constant factory": (Item, BOLT, record(name=str, count=int, tags=(list[str], list)), "tags=[]"),
+    "a removed field": (Item, BOLT, record(count=int), "Item(count=7)"),
+    "another order, another name": (Item, BOLT, record("Part", count=int, name=str), "Part(count=7, name='bolt')"),
+    "a wider type": (Item, BOLT, record(name=str | None, count=float), "count=7.0"),
+    "a narrower type that fits": (Item | None, BOLT, Item, "count=7"),
+    "a model": (Item, BOLT, pydantic.create_model("Item", name=(str, ...), count=(int, 0)), "count=7"),
+    "a new member of an enum": (Size, Size.L, functional(enum.Enum, "Size", "S L XL"), "Size.L"),
+    "a union": (Stop, Stop(1), Start | Stop, "Stop(job=1)"),
+    "a member that is not stored": (Start | Stop, Stop(1), Stop, "Stop(job=1)"),
+    "a type for what had none": (Any, BOLT, Item, "count=7"),
+}
+
+
+@sources
+@pytest.mark.parametrize("change", COMPATIBLE)
+def test_a_compatible_change_passes(change: str, source: str) -> None:
+    old, value, new, shown = COMPATIBLE[change]
+    assert shown in repr(read_as(new, holding(old, value), source))
+
+
+INCOMPATIBLE: dict[str, tuple[Any, Any, Any, str]] = {
+    "renamed": (Item, BOLT, record(name=str, amount=(int, 0)), r"Item.count is gone and Item.amount is new.*\(Item, v"),
+    "required": (Item, BOLT, record(name=str, count=int, price=int), r"Item.price is new and has no default"),
+    "uuid4": (
+        Item,
+        BOLT,
+        record(name=str, count=int, id=(uuid.UUID, uuid.uuid4)),
+        r"Item.id is new, and its default_f",
+    ),
+    "clock": (Item, BOLT, record(name=str, count=int, at=(int, lambda: int(time.time()))), r"Item.at is new"),
+    "retyped": (Item, BOLT, record(name=str, count=str), r"Item.count was int and is str now.*\(Item, version=2\)"),
+    "narrowed": (Item, BOLT, record(name=uuid.UUID, count=int), r"Item.name was str and is UUID now"),
+    "nested": (list[Item | None], [BOLT], list[record(name=str, n=(int, 0)) | None], r"Item.count is gone"),  # type: ignore[misc]
+    "builtin": (int, 7, str, r"Dict._items was int and is str now: name the new type"),
+    "renumbered": (Size, Size.L, functional(enum.Enum, "Size", "S M L"), r"Size.L would be read as Size.M"),
+    "no such member": (Size, Size.L, functional(enum.Enum, "Size", "S"), r"Size has changed.*\(Size, version=2\)"),
+    "reordered": (Place, Place(1, 2), functional(NamedTuple, "Place", [("box", int), ("shelf", int)]), r"Place.shelf"),
+    "left the union": (Start | Stop, Stop(1), Start, r"keep Stop in the union"),
+    "omitted default": (
+        Sparse,
+        Sparse(),
+        msgspec.defstruct("Sparse", [("count", int, 2)], omit_defaults=True),
+        r"default of Sparse.count",
+    ),
+    "older": (migrated(record(n=int), lambda old: old), {"n": 1}, record(n=int), r"newer build|does not know"),
+}
+
+
+@sources
+@pytest.mark.parametrize("change", INCOMPATIBLE)
+def test_another_change_is_refused_with_the_type_the_field_and_the_remedy(change: str, source: str) -> None:
+    old, value, new, says = INCOMPATIBLE[change]
+    stored = holding(old, value)
+    with pytest.raises(REFUSED, match=says):
+        stored.restart(Dict[new], source)  # type: ignore[valid-type]
+    read_as(old, stored, source)  # the former build still starts
+
+
+@sources
+def test_an_added_field_is_stored_with_its_default(source: str) -> None:
+    """Otherwise the digests would differ from those of a node whose command has made the value."""
+    new: Any = record(name=str, count=int, note=(str, ""))
+    found = holding(Item, BOLT).restart(Dict[new], source).target._items
+    assert found._digest() == holding(new, new("bolt", 7)).target._items._digest()
+
+
+@sources
+def test_the_keys_of_a_table_are_checked(source: str) -> None:
+    stored = Stored(Set[int])
+    stored.call("add", 1)
+    with pytest.raises(REFUSED, match=r"a key of Set.elements was int and is str now"):
+        stored.restart(Set[str], source)
+
+
+def test_a_type_of_which_nothing_is_stored_can_change_freely() -> None:
+    stored = holding(Item, BOLT)
+    stored.call("clear")
+    new = record(name=str, amount=int)
+    stored.restart(Dict[new], "snapshot")  # type: ignore[valid-type]
+    assert stored.call("setdefault", "a", new("nut", 1)) == new("nut", 1)
+
+
+def shop(item: Any, argument: Any = str, name: str = "Shop", field: str = "total") -> Any:
+    """Return a class with a table of `item`, a list of them, and a number."""
+
+    def add(self: Any, key: Any) -> None:
+        self.items[str(key)] = item(str(key), 7)
+        self.recent.append(item(str(key), 7))
+        setattr(self, field, getattr(self, field) + 1)
+
+    add.__annotations__ = {"key": argument, "return": None}
+    hints = {"items": Table[str, item], "recent": types.GenericAlias(list, item), field: int, "limit": int}
+    return type(
+        name, (aioraft.Replicated,), {"__annotations__": hints, field: 5, "limit": 9, "add": aioraft.command(add)}
+    )
+
+
+def test_the_log_alone_shows_a_change_of_the_state_and_of_an_argument() -> None:
+    renamed = record(name=str, amount=(int, 0))
+    stored = Stored(shop(Item))
+    stored.call("add", "bolt")
+    with pytest.raises(ObjectsMismatch, match=r"Item.count is gone"):
+        stored.restart(shop(renamed), "log")
+    stored = Stored(shop(Place, Item))
+    stored.call("add", BOLT)
+    with pytest.raises(ObjectsMismatch, match=r"the arguments of Shop.add.*Item.count is gone"):
+        stored.restart(shop(Place, renamed), "log")
+
+
+def test_compatible_changes_of_an_initial_value_do_not_add_up() -> None:
+    def with_default(kind: Any, *values: object) -> Any:
+        return type("Shop", (aioraft.Replicated,), {"__annotations__": {"best": kind}, "best": kind(*values)})
+
+    stored, last = Stored(with_default(Item, "bolt", 7)), record(name=str, note=(str, ""))
+    stored.restart(with_default(record(name=str), "nut"), "snapshot")
+    assert stored.restart(with_default(last, "nut"), "snapshot").target.best == last("bolt")
+
+
+@pytest.mark.parametrize("second", ["snapshot", "log"])
+@pytest.mark.parametrize("first", ["snapshot", "log", "bare snapshot", "bare log"])
+def test_a_migration_converts_each_value_once(first: str, second: str) -> None:
+    two = migrated(record(name=str, amount=int), doubled)
+    three = migrated(record(name=str, amount=int), doubled, lambda old: {**old, "amount": old["amount"] + 1})
+    stored = holding(Item, BOLT)
+    assert read_as(two, stored, first) == two("bolt", 14)
+    stored.call("put", "b", two("nut", 2))
+    assert read_as(two, stored, second) == two("bolt", 14)
+    assert read_as(three, stored, second) == three("bolt", 15)
+    assert stored.target._items["b"] == three("nut", 3)
+
+
+@pytest.mark.parametrize("source", ["bare snapshot", "bare log"])
+def test_data_without_types_opens_as_it_always_did(source: str) -> None:
+    renamed = record(name=str, amount=(int, 0))
+    assert read_as(Item, holding(Item, BOLT), source) == BOLT
+    assert read_as(renamed, holding(Item, BOLT), source) == renamed("bolt", 0)
+
+
+def conversions() -> dict[str, tuple[Any, Any, Any, Any]]:
+    inner = migrated(record(name=str, amount=int), doubled)
+    outer = migrated(record("Box", part=inner), lambda old: {"part": old["item"]})
+    text = migrated(record(name=str), lambda old: {"name": old})
+    model = pydantic.create_model("Item", name=(str, ...), id=(uuid.UUID, pydantic.Field(default_factory=uuid.uuid4)))
+    migrated(model, lambda old: model(name=old["name"], id=uuid.UUID(int=old["count"])))
+    halt, pause = migrated(record("Halt", job=int), lambda old: old), record("Pause", job=int)
+    leaving = migrated(record("Stop", job=int), lambda old: pause(old["job"]))
+    size = migrated(functional(enum.Enum, "Size", "S M L"), lambda old: {1: 1, 2: 3}[old])
+    label = migrated(Annotated[str, "label"], str)
+    cents = migrated(functional(NewType, "Cents", int), lambda old: round(old * 100))
+    labelled = pydantic.create_model("Item", name=(str, ...), count=(label, pydantic.Field(min_length=1)))
+    box = record("Box", item=Item)
+    return {
+        "inner and outer": (list[box], [box(BOLT)], list[outer], [outer(inner("bolt", 14))]),  # type: ignore[valid-type]
+        "from a builtin type": (str, "bolt", text, text("bolt")),
+        "to a model": (Item, BOLT, model, model(name="bolt", id=uuid.UUID(int=7))),
+        "in a union": (Item | Stop, BOLT, inner | Stop, inner("bolt", 14)),
+        "a renamed member": (Start | Stop, Stop(1), Start | halt, halt(1)),
+        "to another member": (Start | Stop, Stop(1), Start | leaving | pause, pause(1)),
+        "an enum": (dict[Size, int], {Size.L: 1}, dict[size, int], {size.L: 1}),  # type: ignore[valid-type]
+        "Annotated": (int | None, 7, label | None, "7"),
+        "Annotated in a model": (Item, BOLT, labelled, labelled(name="bolt", count="7")),
+        "NewType": (float, 0.25, cents, 25),
+    }
+
+
+CONVERSIONS = conversions()
+
+
+@sources
+@pytest.mark.parametrize("change", CONVERSIONS)
+def test_a_migration_reaches_its_type_wherever_that_is(change: str, source: str) -> None:
+    old, value, new, expected = CONVERSIONS[change]
+    assert read_as(new, holding(old, value), source) == expected
+
+
+@sources
+def test_the_items_of_a_queue_and_the_keys_of_a_map_are_converted(source: str) -> None:
+    new: Any = migrated(record(name=str, amount=int), doubled)
+    wider: Any = record(name=str, count=int, note=(str, ""))
+    jobs = Stored(Queue[Item])
+    jobs.call("put", BOLT)
+    assert jobs.restart(Queue[new], source).call("take").item == new("bolt", 14)
+    for key in (new("bolt", 14), wider("bolt", 7)):
+        names = Stored(Map[Item, str])
+        names.call("update", {BOLT: "found"})
+        assert names.restart(Map.__class_getitem__((type(key), str)), source).call("pop", key) == "found"  # type: ignore[attr-defined]
+
+
+@sources
+@pytest.mark.parametrize(
+    ("function", "says"),
+    [
+        (lambda old: old["amount"], r"migration of Item to version 2 failed with KeyError"),
+        (lambda old: {"id": uuid.uuid4()}, r"returns different results for one value"),
+        (lambda old: {}, r"`id`, whose default would differ between nodes"),
+        (lambda old: {"id": 5}, r"does not fit after its migration"),
+    ],
+)
+def test_a_faulty_migration_is_refused(function: Callable[[Any], Any], says: str, source: str) -> None:
+    with pytest.raises(REFUSED, match=says):
+        read_as(migrated(record(id=(uuid.UUID, uuid.uuid4)), function), holding(Item, BOLT), source)
+
+
+def test_a_missing_migration_is_named() -> None:
+    new = record(name=str)
+    aioraft.migration(new, version=3)(lambda old: old)
+    with pytest.raises(REFUSED, match="stored in version 1: declare its migration to version 2"):
+        read_as(new, holding(Item, BOLT), "snapshot")
+
+
+def rename_total(old: dict[str, Any]) -> dict[str, Any]:
+    old["count"] = old.pop("total")
+    return old
+
+
+@pytest.mark.parametrize("calls", [0, 2])
+@pytest.mark.parametrize("source", ["snapshot", "log", "bare snapshot"])
+def test_the_migration_of_an_object_renames_its_field(source: str, calls: int) -> None:
+    stored = Stored(shop(Item))
+    for key in "ab"[:calls]:
+        stored.call("add", key)
+    if calls and source == "snapshot":
+        with pytest.raises(aioraft.ConfigError, match=r"it.total, which .*migration\(Shop, version=2\)"):
+            stored.restart(shop(Item, field="count"), source)
+    item = migrated(record(name=str, amount=int), lambda old: {"name": old["name"], "amount": old["count"]})
+    new = migrated(shop(item, field="count"), rename_total)
+    new.count = 0  # the stored initial value counts
+    for later in (source, "snapshot", "log"):
+        found = stored.restart(new, later).target
+        assert (found.count, found.limit) == (5 + calls, 9)
+        assert found.recent == [*found.items.values()] == [item(key, 7) for key in "ab"[:calls]]
+    with pytest.raises(aioraft.ConfigError, match="run the newer build"):
+        stored.call("add", "c")
+        stored.restart(shop(item, field="count"), "snapshot")
+
+
+def test_the_first_release_refuses_only_snapshots_with_migrations() -> None:
+    """It refuses chunks that it does not know, and ignores keys of the head that it does not know."""
+
+    def kinds(stored: Stored) -> list[str]:
+        return [decoder(Any)(chunk)[0] for chunk in snapshot(stored.machine)[1:]]
+
+    stored = holding(Item, BOLT)
+    assert kinds(stored) == ["rows"]
+    assert kinds(stored.restart(Dict[migrated(record(name=str), lambda old: old)], "log")) == ["rows", "migrated"]  # type: ignore[misc]
+
+
+def test_a_migration_is_checked_where_it_is_declared() -> None:
+    for kind, version, says in ((record(), 1, "version 2"), (int, 2, "class of your own"), (Item | None, 2, "class")):
+        with pytest.raises(aioraft.ConfigError, match=says):
+            aioraft.migration(kind, version=version)
+    twice, used = migrated(record(), dict), record()
+    holding(used, used())
+    for kind, says in ((twice, "twice"), (used, "uses this type already")):
+        with pytest.raises(aioraft.ConfigError, match=says):
+            migrated(kind, dict)
