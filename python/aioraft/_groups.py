@@ -20,6 +20,7 @@ from ._calls import Calls, ReplicaCalls, wait_uninterrupted
 from ._changes import members_from_status
 from ._client import ResultDecoder, query_host
 from ._config import DEFAULT_TIMEOUT, Timeout, check_text, resolve_timeout
+from ._entries import OBJECT
 from ._errors import (
     AppliedWithoutResultError,
     ConfigError,
@@ -31,6 +32,7 @@ from ._errors import (
     safe_repr,
 )
 from ._metrics import GroupMetrics
+from ._outcomes import WHY_STOPPED, msgpack
 from ._pacing import JobQueue, paced_calls
 from ._state_machine import ComparedMachine, StateMachine, _overrides, claim, has_batch, has_snapshot, is_claimed
 from ._status import ORDERS, GroupInfo, GroupOrder, group_info_from_core
@@ -69,6 +71,9 @@ _REPLICAS_MAX: Final = 64
 
 _SESSION_TTL_S: Final = 60.0
 """The time to live of a node's session with a remote group. No lease in that group may be longer."""
+
+_OBSTACLE_POLL_S: Final = 0.1
+"""How often a connection that is not established yet checks why."""
 
 _log = logging.getLogger("aioraft.groups")
 
@@ -205,7 +210,10 @@ class Groups(Generic[S]):
         """
         self._check_name(name)
         seconds = resolve_timeout(timeout, self._node_groups.node.config.propose_timeout)
-        async with outcome_timeout(seconds, f"{self._kind} {name!r} may still be created: call open() again"):
+        again = f"{self._kind} {name!r} may still be created: call open() again"
+        async with outcome_timeout(
+            seconds, again, lambda: None if self._connections is None else self._connections.obstacle(name)
+        ):
             while True:
                 core = self._node_groups.core  # raises if the node has ended, also for a group that exists
                 if self._replicas:
@@ -353,6 +361,8 @@ class NodeGroups:
         self.leftovers: dict[int, Leftovers] = {}
         """For the groups in which this node has used locks, by their ids."""
         self._has_caught_up = False
+        self.before_start: Callable[[object], None] | None = None
+        """Gets the state machine of each copy. Set by `aioraft.testing`."""
 
     def attach(self, core: Core) -> None:
         """Called by the node once it runs."""
@@ -400,6 +410,8 @@ class NodeGroups:
     def start(self, group: Group[S], group_id: int) -> Group[S]:
         """Start this node's copy of `group`: its state applies the log."""
         machine = group._state_machine
+        if self.before_start is not None:
+            self.before_start(machine)
         compared = machine if isinstance(machine, Objects) else ComparedMachine(machine)
         compared.copies.node = self.node.id
         core = group._running = self.core.open(
@@ -429,6 +441,13 @@ class NodeGroups:
             raise ConfigError(f"limit = {safe_repr(limit)}: it must be a whole number from 1 to 1000000")
         rows, total = await self.core.table(kind or "", search, order, limit)
         return [group_info_from_core(row, self.node.id) for row in rows], total
+
+    def why_stopped(self, group_id: int) -> str | None:
+        """Return why this node's copy of a group has stopped, if it has."""
+        row = self._table.get(group_id)
+        group = self._kinds[row.kind]._open.get(row.name) if row is not None and row.kind in self._kinds else None
+        error = None if group is None else group._core.stopped
+        return None if error is None else f"on node {self.node.id}, {error}"
 
     def metrics(self) -> tuple[GroupMetrics, ...]:
         """Return the metrics for each kind of group. Any thread may call this."""
@@ -523,15 +542,19 @@ def _machine_of(state: Replicated | StateMachine[Any]) -> StateMachine[Any]:
 
 
 @contextlib.asynccontextmanager
-async def outcome_timeout(seconds: float | None, what: str) -> AsyncGenerator[None]:
-    """Raise `OutcomeUnknownError` if the body takes longer than `seconds`. `what` says what may still happen."""
+async def outcome_timeout(
+    seconds: float | None, what: str, obstacle: Callable[[], str | None] = lambda: None
+) -> AsyncGenerator[None]:
+    """Raise `OutcomeUnknownError` if the body takes longer than `seconds`. `what` says what may still happen, unless
+    `obstacle` returns why the body could not end.
+    """
     try:
         async with asyncio.timeout(seconds):
             yield
     except TimeoutError as error:
         if isinstance(error, RaftError):
             raise
-        raise OutcomeUnknownError(f"there was no answer within {seconds:g} s, and {what}") from error
+        raise OutcomeUnknownError(f"there was no answer within {seconds:g} s, and {obstacle() or what}") from error
 
 
 T = TypeVar("T", bound=Replicated)
@@ -563,6 +586,8 @@ class RemoteGroup(Group[S]):
         self._session_ttl = session_ttl  # the session's end frees all its locks, so no lease may be longer
         self._state = state
         self._forget = forget
+        self.obstacle: str | None = None
+        """Why `connect` has not ended, if a copy of the group has stopped."""
         self._remote = Remote(self._config, {STATE: state} if isinstance(state, Replicated) else {})
 
     async def connect(self, addresses: list[str]) -> None:
@@ -577,13 +602,33 @@ class RemoteGroup(Group[S]):
             group=(self._home._core, self.group_id, self._display_name),
         )
         try:
-            await core.start()
+            await self._start(core)
             self._address = ", ".join(addresses)
             self._remote.attach(core)
         except BaseException:
             self._closing = True
             await wait_uninterrupted(core.close(0))
             raise
+
+    async def _start(self, core: Core) -> None:
+        """Wait for the session. Meanwhile find out whether it waits for copies that have stopped."""
+        asking = asyncio.create_task(self._find_obstacle(core))
+        try:
+            await core.start()
+        finally:
+            asking.cancel()
+
+    async def _find_obstacle(self, core: Core) -> None:
+        while True:
+            await asyncio.sleep(_OBSTACLE_POLL_S)
+            if "has stopped" in (core.obstacle or ""):
+                self.obstacle = f"{core.obstacle}: the log of that node says why"
+                if not isinstance(self._home, ReplicaCalls):
+                    with contextlib.suppress(RaftError, ValueError):  # the first release does not know the question
+                        question = WHY_STOPPED + b"%d" % self.group_id
+                        _, answer = await self._home._core.query(question, OBJECT, True, None)
+                        self.obstacle = msgpack().decode(answer) or self.obstacle
+                return
 
     @property
     def is_open(self) -> bool:
@@ -655,6 +700,11 @@ class Connections(Generic[S]):
         self._open: dict[str, RemoteGroup[S]] = {}
         self._opening: WeakValueDictionary[str, asyncio.Lock] = WeakValueDictionary()
         self._sweep_at = _SWEEP_THRESHOLD_MIN
+        self._obstacles: dict[str, str] = {}
+
+    def obstacle(self, name: str) -> str | None:
+        """Return why the last attempt to connect to a group was given up, if a copy had stopped."""
+        return self._obstacles.get(name)
 
     def get_open(self, name: str) -> RemoteGroup[S] | None:
         """Return the group of this name if there is a connection to it."""
@@ -679,11 +729,16 @@ class Connections(Generic[S]):
                 state = make_state(self._make)
                 check_state(state)
                 group = RemoteGroup(self._home, self._ttl, self._kind, name, group_id, state, self.forget)
+                self._obstacles.pop(name, None)
                 try:
                     await group.connect(addresses)
                 except FatalError:
                     self._home._running_core()  # raises if it was the node or client that has ended
                     return None
+                except asyncio.CancelledError:
+                    if group.obstacle is not None:
+                        self._obstacles[name] = f"{group._display_name} cannot be used: {group.obstacle}"
+                    raise
                 self._sweep()
                 self._open[name] = group
             return group
@@ -723,7 +778,8 @@ class ClientGroups(Generic[S]):
         """
         check_text("the name of a group", name)
         seconds = resolve_timeout(timeout, self._client.config.propose_timeout)
-        async with outcome_timeout(seconds, f"{self._kind} {name!r} may still be created: call open() again"):
+        again = f"{self._kind} {name!r} may still be created: call open() again"
+        async with outcome_timeout(seconds, again, lambda: self._connections.obstacle(name)):
             while True:
                 core = self._client._running_core()
                 if (group := self._connections.get_open(name)) is not None:

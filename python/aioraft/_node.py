@@ -318,6 +318,7 @@ class Node(ReplicaCalls[R], ChangesMembers):
             self._state_machine if isinstance(self._state_machine, Objects) else ComparedMachine(self._state_machine)
         )
         machine.copies.node = self._id
+        vars(machine)["why_group_stopped"] = self._groups.why_stopped  # for `_outcomes.ask`
         host, colon, port = self._members[self._id].rpartition(":")
         members = self._members if int(port) else {self._id: f"{host}{colon}{bound.getsockname()[1]}"}
         core = Core(
