@@ -19,6 +19,7 @@ from .._errors import FatalError, LockLostError, NodeClosedError, RaftError
 from .._node import Node
 from .._state_machine import StateMachine, check_factory
 from ..objects._replicated import Replicated
+from ._lost_changes import find_lost_changes
 
 __all__ = ["TEST_CONFIG", "Cluster"]
 
@@ -177,6 +178,8 @@ class Cluster(Generic[R]):
         )
         node._faults = self._faults
         node._is_memory_meant = True
+        find_lost_changes(node._state_machine)
+        node._groups.before_start = find_lost_changes
         return node
 
     # Fault injection

@@ -29,7 +29,8 @@ from .._entries import APPLICATION, OBJECT, TIME
 from .._snapshots import _as_bytes, _as_iterator
 from .._state_machine import LOCAL_ERRORS, StateMachine, has_batch, has_snapshot
 from ..objects._objects import Objects
-from ..objects._values import ObjectCommand
+from ..objects._values import ObjectCommand, split_header
+from ._lost_changes import LostChange, find_lost_changes
 
 __all__ = [
     "AgreementChecker",
@@ -106,11 +107,18 @@ ENTRIES_PER_TIME_ENTRY: Final = 16
 deadline of a replicated object has passed."""
 
 
-def as_command(command: bytes, rng: random.Random) -> bytes:
+def as_command(command: bytes, rng: random.Random, objects: Objects) -> bytes:
     """Return a command for the simulated log, with its kind in front. Sometimes return a `TIME` entry instead."""
     if rng.randrange(ENTRIES_PER_TIME_ENTRY) == 0:
         return bytes([TIME])
-    return bytes([OBJECT if isinstance(command, ObjectCommand) else APPLICATION]) + command
+    if not isinstance(command, ObjectCommand):
+        return bytes([APPLICATION]) + command
+    # `Command.encode` does not know the object's migrations. Without them in the header, they would run on new values.
+    head, arguments = split_header(command)
+    if (method := objects._methods.by_head.get(head)) is not None:
+        versions = objects._methods.newest_first(method.target, method.command)
+        head = next(it.head for it in versions if it.declared_version == method.declared_version)
+    return bytes([OBJECT]) + head + arguments
 
 
 def as_entry(entry: Entry) -> Entry:
@@ -266,6 +274,7 @@ class Replica(StateMachine[R]):
         self._clock = clock
         self._apply = machine.apply
         self._has_objects = isinstance(machine, Objects)
+        find_lost_changes(machine)
         self._rng = rng
         self._next_reordering = 0
         self._pending: deque[Entry] = deque()
@@ -302,6 +311,8 @@ class Replica(StateMachine[R]):
 
     def settle(self, value: R, error: BaseException | None) -> None:
         """Called by `World` with the outcome of the next entry, as a node interprets it."""
+        if isinstance(error, LostChange):
+            raise Disagreement("no change is lost", self._pending[0], f"{error}.", error)
         self._judge.check_outcome(self, self._pending.popleft(), format_result(value, error))
 
     def refuse(self, message: str, error: BaseException | None) -> None:

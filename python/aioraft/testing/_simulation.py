@@ -300,7 +300,7 @@ class _Program(Generic[R]):
         self.judge = AgreementChecker()
         self.snapshots = 0
         self.has_snapshot = False
-        self._has_objects = False
+        self._objects: Objects | None = None
         self._factory = factory
         self._command = command
         self._clocks = Clocks()
@@ -315,7 +315,7 @@ class _Program(Generic[R]):
         """Replace the clocks, and seed `random`, so that a failure can be repeated."""
         with self._clocks.at(self._client_clock):
             machine = self._factory()
-        self._has_objects = isinstance(machine, Objects)
+        self._objects = machine if isinstance(machine, Objects) else None
         state = random.getstate()
         random.seed(self.seed)
         try:
@@ -331,7 +331,7 @@ class _Program(Generic[R]):
             command = self._command(self._command_rng)
         if not isinstance(command, bytes):
             raise TypeError(f"command returned {type(command).__name__}: a command is bytes")
-        return as_command(command, self._command_rng) if self._has_objects else command
+        return command if self._objects is None else as_command(command, self._command_rng, self._objects)
 
     def start(self, now: int, node: int) -> Replica[R]:
         """Start a replica on `node`. Called by `World`."""
