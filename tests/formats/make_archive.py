@@ -5,6 +5,8 @@
     python tests/formats/make_archive.py format-3-replicas
     python tests/formats/make_archive.py backup-2
     python tests/formats/make_archive.py export-2
+    python tests/formats/make_archive.py objects-2
+    python tests/formats/make_archive.py objects-3
 
 Run it before a release whose files differ in any way from the last archive's, with a name that identifies the format.
 Existing archives are never rewritten: `test_formats.py` and `test_cli_round_trip.py` open each of them.
@@ -13,6 +15,7 @@ Existing archives are never rewritten: `test_formats.py` and `test_cli_round_tri
 from __future__ import annotations
 
 import asyncio
+import dataclasses
 import json
 import pathlib
 import subprocess
@@ -152,6 +155,35 @@ async def export(file: pathlib.Path) -> dict[str, object]:
     return {"aioraft": aioraft.__version__}
 
 
+@dataclasses.dataclass
+class Item:
+    name: str
+    count: int
+
+
+@dataclasses.dataclass
+class Gift:
+    name: str
+    count: int
+
+
+def node_with(data_dir: pathlib.Path, **objects: Any) -> aioraft.Node[Any]:
+    """Return the node of the archives of replicated objects."""
+    members = {1: "127.0.0.1:7400"}  # never dialled
+    return aioraft.Node(id=1, members=members, listen="127.0.0.1:0", data_dir=data_dir, objects=objects)
+
+
+async def fill_objects(data_dir: pathlib.Path, *, unions: bool) -> dict[str, object]:
+    """Store values in a snapshot, and in the log after it. The first release stores no types, and has no `unions`."""
+    items, parcels = Dict[Item](), List[Item | Gift]() if unions else List[Item]()
+    async with node_with(data_dir, items=items, parcels=parcels) as running:
+        await items.put("in the snapshot", Item("bolt", 7))
+        await parcels.append(Gift("axe", 1) if unions else Item("axe", 1))  # type: ignore[arg-type]
+        await running.snapshot()
+        await items.put("in the log", Item("nut", 8))
+    return {"aioraft": aioraft.__version__}
+
+
 def main() -> None:
     archive = HERE / f"{sys.argv[1]}.tar.gz"
     if archive.exists():
@@ -161,6 +193,9 @@ def main() -> None:
             content, expected = "backup", asyncio.run(back_up(pathlib.Path(home), "north", "south"))
         elif sys.argv[1].startswith("export"):
             content, expected = "export.jsonl", asyncio.run(export(pathlib.Path(home) / "export.jsonl"))
+        elif sys.argv[1].startswith("objects"):
+            filled = fill_objects(pathlib.Path(home) / "data", unions=sys.argv[1] != "objects-2")
+            content, expected = "data", asyncio.run(filled)
         else:
             replicas = 1 if sys.argv[1].endswith("replicas") else None
             filling = fill(pathlib.Path(home) / "data", "north", replicas=replicas, again="format-3" in sys.argv[1])

@@ -12,6 +12,9 @@ import pytest
 import aioraft
 import make_archive
 from aioraft import _core
+from aioraft.objects import Dict, List
+from make_archive import Gift, Item
+from records import doubled, migrated, record
 
 ARCHIVES = sorted(make_archive.HERE.glob("format-*.tar.gz"))
 WITHOUT_GROUPS = [archive for archive in ARCHIVES if "replicas" not in archive.name]
@@ -152,6 +155,23 @@ async def test_a_backup_keeps_the_second_format(tmp_path: pathlib.Path, shops: l
     """The first release can then restore it."""
     await make_archive.back_up(tmp_path, *shops)
     assert format_of(tmp_path / "backup") == 2
+
+
+@pytest.mark.parametrize(("name", "has_types"), [("objects-2", False), ("objects-3", True)])
+@pytest.mark.asyncio
+async def test_stored_objects_open_and_take_a_migration(name: str, has_types: bool, tmp_path: pathlib.Path) -> None:
+    async def read(folder: str, hint: Any) -> list[Any]:
+        data_dir, _ = unpacked(make_archive.HERE / f"{name}.tar.gz", tmp_path / folder)
+        items, parcels = Dict[hint](), List[hint | Gift]() if has_types else List[hint]()
+        async with make_archive.node_with(data_dir, items=items, parcels=parcels):
+            return [*(await items.items()).values(), await parcels.get(0)]
+
+    assert await read("same", Item) == [Item("bolt", 7), Item("nut", 8), (Gift if has_types else Item)("axe", 1)]
+    new = migrated(record(name=str, amount=int), doubled)
+    assert (await read("migrated", new))[:2] == [new("bolt", 14), new("nut", 16)]
+    if has_types:
+        with pytest.raises(aioraft.FatalError, match=r"Item.count is gone"):
+            await read("renamed", record(name=str, amount=(int, 0)))
 
 
 def format_of(backup: pathlib.Path) -> int:

@@ -1,0 +1,71 @@
+"""A node in one of three builds whose types differ: `python changing_node.py BUILD ID MEMBERS DATA_DIR`.
+
+It reads a line of JSON for each call, `[method, *arguments]`, and answers with a line. It closes at the end of its
+input.
+"""
+
+from __future__ import annotations
+
+import asyncio
+import dataclasses
+import json
+import sys
+from typing import Any
+
+import aioraft
+from aioraft.objects import Dict, Table
+from aioraft.testing import TEST_CONFIG
+
+BUILD = sys.argv[1]
+AMOUNT = "cents" if BUILD in ("renamed", "migrated") else "euros"
+FIELDS: list[Any] = [("name", str), (AMOUNT, int, 0), *([("note", str, "")] if BUILD == "compatible" else [])]
+Item: Any = dataclasses.make_dataclass("Item", FIELDS)
+UNIT = 100 if AMOUNT == "cents" else 1
+
+if BUILD == "migrated":
+
+    @aioraft.migration(Item, version=2)
+    def to_cents(old: dict[str, Any]) -> Any:
+        return Item(old["name"], old["euros"] * 100)
+
+
+class Shop(aioraft.Replicated):
+    items: Table[str, Item]
+    sold: list[Item] = []  # noqa: RUF012  # each object gets its own copy
+
+    @aioraft.command
+    def sell(self, item: Item) -> None:
+        stored = self.items.get(item.name, Item(item.name))
+        self.items[item.name] = Item(item.name, getattr(stored, AMOUNT) + getattr(item, AMOUNT))
+        self.sold.append(item)
+
+
+class Calls:
+    def __init__(self, node: aioraft.Node[Any], shop: Shop, last: Dict[Any]) -> None:
+        self.node, self.shop, self.last = node, shop, last
+        self.snapshot = node.snapshot
+
+    async def sell(self, name: str, euros: int) -> None:
+        item = Item(name, euros * UNIT)
+        await asyncio.gather(self.shop.sell(item, timeout=None), self.last.put(name, item, timeout=None))
+
+    async def state(self) -> Any:
+        await self.node.read_barrier(timeout=None)
+        parts = self.shop.items.values(), self.shop.sold, self.last._items.values()
+        digests = self.shop.items._digest(), self.last._items._digest()
+        return [[dataclasses.asdict(item) for item in part] for part in parts], digests
+
+
+async def main() -> None:
+    shop, last = Shop(), Dict[Item]()
+    members = {int(number): address for number, address in json.loads(sys.argv[3]).items()}
+    objects = {"shop": shop, "last": last}
+    node = aioraft.Node(id=int(sys.argv[2]), members=members, data_dir=sys.argv[4], objects=objects, config=TEST_CONFIG)
+    async with node:
+        calls = Calls(node, shop, last)
+        while line := await asyncio.to_thread(sys.stdin.readline):
+            method, *arguments = json.loads(line)
+            print(json.dumps(await getattr(calls, method)(*arguments)), flush=True)  # noqa: T201
+
+
+asyncio.run(main())
