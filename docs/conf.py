@@ -40,6 +40,7 @@ site_map = {
         "docs/coordination",
         "docs/recipes",
         "docs/objects",
+        "docs/changing-types",
         "docs/state-machines",
         "docs/groups",
         "docs/web",

@@ -7,11 +7,11 @@ from typing import Any
 
 import pytest
 
-from aioraft.objects import Dict, Objects
+from aioraft.objects import Dict, Objects, Queue
 from aioraft.testing.plugin import RaftCluster, RaftSimulation
 from documents import ROOT, blocks
 
-ACCOUNTS, UPGRADE = blocks("docs/objects.md", "python")
+ACCOUNTS, MODELS, EXCEPTIONS, UPGRADE = blocks("docs/objects.md", "python")
 
 
 def run(program: str) -> dict[str, Any]:
@@ -29,6 +29,19 @@ async def test_accounts(raft_cluster: RaftCluster, capsys: pytest.CaptureFixture
         assert capsys.readouterr().out == "200 of which this node knew 200\n"
         assert not await accounts.transfer("ann", "bob", 301)
         assert (await accounts.balance("ann"), await accounts.balance("bob")) == (300, 200)
+
+
+@pytest.mark.asyncio
+async def test_models_and_exceptions(raft_cluster: RaftCluster, capsys: pytest.CaptureFixture[str]) -> None:
+    shown = run(MODELS) | run(EXCEPTIONS)
+    job: Any = shown["Mail"] | shown["Report"]
+    async with (
+        raft_cluster(1, lambda: Objects({"jobs": Queue[job](), "tickets": shown["Tickets"]()})) as cluster,
+        cluster.connect() as client,
+    ):
+        await shown["work"](client)
+        await shown["buy"](shown["Tickets"].on(client, "tickets"))
+    assert capsys.readouterr().out == "Report(month=3)\nonly 2\n"
 
 
 def test_both_versions_of_a_score() -> None:

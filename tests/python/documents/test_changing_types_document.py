@@ -1,0 +1,69 @@
+"""docs/changing-types.md: each of its builds reads what the former one has stored."""
+
+from __future__ import annotations
+
+import pathlib
+import uuid
+from typing import Any
+
+import pytest
+
+import aioraft
+from aioraft.objects import Dict
+from aioraft.testing import TEST_CONFIG
+from documents import blocks
+from records import record
+
+pytestmark = pytest.mark.asyncio
+
+FIRST, ADDED, RENAMED, WITH_ID, CENTS, VISITS = blocks("docs/changing-types.md", "python")
+
+
+def declared(program: str, name: str) -> Any:
+    shown: dict[str, Any] = {"__name__": __name__}
+    exec(compile(program, "docs/changing-types.md", "exec", dont_inherit=True), shown)
+    return shown[name]
+
+
+def node(data_dir: pathlib.Path, it: aioraft.Replicated) -> aioraft.Node[Any]:
+    return aioraft.Node(id=1, members={1: "127.0.0.1:0"}, data_dir=data_dir, objects={"it": it}, config=TEST_CONFIG)
+
+
+async def stored_as(data_dir: pathlib.Path, hint: Any, value: Any) -> Any:
+    """Start with a `Dict[hint]`; return the value that it has, or else store `value`."""
+    items = Dict[hint]()
+    async with node(data_dir, items):
+        return await items.get("a") or await items.setdefault("a", value)
+
+
+@pytest.mark.parametrize(
+    ("program", "fields"),
+    [
+        (ADDED, {"count": 7.0, "tags": []}),
+        (RENAMED, {"quantity": 7}),
+        (WITH_ID, {"count": 7, "id": uuid.uuid5(uuid.NAMESPACE_OID, "bolt")}),
+    ],
+    ids=["added", "renamed", "with an id"],
+)
+async def test_the_builds_of_an_item(program: str, fields: dict[str, Any], tmp_path: pathlib.Path) -> None:
+    first, new = declared(FIRST, "Item"), declared(program, "Item")
+    await stored_as(tmp_path, first, first("bolt", 7))
+    with pytest.raises(aioraft.FatalError, match=r"Item.count is gone"):
+        await stored_as(tmp_path, record(name=str, n=int), None)
+    assert await stored_as(tmp_path, new, None) == new("bolt", **fields)
+
+
+async def test_cents(tmp_path: pathlib.Path) -> None:
+    await stored_as(tmp_path, float, 0.25)
+    assert await stored_as(tmp_path, declared(CENTS, "Cents"), None) == 25
+
+
+async def test_visits(tmp_path: pathlib.Path) -> None:
+    former = declared(VISITS.partition("@aioraft.migration")[0].replace("count", "total"), "Visits")()
+    async with node(tmp_path, former) as running:
+        await former.add(5)
+        await running.snapshot()
+        await former.add(2)
+    visits = declared(VISITS, "Visits")()
+    async with node(tmp_path, visits):
+        assert await visits.add() == 8
