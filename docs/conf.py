@@ -42,6 +42,7 @@ site_map = {
         "docs/objects",
         "docs/changing-types",
         "docs/state-machines",
+        "docs/changing-code",
         "docs/groups",
         "docs/web",
         "docs/clients",

@@ -328,6 +328,14 @@ def test_the_migration_of_an_object_renames_its_field(source: str, calls: int) -
         stored.restart(shop(item, field="count"), "snapshot")
 
 
+def test_digests_from_before_the_migration_of_an_object_are_not_compared() -> None:
+    stored = Stored(shop(Item))
+    before, _ = stored.machine.digests_for_check()
+    stored.restart(migrated(shop(Item), lambda old: {**old, "total": 100 * old["total"]}), "log")
+    assert stored.target.total == 500
+    assert stored.machine.digests_for_check()[0]["it.total"][0] != before["it.total"][0]
+
+
 def test_the_first_release_refuses_only_snapshots_with_migrations() -> None:
     """It refuses chunks that it does not know, and ignores keys of the head that it does not know."""
 
