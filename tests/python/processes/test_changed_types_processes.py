@@ -74,9 +74,9 @@ async def nodes(tmp_path: pathlib.Path) -> AsyncIterator[Nodes]:
                 await nodes.stop(number, kills=True)
 
 
-@pytest.mark.once_each("build")
-@pytest.mark.parametrize("restart", ["kill -9", "rolling", "all at once"])
-@pytest.mark.parametrize("build", ["compatible", "migrated"])
+@pytest.mark.once_each
+@pytest.mark.parametrize("restart", ["rolling", "kill -9", "all at once"])
+@pytest.mark.parametrize("build", ["migrated", "compatible"])
 async def test_all_nodes_keep_their_values(nodes: Nodes, build: str, restart: str) -> None:
     sold = [1, 2, 3]
     if restart == "rolling":
