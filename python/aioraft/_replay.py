@@ -155,7 +155,7 @@ class ReplayCheck:
         if self._expected is not None and index >= self._expected[0]:
             is_received = True
             self._pass()
-        if is_received:
+        if is_received or self._machine.copies.has_just_migrated:
             self._schedule.add(self)
 
     def on_capture(self, index: int, results: int) -> None:

@@ -294,6 +294,12 @@ _DIGEST_HISTORY_MAX: Final = 32
 _REPORT_TIMEOUT_S: Final = 5.0
 """The deadline for proposing a report, so that a closing node does not wait long for it."""
 
+_REPAIR_TIMEOUT_S: Final = 300.0
+"""The deadline for taking the state of a node that has run the migrations later."""
+
+_MIGRATION_PART: Final = "migrations"
+"""The part of a report that has `StateComparison.migrated`. Its digest is always 0, so it never differs."""
+
 _SCALAR_TYPES: Final = frozenset({bool, bytes, float, int, str, type(None)})
 
 _ELEMENTS_MAX: Final = 1000
@@ -319,6 +325,15 @@ class StateComparison:
         self.node = 0
         """The id of this node. It is set before the node starts, because the log may have reports of its earlier
         runs."""
+        self.migrated: tuple[int, int] | None = None
+        """The number of migrations that the state has had, and the index at which they ran; None without any.
+
+        A node runs them on its snapshot, and the nodes' snapshots differ in index. If that makes a difference, the
+        highest index counts: up to there, the former code has applied the log. The other nodes take that state.
+        """
+        self.has_just_migrated = False
+        """Whether the last restore has run migrations. The nodes should then compare their states."""
+        self._repair: asyncio.Future[int] | None = None
         self._encode_note = encode_note
         self._find_key = find_key
         self._core: Core | None = None
@@ -371,6 +386,8 @@ class StateComparison:
 
     def _record_digests(self, index: int, digests: Digests) -> None:
         """Keep the digests of the state at an entry, and report them to the other nodes."""
+        if self.migrated is not None:
+            digests = {**digests, _MIGRATION_PART: (self.migrated[0], 0, self.migrated[1])}
         self._digests_by_index[index] = digests
         if len(self._digests_by_index) > _DIGEST_HISTORY_MAX:
             self._digests_by_index.popitem(last=False)
@@ -410,6 +427,14 @@ class StateComparison:
         if node == self.node or ours is None:
             return
         part = next((part for part, digest in sorted(ours.items()) if _differs(digest, theirs.get(part))), None)
+        match self.migrated, theirs.get(_MIGRATION_PART):
+            case (count, at), [their_count, _, their_index] if their_count == count and their_index > at:
+                if part is None:
+                    self.migrated = count, their_index
+                elif self._loop is not None:
+                    self._loop.call_soon(self._take_state, node, their_index)
+            case _:
+                pass
         if part is None:
             if self._differences.pop(node, None) is not None:
                 if self._core is not None:
@@ -434,6 +459,21 @@ class StateComparison:
         self._differences[node] = f"{part} differs on node {node}, as of entry {index}"
         if self._core is not None:
             self._core.set_difference(node, self._differences[node])
+
+    def _take_state(self, node: int, index: int) -> None:
+        """If this fails, the difference stays reported, and the next comparison tries again."""
+        if self._core is None or not (self._repair is None or self._repair.done()):
+            return
+        _log.warning(
+            "node %d takes the state of node %d, which has run the migrations later, after entry %d",
+            self.node,
+            node,
+            index,
+            extra={"aioraft": {"node": self.node, "peer": node, "index": index}},
+        )
+        with contextlib.suppress(NodeClosedError, FatalError):
+            self._repair = self._core.repair(node, _REPAIR_TIMEOUT_S)
+            self._repair.add_done_callback(lambda repair: repair.cancelled() or repair.exception())
 
     def describe_part(self, part: str, ours: Sequence[int], theirs: Sequence[int]) -> str:
         """Return the name of the part, with the key of the row if exactly one row of a table differs."""

@@ -470,6 +470,14 @@ impl Core {
         self.call(py, Call::Snapshot, |token| port.inbox.request(Request::Snapshot { token, deadline_ns }))
     }
 
+    /// Replace the state by that of the member `source`. No entry is applied meanwhile. The future resolves with the
+    /// index of that state once it is durable.
+    #[pyo3(signature = (source: "int", timeout: "float | None"))]
+    fn repair<'py>(&self, py: Python<'py>, source: u64, timeout: Option<f64>) -> PyResult<FutureOf<'py, u64>> {
+        let (port, _, deadline_ns) = self.port_and_deadline(py, timeout, errors::no_time_for_snapshot)?;
+        self.call(py, Call::Snapshot, |token| port.inbox.request(Request::Repair { token, source, deadline_ns }))
+    }
+
     /// Take a snapshot if a replay would apply a command, and keep the log. Does nothing if the node does not run.
     fn checkpoint(&self, py: Python<'_>) -> PyResult<()> {
         self.check_loop(py)?;

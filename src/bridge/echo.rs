@@ -264,6 +264,7 @@ impl Echo {
                     self.refuse(token, "the echo has no locks");
                 }
                 Request::Query { token, .. } => self.refuse(token, "the echo has no state to look at"),
+                Request::Repair { token, .. } => self.refuse(token, "the echo has no peers"),
                 Request::Locks { token, .. } => self.refuse(token, "the echo has no locks"),
                 Request::Alarm { .. }
                 | Request::Replay(_)

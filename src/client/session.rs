@@ -200,7 +200,10 @@ impl Client {
                 }
                 return;
             }
-            Request::Snapshot { token, .. } | Request::TransferLeader { token, .. } | Request::Change { token, .. } => {
+            Request::Snapshot { token, .. }
+            | Request::Repair { token, .. }
+            | Request::TransferLeader { token, .. }
+            | Request::Change { token, .. } => {
                 let reason = "a client cannot do this: call it on a node, or use `aioraft` on the command line".into();
                 return self.fail(token, Failure::Refused { reason });
             }

@@ -171,6 +171,9 @@ impl Replica {
             Request::Snapshot { token, deadline_ns } => {
                 self.engine.handle_snapshot_call(token, deadline_ns.unwrap_or(u64::MAX));
             }
+            Request::Repair { token, source, deadline_ns } => {
+                self.engine.handle_repair(Reader { token, deadline_ns: deadline_ns.unwrap_or(u64::MAX) }, None, source);
+            }
             Request::Replay(ReplayRequest::Checkpoint) => self.engine.handle_checkpoint(),
             Request::Replay(ReplayRequest::Check { index, digests }) => self.engine.handle_check(index, digests),
             Request::Replay(ReplayRequest::Stopped(stop)) => self.engine.handle_application_stop(stop),

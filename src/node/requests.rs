@@ -47,7 +47,7 @@ impl Node {
     /// An operator has `node` replace the state of a group's application by that of node `source` (rule E3).
     pub fn repair(&mut self, group: GroupId, node: NodeId, source: NodeId, call: Reader) {
         if let Some(engine) = self.engine_of(group) {
-            engine.handle_repair(call, node, source);
+            engine.handle_repair(call, Some(node), source);
         }
     }
 

@@ -65,6 +65,15 @@ pub enum Request {
         /// When it times out, in nanoseconds of [`now_ns`]; `None` for no timeout.
         deadline_ns: Option<u64>,
     },
+    /// Replace the application's state by that of another member ([`CallEnd::Snapshot`], rule E3).
+    Repair {
+        /// The pending call.
+        token: Token,
+        /// The member.
+        source: NodeId,
+        /// When it times out, in nanoseconds of [`now_ns`]; `None` for no timeout.
+        deadline_ns: Option<u64>,
+    },
     /// Prepare for the next replay.
     Replay(ReplayRequest),
     /// Transfer leadership to another node ([`CallEnd::Transferred`]).

@@ -115,6 +115,7 @@ class Objects(StateMachine[Any]):
         self.copies = StateComparison(_describe(self.targets), self._known_commands.encode_report, self._find_key)
         self._answers = Answers(self.targets, self._methods)
         self._snapshot_codec = SnapshotCodec(self.targets, self._known_commands, state_machine)
+        self.copies.migrated = self._snapshot_codec.migrated
         self._load({name: read_fields(target, write_fields(target)) for name, target in self.targets.items()})
 
     def attach(self, node: Node[Any] | Group[Any], core: Core) -> None:
@@ -181,7 +182,7 @@ class Objects(StateMachine[Any]):
         """Return the state of all objects, and of the application's state machine."""
         if self.caller is not None:
             self._known_commands.forget_others(self.caller.members())
-        return self._snapshot_codec.take(self.entry)
+        return self._snapshot_codec.take(self.entry, self.copies.migrated)
 
     def restore(self, data: Any) -> None:
         """Replace the state of all objects, and of the application's state machine, by that in a snapshot."""
@@ -190,6 +191,8 @@ class Objects(StateMachine[Any]):
             entry, saved = self._snapshot_codec.restore(data, is_new=self.entry.index == 0)
             self.entry = entry or self.entry
             self.copies.restart()
+            self.copies.migrated = self._snapshot_codec.migrated
+            self.copies.has_just_migrated = self._snapshot_codec.has_migrated
             self._load(saved)
         finally:
             self.is_frozen = self.caller is not None

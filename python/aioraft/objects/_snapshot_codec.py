@@ -43,10 +43,16 @@ class SnapshotCodec:
         self._targets = targets
         self._known_commands = known_commands
         self._own = own
+        self._migrations = sum(types_of(target._schema()).generation for target in targets.values())
+        self.migrated = (self._migrations, 0) if self._migrations else None
+        """`StateComparison.migrated` of the state that was restored last, or of a new one."""
+        self.has_migrated = False
+        """Whether the last restore has run migrations."""
 
-    def take(self, entry: Entry) -> SnapshotData:
+    def take(self, entry: Entry, migrated: tuple[int, int] | None = None) -> SnapshotData:
         """Return the state after `entry`, in chunks that later commands do not change."""
-        position = {"index": entry.index, "term": entry.term, "timestamp_ns": entry.timestamp_ns}
+        position: dict[str, object] = {"index": entry.index, "term": entry.term, "timestamp_ns": entry.timestamp_ns}
+        position |= {} if migrated is None else {"migrated": migrated}
         parts: list[Iterable[bytes]] = [[_SNAPSHOT_MAGIC + encoder()({**position, **self._known_commands.save()})]]
         for name, target in self._targets.items():
             initial = self._known_commands.initial_fields.fields[name]
@@ -55,7 +61,7 @@ class SnapshotCodec:
                 check_fields(target, fields)
                 parts.append([encoder()(("object", name, target._alarm, fields))])
             parts += [_table_chunks(name, table, getattr(target, table)) for table in target._schema().tables]
-        if any(types_of(target._schema()).generation for target in self._targets.values()):
+        if self._migrations:
             parts.append([encoder()(("migrated",))])  # the first release would misread the values: it refuses this
         objects = chain.from_iterable(parts)
         if self._own is None:
@@ -117,6 +123,10 @@ class SnapshotCodec:
         head = decode(beginning[len(_SNAPSHOT_MAGIC) :])
         self._known_commands.restore(head)
         entry = Entry(head["index"], head["term"], b"", timestamp_ns=head["timestamp_ns"])
+        if self._migrations:
+            count, index = head.get("migrated", (0, 0))
+            self.has_migrated = count != self._migrations
+            self.migrated = self._migrations, entry.index if self.has_migrated else index
         described = head.get("types", {}).get("own", {})
         # An object can have several names, and the snapshot may know only some of them.
         names = {id(target): name for name, target in self._targets.items()}

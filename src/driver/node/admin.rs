@@ -153,13 +153,8 @@ impl Driver {
     /// Has `node` replace the state of a group's application by that of node `source`.
     fn repair(&mut self, caller: Caller, group: GroupId, Repair { node, source }: Repair, deadline_ns: u64) {
         let (me, too_old) = (self.id, self.node.replica.engine.members_below(level::EPOCHS));
-        let refusal = [source, node].into_iter().filter(|id| *id != me).find_map(|id| {
-            if !self.network.is_connected(id) {
-                return Some(format!("node {me} is not connected to node {id}"));
-            }
-            too_old.contains(&id).then(|| format!("node {id} runs a release of aioraft without repairs: upgrade it"))
-        });
-        if let Some(reason) = refusal {
+        if let Some(id) = [source, node].into_iter().find(|id| too_old.contains(id)) {
+            let reason = format!("node {id} runs a release of aioraft without repairs: upgrade it");
             return self.answer(caller, Err(Problem::new(ProblemKind::Refused, reason)));
         }
         tracing::warn!(node = me, group, peer = node, "an operator has node {node} take the state of node {source}");

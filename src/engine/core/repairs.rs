@@ -108,12 +108,15 @@ impl Repairs {
 }
 
 impl Engine {
-    /// Has the member `node` replace its application's state by that of the member `source`. The call ends with the
-    /// index of that state, once it is durable there.
-    pub fn handle_repair(&mut self, call: Waiter, node: NodeId, source: NodeId) {
+    /// Has the member `node`, or else this one, replace its application's state by that of the member `source`. The call
+    /// ends with the index of that state, once it is durable there.
+    pub fn handle_repair(&mut self, call: Waiter, node: Option<NodeId>, source: NodeId) {
+        let node = node.unwrap_or(self.id);
         let stranger = [node, source].into_iter().find(|id| self.raw.raft.prs().get(*id).is_none());
         let reason = if let Some(stranger) = stranger {
             format!("node {stranger} has no copy of this state")
+        } else if let Some(lost) = self.lost_of(node, source) {
+            format!("node {} is not connected to node {lost}", self.id)
         } else if node == source {
             format!("node {node} cannot take its own state")
         } else {
@@ -124,6 +127,11 @@ impl Engine {
             return self.send_order(node, source);
         };
         self.effects.push(Effect::Ended(call.token, CallEnd::Failed(Failure::Refused { reason })));
+    }
+
+    /// The node of a repair to which this one is not connected, if any.
+    fn lost_of(&self, node: NodeId, source: NodeId) -> Option<NodeId> {
+        [source, node].into_iter().find(|id| *id != self.id && !self.peers.connected.contains(id))
     }
 
     fn end_order(&mut self, node: NodeId, end: CallEnd) {
@@ -213,7 +221,11 @@ impl Engine {
             return;
         }
         for (node, (call, source)) in self.repairs.orders.clone() {
-            if call.deadline_ns <= now_ns {
+            // The node applies nothing while it waits, so an order that cannot succeed must end.
+            if let Some(lost) = self.lost_of(node, source) {
+                let reason = format!("node {} has lost its connection to node {lost} during the repair", self.id);
+                self.end_order(node, CallEnd::Failed(Failure::Unknown { reason }));
+            } else if call.deadline_ns <= now_ns {
                 let reason = format!("node {node} has not got the state of node {source}: can that take snapshots?");
                 self.end_order(node, CallEnd::Failed(Failure::ChangeTimedOut { reason }));
             }

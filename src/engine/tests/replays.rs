@@ -63,7 +63,7 @@ fn e2_a_replay_reaches_its_check_without_a_majority() {
 fn e3_the_leader_takes_the_state_of_a_follower_on_the_order_of_a_third_node() {
     let mut world = with_commands(ON_DEMAND, &[b"a", b"b"]);
     world.machine(1).applied[0].1 = b"wrong".to_vec();
-    world.machine(3).engine.handle_repair(CALL, 1, 2);
+    world.machine(3).engine.handle_repair(CALL, Some(1), 2);
     world.tick(3);
     assert_eq!(world.machine(3).snapshots.len(), 1);
     world.propose(1, 9, b"c");
@@ -79,7 +79,7 @@ fn e3_a_node_goes_on_with_its_own_state_if_the_source_sends_none() {
     let mut world = with_commands(ON_DEMAND, &[b"a"]);
     world.machine(2).engine.set_snapshots_possible(false);
     let call = Reader { deadline_ns: world.now.boottime_ns + 5 * TICK_NS, ..CALL };
-    world.machine(1).engine.handle_repair(call, 3, 2);
+    world.machine(1).engine.handle_repair(call, Some(3), 2);
     world.settle();
     world.propose(1, 9, b"b");
     world.tick(ELECTION_TICKS);

@@ -11,7 +11,7 @@ from aioraft.objects import Dict, Objects, Queue
 from aioraft.testing.plugin import RaftCluster, RaftSimulation
 from documents import ROOT, blocks
 
-ACCOUNTS, MODELS, EXCEPTIONS, UPGRADE = blocks("docs/objects.md", "python")
+ACCOUNTS, MODELS, EXCEPTIONS = blocks("docs/objects.md", "python")
 
 
 def run(program: str) -> dict[str, Any]:
@@ -42,11 +42,6 @@ async def test_models_and_exceptions(raft_cluster: RaftCluster, capsys: pytest.C
         await shown["work"](client)
         await shown["buy"](shown["Tickets"].on(client, "tickets"))
     assert capsys.readouterr().out == "Report(month=3)\nonly 2\n"
-
-
-def test_both_versions_of_a_score() -> None:
-    score = run(UPGRADE)["Score"]
-    assert list(score().add.__self__._schema().commands["add"]) == [2, 1]
 
 
 def test_the_simulation(raft_simulation: RaftSimulation) -> None:

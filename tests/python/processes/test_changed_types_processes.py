@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import asyncio
+import contextlib
 import json
 import pathlib
 import subprocess
@@ -56,8 +57,8 @@ class Nodes:
         await asyncio.wait_for(process.wait(), DEADLINE_S)
 
 
-@pytest_asyncio.fixture
-async def nodes(tmp_path: pathlib.Path) -> AsyncIterator[Nodes]:
+@contextlib.asynccontextmanager
+async def first_nodes(tmp_path: pathlib.Path) -> AsyncIterator[Nodes]:
     """Nodes of the first build that have sold three items. Each has another part of that in a snapshot."""
     with reserved_addresses(3) as members:
         nodes = Nodes(tmp_path, members)
@@ -72,6 +73,12 @@ async def nodes(tmp_path: pathlib.Path) -> AsyncIterator[Nodes]:
         finally:
             for number in list(nodes.running):
                 await nodes.stop(number, kills=True)
+
+
+@pytest_asyncio.fixture
+async def nodes(tmp_path: pathlib.Path) -> AsyncIterator[Nodes]:
+    async with first_nodes(tmp_path) as nodes:
+        yield nodes
 
 
 @pytest.mark.once_each
@@ -103,6 +110,20 @@ async def test_all_nodes_keep_their_values(nodes: Nodes, build: str, restart: st
     first, *others = [await nodes.ask(number, "state") for number in (1, 2, 3)]
     assert first[0] == [[item(sum(sold) + 4)], [*map(item, sold), item(4)], [item(4)]]
     assert others == [first, first]
+
+
+async def test_a_migration_takes_effect_at_one_index_on_all_nodes(
+    tmp_path: pathlib.Path, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    monkeypatch.setenv("WITH_TILL", "1")
+    async with first_nodes(tmp_path) as nodes, asyncio.timeout(DEADLINE_S):
+        for number in (1, 2, 3):
+            await nodes.ask(3, "pay", 10)
+            await nodes.stop(number, kills=False)
+            await nodes.start(number, "migrated")
+            await nodes.ask(number, "opening")
+        while [await nodes.ask(number, "opening") for number in (1, 2, 3)] != [30, 30, 30]:
+            await asyncio.sleep(0.02)
 
 
 @pytest.mark.nightly

@@ -7,8 +7,10 @@ input.
 from __future__ import annotations
 
 import asyncio
+import contextlib
 import dataclasses
 import json
+import os
 import sys
 from typing import Any
 
@@ -40,6 +42,23 @@ class Shop(aioraft.Replicated):
         self.sold.append(item)
 
 
+class Till(aioraft.Replicated):
+    total: int = 0
+    opening: int = 0
+
+    @aioraft.command
+    def add(self, euros: int) -> None:
+        self.total += euros
+
+
+if BUILD == "migrated":
+
+    @aioraft.migration(Till, version=2)
+    def open_till(old: dict[str, Any]) -> Any:
+        """Its result depends on the index at which it runs."""
+        return {**old, "opening": old["total"]}
+
+
 class Calls:
     def __init__(self, node: aioraft.Node[Any], shop: Shop, last: Dict[Any]) -> None:
         self.node, self.shop, self.last = node, shop, last
@@ -48,6 +67,14 @@ class Calls:
     async def sell(self, name: str, euros: int) -> None:
         item = Item(name, euros * UNIT)
         await asyncio.gather(self.shop.sell(item, timeout=None), self.last.put(name, item, timeout=None))
+
+    async def pay(self, euros: int) -> None:
+        with contextlib.suppress(aioraft.AppliedWithoutResultError):
+            await Till.on(self.node, "till").add(euros, timeout=None)
+
+    async def opening(self) -> int:
+        await self.node.read_barrier(timeout=None)
+        return Till.on(self.node, "till").opening
 
     async def state(self) -> Any:
         await self.node.read_barrier(timeout=None)
@@ -59,7 +86,7 @@ class Calls:
 async def main() -> None:
     shop, last = Shop(), Dict[Item]()
     members = {int(number): address for number, address in json.loads(sys.argv[3]).items()}
-    objects = {"shop": shop, "last": last}
+    objects = {"shop": shop, "last": last, **({"till": Till()} if os.environ.get("WITH_TILL") else {})}
     node = aioraft.Node(id=int(sys.argv[2]), members=members, data_dir=sys.argv[4], objects=objects, config=TEST_CONFIG)
     async with node:
         calls = Calls(node, shop, last)
