@@ -9,6 +9,7 @@ from zlib import crc32
 from .._state_machine import Digests, StateMachine, value_digest
 from ._fields import Fields
 from ._replicated import Replicated, Schema
+from ._stored_types import types_of
 from ._values import form
 
 __all__ = ["ObjectDigests"]
@@ -51,9 +52,9 @@ class ObjectDigests:
                 if data is None:
                     is_complete = False
                 else:
-                    digests[f"{name}.{field}"] = form(schema.hints[field]), crc32(data)
+                    digests[f"{name}.{field}"] = _form(schema, field), crc32(data)
             for table in schema.tables if fields else ():
-                digests[f"{name}.{table}"] = (form(schema.hints[table]), *getattr(target, table)._digest())
+                digests[f"{name}.{table}"] = (_form(schema, table), *getattr(target, table)._digest())
         if self._own is None:
             return digests, is_complete
         state = self._own.state_digest()
@@ -72,3 +73,8 @@ class ObjectDigests:
             return write(schema.fields[field](data)) if is_check else data
         except (TypeError, ValueError, OverflowError):  # then a snapshot fails as well, with an error
             return None
+
+
+def _form(schema: Schema, name: str) -> int:
+    """Digests are comparable if this is equal. A migration of the class may change a value and keep its type."""
+    return form(schema.hints[name]) + types_of(schema).version - 1

@@ -12,6 +12,7 @@ from typing import TYPE_CHECKING, Any, Final
 from .._core import Entry
 from .._entries import OBJECT, TIME
 from .._errors import ConfigError, NodeClosedError, RaftError, ReentrantCallError, safe_repr
+from .._outcomes import Encoded
 from .._snapshots import SnapshotData
 from .._state_machine import (
     LOCAL_ERRORS,
@@ -25,8 +26,10 @@ from .._state_machine import (
 )
 from ._answers import Answers
 from ._caller import Caller, KnownCommands, Method, Methods
+from ._conversion import TypeChanged
 from ._digests import ObjectDigests
 from ._fields import InitialFields, read_fields, write_fields
+from ._logged_types import LoggedTypes
 from ._replicated import Replicated, check_objects, check_target
 from ._snapshot_codec import SnapshotCodec
 from ._values import split_header
@@ -103,10 +106,16 @@ class Objects(StateMachine[Any]):
                 getattr(target, table)._attach(self, hint)
         self._methods = Methods(self.targets)
         self._dispatch_info = {head: _dispatch_info(method) for head, method in self._methods.by_head.items()}
-        self._known_commands = KnownCommands(self._methods.versions(), InitialFields(self.targets))
+        self._known_commands = KnownCommands(
+            self._methods.versions(), InitialFields(self.targets), LoggedTypes(self.targets)
+        )
+        self._known_commands.types.on_change = self._update_decoders
+        if any(method.is_former for method in self._methods.by_head.values()):
+            self._update_decoders()
         self.copies = StateComparison(_describe(self.targets), self._known_commands.encode_report, self._find_key)
         self._answers = Answers(self.targets, self._methods)
         self._snapshot_codec = SnapshotCodec(self.targets, self._known_commands, state_machine)
+        self.copies.migrated = self._snapshot_codec.migrated
         self._load({name: read_fields(target, write_fields(target)) for name, target in self.targets.items()})
 
     def attach(self, node: Node[Any] | Group[Any], core: Core) -> None:
@@ -127,7 +136,7 @@ class Objects(StateMachine[Any]):
         [result] = self.apply_batch([entry])
         if isinstance(result, Exception):
             raise result
-        return result
+        return result.value if type(result) is Encoded else result
 
     def apply_batch(self, entries: Sequence[Entry]) -> list[Any]:
         """Apply several entries in one call from the core, which is faster. An exception takes the place of a
@@ -173,7 +182,7 @@ class Objects(StateMachine[Any]):
         """Return the state of all objects, and of the application's state machine."""
         if self.caller is not None:
             self._known_commands.forget_others(self.caller.members())
-        return self._snapshot_codec.take(self.entry)
+        return self._snapshot_codec.take(self.entry, self.copies.migrated)
 
     def restore(self, data: Any) -> None:
         """Replace the state of all objects, and of the application's state machine, by that in a snapshot."""
@@ -182,6 +191,8 @@ class Objects(StateMachine[Any]):
             entry, saved = self._snapshot_codec.restore(data, is_new=self.entry.index == 0)
             self.entry = entry or self.entry
             self.copies.restart()
+            self.copies.migrated = self._snapshot_codec.migrated
+            self.copies.has_just_migrated = self._snapshot_codec.has_migrated
             self._load(saved)
         finally:
             self.is_frozen = self.caller is not None
@@ -200,7 +211,14 @@ class Objects(StateMachine[Any]):
             target.load(saved[name])
         self.move_alarm()
 
+    def _update_decoders(self) -> None:
+        for head, method in self._methods.by_head.items():
+            call, _, *rest = self._dispatch_info[head]
+            self._dispatch_info[head] = call, self._known_commands.types.decoder(method), *rest
+
     def _mismatch_error(self, data: bytes, error: Exception) -> ObjectsMismatch:
+        if isinstance(error, TypeChanged):
+            return ObjectsMismatch(str(error))
         head, _ = split_header(data)
         method = self._methods.by_head.get(head)
         if method is None:
@@ -227,7 +245,10 @@ class Objects(StateMachine[Any]):
 
     def _receive(self, entry: Entry) -> None:
         if entry.data:
-            node, asks, report = self._known_commands.receive(entry.data)
+            try:
+                node, asks, report = self._known_commands.receive(entry.data)
+            except TypeChanged as error:
+                raise ObjectsMismatch(str(error)) from None
             if asks and self.caller is not None:
                 self.caller.answer(node)
             if report is not None:
@@ -292,7 +313,7 @@ def _describe(targets: Mapping[str, Replicated]) -> str:
 def _dispatch_info(method: Method) -> tuple[Any, ...]:
     """Return what `apply_batch` needs of a method, looked up once instead of for each entry."""
     signature = method.signature
-    return types.MethodType(signature.function, method.target), signature.decode, signature.plain, signature.copy
+    return types.MethodType(signature.function, method.target), signature.decode, signature.plain, signature.reply
 
 
 def _check_state_machine(machine: StateMachine[Any]) -> None:
