@@ -9,7 +9,7 @@ import errno
 import itertools
 import pathlib
 import signal
-from collections.abc import AsyncIterator, Iterable, Iterator
+from collections.abc import AsyncIterator, Awaitable, Callable, Iterable, Iterator
 from typing import Any
 
 from disks import Disks
@@ -139,6 +139,7 @@ class Faults:
         """One lock for each slot. A fault holds it until it has restarted the process, so no other fault interferes."""
         self._membership_lock = asyncio.Lock()
         """Allows one membership change at a time, so at most one slot lacks a voter."""
+        self._is_schedule_over = False
         self._frozen: set[int] = set()
 
     async def inject(self, schedule: Iterable[Fault]) -> None:
@@ -149,6 +150,7 @@ class Faults:
             for fault in schedule:
                 await asyncio.sleep(began + fault.at_s - loop.time())
                 tasks.create_task(self._inject(fault))
+            self._is_schedule_over = True
 
     async def _inject(self, fault: Fault) -> None:
         match fault.kind:
@@ -165,11 +167,11 @@ class Faults:
             case "failed disk":
                 await self._fail_disk(fault)
             case "replaced":
-                await self._replace(fault)
+                await self._change_members(self._replace, fault)
             case "removed":
-                await self._remove(fault)
+                await self._change_members(self._remove, fault)
             case "demoted":
-                await self._demote(fault)
+                await self._change_members(self._demote, fault)
             case "certificate renewed":
                 self._certificates.renew()
                 self.counts[fault.kind] += 1
@@ -282,9 +284,18 @@ class Faults:
 
     # The members
 
+    async def _change_members(self, change: Callable[[Fault], Awaitable[None]], fault: Fault) -> None:
+        """Make a change in its turn. Changes queue up while other faults leave no majority. Those that still wait at
+        the end of the schedule are left out: they would give the cluster minutes to recover from the other faults.
+        """
+        must_wait = self._membership_lock.locked()
+        async with self._membership_lock:
+            if not (must_wait and self._is_schedule_over):
+                await change(fault)
+
     async def _replace(self, fault: Fault) -> None:
         """Replace a node with a new one, in one membership change."""
-        async with self._membership_lock, self._lock_victims(fault.nodes) as victims:
+        async with self._lock_victims(fault.nodes) as victims:
             for old in victims:
                 new = self._cluster.create_joining_node()
                 await new.start()
@@ -296,7 +307,7 @@ class Faults:
 
     async def _remove(self, fault: Fault) -> None:
         """Remove a node, and after a while add a new one in its slot."""
-        async with self._membership_lock, self._lock_victims(fault.nodes) as victims:
+        async with self._lock_victims(fault.nodes) as victims:
             for old in victims:
                 await self._retry_on_other_nodes(old, "change", what="Remove", id=old.number)
                 await self._wait_for_removal(old)
@@ -310,12 +321,11 @@ class Faults:
                 self.counts["removed"] += 1
 
     async def _demote(self, fault: Fault) -> None:
-        async with self._membership_lock:
-            for victim in self._resolve_slots(fault.nodes):
-                await self._retry_on_other_nodes(victim, "change", what="Demote", id=victim.number)
-                await asyncio.sleep(fault.seconds)
-                await self._retry_on_other_nodes(victim, "change", what="Promote", id=victim.number)
-                self.counts["demoted"] += 1
+        for victim in self._resolve_slots(fault.nodes):
+            await self._retry_on_other_nodes(victim, "change", what="Demote", id=victim.number)
+            await asyncio.sleep(fault.seconds)
+            await self._retry_on_other_nodes(victim, "change", what="Promote", id=victim.number)
+            self.counts["demoted"] += 1
 
     async def _retry_on_other_nodes(self, subject: Process, do: str, **arguments: Any) -> None:
         """Send a request to each node but `subject` in turn, until one succeeds. Any may be down, cut off or killed."""
