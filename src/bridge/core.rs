@@ -243,8 +243,9 @@ impl Core {
             None => Start::Client(Box::new(options)),
             Some((host, group, name)) => {
                 core.identity.group_name = Some(name);
-                let options = client::ClientOptions { group: Some(group), ..options };
-                Start::SharedThreadClient(Box::new(options), Arc::clone(&host.get().running_port(r#loop.0.py())?.inbox))
+                let port = host.get().running_port(r#loop.0.py())?;
+                let options = options.for_group(group, port.status.lock().host_address.clone());
+                Start::SharedThreadClient(Box::new(options), Arc::clone(&port.inbox))
             }
         });
         Ok(core)

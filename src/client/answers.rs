@@ -84,7 +84,7 @@ impl Client {
                     self.fatal = Some(Fatal::new(reason.clone()));
                 }
                 self.failures.is_redirected = !addresses.is_empty();
-                self.hosts.add_addresses(addresses.lines().map(|address| Address::Tcp(printable(address))));
+                self.hosts.follow_redirect(addresses.lines().map(|address| Address::Tcp(printable(address))).collect());
                 return Err(reason);
             }
             // Answers that belong to an expired session. Before the first session, only stale queries are sent.
@@ -144,6 +144,7 @@ impl Client {
         {
             let mut status = self.application.port.status.lock();
             (status.id, status.obstacle) = (self.session.id, None);
+            status.host_address = Some(host.address.clone());
         }
         let (id, address) = (host.id, &host.address);
         tracing::info!(host = id, %address, "connected to node {id} at {address}, which forwards this client's calls");

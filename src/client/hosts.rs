@@ -98,6 +98,15 @@ impl Hosts {
         }
     }
 
+    /// Adds the addresses to which a node has redirected the client. Those that the application has given too are
+    /// dialled next, unless this round has tried them. The others keep their turn, because they may be unreachable.
+    pub fn follow_redirect(&mut self, targets: Vec<Address>) {
+        if let Some(untried) = self.addresses.get_mut(self.next..self.given_count) {
+            untried.sort_by_key(|address| !targets.contains(address));
+        }
+        self.add_addresses(targets);
+    }
+
     /// Whether the members that the last host has reported should be tried, since all known addresses have failed. The
     /// members' addresses may be unreachable, for example from outside a private network. So the client waits for
     /// [`ROUNDS_BEFORE_MEMBERS`] rounds. It waits for only one if `addresses` already has an address that a node sent.
@@ -193,6 +202,14 @@ mod tests {
         let known = (0..ADDRESSES_MAX).filter_map(|_| hosts.next_address(None)).collect::<Vec<_>>();
         let expected = [0, 1].into_iter().chain(38..100).filter_map(|at| tcp(&at.to_string())).collect::<Vec<_>>();
         assert_eq!(known, expected);
+    }
+
+    #[test]
+    fn a_redirect_to_given_addresses_is_followed_at_once_and_no_address_loses_its_turn() {
+        let mut hosts = hosts(5, Instant::now());
+        assert_eq!(hosts.next_address(None), tcp("0"));
+        hosts.follow_redirect(["9", "4", "0", "3"].into_iter().filter_map(tcp).collect());
+        assert_eq!([(); 6].map(|()| hosts.next_address(None)), ["3", "4", "1", "2", "9", "0"].map(tcp));
     }
 
     #[test]

@@ -22,3 +22,16 @@ pub struct ClientOptions {
     /// The receiver of the client's log events.
     pub dispatch: tracing::Dispatch,
 }
+
+impl ClientOptions {
+    /// The options for a connection to `group`. It begins at `reached`, where the client that opens the group has its
+    /// session: the nodes at the given addresses may be down, or may all have been replaced since.
+    #[must_use]
+    pub fn for_group(mut self, group: GroupId, reached: Option<Address>) -> Self {
+        if let Some(reached) = reached {
+            self.addresses.retain(|given| *given != reached);
+            self.addresses.insert(0, reached);
+        }
+        Self { group: Some(group), ..self }
+    }
+}

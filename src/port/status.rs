@@ -5,6 +5,7 @@ use crate::engine::membership::Metadata;
 use crate::engine::NodeId;
 use crate::measures::{Histogram, Refusals};
 use crate::transport::admin::groups::GroupCounts;
+use crate::transport::client::dialer::Address;
 use crate::transport::peer::traffic::PeerTraffic;
 
 /// The status of a node, as of the last iteration of the driver's loop.
@@ -74,6 +75,8 @@ pub struct Status {
     pub groups: Option<GroupCounts>,
     /// Clients only: why the client has no session on any node; `None` while it has one.
     pub obstacle: Option<String>,
+    /// Clients only: the address at which the client has last opened its session.
+    pub host_address: Option<Address>,
     /// Metrics.
     pub measured: NodeMetrics,
 }

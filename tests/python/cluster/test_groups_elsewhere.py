@@ -91,6 +91,18 @@ async def test_a_client_keeps_its_lock_in_a_group_when_its_host_ends(raft_cluste
                 pass  # a different lock, which belongs to the cluster's own log
 
 
+async def test_a_client_opens_a_group_when_the_only_node_that_it_was_given_is_down(raft_cluster: RaftCluster) -> None:
+    async with raft_cluster(3, Adder) as cluster:
+        groups_of(cluster.nodes, "rooms", Room)
+        leader = await cluster.leader()
+        given = next(node for node in cluster.nodes if node is not leader)
+        async with aioraft.connect(given.address, cluster=given.cluster, config=TEST_CONFIG) as client:
+            await cluster.crash(given.id)
+            await client.read_barrier(timeout=DEADLINE_S)
+            lobby = await client.groups("rooms", Room).open("lobby", timeout=DEADLINE_S)
+            assert await lobby.state.say("hello") == 1
+
+
 async def test_a_client_learns_that_a_group_was_removed(raft_cluster: RaftCluster) -> None:
     async with raft_cluster(3, Adder) as cluster, cluster.connect() as client:
         groups_of(cluster.nodes, "rooms", Room)
