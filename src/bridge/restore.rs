@@ -29,20 +29,14 @@ pub fn restore<'py>(
 ) -> PyResult<AnyDict<'py>> {
     let founder = Founder { id, cluster };
     let done = py.detach(|| restore_into(&file, &data_dir, &founder));
-    let Restored { index, begin, former, groups, groups_without_copy } =
-        done.map_err(|error| match error.is_directory_error() {
-            true => ConfigError::new_err(error.to_string()),
-            false => RaftError::new_err(error.to_string()),
-        })?;
+    let restored = done.map_err(|error| match error.is_directory_error() {
+        true => ConfigError::new_err(error.to_string()),
+        false => RaftError::new_err(error.to_string()),
+    })?;
     let dict = PyDict::new(py);
     dict.set_item("id", founder.id)?;
     dict.set_item("cluster", founder.cluster)?;
-    dict.set_item("index", index)?;
-    dict.set_item("begin", begin)?;
-    dict.set_item("former", former)?;
-    dict.set_item("groups", groups)?;
-    dict.set_item("groups_without_copy", groups_without_copy)?;
-    Ok(AnyDict(dict))
+    describe(dict, Some(restored.begin), restored)
 }
 
 /// Make all checks of the backup `file` that `restore` makes, and write nothing. Return its "index", "former", "groups"
@@ -52,10 +46,17 @@ pub fn restore<'py>(
 #[pyfunction]
 #[pyo3(signature = (file: "str"))]
 pub fn check_backup(py: Python<'_>, file: PathBuf) -> PyResult<AnyDict<'_>> {
-    let Restored { index, former, groups, groups_without_copy, .. } =
-        py.detach(|| check(&file)).map_err(|error| RaftError::new_err(error.to_string()))?;
-    let dict = PyDict::new(py);
+    let restored = py.detach(|| check(&file)).map_err(|error| RaftError::new_err(error.to_string()))?;
+    describe(PyDict::new(py), None, restored)
+}
+
+/// Adds what a backup holds to `dict`, in the order of `aioraft restore --json`. Only a written log has a `begin`.
+fn describe(dict: Bound<'_, PyDict>, begin: Option<u64>, restored: Restored) -> PyResult<AnyDict<'_>> {
+    let Restored { index, former, groups, groups_without_copy, .. } = restored;
     dict.set_item("index", index)?;
+    if let Some(begin) = begin {
+        dict.set_item("begin", begin)?;
+    }
     dict.set_item("former", former)?;
     dict.set_item("groups", groups)?;
     dict.set_item("groups_without_copy", groups_without_copy)?;
