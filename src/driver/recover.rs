@@ -4,7 +4,7 @@
 //! which this node is the only voter that stays, and the second leaves it. They are ordinary entries, so every node
 //! that applies them later gets the same members. They also increase the cluster's incarnation, a counter of removals
 //! and recoveries. A former member that returns learns from this number that it no longer belongs to the cluster. Their
-//! term is the first of a new [`epoch`].
+//! term is the first of a new [`epoch`]. An entry before them raises the fencing [`tokens`].
 //!
 //! This describes the log of the first group, the cluster's own. All other Raft groups are recovered in the same way,
 //! in the same atomic write.
@@ -24,7 +24,7 @@ use crate::engine::command::{self, Command, CommandKind};
 use crate::engine::formation::{FormationStage, Identities};
 use crate::engine::group_table::{GroupStart, TableAction};
 use crate::engine::membership::{encode_changes, Change, Member};
-use crate::engine::{epoch, level, GroupId, InitialState, NodeId, ReplicatedState, FIRST_GROUP};
+use crate::engine::{epoch, level, tokens, GroupId, InitialState, NodeId, ReplicatedState, FIRST_GROUP};
 use crate::mutants::{self, Mutant};
 use crate::node::identity::{self, NodeRecord};
 use crate::storage::{self, GroupState, GroupWrite, LogReader, OpenLog, StorageError, WriteBatch};
@@ -198,9 +198,16 @@ pub(crate) fn plan_recovery(
     };
     let epochs = others.iter().map(|(_, _, state, replicated)| epoch_of(state, replicated));
     let epoch = epochs.fold(epoch_of(&state, &replicated), u64::max) + 1;
-    let mut groups = vec![recovery_write(&next, FIRST_GROUP, &state, &replicated, epoch, wall_ns)?];
+    let last_tokens = others.iter().map(|(_, _, state, replicated)| replicated.dated_token(state.last_index));
+    let known_token = last_tokens
+        .chain([replicated.dated_token(state.last_index), replicated.groups.former.last_token()])
+        .max()
+        .filter(|token| *token > 0);
+    let token = tokens::beyond_lost_log(known_token.unwrap_or(tokens::undated_offset(epoch)), wall_ns);
+    let beginning = Beginning { epoch, token, wall_ns };
+    let mut groups = vec![recovery_write(&next, FIRST_GROUP, &state, &replicated, beginning)?];
     for (group, truncated, state, replicated) in others {
-        groups.push(GroupWrite { truncated, ..recovery_write(&next, group, &state, &replicated, epoch, wall_ns)? });
+        groups.push(GroupWrite { truncated, ..recovery_write(&next, group, &state, &replicated, beginning)? });
     }
     let recovery = Recovery {
         id,
@@ -216,14 +223,22 @@ pub(crate) fn plan_recovery(
     Ok((WriteBatch { groups, node_records: vec![next.as_stored()], sync: true }, recovery))
 }
 
-/// Returns the entries to append to the log of a group. They carry the boot number of `record`, and begin `epoch`.
+/// Where all groups of a recovered cluster continue.
+#[derive(Clone, Copy)]
+struct Beginning {
+    epoch: u64,
+    /// The first fencing token.
+    token: u64,
+    wall_ns: u64,
+}
+
+/// Returns the entries to append to the log of a group. They carry the boot number of `record`.
 fn recovery_write(
     record: &NodeRecord,
     group: GroupId,
     state: &GroupState,
     replicated: &ReplicatedState,
-    epoch: u64,
-    wall_ns: u64,
+    Beginning { epoch, token, wall_ns }: Beginning,
 ) -> Result<GroupWrite, RecoverError> {
     let term = epoch::term(epoch, 1);
     let command = |kind, payload: &[u8], (origin, boot, number)| {
@@ -248,32 +263,35 @@ fn recovery_write(
     let follow_placement = (group != FIRST_GROUP).then_some(Change::PlacementVersion(replicated.membership.placement));
     let recovery =
         follow_placement.clone().into_iter().chain(add_self).chain([Change::Recover(record.id)]).collect::<Vec<_>>();
-    let context = command(CommandKind::Membership, &encode_changes(&recovery, false), (origin, boot, 1));
+    // This comes first, because the locks of the lost members pass to their waiters (rule M4).
+    let raise = command(CommandKind::Group, &TableAction::RaiseTokens { floor: token }.encode(), (origin, boot, 1));
+    let context = command(CommandKind::Membership, &encode_changes(&recovery, false), (origin, boot, 2));
     let leave = ConfChangeV2::default();
     let mut changes = Vec::new();
     let mut members = replicated.membership.clone();
     let mut conf = replicated.conf_state.clone();
     if !conf.voters_outgoing.is_empty() {
-        // The log ends in a joint configuration, so an additional first entry ends that configuration. The recovery is
+        // The log ends in a joint configuration, so an additional entry first ends that configuration. The recovery is
         // planned on the state after that entry.
         changes.push(leave.clone());
         conf.learners.append(&mut conf.learners_next);
         conf.voters_outgoing.clear();
-        members.apply_conf_state(&conf, state.last_index + 1);
+        members.apply_conf_state(&conf, state.last_index + 2);
     }
     // This fails if the unfinished change was removing this node.
     let plan = members.plan(&conf, &recovery).map_err(|_| RecoverError::Removed(record.id))?;
     changes.extend([plan.conf_change(context), leave]);
     let changes = changes.iter().map(|change| (EntryType::EntryConfChangeV2, change.encode_to_vec()));
-    // A fencing token contains the number of recoveries, which must reach the epoch (rule M4).
+    // New groups and clients take the epoch from the number of recoveries, which must therefore reach it (rule N1).
     let again =
         encode_changes(&follow_placement.into_iter().chain([Change::Recover(record.id)]).collect::<Vec<_>>(), false);
     let repetitions = (replicated.membership.recoveries() + 1..epoch).map(|_| (CommandKind::Membership, again.clone()));
     let groups_lost = (group == FIRST_GROUP).then(|| (CommandKind::Group, TableAction::GroupsLost.encode()));
-    let commands = repetitions.chain(groups_lost).zip(2..).map(|((kind, payload), number)| {
+    let commands = repetitions.chain(groups_lost).zip(3..).map(|((kind, payload), number)| {
         (EntryType::EntryNormal, command(kind, &payload, (record.id, record.boot, number)))
     });
-    let entries = changes.chain(commands).zip(state.last_index + 1..).map(|((kind, data), index)| Entry {
+    let entries = [(EntryType::EntryNormal, raise)].into_iter().chain(changes).chain(commands);
+    let entries = entries.zip(state.last_index + 1..).map(|((kind, data), index)| Entry {
         entry_type: kind as i32,
         term,
         index,
@@ -429,8 +447,16 @@ mod tests {
         let membership = Membership::from_founders(&[1, 2, 3], &BTreeMap::new());
         let replicated = ReplicatedState { index: 5, conf_state, membership, ..Default::default() };
         let state = GroupState { truncated: (1, 1), last_index: 5, ..Default::default() };
-        let write = |id| recovery_write(&record(id), FIRST_GROUP, &state, &replicated, 1, 0);
+        let write = |id| {
+            recovery_write(
+                &record(id),
+                FIRST_GROUP,
+                &state,
+                &replicated,
+                Beginning { epoch: 1, token: 1 << 52, wall_ns: 0 },
+            )
+        };
         assert!(matches!(write(3), Err(RecoverError::Removed(3))));
-        assert_eq!(write(1).unwrap().entries.len(), 4, "an extra entry first ends the joint configuration");
+        assert_eq!(write(1).unwrap().entries.len(), 5, "an extra entry first ends the joint configuration");
     }
 }

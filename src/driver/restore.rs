@@ -199,7 +199,7 @@ fn write(
     let former = first.former.members.into_keys().collect();
     let (table, groups_without_copy) = groups::table(file, backup, &first.groups, founder.id)?;
     first.new.meta.groups = table;
-    first.new.meta.groups.former = first.groups.former.after_restore(wall_ns);
+    first.new.meta.groups.former = first.groups.former.after_restore(wall_ns, params.token);
     let begin = first.new.begin;
     let mut opened = storage::disk::open(dir)?;
     if !opened.groups.is_empty() || !opened.node_records.is_empty() {

@@ -15,7 +15,7 @@ use super::keys::Keys;
 use super::membership::{ChangePlan, Membership, RECOVERY_SHIFT};
 use super::replicated::ReplicatedState;
 use super::session::{Sessions, Verdict};
-use super::{epoch, AppliedCommand, Fault, GroupId, NodeId, Token, BOOTSTRAP};
+use super::{epoch, tokens, AppliedCommand, Fault, GroupId, NodeId, Token, BOOTSTRAP};
 use crate::mutants::{self, Mutant};
 use crate::storage::snapshot::SnapshotName;
 
@@ -63,6 +63,7 @@ impl Applier {
     /// Gives a group the state with which it begins. Call this before [`Self::resume`].
     pub fn begin_group(&mut self, start: &GroupStart) {
         self.state.membership.incarnation = start.recoveries << RECOVERY_SHIFT;
+        self.state.raise_tokens(start.log_id().0, start.token);
         self.state.coordination = Coordination::with_taken_locks(self.position(start.log_id().0), &start.locks);
     }
 
@@ -190,6 +191,7 @@ impl Applier {
         voters: Vec<NodeId>,
     ) -> Result<(GroupId, Vec<GroupId>), Fault> {
         let (index, action) = (epoch::plain(entry), TableAction::decode(command.payload()));
+        let (token, wall_ns) = (self.state.dated_token(index), command.header().wall_ns);
         let ReplicatedState { groups, membership, timestamp_ns, .. } = &mut self.state;
         let (group, is_changed) = match action.ok_or(Fault::Unknown { what: "a command about groups", index })? {
             TableAction::Create { kind, name, replicas } => {
@@ -214,18 +216,27 @@ impl Applier {
                 self.is_sealed = true;
                 (0, false)
             }
-            TableAction::FinishRemoval { group, last_index, locks } => {
+            TableAction::FinishRemoval { group, last_index, last_token, locks } => {
+                groups.former.note_token(last_token);
                 (group, groups.finish_removal(group, last_index, locks, *timestamp_ns))
             }
             TableAction::ForceRemoval { kind, name } => {
                 let group = groups.find(&kind, &name).unwrap_or(0);
-                if group != 0 {
-                    groups.former.note_lost_group(command.header().wall_ns);
+                if let Some(first_token) = groups.get(group).map(|group| group.start.token) {
+                    groups.former.note_lost_group(wall_ns);
+                    if token > 0 {
+                        groups.former.note_token(tokens::beyond_lost_log(first_token.max(token), wall_ns));
+                    }
                 }
                 (group, groups.remove(group))
             }
             TableAction::GroupsLost => {
-                groups.former.note_lost_group(command.header().wall_ns);
+                groups.former.note_lost_group(wall_ns);
+                groups.former.note_token(token);
+                (0, false)
+            }
+            TableAction::RaiseTokens { floor } => {
+                self.state.raise_tokens(index, floor);
                 (0, false)
             }
             TableAction::FinishMoves(settled) => {
@@ -261,7 +272,7 @@ impl Applier {
     }
 
     fn position(&self, index: u64) -> LogPosition {
-        LogPosition { index, timestamp_ns: self.state.timestamp_ns, recoveries: self.state.membership.recoveries() }
+        self.state.position(index)
     }
 
     /// The entry at `index` has changed the members, by `plan` if there is one. `conf` has the new voters and learners.

@@ -22,7 +22,6 @@ use std::ops::Bound;
 
 pub use self::stored::StoredCoordination;
 use super::command::Header;
-use super::epoch::INDEX_BITS;
 use super::{GroupId, NodeId};
 use crate::mutants::{self, Mutant};
 
@@ -153,15 +152,15 @@ pub struct LogPosition {
     pub index: u64,
     /// Replicated time there.
     pub timestamp_ns: u64,
-    /// How often the cluster was recovered.
-    pub recoveries: u64,
+    /// What a fencing token adds to the index: see [`super::tokens`].
+    pub token_offset: u64,
 }
 
 impl LogPosition {
-    /// A number that is unique to this position, and only grows. Its upper bits count the recoveries of the cluster, so
-    /// it also grows if an index is used again after a recovery (rule M4).
+    /// A number that is unique to this position, and only grows, also if an index is used again after a recovery
+    /// (rule M4).
     pub fn token(self) -> u64 {
-        (self.recoveries << INDEX_BITS) | self.index
+        self.token_offset.saturating_add(self.index)
     }
 }
 

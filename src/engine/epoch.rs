@@ -5,8 +5,8 @@
 //! all its terms. An index with the epoch in its own upper bits is *qualified*: it is never used again, and it grows.
 //! Applications see qualified indexes, and raft-rs and the log plain ones. In epoch 0 the two are equal.
 
-/// The low bits of a qualified index, or of a fencing token, that hold the index in the log. Both fit a signed 64-bit
-/// column of a database.
+/// The low bits of a qualified index, which hold the index in the log. The whole fits a signed 64-bit column of a
+/// database.
 pub const INDEX_BITS: u32 = 48;
 
 /// The low bits of a term, which count the elections of one epoch.
@@ -63,8 +63,12 @@ pub fn plain(qualified: u64) -> u64 {
 /// An index that a log cannot have reached by this date, if it is known only up to the index `known`. This assumes that
 /// the log has not averaged more than 61,000 entries a second.
 pub fn index_beyond_lost_log(known: u64, wall_ns: u64) -> u64 {
-    let since_first_date_ns = wall_ns.min(LAST_DATE_S * 1_000_000_000).saturating_sub(FIRST_DATE_S * 1_000_000_000);
-    known.saturating_add(LOST_ENTRIES).max(since_first_date_ns >> NS_PER_ENTRY_BITS)
+    known.saturating_add(LOST_ENTRIES).max(since_first_date_ns(wall_ns) >> NS_PER_ENTRY_BITS)
+}
+
+/// The time from [`FIRST_DATE_S`] to this date, or to the nearest valid one.
+pub fn since_first_date_ns(wall_ns: u64) -> u64 {
+    wall_ns.min(LAST_DATE_S * 1_000_000_000).saturating_sub(FIRST_DATE_S * 1_000_000_000)
 }
 
 #[cfg(test)]

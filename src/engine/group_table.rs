@@ -481,7 +481,8 @@ mod tests {
             TableAction::AwaitRemoval { kind: kind(), name: name() },
             TableAction::ForceRemoval { kind: kind(), name: name() },
             TableAction::Seal,
-            TableAction::FinishRemoval { group: 3, last_index: 4, locks },
+            TableAction::FinishRemoval { group: 3, last_index: 4, last_token: 5, locks },
+            TableAction::RaiseTokens { floor: 6 },
             TableAction::GroupsLost,
         ];
         let others =

@@ -15,6 +15,7 @@
 //! | [`membership`], [`coordination`], [`clients`], [`keys`], [`group_table`] | the rest of the replicated state |
 //! | [`command`], [`level`] | the header of every command in the log, and which releases can read a command |
 //! | [`epoch`] | indexes that are never used again, also after a recovery |
+//! | [`tokens`] | fencing tokens that only grow, also after a restore |
 //! | `proposals`, `reads`, `calls`, `watches` | pending commands, ReadIndex rounds, and other calls that wait |
 //! | [`send_budget`] | how many bytes of commands may be in flight |
 //! | `leader_state`, `appended`, `changes`, `commit_broadcast`, `snapshot_catch_up` | the state of a leader |
@@ -57,6 +58,7 @@ mod succession;
 #[cfg(test)]
 mod tests;
 mod time;
+pub mod tokens;
 mod transfer;
 mod watches;
 

@@ -6,18 +6,18 @@ use raft::eraftpb::{ConfState, Entry, EntryType};
 
 use super::clients::{ClientSessions, StoredClient};
 use super::command::{Command, CommandKind};
-use super::coordination::{Coordination, StoredCoordination};
+use super::coordination::{Coordination, LogPosition, StoredCoordination};
 use super::group_table::{FormerGroups, GroupTable, StoredFormerGroups, StoredGroup};
 use super::keys::{Keys, StoredKeys};
 use super::level;
 use super::log_view::LogView;
 use super::membership::{Membership, StoredMembership};
 use super::session::{Sessions, StoredSession};
-use super::{AppliedCommand, Fault};
+use super::{tokens, AppliedCommand, Fault};
 use crate::mutants::{self, Mutant};
 
-/// The newest format, which adds what is remembered of removed and lost groups. An older one is written if it can hold
-/// the whole state, so that older builds can read it.
+/// The newest format, which adds dated fencing tokens, and what is remembered of removed and lost groups. An older
+/// one is written if it can hold the whole state, so that older builds can read it.
 const VERSION: u32 = 8;
 /// Adds placements: the members that have replicas of each group.
 const VERSION_OF_PLACEMENTS: u32 = 7;
@@ -59,6 +59,8 @@ pub struct ReplicatedState {
     /// The table of all other Raft groups. Only the first group, which every cluster has, stores it: in the state of
     /// any other group it is empty.
     pub groups: GroupTable,
+    /// What a fencing token adds to the index, if [`tokens`] are dated; otherwise 0.
+    pub dated_offset: u64,
 }
 
 #[derive(Clone, PartialEq, Message)]
@@ -88,6 +90,8 @@ struct StoredState {
     absent: Vec<u64>,
     #[prost(message, optional, tag = "12")]
     former_groups: Option<StoredFormerGroups>,
+    #[prost(uint64, tag = "13")]
+    dated_offset: u64,
 }
 
 /// Why a replicated state cannot be decoded.
@@ -104,6 +108,28 @@ pub enum MetaError {
 }
 
 impl ReplicatedState {
+    /// The position of the entry at `index`, if that is applied to this state.
+    pub fn position(&self, index: u64) -> LogPosition {
+        let token_offset = match self.dated_offset {
+            0 => tokens::undated_offset(self.membership.recoveries()),
+            dated => dated,
+        };
+        LogPosition { index, timestamp_ns: self.timestamp_ns, token_offset }
+    }
+
+    /// The fencing token of the entry at `index` if tokens are dated; otherwise 0.
+    pub fn dated_token(&self, index: u64) -> u64 {
+        match self.dated_offset {
+            0 => 0,
+            _ => self.position(index).token(),
+        }
+    }
+
+    /// Makes the fencing token of the entry at `index` at least the dated token `floor`, unless that is 0.
+    pub fn raise_tokens(&mut self, index: u64, floor: u64) {
+        self.dated_offset = self.dated_offset.max(floor.saturating_sub(index));
+    }
+
     /// Encodes the state for the head of a snapshot file.
     pub fn encode(&self) -> Vec<u8> {
         let membership = (!self.membership.members.is_empty()).then(|| self.membership.to_stored());
@@ -111,7 +137,7 @@ impl ReplicatedState {
         let stored = StoredState {
             version: match (&membership, &coordination) {
                 (None, _) => VERSION_OF_FOUNDERS,
-                _ if self.groups.level() >= level::EPOCHS => VERSION,
+                _ if self.groups.level() >= level::EPOCHS || self.dated_offset > 0 => VERSION,
                 _ if self.groups.has_placements() => VERSION_OF_PLACEMENTS,
                 _ if !self.groups.is_empty() => VERSION_OF_GROUPS,
                 _ if !self.keys.is_empty() => VERSION_OF_KEYS,
@@ -130,6 +156,7 @@ impl ReplicatedState {
             groups: self.groups.to_stored(),
             absent: self.groups.absent.iter().copied().collect(),
             former_groups: self.groups.former.to_stored(),
+            dated_offset: self.dated_offset,
         };
         stored.encode_to_vec()
     }
@@ -157,7 +184,19 @@ impl ReplicatedState {
         let mut groups = GroupTable::from_stored(stored.groups, stored.absent).ok_or(MetaError::Damaged)?;
         groups.former = FormerGroups::from_stored(stored.former_groups);
         let (index, timestamp_ns, skipped) = (0, stored.timestamp_ns, stored.skipped);
-        Ok(Self { index, conf_state, sessions, timestamp_ns, skipped, membership, coordination, clients, keys, groups })
+        Ok(Self {
+            index,
+            conf_state,
+            sessions,
+            timestamp_ns,
+            skipped,
+            membership,
+            coordination,
+            clients,
+            keys,
+            groups,
+            dated_offset: stored.dated_offset,
+        })
     }
 
     /// Reads applied commands of the wanted kinds from the log again, after index `after` and through `end` at most.
@@ -196,6 +235,7 @@ impl ReplicatedState {
             mix_digest(mix_digest(digest, self.coordination.digest()), self.clients.digest()),
             self.keys.digest(),
         );
+        let digest = digest ^ self.dated_offset;
         match self.groups.level() == level::FIRST {
             true => digest,
             false => mix_digest(digest, self.groups.digest()),
@@ -229,7 +269,7 @@ pub(super) fn is_valid_conf_state(conf: &ConfState) -> bool {
 mod tests {
     use super::*;
     use crate::engine::command::Key;
-    use crate::engine::coordination::{CoordinationAction, LogPosition};
+    use crate::engine::coordination::CoordinationAction;
     use crate::engine::group_table::Group;
 
     fn conf(voters: &[u64], learners: &[u64], outgoing: &[u64], learners_next: &[u64]) -> ConfState {
@@ -282,6 +322,7 @@ mod tests {
             clients,
             keys,
             groups,
+            dated_offset: 1 << 52,
         };
         assert_eq!(ReplicatedState::decode(&state.encode()), Ok(state));
     }

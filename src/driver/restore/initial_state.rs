@@ -2,7 +2,8 @@
 //!
 //! Entries after the backup are lost. But programs and durable state machines may have stored their indexes, terms and
 //! fencing tokens, to compare them with later ones. So the log starts at an index and a term that the former cluster
-//! cannot have reached ([`start_position`]). This also holds if one backup is restored twice.
+//! cannot have reached ([`start_position`]), and so do its fencing [`tokens`]. This also holds if one backup is restored
+//! twice.
 
 use std::path::Path;
 use std::sync::Arc;
@@ -11,20 +12,19 @@ use prost::Message as _;
 use raft::eraftpb::{ConfState, HardState};
 
 use super::RestoreError;
-use crate::engine::coordination::LogPosition;
 use crate::engine::epoch::{self, FIRST_DATE_S, LAST_DATE_S};
 use crate::engine::formation::Identity;
 use crate::engine::group_table::GroupTable;
 use crate::engine::membership::{Member, Membership, RECOVERY_SHIFT};
 use crate::engine::snapshot::Meta;
-use crate::engine::{level, GroupId, NodeId};
+use crate::engine::{level, tokens, GroupId, NodeId};
 use crate::storage::snapshot::backup::BackupError;
 use crate::storage::snapshot::{self, Head, SnapshotFile, SnapshotForm, SnapshotStore};
 use crate::storage::GroupWrite;
 
 /// How often the former cluster may have been recovered (`aioraft recover`) after the backup.
 const LOST_RECOVERIES: u64 = 4;
-/// Indexes and terms must stay below this, because fencing tokens have no room for more.
+/// Indexes and terms must stay below this, because qualified indexes have no room for more.
 const INDEX_AND_TERM_MAX: u64 = 1 << 48;
 
 /// The parameters of a restore that are the same for all groups.
@@ -39,6 +39,8 @@ pub(super) struct RestoreParams<'a> {
     pub wall_ns: u64,
     /// The epoch in which all groups continue. It is also their number of recoveries.
     pub epoch: u64,
+    /// A fencing token that the former cluster cannot have reached.
+    pub token: u64,
 }
 
 /// A restored group, with the members and the table of groups that it had in the backup.
@@ -64,8 +66,13 @@ impl<'a> RestoreParams<'a> {
     /// The parameters for a backup whose first group has the snapshot `first`.
     pub fn new(file: &'a Path, first: &dyn SnapshotFile, id: NodeId, identity: Identity, wall_ns: u64) -> Self {
         // `plan_group` reports a state that cannot be decoded.
-        let recoveries = Meta::decode(&first.head().meta).map_or(0, |meta| meta.membership.recoveries());
-        Self { file, id, identity, wall_ns, epoch: recoveries.saturating_add(LOST_RECOVERIES) }
+        let meta = Meta::decode(&first.head().meta).unwrap_or_default();
+        let epoch = meta.membership.recoveries().saturating_add(LOST_RECOVERIES);
+        let known_token = match meta.dated_token(first.head().index) {
+            0 => tokens::undated_offset(epoch),
+            token => token.max(meta.groups.former.last_token()),
+        };
+        Self { file, id, identity, wall_ns, epoch, token: tokens::beyond_lost_log(known_token, wall_ns) }
     }
 
     /// Determines where the log of a group begins, and with which state of the engine.
@@ -79,8 +86,10 @@ impl<'a> RestoreParams<'a> {
         let (begin, term) = position.ok_or_else(position_error)?;
         let (former, groups) = (meta.membership.clone(), std::mem::take(&mut meta.groups));
         let recoveries = self.epoch.max(former.recoveries().saturating_add(1));
-        let (meta, term) =
+        let token = self.token.max(tokens::beyond_lost_log(meta.dated_token(*index), self.wall_ns));
+        let (mut meta, term) =
             (initial_meta(meta, self.id, self.identity, begin, recoveries), epoch::term(recoveries, term));
+        meta.dated_offset = token.saturating_sub(begin);
         Ok(RestoredGroup { new: NewGroup { group: *group, begin, term, form: *form, meta }, former, groups })
     }
 }
@@ -111,7 +120,7 @@ impl NewGroup {
 
 /// Returns the index and the term at which the new cluster begins. Both are derived from the date. No earlier cluster
 /// with this state has reached them, unless it has averaged more than 61,000 entries or one term a second since it
-/// began. `None` if they are too high for fencing tokens.
+/// began. `None` if they are too high for qualified indexes.
 pub(super) fn start_position(index: u64, term: u64, wall_ns: u64) -> Result<Option<(u64, u64)>, RestoreError> {
     let wall_s = wall_ns / 1_000_000_000;
     if !(FIRST_DATE_S..LAST_DATE_S).contains(&wall_s) {
@@ -124,8 +133,8 @@ pub(super) fn start_position(index: u64, term: u64, wall_ns: u64) -> Result<Opti
 
 /// Returns the engine's state for a cluster of only this node, without the sessions and locks of the former one.
 pub(super) fn initial_meta(meta: Meta, id: NodeId, identity: Identity, index: u64, recoveries: u64) -> Meta {
+    let position = meta.position(index);
     let Meta { timestamp_ns, mut coordination, keys, .. } = meta;
-    let position = LogPosition { index, timestamp_ns, recoveries };
     // Releases all locks. A released lock passes to its next waiter, so the loop runs until no holder is left. The
     // state of timers is kept, so that no firing of a timer is handled a second time (rule L2).
     while let Some(held) = coordination.list_held(1, None).pop() {

@@ -14,6 +14,7 @@ use crate::engine::epoch::{FIRST_DATE_S as EPOCH_S, LOST_ENTRIES};
 use crate::engine::group_table::Group;
 use crate::engine::membership::{Membership, RECOVERY_SHIFT};
 use crate::engine::snapshot::Meta;
+use crate::engine::tokens::undated_offset;
 use crate::engine::GroupId;
 use crate::storage::disk;
 use crate::storage::snapshot::backup::{BackupWriter, MissingGroups};
@@ -42,7 +43,12 @@ fn acquire(coordination: &mut Coordination, owner: NodeId, position: LogPosition
 fn meta() -> Meta {
     let mut coordination = Coordination::default();
     for (index, owner, name) in [(400, 1, "import"), (401, 2, "import"), (402, 9, "export")] {
-        acquire(&mut coordination, owner, LogPosition { index, timestamp_ns: 5, recoveries: 2 }, name);
+        acquire(
+            &mut coordination,
+            owner,
+            LogPosition { index, timestamp_ns: 5, token_offset: undated_offset(2) },
+            name,
+        );
     }
     let mut membership = Membership::from_founders(&[1, 2, 3], &BTreeMap::new());
     membership.incarnation = 2 << RECOVERY_SHIFT;
@@ -95,7 +101,7 @@ fn m4_a_restored_cluster_begins_above_the_indexes_terms_and_tokens_of_the_former
     let opened = backup::open(&file).unwrap();
     let nonces = StartNonces::new().unwrap();
     let (mut last, mut last_token) =
-        ((INDEX, TERM), LogPosition { index: 1 << 40, timestamp_ns: 0, recoveries: 4 }.token());
+        ((INDEX, TERM), LogPosition { index: 1 << 40, timestamp_ns: 0, token_offset: undated_offset(4) }.token());
     // Restores the same backup again a second later.
     for (number, now_ns) in [NOW_NS, NOW_NS + 1_000_000_000].into_iter().enumerate() {
         let dir = home.path().join(number.to_string());
@@ -104,14 +110,13 @@ fn m4_a_restored_cluster_begins_above_the_indexes_terms_and_tokens_of_the_former
         let report = inspect(&dir, None).unwrap();
         assert_eq!(report.damage, Vec::<String>::new());
         let replicated = report.replicated.unwrap();
+        let token = replicated.position(replicated.index).token();
         assert_eq!((replicated.conf_state.voters, replicated.timestamp_ns), (vec![5], meta.timestamp_ns));
         assert!(replicated.sessions.statuses().is_empty());
         let begin = (replicated.index, report.log.unwrap().truncated_term);
         assert_eq!(begin.0, restored.begin);
         assert!(begin.0 > last.0 + 60_000 && begin.1 > last.1, "{begin:?} behind {last:?}");
-        let recoveries = replicated.membership.recoveries();
-        let token = LogPosition { index: begin.0, timestamp_ns: 0, recoveries }.token();
-        assert!(token > last_token && i64::try_from(token).is_ok());
+        assert!(token > last_token + 900_000 && token < 1 << 53);
         (last, last_token) = (begin, token);
     }
 }
@@ -208,11 +213,11 @@ fn l1_locks_of_the_former_cluster_are_free_and_ticks_are_remembered() {
     let tick = CoordinationAction::Tick { claim: 1, at_ns: 60, is_replicated: false, is_done: true, keep_ns: 0 };
     let mut command = Command::new(b"");
     command.set_origin(9, 1, 2);
-    let position = LogPosition { index: 450, timestamp_ns: 6, recoveries: 2 };
+    let position = LogPosition { index: 450, timestamp_ns: 6, token_offset: undated_offset(2) };
     before.coordination.apply(position, &command.header(), tick.clone());
     let mut after = initial_meta(before, 5, 50, 9_000, 6).coordination;
     assert!(after.list_held(usize::MAX, None).is_empty());
-    let position = LogPosition { index: 9_001, timestamp_ns: 78, recoveries: 6 };
+    let position = LogPosition { index: 9_001, timestamp_ns: 78, token_offset: 1 << 52 };
     assert_eq!(acquire(&mut after, 5, position, "import"), position.token());
     assert_eq!(acquire(&mut after, 6, position, "export"), position.token());
     command.set_origin(6, 1, 2);

@@ -133,7 +133,8 @@ impl Engine {
     /// The change of the table that removes this sealed group.
     pub fn removal_action(&self) -> TableAction {
         let locks = self.coordination().running_leases(self.applier.state.timestamp_ns);
-        TableAction::FinishRemoval { group: self.group(), last_index: self.applied(), locks }
+        let (last_index, last_token) = (self.applied(), self.applier.state.dated_token(self.applied()));
+        TableAction::FinishRemoval { group: self.group(), last_index, last_token, locks }
     }
 
     /// Whether the engine has yet to apply entries that were committed before this node started. During this replay,

@@ -55,7 +55,7 @@ pub enum TableAction {
         /// The name.
         name: String,
     },
-    /// The last command that takes effect in a group. Unlike all other actions, it is in that group's own log.
+    /// The last command that takes effect in a group. It is in that group's own log.
     Seal,
     /// Remove a group that is sealed.
     FinishRemoval {
@@ -63,6 +63,8 @@ pub enum TableAction {
         group: GroupId,
         /// An index of its log, not before the seal.
         last_index: u64,
+        /// The fencing token of that index if tokens are dated; otherwise 0.
+        last_token: u64,
         /// Its locks whose leases still run.
         locks: Vec<HeldLock>,
     },
@@ -75,6 +77,11 @@ pub enum TableAction {
     },
     /// The cluster was recovered, and may have lost groups. Only `aioraft recover` writes this.
     GroupsLost,
+    /// Continue the fencing tokens of this log at `floor`. Only `aioraft recover` writes this, into every group's log.
+    RaiseTokens {
+        /// A token that no lost entry has reached.
+        floor: u64,
+    },
 }
 
 #[derive(Clone, PartialEq, Message)]
@@ -95,6 +102,8 @@ struct WireTableAction {
     last_index: u64,
     #[prost(message, repeated, tag = "8")]
     locks: Vec<HeldLock>,
+    #[prost(uint64, tag = "9")]
+    token: u64,
 }
 
 const CREATE: u32 = 1;
@@ -111,6 +120,7 @@ const SEAL: u32 = 10;
 const FINISH_REMOVAL: u32 = 11;
 const FORCE_REMOVAL: u32 = 12;
 const GROUPS_LOST: u32 = 13;
+const RAISE_TOKENS: u32 = 14;
 
 impl TableAction {
     /// The level that a node needs to apply it (rule R1).
@@ -126,7 +136,8 @@ impl TableAction {
             | Self::Seal
             | Self::FinishRemoval { .. }
             | Self::ForceRemoval { .. }
-            | Self::GroupsLost => level::EPOCHS,
+            | Self::GroupsLost
+            | Self::RaiseTokens { .. } => level::EPOCHS,
         }
     }
 
@@ -144,9 +155,10 @@ impl TableAction {
             Self::AwaitRemoval { kind, name } => named(AWAIT_REMOVAL, kind, name),
             Self::ForceRemoval { kind, name } => named(FORCE_REMOVAL, kind, name),
             Self::Seal => WireTableAction { verb: SEAL, ..Default::default() },
-            Self::FinishRemoval { group, last_index, locks } => {
-                WireTableAction { verb: FINISH_REMOVAL, group, last_index, locks, ..Default::default() }
+            Self::FinishRemoval { group, last_index, last_token: token, locks } => {
+                WireTableAction { verb: FINISH_REMOVAL, group, last_index, token, locks, ..Default::default() }
             }
+            Self::RaiseTokens { floor } => WireTableAction { verb: RAISE_TOKENS, token: floor, ..Default::default() },
             Self::GroupsLost => WireTableAction { verb: GROUPS_LOST, ..Default::default() },
             Self::FinishMoves(groups) => {
                 let settled = groups.into_iter().flat_map(|(group, version)| [group, version]).collect();
@@ -162,7 +174,7 @@ impl TableAction {
 
     /// Decodes [`Self::encode`]; `None` if it is invalid in this build.
     pub fn decode(bytes: &[u8]) -> Option<Self> {
-        let WireTableAction { verb, kind, name, group, replicas, settled, last_index, locks } =
+        let WireTableAction { verb, kind, name, group, replicas, settled, last_index, locks, token } =
             WireTableAction::decode(bytes).ok()?;
         match verb {
             CREATE => Some(Self::Create { kind, name, replicas: 0 }),
@@ -174,9 +186,10 @@ impl TableAction {
             BEGIN_REMOVAL => Some(Self::BeginRemoval { kind, name }),
             AWAIT_REMOVAL => Some(Self::AwaitRemoval { kind, name }),
             SEAL => Some(Self::Seal),
-            FINISH_REMOVAL => Some(Self::FinishRemoval { group, last_index, locks }),
+            FINISH_REMOVAL => Some(Self::FinishRemoval { group, last_index, last_token: token, locks }),
             FORCE_REMOVAL => Some(Self::ForceRemoval { kind, name }),
             GROUPS_LOST => Some(Self::GroupsLost),
+            RAISE_TOKENS => Some(Self::RaiseTokens { floor: token }),
             _ => None,
         }
     }

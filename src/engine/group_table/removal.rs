@@ -42,6 +42,9 @@ pub struct GroupStart {
     /// The locks that are taken from the start.
     #[prost(message, repeated, tag = "3")]
     pub locks: Vec<HeldLock>,
+    /// Its fencing tokens begin after this one if they are dated; otherwise 0.
+    #[prost(uint64, tag = "4")]
+    pub token: u64,
 }
 
 impl GroupStart {
@@ -59,6 +62,9 @@ pub struct FormerGroups {
     ///
     /// [`level::EPOCHS`]: crate::engine::level::EPOCHS
     pub(super) last_index: u64,
+    /// None of their fencing tokens has gone beyond this one. It is 0 while tokens are not dated, and follow from the
+    /// index.
+    last_token: u64,
     /// Their held locks, by the kind and name of the group.
     locks: BTreeMap<(String, String), FormerLocks>,
 }
@@ -88,6 +94,8 @@ pub struct StoredFormerGroups {
     last_index: u64,
     #[prost(message, repeated, tag = "2")]
     groups: Vec<StoredFormerGroup>,
+    #[prost(uint64, tag = "3")]
+    last_token: u64,
 }
 
 #[derive(Clone, PartialEq, Message)]
@@ -102,8 +110,19 @@ struct StoredFormerGroup {
 
 impl FormerGroups {
     /// What a restored cluster knows: the former one may have had more groups, and longer logs. Its locks are void.
-    pub fn after_restore(&self, wall_ns: u64) -> Self {
-        Self { last_index: epoch::index_beyond_lost_log(self.last_index, wall_ns), locks: BTreeMap::new() }
+    /// `last_token` is one that it cannot have reached.
+    pub fn after_restore(&self, wall_ns: u64, last_token: u64) -> Self {
+        Self { last_index: epoch::index_beyond_lost_log(self.last_index, wall_ns), last_token, locks: BTreeMap::new() }
+    }
+
+    /// The highest dated fencing token that they may have granted, or 0.
+    pub fn last_token(&self) -> u64 {
+        self.last_token
+    }
+
+    /// Records that a group may have granted this dated fencing token.
+    pub fn note_token(&mut self, token: u64) {
+        self.last_token = self.last_token.max(token);
     }
 
     /// Records that there may have been a group of which nothing is known. `wall_ns` is the date.
@@ -118,20 +137,21 @@ impl FormerGroups {
         }
         let former = self.locks.get(&(kind.to_owned(), name.to_owned()));
         let locks = former.into_iter().flat_map(|former| former.held_at(now_ns)).collect();
-        GroupStart { index: self.last_index, recoveries, locks }
+        GroupStart { index: self.last_index, recoveries, locks, token: self.last_token }
     }
 
     /// Encodes it for a snapshot; `None` if there is nothing to remember.
     pub fn to_stored(&self) -> Option<StoredFormerGroups> {
         let groups =
             self.locks.clone().into_iter().map(|((kind, name), locks)| StoredFormerGroup { kind, name, locks });
-        (self.last_index > 0).then(|| StoredFormerGroups { last_index: self.last_index, groups: groups.collect() })
+        let Self { last_index, last_token, .. } = *self;
+        (last_index > 0).then(|| StoredFormerGroups { last_index, groups: groups.collect(), last_token })
     }
 
     /// Decodes [`Self::to_stored`].
     pub fn from_stored(stored: Option<StoredFormerGroups>) -> Self {
-        let StoredFormerGroups { last_index, groups } = stored.unwrap_or_default();
-        Self { last_index, locks: groups.into_iter().map(|it| ((it.kind, it.name), it.locks)).collect() }
+        let StoredFormerGroups { last_index, groups, last_token } = stored.unwrap_or_default();
+        Self { last_index, last_token, locks: groups.into_iter().map(|it| ((it.kind, it.name), it.locks)).collect() }
     }
 }
 

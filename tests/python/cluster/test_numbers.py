@@ -320,6 +320,48 @@ async def test_a_node_that_joins_a_recovered_cluster_sees_the_same_indexes(start
                 assert [await first(entries), await first(entries)] == expected
 
 
+@pytest.mark.parametrize(
+    "disasters",
+    [
+        pytest.param(["day 0", "recover", "day 0"], id="the same backup after a recovery"),
+        pytest.param(["day 0", "day 1", "day 0", "recover"], id="a newer backup, then an older one"),
+        pytest.param(["day 0", "day 1", "day 2", "day 3", "day 4", "day 0"], id="many restores, then the oldest"),
+    ],
+)
+async def test_fencing_tokens_grow_through_any_sequence_of_restores_and_recoveries(start, tmp_path, disasters):
+    """A backup is taken on each day, and each day but the last ends with a disaster."""
+    tokens = {name: [] for name in ("cluster", "kept", "sealed", "forced")}
+
+    async def use_locks(three):
+        tokens["cluster"].append(await token_of(three.node))
+        tokens["kept"].append(await token_of(await three.rooms.open("kept")))
+        for name in ("sealed", "sealed", "forced", "forced"):
+            room = await three.rooms.open(name)
+            await asyncio.gather(*(room.state.put("a", number) for number in range(20)))
+            tokens[name].append(await token_of(room))
+            await three.rooms.remove(name, force=name == "forced")
+
+    with reserved_addresses(2) as addresses:
+        members = {3: addresses[2]}
+        for day, disaster in enumerate([*disasters, None]):
+            async with start(members) as started:
+                await use_locks(started[3])
+                tool = _core.AdminClient(members[3], cluster="default")
+                await asyncio.to_thread(tool.backup, str(tmp_path / f"day {day}"), False, True, DEADLINE_S)
+                await use_locks(started[3])
+                if disaster == "recover":  # it needs a member to lose
+                    async with start(members | {100: addresses[1]}, [100]):
+                        await started[3].node.add_learner(100, addresses[1])
+            if disaster == "recover":
+                recover(tmp_path)
+            elif disaster is not None:
+                shutil.rmtree(tmp_path / "3")
+                _core.restore(str(tmp_path / disaster), str(tmp_path / "3"), id=3, cluster="default")
+    for granted in tokens.values():
+        assert granted == sorted(set(granted))
+        assert granted[-1] < 2**53, "JavaScript and Lua compare them exactly"
+
+
 async def test_numbers_from_before_the_restore_of_an_older_backup_count_as_lost(start, tmp_path):
     """Tuesday's backup is restored, and then Monday's, whose cluster has lower indexes."""
 
