@@ -21,6 +21,8 @@ from schedule import LEADER, Fault
 CLIENT = pathlib.Path(__file__).with_name("chaos_client.py")
 CALLERS = 6
 """The number of callers (tasks that keep making calls to the cluster) in each process."""
+UPCOMING_NODES = 3
+"""How many addresses of future members a client is given."""
 CHANGE_TIMEOUT_S = 5.0
 """The timeout of a membership change. After it, the change is retried on the next node."""
 REMOVAL_DEADLINE_S = 30.0
@@ -51,7 +53,7 @@ class Cluster(Processes):
         group_notes: pathlib.Path,
         breaks: str,
     ) -> None:
-        """The first `node_count` nodes of `proxy_addresses` are members. Clients know all addresses."""
+        """The first `node_count` nodes of `proxy_addresses` are members. The others join later, in their order."""
         super().__init__(folder, {}, seed, settings)
         self._folder = folder
         self._proxy_addresses = proxy_addresses
@@ -60,7 +62,11 @@ class Cluster(Processes):
         members = {number: proxy_addresses[number] for number in range(1, node_count + 1)}
         self.all = [self._create_node(number, members) for number in members]
         own_settings = settings | {"tls": certificates.of_client()}
-        self.clients = [Process(self, number, proxy_addresses, folder, own_settings, CLIENT) for number in clients]
+        self._clients_addresses = self._addresses_for_clients()
+        """What a client is given when it starts. `replace_node` updates it in place."""
+        self.clients = [
+            Process(self, number, self._clients_addresses, folder, own_settings, CLIENT) for number in clients
+        ]
         self.removed: list[Process] = []
         """Nodes that have been replaced."""
         self.joining: list[Process] = []
@@ -123,6 +129,17 @@ class Cluster(Processes):
         self.removed.append(old)
         self.all[self.all.index(old)] = new
         self.joining.remove(new)
+        self._clients_addresses.clear()
+        self._clients_addresses |= self._addresses_for_clients()
+
+    def _addresses_for_clients(self) -> dict[int, str]:
+        """Return the addresses of the members, and of the nodes that join next. A client learns of later ones itself.
+
+        A long run has hundreds of addresses. A client that knew all would spend most of its time dialling dead ones.
+        """
+        members = [process.number for process in self.all]
+        upcoming = [number for number in self._proxy_addresses if number > max(members)][:UPCOMING_NODES]
+        return {number: self._proxy_addresses[number] for number in members + upcoming}
 
 
 class Faults:
@@ -271,7 +288,8 @@ class Faults:
             links = [
                 (self._process_in_slot(one).number, self._process_in_slot(other).number) for one, other in fault.links
             ]
-            links += [link for link in self._network.links if victim_numbers & set(link)]
+            if victim_numbers:
+                links += [link for link in self._network.links if not victim_numbers.isdisjoint(link)]
             for pair in links:
                 link = self._network.links[pair]
                 if fault.delay_s:
