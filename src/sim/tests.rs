@@ -163,6 +163,9 @@ fn deliberate_bugs_are_found() {
         (Mutant::ApplySecondCopies, "exactly once"),
         (Mutant::LoseClaimAnswers, "one holder at a time"),
         (Mutant::ForgetLostLeader, "no needless election"),
+        (Mutant::RemoveWithoutSeal, "groups are isolated"),
+        (Mutant::GroupsReuseIndexes, "groups are isolated"),
+        (Mutant::FreeEarlierLocks, "one holder at a time"),
     ];
     let tried = &expected[..expected.len().min(rounds(5, u64::MAX) as usize)];
     let is_missed =
