@@ -9,7 +9,7 @@ import errno
 import itertools
 import pathlib
 import signal
-from collections.abc import AsyncIterator, Iterable, Iterator
+from collections.abc import AsyncIterator, Awaitable, Callable, Iterable, Iterator
 from typing import Any
 
 from disks import Disks
@@ -21,6 +21,8 @@ from schedule import LEADER, Fault
 CLIENT = pathlib.Path(__file__).with_name("chaos_client.py")
 CALLERS = 6
 """The number of callers (tasks that keep making calls to the cluster) in each process."""
+UPCOMING_NODES = 3
+"""How many addresses of future members a client is given."""
 CHANGE_TIMEOUT_S = 5.0
 """The timeout of a membership change. After it, the change is retried on the next node."""
 REMOVAL_DEADLINE_S = 30.0
@@ -51,7 +53,7 @@ class Cluster(Processes):
         group_notes: pathlib.Path,
         breaks: str,
     ) -> None:
-        """The first `node_count` nodes of `proxy_addresses` are members. Clients know all addresses."""
+        """The first `node_count` nodes of `proxy_addresses` are members. The others join later, in their order."""
         super().__init__(folder, {}, seed, settings)
         self._folder = folder
         self._proxy_addresses = proxy_addresses
@@ -60,7 +62,11 @@ class Cluster(Processes):
         members = {number: proxy_addresses[number] for number in range(1, node_count + 1)}
         self.all = [self._create_node(number, members) for number in members]
         own_settings = settings | {"tls": certificates.of_client()}
-        self.clients = [Process(self, number, proxy_addresses, folder, own_settings, CLIENT) for number in clients]
+        self._clients_addresses = self._addresses_for_clients()
+        """What a client is given when it starts. `replace_node` updates it in place."""
+        self.clients = [
+            Process(self, number, self._clients_addresses, folder, own_settings, CLIENT) for number in clients
+        ]
         self.removed: list[Process] = []
         """Nodes that have been replaced."""
         self.joining: list[Process] = []
@@ -123,6 +129,17 @@ class Cluster(Processes):
         self.removed.append(old)
         self.all[self.all.index(old)] = new
         self.joining.remove(new)
+        self._clients_addresses.clear()
+        self._clients_addresses |= self._addresses_for_clients()
+
+    def _addresses_for_clients(self) -> dict[int, str]:
+        """Return the addresses of the members, and of the nodes that join next. A client learns of later ones itself.
+
+        A long run has hundreds of addresses. A client that knew all would spend most of its time dialling dead ones.
+        """
+        members = [process.number for process in self.all]
+        upcoming = [number for number in self._proxy_addresses if number > max(members)][:UPCOMING_NODES]
+        return {number: self._proxy_addresses[number] for number in members + upcoming}
 
 
 class Faults:
@@ -139,6 +156,7 @@ class Faults:
         """One lock for each slot. A fault holds it until it has restarted the process, so no other fault interferes."""
         self._membership_lock = asyncio.Lock()
         """Allows one membership change at a time, so at most one slot lacks a voter."""
+        self._is_schedule_over = False
         self._frozen: set[int] = set()
 
     async def inject(self, schedule: Iterable[Fault]) -> None:
@@ -149,6 +167,7 @@ class Faults:
             for fault in schedule:
                 await asyncio.sleep(began + fault.at_s - loop.time())
                 tasks.create_task(self._inject(fault))
+            self._is_schedule_over = True
 
     async def _inject(self, fault: Fault) -> None:
         match fault.kind:
@@ -165,11 +184,11 @@ class Faults:
             case "failed disk":
                 await self._fail_disk(fault)
             case "replaced":
-                await self._replace(fault)
+                await self._change_members(self._replace, fault)
             case "removed":
-                await self._remove(fault)
+                await self._change_members(self._remove, fault)
             case "demoted":
-                await self._demote(fault)
+                await self._change_members(self._demote, fault)
             case "certificate renewed":
                 self._certificates.renew()
                 self.counts[fault.kind] += 1
@@ -269,7 +288,8 @@ class Faults:
             links = [
                 (self._process_in_slot(one).number, self._process_in_slot(other).number) for one, other in fault.links
             ]
-            links += [link for link in self._network.links if victim_numbers & set(link)]
+            if victim_numbers:
+                links += [link for link in self._network.links if not victim_numbers.isdisjoint(link)]
             for pair in links:
                 link = self._network.links[pair]
                 if fault.delay_s:
@@ -282,9 +302,18 @@ class Faults:
 
     # The members
 
+    async def _change_members(self, change: Callable[[Fault], Awaitable[None]], fault: Fault) -> None:
+        """Make a change in its turn. Changes queue up while other faults leave no majority. Those that still wait at
+        the end of the schedule are left out: they would give the cluster minutes to recover from the other faults.
+        """
+        must_wait = self._membership_lock.locked()
+        async with self._membership_lock:
+            if not (must_wait and self._is_schedule_over):
+                await change(fault)
+
     async def _replace(self, fault: Fault) -> None:
         """Replace a node with a new one, in one membership change."""
-        async with self._membership_lock, self._lock_victims(fault.nodes) as victims:
+        async with self._lock_victims(fault.nodes) as victims:
             for old in victims:
                 new = self._cluster.create_joining_node()
                 await new.start()
@@ -296,7 +325,7 @@ class Faults:
 
     async def _remove(self, fault: Fault) -> None:
         """Remove a node, and after a while add a new one in its slot."""
-        async with self._membership_lock, self._lock_victims(fault.nodes) as victims:
+        async with self._lock_victims(fault.nodes) as victims:
             for old in victims:
                 await self._retry_on_other_nodes(old, "change", what="Remove", id=old.number)
                 await self._wait_for_removal(old)
@@ -310,12 +339,11 @@ class Faults:
                 self.counts["removed"] += 1
 
     async def _demote(self, fault: Fault) -> None:
-        async with self._membership_lock:
-            for victim in self._resolve_slots(fault.nodes):
-                await self._retry_on_other_nodes(victim, "change", what="Demote", id=victim.number)
-                await asyncio.sleep(fault.seconds)
-                await self._retry_on_other_nodes(victim, "change", what="Promote", id=victim.number)
-                self.counts["demoted"] += 1
+        for victim in self._resolve_slots(fault.nodes):
+            await self._retry_on_other_nodes(victim, "change", what="Demote", id=victim.number)
+            await asyncio.sleep(fault.seconds)
+            await self._retry_on_other_nodes(victim, "change", what="Promote", id=victim.number)
+            self.counts["demoted"] += 1
 
     async def _retry_on_other_nodes(self, subject: Process, do: str, **arguments: Any) -> None:
         """Send a request to each node but `subject` in turn, until one succeeds. Any may be down, cut off or killed."""
