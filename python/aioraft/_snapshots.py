@@ -17,7 +17,7 @@ import logging
 import threading
 import time
 from collections.abc import AsyncIterable, Awaitable, Callable, Coroutine, Iterable, Iterator, Mapping
-from typing import TYPE_CHECKING, Any, TypeAlias
+from typing import TYPE_CHECKING, Any, Final, TypeAlias
 
 from ._errors import describe_type, safe_repr
 
@@ -25,7 +25,7 @@ if TYPE_CHECKING:
     from ._core import Capture, Chunks, Core
     from ._state_machine import StateMachine
 
-__all__ = ["Chunk", "SnapshotData", "restore", "take"]
+__all__ = ["OBJECTS_MAGIC", "Chunk", "SnapshotData", "restore", "take"]
 
 Chunk: TypeAlias = bytes | bytearray | memoryview
 """A part of a state. `bytes` are used as they are; the others, which may change, are copied."""
@@ -33,6 +33,10 @@ Chunk: TypeAlias = bytes | bytearray | memoryview
 SnapshotData: TypeAlias = Chunk | Iterable[Chunk] | Callable[[], Chunk | Iterable[Chunk]]
 """What `StateMachine.snapshot` returns: the whole state, its chunks, or a function that returns either, called in a
 thread."""
+
+OBJECTS_MAGIC: Final = b"aioraft.objects 1\n"
+"""The beginning of the snapshots of a node with replicated objects, or without a state machine. Any other snapshot
+contains only a state machine's state."""
 
 _SLICE_S = 0.001
 """How long an iterable is read before other tasks run, unless one chunk takes longer. A serialising thread works in

@@ -13,6 +13,7 @@ import abc
 import asyncio
 import contextlib
 import inspect
+import itertools
 import json
 import logging
 import operator
@@ -21,13 +22,13 @@ import typing
 import weakref
 import zlib
 from collections import OrderedDict
-from collections.abc import Callable, Mapping, Sequence
+from collections.abc import Callable, Iterator, Mapping, Sequence
 from typing import TYPE_CHECKING, Any, Final, Generic, TypeAlias, TypeVar
 
 from ._core import Entry
 from ._entries import APPLICATION, NOTE, OBJECT
 from ._errors import ConfigError, FatalError, NodeClosedError, safe_repr
-from ._snapshots import SnapshotData
+from ._snapshots import OBJECTS_MAGIC, SnapshotData
 
 if TYPE_CHECKING:
     from ._core import Core, Entry
@@ -595,8 +596,20 @@ class ComparedMachine:
         return [*results, *self._apply_batch(entries[begin:])] if begin < len(entries) else results
 
     def restore(self, data: Any) -> None:
-        self._machine.restore(data)
         self.copies.restart()
+        if not isinstance(data, bytes):
+            first = list(itertools.islice(data, 1))
+            data = itertools.chain(first, data)
+            if first and first[0].startswith(OBJECTS_MAGIC):
+                return self._restore_without_objects(data)
+        self._machine.restore(data)
+
+    def _restore_without_objects(self, chunks: Iterator[bytes]) -> None:
+        """Restore the snapshot of a build that had objects, or no state machine. Raises if an object has a state."""
+        from .objects._objects import Objects  # not at the top, because it imports this module
+
+        can_be_beside_objects = has_snapshot(self._machine) and not is_durable(self._machine)
+        Objects({}, self._machine if can_be_beside_objects else None).restore(chunks)
 
     def digests_for_check(self) -> tuple[Digests, bool]:
         state = self._machine.state_digest()

@@ -58,7 +58,8 @@ def node(data_dir: pathlib.Path, stock: Stock) -> aioraft.Node[int]:
         cluster="archive",
         data_dir=data_dir,
         state_machine=stock,
-        config=aioraft.Config(snapshot_trail=2, election_timeout=0.3, heartbeat_interval=0.03),
+        # It closes without a snapshot, so that the archive also has entries to replay.
+        config=aioraft.Config(snapshot_trail=2, election_timeout=0.3, heartbeat_interval=0.03, close_timeout=0),
     )
 
 
@@ -170,7 +171,14 @@ class Gift:
 def node_with(data_dir: pathlib.Path, **objects: Any) -> aioraft.Node[Any]:
     """Return the node of the archives of replicated objects."""
     members = {1: "127.0.0.1:7400"}  # never dialled
-    return aioraft.Node(id=1, members=members, listen="127.0.0.1:0", data_dir=data_dir, objects=objects)
+    return aioraft.Node(
+        id=1,
+        members=members,
+        listen="127.0.0.1:0",
+        data_dir=data_dir,
+        objects=objects,
+        config=aioraft.Config(close_timeout=0),
+    )
 
 
 async def fill_objects(data_dir: pathlib.Path, *, unions: bool) -> dict[str, object]:

@@ -49,6 +49,12 @@ def disks(shim: pathlib.Path, tmp_path: pathlib.Path, monkeypatch: pytest.Monkey
     return Disks(tmp_path)
 
 
+@pytest.fixture
+def no_timed_checkpoints(monkeypatch: pytest.MonkeyPatch) -> None:
+    """Nodes take no snapshot seconds after a change. With `close_timeout=0` they take none when they close either."""
+    monkeypatch.setattr("aioraft._replay._CHECKPOINT_PAUSE_S", 3600.0)
+
+
 def pytest_configure(config: pytest.Config) -> None:
     for marker, meaning in (FOLDERS | MARKERS).items():
         config.addinivalue_line("markers", f"{marker}: {meaning}")

@@ -99,16 +99,16 @@ class _BackupObjects:
         """`now_ns` is the backup's replicated time. Raises `CommandError` if the backup has no replicated objects; its
         message begins with `error_prefix`.
         """
-        from aioraft.objects._snapshot_codec import _SNAPSHOT_MAGIC
+        from aioraft._snapshots import OBJECTS_MAGIC
         from aioraft.objects._values import decoder
 
         decode = decoder(Any)
         first_chunk = next(chunks, b"")
-        if not first_chunk.startswith(_SNAPSHOT_MAGIC):
+        if not first_chunk.startswith(OBJECTS_MAGIC):
             raise CommandError(
                 f"{error_prefix} no replicated objects: `aioraft backup` saves any state", ExitStatus.REFUSED
             )
-        header = decode(first_chunk[len(_SNAPSHOT_MAGIC) :])
+        header = decode(first_chunk[len(OBJECTS_MAGIC) :])
         self._now = now_ns / 1e9
         self._changed_fields: dict[str, set[str]] = {}
         """The fields that do not have their initial values, by the names of their objects."""

@@ -4,11 +4,11 @@ from __future__ import annotations
 
 from collections.abc import Container, Iterable, Iterator, Mapping
 from itertools import chain, islice
-from typing import TYPE_CHECKING, Any, Final, cast
+from typing import TYPE_CHECKING, Any, cast
 
 from .._core import Entry
 from .._errors import ConfigError, safe_repr
-from .._snapshots import _CHUNK, SnapshotData, _as_bytes, _as_iterator, _is
+from .._snapshots import _CHUNK, OBJECTS_MAGIC, SnapshotData, _as_bytes, _as_iterator, _is
 from .._state_machine import (
     StateMachine,
 )
@@ -23,10 +23,6 @@ if TYPE_CHECKING:
     from .._state_machine import StateMachine
 
 __all__ = ["SnapshotCodec"]
-
-_SNAPSHOT_MAGIC: Final = b"aioraft.objects 1\n"
-"""The beginning of snapshots with objects. A snapshot without it was taken before the application had objects, and
-contains only the state machine's state."""
 
 
 class SnapshotCodec:
@@ -53,7 +49,7 @@ class SnapshotCodec:
         """Return the state after `entry`, in chunks that later commands do not change."""
         position: dict[str, object] = {"index": entry.index, "term": entry.term, "timestamp_ns": entry.timestamp_ns}
         position |= {} if migrated is None else {"migrated": migrated}
-        parts: list[Iterable[bytes]] = [[_SNAPSHOT_MAGIC + encoder()({**position, **self._known_commands.save()})]]
+        parts: list[Iterable[bytes]] = [[OBJECTS_MAGIC + encoder()({**position, **self._known_commands.save()})]]
         for name, target in self._targets.items():
             initial = self._known_commands.initial_fields.fields[name]
             fields = {field: data for field, data in write_fields(target).items() if data != initial[field]}
@@ -117,10 +113,10 @@ class SnapshotCodec:
         value.
         """
         beginning = next(chunks, b"")
-        if not beginning.startswith(_SNAPSHOT_MAGIC):
+        if not beginning.startswith(OBJECTS_MAGIC):
             return None, chain([beginning], chunks), False
         decode = decoder(Any)
-        head = decode(beginning[len(_SNAPSHOT_MAGIC) :])
+        head = decode(beginning[len(OBJECTS_MAGIC) :])
         self._known_commands.restore(head)
         entry = Entry(head["index"], head["term"], b"", timestamp_ns=head["timestamp_ns"])
         if self._migrations:

@@ -217,8 +217,8 @@ async def test_a_differing_row_is_named_only_if_it_is_the_only_one() -> None:
     one, other = (it.prices for it in prices)
 
     def name() -> str:
-        copies = _copies.StateComparison(lambda node, note: b"", lambda part, row: one._key_of(row))
-        return copies._describe_part("it.prices", (0, *one._digest()), (0, *other._digest()))
+        copies = _copies.StateComparison("apply", lambda node, note: b"", lambda part, row: one._key_of(row))
+        return copies.describe_part("it.prices", (0, *one._digest()), (0, *other._digest()))
 
     other["7"] = 8
     assert name() == "it.prices['7']"

@@ -169,14 +169,19 @@ async def test_objects_live_beside_a_state_machine(tmp_path: pathlib.Path) -> No
 
 
 @pytest.mark.asyncio
+@pytest.mark.usefixtures("no_timed_checkpoints")
+@pytest.mark.parametrize(
+    ("close_timeout", "error"), [(0, "started without any: start it with"), (DEADLINE, "holds the object 'hits'")]
+)
 async def test_a_node_that_is_started_without_its_objects_stops_at_their_first_call(
-    tmp_path: pathlib.Path, caplog: pytest.LogCaptureFixture
+    tmp_path: pathlib.Path, caplog: pytest.LogCaptureFixture, close_timeout: float, error: str
 ) -> None:
     """Skipping the call would be worse: a snapshot without the objects would reset them on all nodes."""
-    async with Cluster(1, lambda: Objects({"hits": Counter()}, Kept()), data_dir=tmp_path) as cluster:
+    config = dataclasses.replace(TEST_CONFIG, close_timeout=close_timeout)  # with 0, the call is not in a snapshot
+    async with Cluster(1, lambda: Objects({"hits": Counter()}, Kept()), data_dir=tmp_path, config=config) as cluster:
         await Counter.on(cluster.nodes[0], "hits").add()
     async with asyncio.timeout(DEADLINE):
-        with pytest.raises(aioraft.FatalError, match="started without any: start it with"):
+        with pytest.raises(aioraft.FatalError, match=error):
             async with Cluster(1, Kept, data_dir=tmp_path) as cluster:
                 await cluster.nodes[0].wait_stopped()
     assert "node 1 has stopped" in caplog.text

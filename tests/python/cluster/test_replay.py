@@ -14,16 +14,15 @@ import pytest
 import aioraft
 from aioraft import _core, _replay
 from banks import FORMER, POISON, Ledger, bank_class, checks_are_stored
+from machines import Adder, Kept
 from waiting import until
 
 pytestmark = pytest.mark.asyncio
 
 
 @pytest.fixture(autouse=True)
-def quick_checks(monkeypatch: pytest.MonkeyPatch) -> None:
-    """Checks come at once, and snapshots only when a node closes in good order."""
+def quick_checks(monkeypatch: pytest.MonkeyPatch, no_timed_checkpoints: None) -> None:
     monkeypatch.setattr(_replay, "_CHECK_PAUSE_S", 0.01)
-    monkeypatch.setattr(_replay, "_CHECKPOINT_PAUSE_S", 3600.0)
 
 
 def make_node(path: pathlib.Path, config: dict[str, Any] | None = None, **state: Any) -> aioraft.Node[Any]:
@@ -105,6 +104,14 @@ async def test_a_slow_snapshot_does_not_prolong_closing_and_the_check_takes_its_
         await node.propose(b"10")
     with pytest.raises(aioraft.FatalError, match="is not what it was"):
         await make_node(tmp_path, state_machine=Endless("function")).start()
+
+
+@pytest.mark.parametrize("kind", [Adder, Kept])
+async def test_a_program_with_only_locks_gets_a_state_machine(tmp_path: pathlib.Path, kind: Any) -> None:
+    async with make_node(tmp_path) as node, node.lock("one"):
+        await node.snapshot()
+    async with make_node(tmp_path, state_machine=kind()) as node:
+        assert await node.propose(b"5") == 5
 
 
 def prices_class(edit: Callable[[int], Any]) -> Any:

@@ -76,7 +76,7 @@ async def test_a_node_starts_from_its_last_snapshot(
     machine = kind()
     async with node(tmp_path, members, machine) as second:
         await second.read_barrier()
-        assert (machine.restored, machine.applied, machine.total) == ([500], 3, 503)
+        assert (machine.restored, machine.applied, machine.total) == ([503], 0, 503), "a closing node takes one"
         assert await second.propose(b"1") == 504
 
 

@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import asyncio
+import contextlib
 import json
 import os
 import pathlib
@@ -22,6 +23,7 @@ import aioraft
 import make_archive
 from aioraft._cli._command import ExitStatus as Status
 from aioraft._cli._data_dir import Report
+from banks import FORMER, POISON, Ledger
 from test_cli import command
 
 
@@ -43,7 +45,7 @@ def looked(data_dir: pathlib.Path, *arguments: str, status: Status = Status.OK) 
 
 
 @pytest_asyncio.fixture
-async def data_dir(tmp_path: pathlib.Path) -> pathlib.Path:
+async def data_dir(tmp_path: pathlib.Path, no_timed_checkpoints: None) -> pathlib.Path:
     await make_archive.fill(tmp_path / "data")
     return tmp_path / "data"
 
@@ -322,5 +324,9 @@ async def test_the_keys_are_the_documented_ones(raft_cluster: Any, tmp_path: pat
     (data_dir,) = (path.parent for path in tmp_path.rglob("FORMAT") if path.parent.name.endswith(str(number)))
     report = looked(data_dir)
     assert {peer["id"] for peer in report["node"]["peers"]} == {1, 2, 3} - {number}
+    with contextlib.suppress(aioraft.FatalError):
+        async with raft_cluster(1, lambda: Ledger(FORMER), data_dir=tmp_path / "stopped") as cluster:
+            await cluster.nodes[0].propose(b"%d" % POISON)
+    report["replays"] = looked(tmp_path / "stopped/node-1")["replays"]
     of_group = looked(data_dir, "--group", "sums/total")
     assert keys_in(report) | keys_in(of_group) == set(keys_of(Report))

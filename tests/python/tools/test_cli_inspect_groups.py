@@ -20,7 +20,7 @@ from rooms import Room
 from test_cli import command
 from test_cli_inspect import flip, keys_in, keys_of, looked
 
-pytestmark = pytest.mark.asyncio
+pytestmark = [pytest.mark.asyncio, pytest.mark.usefixtures("no_timed_checkpoints")]
 
 
 def only_dir(home: pathlib.Path) -> pathlib.Path:
@@ -40,7 +40,7 @@ def by_name(report: Any) -> dict[str, Any]:
 
 
 async def test_groups_are_listed_and_one_can_be_shown(raft_cluster: RaftCluster, tmp_path: pathlib.Path) -> None:
-    async with raft_cluster(1, Kept, data_dir=tmp_path) as cluster:
+    async with raft_cluster(1, Kept, config=aioraft.Config(close_timeout=0), data_dir=tmp_path) as cluster:
         [node] = cluster.nodes
         sums, rooms = node.groups("sums", Kept), node.groups("rooms", Room)
         total, lobby = await sums.open("total"), await rooms.open("lobby")
@@ -119,7 +119,9 @@ asyncio.run(main())
 async def test_a_damaged_directory_shows_the_group_names_that_are_readable(
     raft_cluster: RaftCluster, tmp_path: pathlib.Path
 ) -> None:
-    async with raft_cluster(1, Kept, config=aioraft.Config(snapshot_trail=0), data_dir=tmp_path) as cluster:
+    async with raft_cluster(
+        1, Kept, config=aioraft.Config(snapshot_trail=0, close_timeout=0), data_dir=tmp_path
+    ) as cluster:
         [node] = cluster.nodes
         sums = node.groups("sums", Kept)
         await (await sums.open("early")).propose(b"1")

@@ -13,8 +13,8 @@ import pytest
 import make_archive
 from aioraft._cli._command import ExitStatus as Status
 from aioraft._cli._export import _BackupObjects
+from aioraft._snapshots import OBJECTS_MAGIC
 from aioraft.objects import Counter, Dict, List, Map, Objects, Queue, Set
-from aioraft.objects._snapshot_codec import _SNAPSHOT_MAGIC
 from aioraft.objects._values import decoder, encoder
 from aioraft.testing.plugin import RaftCluster
 from replicas import alone, snapshot
@@ -145,7 +145,7 @@ async def test_an_export_of_each_format_is_imported(
 @pytest.mark.parametrize("kind", [Dict[int], Queue[int]])
 def test_the_objects_of_nodes_of_the_first_release_are_exported(kind: Any) -> None:
     first, *rest = snapshot(alone(kind).machines[0])
-    header = decoder(Any)(first.removeprefix(_SNAPSHOT_MAGIC))
+    header = decoder(Any)(first.removeprefix(OBJECTS_MAGIC))
     commands = {
         "Dict": "put:3 compare_and_set:4 delete:1 compare_and_delete:2 pop:1 setdefault:3 update:2 clear:0",
         "Queue": "renew:2 done:1 retry_failed:0 pop_failed:0 clear:0 set_limits:2",
@@ -154,4 +154,4 @@ def test_the_objects_of_nodes_of_the_first_release_are_exported(kind: Any) -> No
     if kind.__name__ == "Queue":
         versions |= {"put": {1: 2, 2: 3}, "take": {1: 1, 2: 1}, "give_back": {1: 1, 2: 3}}
     header["nodes"] = {1: {"it": versions}}
-    assert list(_BackupObjects(iter([_SNAPSHOT_MAGIC + encoder()(header), *rest]), 0, "").targets) == ["it"]
+    assert list(_BackupObjects(iter([OBJECTS_MAGIC + encoder()(header), *rest]), 0, "").targets) == ["it"]

@@ -15,8 +15,8 @@ import pytest
 
 import aioraft
 from aioraft._entries import OBJECT, TIME
+from aioraft._snapshots import OBJECTS_MAGIC
 from aioraft.objects import Dict, Map, Objects, ObjectsMismatch, Queue, Set, Table
-from aioraft.objects._snapshot_codec import _SNAPSHOT_MAGIC
 from aioraft.objects._values import decoder, encoder
 from records import BOLT, Item, doubled, migrated, record
 from replicas import snapshot
@@ -51,7 +51,7 @@ class Stored:
         if source.endswith("snapshot"):
             head, *chunks = snapshot(self.machine)
             if source.startswith("bare"):
-                head = _SNAPSHOT_MAGIC + without_types(head[len(_SNAPSHOT_MAGIC) :])
+                head = OBJECTS_MAGIC + without_types(head[len(OBJECTS_MAGIC) :])
             machine.restore(iter([head, *chunks]))
         else:
             for entry in self.log:
