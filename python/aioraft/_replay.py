@@ -181,7 +181,8 @@ class ReplayCheck:
             if expected not in (None, self._results_since(start, results)):
                 differing = [f"what {self._machine.copies.subject} returned or raised"]
         if not differing:
-            return self._pass()
+            self._pass()
+            return None
         self.has_failed = True
         return self._refusal(differing, start, index)
 

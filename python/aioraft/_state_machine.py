@@ -372,7 +372,7 @@ class StateComparison:
             if leader is None:
                 self._core.wait_leadership(version).add_done_callback(self.request)
             elif self._core.status()["peers"]:
-                self._propose(self._core, 0, {})
+                _ = self._propose(self._core, 0, {})
 
     def _compare_at(self, entry: Entry, digests: Callable[[], Digests]) -> None:
         try:
@@ -410,7 +410,11 @@ class StateComparison:
         index, digests = next(reversed(self._digests_by_index.items()))
         with contextlib.suppress(NodeClosedError, FatalError):
             self._pending_report = self._propose(self._core, index, digests)
-            self._pending_report.add_done_callback(lambda _: max(self._digests_by_index) > index and self._report())
+            self._pending_report.add_done_callback(lambda _: self._report_after(index))
+
+    def _report_after(self, index: int) -> None:
+        if max(self._digests_by_index) > index:
+            self._report()
 
     def _propose(self, core: Core, index: int, digests: Digests) -> asyncio.Future[Any]:
         report = json.dumps([index, digests], separators=(",", ":")).encode()
@@ -597,8 +601,8 @@ class ComparedMachine:
 
     def restore(self, data: Any) -> None:
         self.copies.restart()
-        if not isinstance(data, bytes):
-            first = list(itertools.islice(data, 1))
+        if type(data) is not bytes:
+            first: list[bytes] = list(itertools.islice(data, 1))
             data = itertools.chain(first, data)
             if first and first[0].startswith(OBJECTS_MAGIC):
                 return self._restore_without_objects(data)

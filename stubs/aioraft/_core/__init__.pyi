@@ -7,7 +7,7 @@ from asyncio import AbstractEventLoop, Future
 from collections.abc import Awaitable, Iterable
 from typing import Any, Final, SupportsIndex, final
 
-__all__ = ["AdminClient", "CallQueue", "Capture", "Chunks", "Claims", "Core", "Entry", "Faults", "Groups", "RowDigest", "World", "check_backup", "cluster_of_backup", "inspect", "listeners", "notice_fork", "read_backup", "recorded", "recover", "restore", "_raw"]
+__all__ = ["AdminClient", "CallQueue", "Capture", "Chunks", "Claims", "Core", "Entry", "Faults", "Groups", "RowDigest", "World", "check_backup", "cluster_of_backup", "inspect", "listeners", "notice_fork", "order_replay", "read_backup", "recorded", "recover", "restore", "_raw"]
 
 @final
 class AdminClient:
@@ -68,6 +68,10 @@ class AdminClient:
         """
         Take the lock `name` from the holder with the fencing token `token`. A client can only lose all its locks at
         once: if it has others, this fails unless `with_others` is set.
+        """
+    def repair(self, /, node: "int", source: "int", timeout: "float", group: "tuple[str, str] | None" = None) -> int:
+        """
+        Make the member `node` replace its state by that of `source`. Return the index of that state once it is durable.
         """
     def snapshot(self, /, timeout: "float", group: "tuple[str, str] | None" = None) -> int:
         """
@@ -255,9 +259,10 @@ class Core:
     attributes of `aioraft.Config`. With `batch` the entries go to `state_machine.apply_batch`, at most 256 in a call.
     With `objects` the state machine also gets the entries of replicated objects (`Entry.kind`). With `snapshots` the
     node takes snapshots of the state machine. `durable_applied` is the result of the state machine's method with that
-    name.
+    name, and `durable` says that it has that method. With `checks_replays` the node takes snapshots when it closes, and
+    calls the methods of `state_machine.replay`, an `aioraft._replay.ReplayCheck`.
     """
-    def __new__(cls, /, *, loop: AbstractEventLoop, node_id: "int", members: "dict[int, str]", cluster: "str", data_dir: "str | None", listen: "str | int", advertise: "str | None", config: Any, state_machine: Any, batch: "bool" = False, snapshots: "bool" = False, objects: "bool" = False, durable_applied: "tuple[int, int] | None" = None, faults: "Faults | None" = None, joins: "tuple[str, int | None] | None" = None, client_socket: "str | None" = None, metadata: "dict[str, str] | None" = None, own_socket: "bool" = False) -> Core: ...
+    def __new__(cls, /, *, loop: AbstractEventLoop, node_id: "int", members: "dict[int, str]", cluster: "str", data_dir: "str | None", listen: "str | int", advertise: "str | None", config: Any, state_machine: Any, batch: "bool" = False, snapshots: "bool" = False, objects: "bool" = False, durable_applied: "tuple[int, int] | None" = None, faults: "Faults | None" = None, joins: "tuple[str, int | None] | None" = None, client_socket: "str | None" = None, metadata: "dict[str, str] | None" = None, own_socket: "bool" = False, durable: "bool" = False, checks_replays: "bool" = False) -> Core: ...
     def _drain(self, /) -> None:
         """
         Handle the driver's completions: committed entries and the results of calls. Called by the event loop.
@@ -286,6 +291,10 @@ class Core:
         "add" lets the cluster choose the id. The future resolves with the index of the change and the ids of the
         changed members, or fails with `MembershipError` or `MembershipTimeoutError`. Without `force` the leader refuses
         a change after which it could not reach a majority.
+        """
+    def checkpoint(self, /) -> None:
+        """
+        Take a snapshot if a replay would apply a command, and keep the log. Does nothing if the node does not run.
         """
     def close(self, /, drain: "float") -> Future[None]:
         """
@@ -394,6 +403,11 @@ class Core:
         Wait until the state machine on this node has applied everything that was committed before this call. The future
         resolves with the read index, or fails with `ReadTimeoutError`.
         """
+    def repair(self, /, source: "int", timeout: "float | None") -> Future[int]:
+        """
+        Replace the state by that of the member `source`. No entry is applied meanwhile. The future resolves with the
+        index of that state once it is durable.
+        """
     def set_alarm(self, /, at: "int | None") -> None:
         """
         Make the leader append an entry when replicated time (the timestamps that leaders write into entries) reaches
@@ -428,6 +442,11 @@ class Core:
         """
         Why the node accepts no more calls: a `FatalError` if it stopped by itself, a `NodeClosedError` if it was
         closed, None before.
+        """
+    def store_check(self, /, digests: "object") -> None:
+        """
+        Store what `digests` returns, for the check of the next replay. It gets a digest of all results so far, and
+        describes the present state. Does nothing if the node does not run, or its own replay is not checked yet.
         """
     def transfer_leader(self, /, to: "int | None", timeout: "float | None") -> Future[int]:
         """
@@ -694,6 +713,15 @@ def notice_fork() -> None:
     """
     If this process is a fork that no handler has reported, as a worker of uWSGI is, mark the nodes and clients of its
     parent as foreign, and close their files. Private.
+    """
+
+def order_replay(data_dir: "str", groups: "list[int | None]", *, skip: "int | None" = None, source: "int | None" = None) -> None:
+    """
+    Store an order for the next replay of these groups in a data directory; None is the cluster's own log. With `skip`,
+    the node passes over that entry. With `source`, it takes the state of that node. With neither, it accepts the result
+    of its replay. Private: use `aioraft replay`.
+
+    Releases the GIL. Raises RaftError if it cannot be done; nothing has changed then.
     """
 
 def read_backup(file: "str", other: "bool" = False) -> tuple[Chunks, int]:

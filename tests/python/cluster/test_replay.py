@@ -98,7 +98,9 @@ async def test_the_snapshot_of_a_closing_node_keeps_the_log_for_its_readers(tmp_
 async def test_a_slow_snapshot_does_not_prolong_closing_and_the_check_takes_its_place(tmp_path: pathlib.Path) -> None:
     class Endless(Ledger):
         def snapshot(self) -> Any:
-            return iter(lambda: time.sleep(0.001) or b"", None)
+            while True:
+                time.sleep(0.001)
+                yield b""
 
     async with make_node(tmp_path, {"close_timeout": 0.3}, state_machine=Endless(FORMER)) as node:
         await node.propose(b"10")

@@ -82,5 +82,5 @@ async def main() -> None:
 
 if __name__ == "__main__":
     logging.basicConfig(level=logging.CRITICAL)  # the commands raise on purpose
-    _replay._CHECKPOINT_PAUSE_S = 3600.0  # as for a large state: only a clean close takes a snapshot
+    vars(_replay)["_CHECKPOINT_PAUSE_S"] = 3600.0  # as for a large state: only a clean close takes a snapshot
     asyncio.run(main())
