@@ -34,7 +34,16 @@ from ._errors import (
 from ._metrics import GroupMetrics
 from ._outcomes import WHY_STOPPED, msgpack
 from ._pacing import JobQueue, paced_calls
-from ._state_machine import ComparedMachine, StateMachine, _overrides, claim, has_batch, has_snapshot, is_claimed
+from ._state_machine import (
+    ComparedMachine,
+    StateComparison,
+    StateMachine,
+    _overrides,
+    claim,
+    has_batch,
+    has_snapshot,
+    is_claimed,
+)
 from ._status import ORDERS, GroupInfo, GroupOrder, group_info_from_core
 from .coordination._holders import Leftovers
 from .objects._objects import Objects
@@ -334,7 +343,8 @@ class Groups(Generic[S]):
             _log.exception("%s %r has no state on this node: %s", self._kind, name, error)
 
     def _forget(self, name: str) -> None:
-        self._open.pop(name, None)
+        if self._open.pop(name, None) is not None and self._node_groups.copies is not None:
+            self._node_groups.copies.forget_group(f"{self._kind}/{name}")
         self._uninitialized_ids.pop(name, None)
         self._failed.pop(name, None)
         self._remote_ids.pop(name, None)
@@ -365,6 +375,8 @@ class NodeGroups:
         self.leftovers: dict[int, Leftovers] = {}
         """For the groups in which this node has used locks, by their ids."""
         self._has_caught_up = False
+        self.copies: StateComparison | None = None
+        """The comparison of the node's own state, once the node starts."""
         self.before_start: Callable[[object], None] | None = None
         """Gets the state machine of each copy. Set by `aioraft.testing`."""
 
@@ -417,7 +429,8 @@ class NodeGroups:
         if self.before_start is not None:
             self.before_start(machine)
         compared = machine if isinstance(machine, Objects) else ComparedMachine(machine)
-        compared.copies.node = self.node.id
+        if self.copies is not None:
+            compared.copies.begin_group(f"{group.kind}/{group.name}", self.copies)
         group._replay = compared.replay = self.node._new_replay_check(compared, machine, f"{group.kind}/{group.name}")
         core = group._running = self.core.open(
             group_id,

@@ -329,6 +329,7 @@ class Node(ReplicaCalls[R], ChangesMembers):
             self._state_machine if isinstance(self._state_machine, Objects) else ComparedMachine(self._state_machine)
         )
         machine.copies.node = self._id
+        self._groups.copies = machine.copies
         vars(machine)["why_group_stopped"] = self._groups.why_stopped  # for `_outcomes.ask`
         self._checks = None if self._data_dir is None else CheckSchedule(self._data_dir)
         self._replay = machine.replay = self._new_replay_check(machine, self._state_machine, None)

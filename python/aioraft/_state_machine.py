@@ -342,12 +342,43 @@ class StateComparison:
         self._digests_by_index: OrderedDict[int, Digests] = OrderedDict()
         self._pending_report: asyncio.Future[Any] | None = None
         self._differences: dict[int, str] = {}
+        self._group: str | None = None
+        self._of_node: StateComparison | None = None
+        """For a group: the comparison of the node's own state, which shows all differences in the node's status."""
+        self._group_differences: dict[int, dict[str, str]] = {}
+        """The differences in this node's groups, by the other node and the group."""
 
     def attach(self, core: Core) -> None:
         """Called by the node once it runs."""
         self._core, self._loop = core, asyncio.get_running_loop()
-        for node, difference in self._differences.items():
-            core.set_difference(node, difference)
+        for node in self._differences:
+            self._show_difference(node)
+
+    def begin_group(self, group: str, of_node: StateComparison) -> None:
+        """This is the state of `group`, "kind/name", on the node whose own state has the comparison `of_node`."""
+        self.node, self._group, self._of_node = of_node.node, group, of_node
+
+    def forget_group(self, group: str) -> None:
+        """This node has no copy of `group` any more."""
+        for node, differences in self._group_differences.items():
+            if differences.pop(group, None) is not None:
+                self._show_difference(node)
+
+    def _show_difference(self, node: int) -> None:
+        """Update the status, which has one sentence for each other node."""
+        difference = self._differences.get(node)
+        if self._of_node is not None and self._group is not None:
+            differences = self._of_node._group_differences.setdefault(node, {})
+            if difference is None:
+                differences.pop(self._group, None)
+            else:
+                differences[self._group] = difference
+            self._of_node._show_difference(node)
+        elif self._core is not None:
+            in_groups = self._group_differences.get(node, {})
+            first = difference or next(iter(in_groups.values()), None)
+            more = len(in_groups) - (difference is None)
+            self._core.set_difference(node, f"{first}, and in {more} more of the groups" if more > 0 else first)
 
     def compare(self, entry: Entry, digests: Callable[[], Digests]) -> None:
         """Compute the digests at this entry, which has reached `due_ns`, and report them.
@@ -436,16 +467,20 @@ class StateComparison:
                     self._loop.call_soon(self._take_state, node, their_index)
             case _:
                 pass
+        where = "" if self._group is None else f" in group {self._group!r}"
         if part is None:
             if self._differences.pop(node, None) is not None:
-                if self._core is not None:
-                    self._core.set_difference(node, None)
+                self._show_difference(node)
                 fields = {"node": self.node, "peer": node, "index": index}
                 _log.warning(
-                    "the copies of node %d and node %d are equal again", self.node, node, extra={"aioraft": fields}
+                    "the copies of node %d and node %d are equal again%s",
+                    self.node,
+                    node,
+                    where,
+                    extra={"aioraft": fields},
                 )
             return
-        part = self.describe_part(part, ours[part], theirs[part])
+        part = self.describe_part(part, ours[part], theirs[part]) + where
         if node not in self._differences:
             _log.error(
                 "the copies of the state differ: %s is not the same on node %d and node %d, as of entry %d; do all "
@@ -458,8 +493,7 @@ class StateComparison:
                 extra={"aioraft": {"node": self.node, "peer": node, "index": index, "part": part}},
             )
         self._differences[node] = f"{part} differs on node {node}, as of entry {index}"
-        if self._core is not None:
-            self._core.set_difference(node, self._differences[node])
+        self._show_difference(node)
 
     def _take_state(self, node: int, index: int) -> None:
         """If this fails, the difference stays reported, and the next comparison tries again."""

@@ -127,6 +127,26 @@ async def test_all_nodes_report_a_replica_whose_state_differs(
     assert len(said) <= 6, "each node must log a difference at most once per peer"
 
 
+async def test_a_difference_in_a_group_is_in_the_status_with_the_name_of_the_group(
+    caplog: pytest.LogCaptureFixture,
+) -> None:
+    async with Cluster(3, Adder) as cluster, asyncio.timeout(20):
+        one, two, three = cluster.nodes
+        sums = one.groups("sums", Quiet)
+        two.groups("sums", Quiet)
+        three.groups("sums", QuietDoubling)
+        for name, shown in (("ann", "in group 'sums/ann' differs on node 3"), ("bob", "in 1 more of the groups")):
+            group = await sums.open(name)
+            while shown not in (one.status().difference or ""):
+                await group.propose(b"1")
+        assert "state_digest() in group 'sums/bob' is not the same on node 1 and node 3" in caplog.text
+
+        await sums.remove("ann")
+        await sums.remove("bob")
+        while one.status().difference:
+            await one.propose(b"1")
+
+
 class Odd(Kept):
     """Returns a list that contains itself, and raises in `state_digest`."""
 
