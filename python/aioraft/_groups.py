@@ -19,6 +19,7 @@ from . import _core
 from ._calls import Calls, ReplicaCalls, wait_uninterrupted
 from ._changes import members_from_status
 from ._client import ResultDecoder, query_host
+from ._comparison import ComparedMachine, StateComparison
 from ._config import DEFAULT_TIMEOUT, Timeout, check_text, resolve_timeout
 from ._entries import OBJECT
 from ._errors import (
@@ -34,16 +35,7 @@ from ._errors import (
 from ._metrics import GroupMetrics
 from ._outcomes import WHY_STOPPED, msgpack
 from ._pacing import JobQueue, paced_calls
-from ._state_machine import (
-    ComparedMachine,
-    StateComparison,
-    StateMachine,
-    _overrides,
-    claim,
-    has_batch,
-    has_snapshot,
-    is_claimed,
-)
+from ._state_machine import StateMachine, _overrides, claim, has_batch, has_snapshot, is_claimed
 from ._status import ORDERS, GroupInfo, GroupOrder, group_info_from_core
 from .coordination._holders import Leftovers
 from .objects._objects import Objects

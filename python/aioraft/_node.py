@@ -13,6 +13,7 @@ from typing import Any, Never, Required, TypedDict, TypeVar, Unpack, overload
 
 from ._calls import ReplicaCalls, wait_uninterrupted
 from ._changes import ChangesMembers, check_metadata
+from ._comparison import ComparedMachine
 from ._config import Config, check_cluster, check_data_dir, check_id, check_members, check_reachable, check_socket_path
 from ._core import Core, Faults
 from ._errors import ConfigError, NodeClosedError, RaftError, WrongLoopError
@@ -31,15 +32,7 @@ from ._start import (
     log_no_compaction,
     warn_of_missing_members,
 )
-from ._state_machine import (
-    ComparedMachine,
-    StateMachine,
-    claim,
-    has_batch,
-    has_snapshot,
-    is_durable,
-    read_durable_applied,
-)
+from ._state_machine import StateMachine, claim, has_batch, has_snapshot, is_durable, read_durable_applied
 from ._status import GroupInfo, GroupOrder
 from .objects._objects import Objects
 from .objects._replicated import Replicated

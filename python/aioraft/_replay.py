@@ -24,8 +24,8 @@ from ._errors import WrongLoopError
 from ._pacing import JobQueue
 
 if TYPE_CHECKING:
+    from ._comparison import Digests, StateComparison
     from ._core import Core
-    from ._state_machine import Digests, StateComparison
 
 __all__ = ["CheckSchedule", "ReplayCheck"]
 
@@ -49,8 +49,11 @@ _CHECKPOINT_BYTES_PER_S: Final = 256 << 10
 _CHECKPOINT_BYTES_MIN: Final = 32 << 10
 """A smaller snapshot counts as this much, for its file and its fsyncs."""
 
-_QUIET_S_PER_BYTE: Final = 32 / _SMALL_BYTES
-"""A state with complete digests needs no snapshot for safety. It gets one after a quiet time, by its size."""
+_COMPLETE_BYTES_PER_S: Final = 32 << 10
+"""What a node writes for the snapshots of one state whose digests are complete, and which so needs them less."""
+
+_UNCHECKED_S_MAX: Final = 6.0
+"""A part whose type has changed has another digest. Its replay passes only if it covers no more than this time."""
 
 _UNREACHABLE_INDEX: Final = 2**64 - 1
 
@@ -76,9 +79,11 @@ class ReplayCheck:
     """
 
     __slots__ = (
+        "_changed_at_s",
         "_core",
         "_digests_at_s",
         "_expected",
+        "_first_changes",
         "_group",
         "_is_passed",
         "_machine",
@@ -86,7 +91,6 @@ class ReplayCheck:
         "_schedule",
         "_starts",
         "_waiters",
-        "changed_at_s",
         "has_failed",
         "is_complete",
     )
@@ -101,6 +105,8 @@ class ReplayCheck:
         """The index and the content of the check that the replay has yet to reach."""
         self._starts = {0: 0}
         """The indexes after which the next replay may begin, each with `results` at that point. 0: the log's start."""
+        self._first_changes: dict[int, float] = {}
+        """For these indexes, when the state has first changed afterwards."""
         self._is_passed = False
         self._must_compare = False
         self._waiters: tuple[asyncio.Future[None], ...] = ()
@@ -108,11 +114,15 @@ class ReplayCheck:
         self.has_failed = False
         self.is_complete = False
         """Whether the last check has covered the whole state."""
-        self.changed_at_s = 0.0
+        self._changed_at_s = 0.0
         """When a command or a restore has last changed the state; 0 before the first one."""
 
     def attach(self, core: Core) -> None:
         self._core = core
+        self._machine.copies.on_doubt = self._schedule_check
+
+    def _schedule_check(self) -> None:
+        self._schedule.add(self)
 
     @property
     def is_passed(self) -> bool:
@@ -135,8 +145,13 @@ class ReplayCheck:
 
     # What the core calls
 
-    def begin(self, index: int, check: bytes, source: int) -> None:
-        """The replay must reach `check` at `index`; 0 if there is none. With `source`, it takes that node's state."""
+    def begin(self, index: int, check: bytes, source: int, is_in_doubt: bool) -> None:
+        """The replay must reach `check` at `index`; 0 if there is none. With `source`, it takes that node's state.
+        `is_in_doubt` is `StateComparison.is_in_doubt` of the last run.
+        """
+        if is_in_doubt:
+            self._must_compare = True
+            self._schedule.add(self)
         if index == 0:
             return self._pass()
         self._expected, self._must_compare = (index, check), True
@@ -150,8 +165,9 @@ class ReplayCheck:
 
     def on_restore(self, index: int, results: int) -> None:
         # Any snapshot but the one with which the node starts is from another node, perhaps for a repair.
-        is_received = self._is_passed and self.changed_at_s > 0
-        self._starts, self._must_compare, self.changed_at_s = {index: results}, True, time.monotonic()
+        is_received = self._is_passed and self._changed_at_s > 0
+        self._starts, self._must_compare, self._changed_at_s = {index: results}, True, time.monotonic()
+        self._first_changes = {}
         if self._expected is not None and index >= self._expected[0]:
             is_received = True
             self._pass()
@@ -162,7 +178,8 @@ class ReplayCheck:
         self._starts[index] = results
 
     def on_change(self) -> None:
-        self.changed_at_s = time.monotonic()
+        self._changed_at_s = time.monotonic()
+        self._first_changes = {it: self._first_changes.get(it, self._changed_at_s) for it in self._starts}
         self._schedule.add(self)
 
     def verify(self, results: int) -> tuple[str, str] | None:
@@ -180,22 +197,34 @@ class ReplayCheck:
             expected = check.get("results", {}).get(str(start))
             if expected not in (None, self._results_since(start, results)):
                 differing = [f"what {self._machine.copies.subject} returned or raised"]
-        if not differing:
-            self._pass()
-            return None
-        self.has_failed = True
-        return self._refusal(differing, start, index)
+        entries = f"the entries after {start}, through {index}" if start else f"the entries through {index}"
+        if differing:
+            return self._refuse(
+                differing,
+                f"is not what it was before this node ended: applying {entries} again gives another result",
+                "The code was changed since, or does not depend only on the log and the state",
+            )
+        span_s: float = check.get("spans", {}).get(str(start), 0.0)
+        if len(comparable) < len(theirs) and span_s > _UNCHECKED_S_MAX:
+            return self._refuse(
+                sorted(theirs.keys() - comparable),
+                f"has another type than before this node ended, so the result of applying {entries} cannot be checked",
+                "The former build has ended without a snapshot of them",
+            )
+        self._first_changes[start] = self._changed_at_s - span_s
+        self._pass()
+        return None
 
-    def _refusal(self, parts: list[str], start: int, index: int) -> tuple[str, str]:
+    def _refuse(self, parts: list[str], problem: str, cause: str) -> tuple[str, str]:
+        self.has_failed = True
         what = ", ".join(parts[:3]) + (f" and {len(parts) - 3} more" if parts[3:] else "")
         where = "" if self._group is None else f" in group {self._group!r}"
-        entries = f"the entries after {start}, through {index}" if start else f"the entries through {index}"
         command = f"aioraft replay {shlex.quote(self._schedule.data_dir)}"
         return (
-            f"{what}{where} is not what it was before this node ended: applying {entries} again gives another result",
-            "The code was changed since, or does not depend only on the log and the state. Nothing is lost, and this "
-            f"state is not used. Start the former code once, and close it; or take a peer's state: `{command} --from "
-            f"NODE`; or accept the new result: `{command} --accept` (docs/changing-code.md)",
+            f"{what}{where} {problem}",
+            f"{cause}. Nothing is lost, and this state is not used. Start the former code once, and close it; or take "
+            f"a peer's state: `{command} --from NODE`; or accept the new result: `{command} --accept` "
+            "(docs/changing-code.md)",
         )
 
     def _results_since(self, start: int, results: int) -> int:
@@ -215,11 +244,11 @@ class ReplayCheck:
             if self._core is None or self._core.stopped is None:
                 self._schedule.add(self)
             return
-        self._core.store_check(self._encode)
         if self._must_compare:
             # This node has applied entries that it had missed, and the others may have applied them with other code.
             self._must_compare = False
             self._machine.copies.request()
+        self._core.store_check(self._encode, self._machine.copies.is_in_doubt)
 
     def _encode(self, results: int) -> bytes:
         began_s = time.monotonic()
@@ -239,6 +268,7 @@ class ReplayCheck:
             "parts": parts,
             "complete": self.is_complete and bool(parts),
             "results": {start: self._results_since(start, results) for start in self._starts},
+            "spans": {start: round(self._changed_at_s - first_s, 1) for start, first_s in self._first_changes.items()},
         }
         return json.dumps(check, separators=(",", ":")).encode()
 
@@ -329,10 +359,8 @@ class CheckSchedule:
         for _ in range(min(len(self._turns), 16)):
             check = self._turns.popleft()
             size = check.snapshot_bytes()
-            if check.is_complete:
-                due_s = check.changed_at_s + max(_CHECKPOINT_PAUSE_S, size * _QUIET_S_PER_BYTE)
-            else:
-                due_s = self._unsaved[check] + _CHECKPOINT_PAUSE_S - _CHECK_PAUSE_S
+            wait_s = max(_CHECKPOINT_PAUSE_S, size / _COMPLETE_BYTES_PER_S if check.is_complete else 0.0)
+            due_s = self._unsaved[check] + wait_s - _CHECK_PAUSE_S
             if size <= _SMALL_BYTES and now_s < due_s:
                 self._turns.append(check)
                 continue

@@ -489,14 +489,19 @@ impl Core {
     }
 
     /// Store what `digests` returns, for the check of the next replay. It gets a digest of all results so far, and
-    /// describes the present state. Does nothing if the node does not run, or its own replay is not checked yet.
-    #[pyo3(signature = (digests: "object"))]
-    fn store_check(&self, py: Python<'_>, digests: &Bound<'_, PyAny>) -> PyResult<()> {
+    /// describes the present state. `is_in_doubt` comes back in `ReplayCheck.begin`. Does nothing if the node does not
+    /// run, or its own replay is not checked yet.
+    #[pyo3(signature = (digests: "object", is_in_doubt: "bool"))]
+    fn store_check(&self, py: Python<'_>, digests: &Bound<'_, PyAny>, is_in_doubt: bool) -> PyResult<()> {
         self.check_call(py)?;
         let results = self.machine.replay.take_results();
         if let (Ok(port), false) = (self.running_port(py), self.machine.replay.is_pending()) {
             let digests = digests.call1((results,))?.extract()?;
-            port.inbox.request(Request::Replay(ReplayRequest::Check { index: port.cursor.applied(), digests }));
+            port.inbox.request(Request::Replay(ReplayRequest::Check {
+                index: port.cursor.applied(),
+                digests,
+                is_in_doubt,
+            }));
         }
         Ok(())
     }

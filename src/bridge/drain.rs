@@ -355,7 +355,7 @@ impl Drain<'_> {
     /// receives.
     fn resolve_proposal(&mut self, py: Python<'_>, applied: &AppliedCommand, outcome: ApplyOutcome<'_>) {
         let (index, token) = (applied.index, applied.token);
-        self.core.machine.replay.add(py, index, &outcome);
+        self.core.machine.replay.add(py, index, &outcome, self.core.machine.is_batch);
         if let Some(client) = applied.command.client_header() {
             // Every node keeps a client's result, because the client may ask any of them for it again.
             if let (Err(error), None) = (&outcome, token) {

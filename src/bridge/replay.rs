@@ -17,6 +17,9 @@ use crate::ids::{GroupId, NodeId, FIRST_GROUP};
 /// How much of a long text or `bytes` counts for the digest of a result, besides its length.
 const DIGESTED_BYTES_MAX: usize = 64;
 
+/// Of a longer container, only the length counts.
+const DIGESTED_ITEMS_MAX: usize = 8;
+
 /// The part of a `Core` that serves its `aioraft._replay.ReplayCheck`. Only the event loop's thread uses it.
 #[derive(Default)]
 pub struct Replay {
@@ -56,23 +59,23 @@ impl Replay {
 
     /// Handles [`Completion::Replay`](crate::port::Completion::Replay).
     pub fn begin(&self, py: Python<'_>, record: ReplayRecord) -> Result<(), ApplyFailed> {
-        let ReplayRecord { check, stop, source, .. } = record;
+        let ReplayRecord { check, stop, source, is_in_doubt, .. } = record;
         self.stopped_at.store(stop.filter(|stop| !stop.is_check).map_or(0, |stop| stop.index), Relaxed);
         let (index, digests) = check.map_or((0, Vec::new()), |check| (check.index, check.digests));
         // A node that takes another's state gets no entry before it, so any index makes it wait for that.
         let index = if source == 0 { index } else { index.max(1) };
         self.pending.store(if self.check.is_some() { index } else { 0 }, Relaxed);
-        self.call(py, "begin", (index, PyBytes::new(py, &digests), source)).map(drop)
+        self.call(py, "begin", (index, PyBytes::new(py, &digests), source, is_in_doubt)).map(drop)
     }
 
-    /// Adds the outcome of the entry at `index`.
+    /// Adds the outcome of the entry at `index`, which `is_of_batch` if later entries are applied already.
     #[inline]
-    pub fn add(&self, py: Python<'_>, index: u64, outcome: &ApplyOutcome<'_>) {
+    pub fn add(&self, py: Python<'_>, index: u64, outcome: &ApplyOutcome<'_>, is_of_batch: bool) {
         let digest = match outcome {
             _ if self.check.is_none() => return,
             Ok(value) if value.is_none() => return,
-            Ok(value) => digest_of(value),
-            Err(error) => error.get_type(py).name().map_or(0, |name| digest_of(&name)),
+            Ok(value) => digest_of_scalar(value).unwrap_or_else(|| digest_of_container(value, is_of_batch)),
+            Err(error) => error.get_type(py).name().ok().and_then(|name| digest_of_scalar(&name)).unwrap_or(0),
         };
         self.results.store(self.results.load(Relaxed).wrapping_add(mix(mix(index) ^ digest)), Relaxed);
     }
@@ -142,28 +145,43 @@ impl Replay {
     }
 }
 
-/// A digest that is the same in every process and release, and takes nanoseconds. Of a container only the length
-/// counts: its order may come from a set, or change with a restore. All other types have the same digest.
-fn digest_of(value: &Bound<'_, PyAny>) -> u64 {
+/// A digest of a number, a text or `bytes`, which is the same in every process and release, and takes nanoseconds.
+fn digest_of_scalar(value: &Bound<'_, PyAny>) -> Option<u64> {
     let of_bytes = |bytes: &[u8]| {
         let start = &bytes[..bytes.len().min(DIGESTED_BYTES_MAX)];
         u64::from(crc32fast::hash(start)) << 32 | bytes.len() as u64
     };
     // A restore may turn an `int` into a `float`, so equal numbers have equal digests.
     if let Ok(number) = value.cast::<PyInt>() {
-        number.extract::<i64>().map_or(0, |number| (number as f64).to_bits())
-    } else if let Ok(number) = value.cast::<PyFloat>() {
-        number.value().to_bits()
+        number.extract::<i64>().ok().map(|number| (number as f64).to_bits())
     } else if let Ok(bytes) = value.cast::<PyBytes>() {
-        of_bytes(bytes.as_bytes())
+        Some(of_bytes(bytes.as_bytes()))
     } else if let Ok(text) = value.cast::<PyString>() {
-        text.to_str().map_or(0, |text| of_bytes(text.as_bytes()))
-    } else if let Ok(list) = value.cast::<PyList>() {
-        list.len() as u64
-    } else if let Ok(tuple) = value.cast::<PyTuple>() {
-        tuple.len() as u64
+        text.to_str().ok().map(|text| of_bytes(text.as_bytes()))
     } else {
-        value.cast::<PyDict>().map_or(0, |dict| dict.len() as u64)
+        value.cast::<PyFloat>().ok().map(|number| number.value().to_bits())
+    }
+}
+
+/// A digest of the scalars in a tuple or list, or among the values of a dict; 0 for other types. Their order does not
+/// count: it may come from a set, or change with a restore.
+///
+/// A list or dict may be a part of the state. After a batch it then shows later entries, and a replay has other batches.
+fn digest_of_container(value: &Bound<'_, PyAny>, is_of_batch: bool) -> u64 {
+    fn sum<'py>(items: impl ExactSizeIterator<Item = Bound<'py, PyAny>>) -> u64 {
+        let len = items.len();
+        let digests = items.take(if len > DIGESTED_ITEMS_MAX { 0 } else { len }).filter_map(|it| digest_of_scalar(&it));
+        digests.map(mix).fold(len as u64, u64::wrapping_add)
+    }
+    if is_of_batch {
+        // A restore may turn a tuple into a list, so neither counts.
+        0
+    } else if let Ok(tuple) = value.cast::<PyTuple>() {
+        sum(tuple.iter())
+    } else if let Ok(list) = value.cast::<PyList>() {
+        sum(list.iter())
+    } else {
+        value.cast::<PyDict>().map_or(0, |dict| sum(dict.iter().map(|(_, value)| value)))
     }
 }
 

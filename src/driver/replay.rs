@@ -26,6 +26,9 @@ pub enum OrderError {
     /// The node has no log of the group.
     #[error("the node has no copy of this group")]
     NoCopy,
+    /// The log does not have the entry.
+    #[error("the node's log ends before entry {0}: check the index. If it is right, leave this directory out")]
+    Missing(u64),
     /// The entry has taken effect here.
     #[error(
         "the node has applied entry {0} already: start it, pass over the entry on the others, then run `aioraft repair \
@@ -67,6 +70,7 @@ pub fn store_order(dir: &Path, groups: &[GroupId], order: Order) -> Result<(), O
             Order::Skip(index) if index <= snapshot_index(state)?.max(record.checked_index()) => {
                 return Err(OrderError::Applied(index));
             }
+            Order::Skip(index) if index > state.last_index => return Err(OrderError::Missing(index)),
             Order::Skip(index) => record.skips.push(index),
         }
         batch.groups.push(GroupWrite { group, records: vec![record.as_stored()], ..GroupWrite::default() });

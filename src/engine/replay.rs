@@ -25,6 +25,9 @@ pub struct ReplayRecord {
     /// The node whose state an operator has told this node to take, instead of replaying; 0 for none (rule E3).
     #[prost(uint64, tag = "4")]
     pub source: NodeId,
+    /// Whether the application's state may differ from a peer's, so that its next run must compare them.
+    #[prost(bool, tag = "5")]
+    pub is_in_doubt: bool,
 }
 
 /// What the application's state was after an entry.

@@ -17,6 +17,8 @@ const CONCURRENT_MAX: usize = 32;
 pub(super) struct LastCheckpoints {
     /// When they begin although calls are still pending; `None` once they have begun.
     begin_at: Option<Duration>,
+    /// When the node gives up on them, so that it has time left to end.
+    end_at: Duration,
     /// Whether they have begun after the last call had ended.
     is_final: bool,
     waiting: Vec<GroupId>,
@@ -24,8 +26,8 @@ pub(super) struct LastCheckpoints {
 }
 
 impl LastCheckpoints {
-    pub fn is_done(&self) -> bool {
-        self.is_final && self.waiting.is_empty() && self.running.is_empty()
+    pub fn is_done(&self, now: Duration) -> bool {
+        self.is_final && (self.waiting.is_empty() && self.running.is_empty() || now >= self.end_at)
     }
 }
 
@@ -50,7 +52,22 @@ impl Node {
             }
         }
         let begin_at = Some(self.now.uptime.saturating_add(drain / 2));
-        self.closing.checkpoints = Some(LastCheckpoints { begin_at, ..LastCheckpoints::default() });
+        let end_at = self.now.uptime.saturating_add(drain - drain / 10);
+        self.closing.checkpoints = Some(LastCheckpoints { begin_at, end_at, ..LastCheckpoints::default() });
+    }
+
+    /// Warns if the node ends before its checkpoints do.
+    pub(super) fn warn_of_missing_checkpoints(&self) {
+        let Some(LastCheckpoints { waiting, running, .. }) = &self.closing.checkpoints else { return };
+        let states = waiting.len() + running.len();
+        if states > 0 {
+            tracing::warn!(
+                node = self.id,
+                states,
+                "this node closes before {states} of its states have a snapshot: its next start replays their commands, \
+                 and refuses if edited code changes a result. Raise Config.close_timeout"
+            );
+        }
     }
 
     /// The groups whose replays are checked. The first group comes last.
@@ -71,7 +88,7 @@ impl Node {
             let replica = if *group == self.replica.group { Some(&self.replica) } else { self.group(*group) };
             replica.is_some_and(|replica| replica.engine.is_taking_snapshot())
         });
-        while checkpoints.running.len() < CONCURRENT_MAX {
+        while checkpoints.running.len() < CONCURRENT_MAX && self.now.uptime < checkpoints.end_at {
             let Some(group) = checkpoints.waiting.pop() else { break };
             if let Some(engine) = self.engine_of(group) {
                 engine.handle_checkpoint();

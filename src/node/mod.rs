@@ -464,8 +464,9 @@ impl Node {
 
     /// Whether a closing node can end now, because no call or checkpoint is pending, or it has waited long enough.
     pub fn is_drained(&self) -> bool {
-        let is_idle =
-            || self.closing.checkpoints.as_ref().map_or_else(|| self.have_calls_ended(), LastCheckpoints::is_done);
+        let is_idle = || {
+            self.closing.checkpoints.as_ref().map_or_else(|| self.have_calls_ended(), |it| it.is_done(self.now.uptime))
+        };
         self.closing.until.is_some_and(|until| self.now.uptime >= until || is_idle())
     }
 
@@ -479,6 +480,7 @@ impl Node {
 
     /// Ends all pending calls, because the application closes this node.
     pub fn close(&mut self, routes: &dyn Routes) {
+        self.warn_of_missing_checkpoints();
         let ended = self.replica.engine.close();
         if !mutants::on(Mutant::CloseWithoutAnswers) {
             ended.into_iter().for_each(|effect| self.run_effect(effect, routes));

@@ -175,7 +175,9 @@ impl Replica {
                 self.engine.handle_repair(Reader { token, deadline_ns: deadline_ns.unwrap_or(u64::MAX) }, None, source);
             }
             Request::Replay(ReplayRequest::Checkpoint) => self.engine.handle_checkpoint(),
-            Request::Replay(ReplayRequest::Check { index, digests }) => self.engine.handle_check(index, digests),
+            Request::Replay(ReplayRequest::Check { index, digests, is_in_doubt }) => {
+                self.engine.handle_check(index, digests, is_in_doubt)
+            }
             Request::Replay(ReplayRequest::Stopped(stop)) => self.engine.handle_application_stop(stop),
             Request::TransferLeader { token, to, deadline_ns } => {
                 self.engine.handle_transfer(token, to, deadline_ns.unwrap_or(u64::MAX));

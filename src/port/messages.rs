@@ -201,6 +201,8 @@ pub enum ReplayRequest {
         index: u64,
         /// The digests.
         digests: Vec<u8>,
+        /// See [`ReplayRecord::is_in_doubt`].
+        is_in_doubt: bool,
     },
     /// Store where and why the application has stopped.
     Stopped(Stop),

@@ -19,7 +19,11 @@ impl World {
             let Application { applied, state, unchecked, .. } = &process.application;
             let request = match world.rng.u32(0..4) {
                 0 => ReplayRequest::Checkpoint,
-                _ => ReplayRequest::Check { index: *applied, digests: state.digest.to_le_bytes().to_vec() },
+                _ => ReplayRequest::Check {
+                    index: *applied,
+                    digests: state.digest.to_le_bytes().to_vec(),
+                    is_in_doubt: false,
+                },
             };
             if unchecked.is_none() && !world.plan.has_durable_state {
                 process.queues.inbox.requests.push(Request::Replay(request));

@@ -84,10 +84,10 @@ def _run_repair(arguments: argparse.Namespace) -> ExitStatus:
         failures += _repair_copies(arguments, [copy for copy in copies if copy.node == node], source)
     if failures:
         copy, error = failures[0]
-        more = f", nor {len(failures) - 1} other copies" if failures[1:] else ""
+        more = f" and {len(failures) - 1} more" if failures[1:] else ""
         raise CommandError(
-            f"{len(copies) - len(failures)} copies have the state of node {source} now, but not {copy}{more}: {error}; "
-            "mend that, and repeat the command",
+            f"{len(copies) - len(failures)} of {len(copies)} copies were repaired. Not {copy}{more}: {error}; mend that, "
+            "and repeat the command",
             error.status,
         )
     groups = len({copy.group for copy in copies} - {None})

@@ -6,7 +6,8 @@ from collections.abc import Mapping
 from typing import Any, Final
 from zlib import crc32
 
-from .._state_machine import Digests, StateMachine, value_digest
+from .._comparison import Digests, value_digest
+from .._state_machine import StateMachine
 from ._fields import Fields
 from ._replicated import Replicated, Schema
 from ._stored_types import types_of

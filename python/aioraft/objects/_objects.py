@@ -9,21 +9,13 @@ from collections.abc import Mapping, Sequence
 from itertools import islice
 from typing import TYPE_CHECKING, Any, Final
 
+from .._comparison import Digests, StateComparison
 from .._core import Entry
 from .._entries import OBJECT, TIME
 from .._errors import ConfigError, NodeClosedError, RaftError, ReentrantCallError, safe_repr
 from .._outcomes import Encoded
 from .._snapshots import SnapshotData
-from .._state_machine import (
-    LOCAL_ERRORS,
-    Digests,
-    StateComparison,
-    StateMachine,
-    _overrides,
-    check_state_machine,
-    has_batch,
-    has_snapshot,
-)
+from .._state_machine import LOCAL_ERRORS, StateMachine, _overrides, check_state_machine, has_batch, has_snapshot
 from ._answers import Answers
 from ._caller import Caller, KnownCommands, Method, Methods
 from ._conversion import TypeChanged

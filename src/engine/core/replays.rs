@@ -15,13 +15,15 @@ impl Engine {
         &self.replay
     }
 
-    /// Stores the digests of the application's state after the entry at `index`.
-    pub fn handle_check(&mut self, index: u64, digests: Vec<u8>) {
+    /// Stores the digests of the application's state after the entry at `index`, and
+    /// [`ReplayRecord::is_in_doubt`].
+    pub fn handle_check(&mut self, index: u64, digests: Vec<u8>, is_in_doubt: bool) {
         // An application whose replay is not checked yet must not replace what it is checked against (rule E2).
         if index < self.replay.checked_index() || index > self.applied() {
             return;
         }
         self.replay.stop.take_if(|stop| stop.is_check);
+        self.replay.is_in_doubt = is_in_doubt;
         self.replay.check = Some(Check { index, term: self.term_at(index), digests });
         self.store_replay_record();
     }

@@ -49,7 +49,7 @@ fn e1_a_node_that_restarts_after_each_checkpoint_still_compacts_its_log() {
 fn e2_a_replay_reaches_its_check_without_a_majority() {
     let mut world = with_commands(ON_DEMAND, &[b"a", b"b"]);
     let index = world.machine(3).engine.applied();
-    world.machine(3).engine.handle_check(index, b"digests".to_vec());
+    world.machine(3).engine.handle_check(index, b"digests".to_vec(), false);
     world.settle();
     assert!(world.machine(3).state.hard_state.commit < index, "the commit index is saved at the next tick");
     world.restart(3);

@@ -12,7 +12,7 @@ import pytest
 
 import aioraft
 from aioraft import _cli
-from aioraft import _state_machine as _copies
+from aioraft import _comparison as _copies
 from aioraft._web._admin import report
 from aioraft.objects import Counter, Dict, Objects, Queue, Set, Table
 from aioraft.testing import Cluster

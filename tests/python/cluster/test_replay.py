@@ -13,6 +13,7 @@ import pytest
 
 import aioraft
 from aioraft import _core, _replay
+from aioraft.objects import Dict
 from banks import FORMER, POISON, Ledger, bank_class, checks_are_stored
 from machines import Adder, Kept
 from waiting import until
@@ -95,7 +96,9 @@ async def test_the_snapshot_of_a_closing_node_keeps_the_log_for_its_readers(tmp_
         assert (await anext(node.commits(after=0))).data == b"7"
 
 
-async def test_a_slow_snapshot_does_not_prolong_closing_and_the_check_takes_its_place(tmp_path: pathlib.Path) -> None:
+async def test_a_slow_snapshot_does_not_prolong_closing_and_the_check_takes_its_place(
+    tmp_path: pathlib.Path, caplog: pytest.LogCaptureFixture
+) -> None:
     class Endless(Ledger):
         def snapshot(self) -> Any:
             while True:
@@ -104,6 +107,7 @@ async def test_a_slow_snapshot_does_not_prolong_closing_and_the_check_takes_its_
 
     async with make_node(tmp_path, {"close_timeout": 0.3}, state_machine=Endless(FORMER)) as node:
         await node.propose(b"10")
+    assert "closes before 1 of its states have a snapshot" in caplog.text
     with pytest.raises(aioraft.FatalError, match="is not what it was"):
         await make_node(tmp_path, state_machine=Endless("function")).start()
 
@@ -155,6 +159,41 @@ async def test_results_stand_in_for_a_field_that_is_too_long_for_a_digest(tmp_pa
         await make_node(tmp_path, objects={"prices": prices_class(lambda length: length + 1)()}).start()
 
 
+@pytest.mark.parametrize(("limit_s", "passes"), [(3600.0, True), (0.0, False)])
+async def test_a_changed_type_passes_only_after_a_short_replay(
+    tmp_path: pathlib.Path, monkeypatch: pytest.MonkeyPatch, limit_s: float, passes: bool
+) -> None:
+    monkeypatch.setattr(_replay, "_UNCHECKED_S_MAX", limit_s)
+    before = Dict[int]()
+    async with killed_afterwards(tmp_path, objects={"prices": before}):
+        await before.put("bolt", 1)
+        await asyncio.sleep(0.2)  # the commands must be apart in time
+        await before.put("bolt", 2)
+    after = Dict[float]()
+    with contextlib.nullcontext() if passes else pytest.raises(aioraft.FatalError, match="cannot be checked"):
+        async with make_node(tmp_path, objects={"prices": after}):
+            assert await after.get("bolt") == 2
+
+
+async def test_a_result_that_is_part_of_the_state_passes_in_other_batches(tmp_path: pathlib.Path) -> None:
+    class Listing(Kept):
+        def __init__(self) -> None:
+            self.items: list[bytes] = []
+
+        def apply_batch(self, entries: Sequence[aioraft.Entry]) -> list[Any]:
+            self.items += [entry.data for entry in entries]
+            return [self.items] * len(entries)
+
+        def snapshot(self) -> bytes:
+            return b"".join(self.items)
+
+    async with killed_afterwards(tmp_path, state_machine=Listing()) as node:
+        for _ in range(3):
+            await node.propose(b"x")
+    async with make_node(tmp_path, state_machine=Listing()) as node:
+        assert await node.propose(b"x") == [b"x"] * 4
+
+
 async def test_no_stale_read_of_a_group_shows_a_refused_replay(tmp_path: pathlib.Path) -> None:
     async with killed_afterwards(tmp_path) as node:
         for name in ("edited", "idle"):
@@ -201,5 +240,7 @@ async def test_the_next_start_names_the_entry_of_a_batch_that_raises(tmp_path: p
     async with make_node(tmp_path, state_machine=Batches(FORMER)) as node:
         assert await node.query(b"") == 7
         await until(lambda: node.status().first_index > second["index"], "no new member can get the entry")
+    with pytest.raises(aioraft.RaftError, match="log ends before entry 99999"):
+        _core.order_replay(str(tmp_path), [None], skip=99999)
     with pytest.raises(aioraft.RaftError, match="has applied entry"):
         _core.order_replay(str(tmp_path), [None], skip=second["index"] + 1)
