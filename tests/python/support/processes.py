@@ -224,7 +224,8 @@ class Process:
         """Raise if the process has ended unexpectedly."""
         if self._listening is not None and self._listening.done() and not self._may_end:
             self._listening.result()
-            raise AssertionError(f"node {self.number} ended by itself; {self._tail()}")
+            status = None if self._process is None else self._process.returncode
+            raise AssertionError(f"node {self.number} ended by itself, with {status}; {self._tail()}")
 
     def said(self, text: str) -> bool:
         """Whether the process's log contains `text`."""
