@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import inspect
 from collections.abc import Callable
 from typing import TypeVar
 
@@ -24,4 +25,4 @@ def since_level(level: int) -> Callable[[F], F]:
 
 def level_of(function: Callable[..., object]) -> int:
     """Return the level that a command needs; 0 if it has no mark."""
-    return _levels.get(function, 0)
+    return _levels.get(inspect.unwrap(function), 0)  # a command with keyword-only arguments is wrapped

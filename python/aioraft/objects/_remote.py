@@ -210,7 +210,9 @@ class Remote:
                     refused.append(error)
                     continue
                 except ReadTimeoutError as error:
-                    raise not_sent_error(newest.signature.what, str(error)) from error
+                    # In a busy cluster the question is repeated all the time, so one is often open at the deadline.
+                    reason = self._explain_wait(newest.version, lacking) if lacking else str(error)
+                    raise not_sent_error(newest.signature.what, reason) from error
                 except TimeoutError as error:
                     raise not_sent_error(newest.signature.what, self._explain_wait(newest.version, lacking)) from error
                 except (FatalError, NodeClosedError) as error:  # the command has not been proposed yet

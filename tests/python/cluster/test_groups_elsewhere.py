@@ -18,6 +18,7 @@ import pytest
 
 import aioraft
 from aioraft.objects import Dict
+from aioraft.objects._remote import Poll
 from aioraft.testing import TEST_CONFIG
 from aioraft.testing.plugin import RaftCluster
 from machines import Adder, Kept, Stopping
@@ -101,6 +102,29 @@ async def test_a_client_opens_a_group_when_the_only_node_that_it_was_given_is_do
             await client.read_barrier(timeout=DEADLINE_S)
             lobby = await client.groups("rooms", Room).open("lobby", timeout=DEADLINE_S)
             assert await lobby.state.say("hello") == 1
+
+
+@pytest.mark.parametrize("command", ["increment", "delete_prefix"])
+async def test_a_new_command_waits_for_a_member_of_an_older_release_that_is_down(
+    raft_cluster: RaftCluster, monkeypatch: pytest.MonkeyPatch, command: str
+) -> None:
+    """Rule R1. The error names the member, also if the deadline passes while the client asks once more."""
+    ask = Poll.next
+
+    async def answer_only_once(poll: Poll, *arguments: Any) -> Any:
+        if poll._seen_index is not None:
+            raise aioraft.ReadTimeoutError("the host did not answer")
+        return await ask(poll, *arguments)
+
+    monkeypatch.setattr(aioraft.Node, "_nodes_below", lambda node, level: [3])
+    async with raft_cluster(3, Adder) as cluster, cluster.connect() as client:
+        groups_of(cluster.nodes, "counts", Dict[int])
+        await cluster.crash(3)
+        counts = (await client.groups("counts", Dict[int]).open("a", timeout=DEADLINE_S)).state
+        await counts.put("hits", 1, timeout=DEADLINE_S)
+        monkeypatch.setattr(Poll, "next", answer_only_once)
+        with pytest.raises(aioraft.NotCommittedError, match="not known to node 3"):
+            await getattr(counts, command)("hits", timeout=DEADLINE_S)
 
 
 async def test_a_client_learns_that_a_group_was_removed(raft_cluster: RaftCluster) -> None:
