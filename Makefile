@@ -105,12 +105,12 @@ test-frameworks: $(FRAMEWORK_TOOLS) build ## Test Django under gunicorn and uWSG
 test-patroni: $(PATRONI_TOOLS) build ## Test PostgreSQL 15 under Patroni, with aioraft as its configuration store (PATRONI_SOURCE=its/repository)
 	unshare --mount $(if $(filter-out 0,$(shell id -u)),--map-root-user) $(BIN)/python -m pytest -s $(or $(ARGS),tests/patroni)
 
-# The wheel is built with the options of `make build`, so that both share the compiled dependencies.
+# The former release has its own target directory. In ours, cargo would take one release's library for the other's.
 test-upgrade: FORMER ?= aea8bd12
 test-upgrade: venv build ## Build the former release from git, and test a rolling upgrade and downgrade under load (FORMER=commit)
 	@test -d target/former/$(FORMER)/package || { rm -rf target/former/$(FORMER) && mkdir -p target/former/$(FORMER) && \
 		git archive $(FORMER) | tar -x -C target/former/$(FORMER) && cd target/former/$(FORMER) && \
-		maturin build --release --features echo --config .ci/checked.toml --compatibility linux --target-dir $(CURDIR)/target --out dist && \
+		maturin build --release --features echo --config .ci/checked.toml --compatibility linux --target-dir target --out dist && \
 		python -m zipfile -e dist/*.whl package; }
 	AIORAFT_FORMER=$(CURDIR)/target/former/$(FORMER)/package $(BIN)/python -m pytest $(or $(ARGS),tests/upgrade)
 

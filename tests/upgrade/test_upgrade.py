@@ -42,7 +42,8 @@ class Processes:
     def start(self, name, release):
         number = [str(name)] if name in self.members else []
         command = [sys.executable, PROGRAM, self.folder, json.dumps(self.members), *number]
-        self.running[name] = subprocess.Popen(command, env=environment_of(release), stderr=self.errors(name).open("a"))
+        with self.errors(name).open("a") as errors:
+            self.running[name] = subprocess.Popen(command, env=environment_of(release), stderr=errors)
 
     def errors(self, name):
         return self.folder / f"{name}.log"
@@ -106,12 +107,16 @@ async def check_ledger(processes):
             groups = client.groups(kind, Dict[int])
             for name, puts in itertools.groupby(sorted(noted(kind)), key=lambda put: put[0]):
                 assert {key for _, key in puts} <= set(await (await groups.open(name)).state.keys())
-        jobs, taken = Queue[str].on(client, "jobs"), set()
-        async with asyncio.timeout(10 * DEADLINE_S):
-            while {job for [job] in noted("queued")} - {job for [job] in noted("worked")} - taken:
-                with contextlib.suppress(aioraft.ReadTimeoutError):
-                    taken.add((await jobs.get(timeout=1)).item)
-                ledger += [line for line in processes.ledger() if line[0] == "worked"]
+        jobs, missing = Queue[str].on(client, "jobs"), {job for [job] in noted("queued")}
+
+        async def take():
+            with contextlib.suppress(TimeoutError):
+                missing.discard((await jobs.get(timeout=1)).item)
+
+        async with asyncio.timeout(3 * DEADLINE_S):
+            while missing:
+                await asyncio.gather(*(take() for _ in range(100)))
+                missing -= {line[2] for line in processes.ledger() if line[0] == "worked"}
     for where in ("cluster", "group"):
         holds = sorted((began, ended, token) for at, token, began, ended in noted("lock") if at == where)
         for (_, ended, token), (began, _, next_token) in itertools.pairwise(holds):
@@ -120,7 +125,7 @@ async def check_ledger(processes):
 
 
 async def test_the_two_releases_are_different_builds():
-    program = "import aioraft; print(aioraft._core.__file__)"
+    program = "import aioraft, zlib; print(zlib.crc32(open(aioraft._core.__file__, 'rb').read()))"
     found = {
         subprocess.check_output([sys.executable, "-c", program], env=environment_of(release))
         for release in (FORMER, THIS)
