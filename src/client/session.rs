@@ -200,11 +200,15 @@ impl Client {
                 }
                 return;
             }
-            Request::Snapshot { token, .. } | Request::TransferLeader { token, .. } | Request::Change { token, .. } => {
+            Request::Snapshot { token, .. }
+            | Request::Repair { token, .. }
+            | Request::TransferLeader { token, .. }
+            | Request::Change { token, .. } => {
                 let reason = "a client cannot do this: call it on a node, or use `aioraft` on the command line".into();
                 return self.fail(token, Failure::Refused { reason });
             }
             Request::Alarm { .. }
+            | Request::Replay(_)
             | Request::ReportDifference { .. }
             | Request::OfferGroups { .. }
             | Request::OpenGroup { .. } => return,

@@ -9,17 +9,24 @@ async with aioraft.Node(..., objects={"stock": stock}):
 Needs `pip install 'aioraft[objects]'`. docs/objects.md has the guarantees, and says how a class may change later.
 
 Inside, `_objects` applies log entries: it finds the command that an entry names, and decodes the arguments (`_values`)
-by the types that the class declares (`_replicated`). It also takes and restores snapshots. `_caller` proposes a node's
-commands. If a command has several versions, it proposes the newest one that every voter knows. `_remote` sends a
-client's commands. `_ready_made` and `_queue` have the ready-made objects, and `_waiting` has `Waiters`, `Deadlines` and
-`Watch`.
+by the types that the class declares (`_replicated`). `_snapshot_codec` takes and restores snapshots of the tables and
+the fields (`_fields`). `_caller` proposes a node's commands. If a command has several versions, it proposes the newest
+one that every voter knows. `_remote` sends a client's commands, and `_answers` checks them on the node. `_ready_made`
+and `_queue` have the ready-made objects, and `_waiting` has `Waiters`, `Deadlines` and `Watch`. `_digests` serves the
+comparison of the nodes' copies, and the check of a replay.
+
+`_table` has `Table`. `_hints` reads annotations, `_shapes` describes the types in them, and `_composite` encodes those
+that msgspec does not. `_raised` brings declared exceptions to clients. When types change, `_stored_types` and
+`_logged_types` know with which shapes the snapshot and the log were written, and `_conversion` refuses the values or
+runs their `_migrations`.
 """
 
+from ._migrations import migration
 from ._objects import Objects, ObjectsMismatch
 from ._queue import Job, Queue
 from ._ready_made import Counter, Dict, List, Map, Set
 from ._replicated import Command, Local, Query, QueryCall, Replicated, command, query
-from ._values import Table
+from ._table import Table
 from ._waiting import Deadlines, Update, Waiters, Watch
 
 __all__ = [
@@ -43,5 +50,6 @@ __all__ = [
     "Waiters",
     "Watch",
     "command",
+    "migration",
     "query",
 ]
