@@ -2,7 +2,7 @@
 //! the loop that runs the node. The driver's answers are written at the end of each round (iteration) of that loop.
 
 use std::cell::{Cell, RefCell};
-use std::collections::{BTreeMap, BTreeSet};
+use std::collections::BTreeMap;
 use std::future::poll_fn;
 use std::io;
 use std::net::{IpAddr, SocketAddr};
@@ -14,7 +14,7 @@ use tokio::time::{sleep_until, timeout, Instant};
 use crate::measures::Limit;
 use crate::transport::client::duplex::{ClientStream, Duplex, FRAME_BYTES_SOFT_MAX};
 use crate::transport::client::messages::{
-    read_requests, ClientRequest, ReadFailure, Reply, Requests, ANSWERS_BYTES_MAX, REQUEST_WEIGHT,
+    read_requests, ClientRead, ClientRequest, ReadFailure, Reply, Requests, ANSWERS_BYTES_MAX, REQUEST_WEIGHT,
 };
 use crate::transport::common::process::LocalProcess;
 use crate::transport::common::sockets::configure;
@@ -23,6 +23,11 @@ use crate::transport::handshake::{Refusal, RefusalCode};
 use crate::transport::peer::peers::Peers;
 use crate::transport::wire::{FrameKind, WireError};
 use crate::transport::NetworkEvent;
+
+/// The node stops reading from a client while that client's unanswered stale queries have this many bytes. A client
+/// sends each command of an object in such a query first, before the node knows whether it has memory for it. Other
+/// queries do not count: they wait for a leader, and would hold up the renewals behind them.
+const QUERY_BYTES_MAX: usize = 4 << 20;
 
 /// The clients that are connected.
 #[derive(Default)]
@@ -53,7 +58,7 @@ struct ServedClient {
     /// Notified when the stream has not taken all answers of a round.
     has_backlog: Notify,
     pending_proposals: Cell<usize>,
-    pending_calls: RefCell<BTreeSet<u64>>,
+    pending_calls: RefCell<PendingCalls>,
     /// Notified when a request was answered.
     answered: Notify,
     /// When data last arrived.
@@ -63,6 +68,29 @@ struct ServedClient {
     /// Why the connection must end, once that is decided.
     end_reason: RefCell<Option<ClientEnd>>,
     ended: Notify,
+}
+
+/// A client's calls that have no answer yet.
+#[derive(Default)]
+struct PendingCalls {
+    /// The bytes that each call counts towards [`QUERY_BYTES_MAX`], by its number.
+    bytes_by_call: BTreeMap<u64, usize>,
+    bytes: usize,
+}
+
+impl PendingCalls {
+    fn insert(&mut self, call: u64, ask: &ClientRead<'_>) {
+        let bytes = match ask {
+            ClientRead::Query { is_stale: true, payload, .. } => payload.len(),
+            _ => 0,
+        };
+        self.bytes = self.bytes + bytes - self.bytes_by_call.insert(call, bytes).unwrap_or(0);
+    }
+
+    /// Returns whether the call was pending.
+    fn remove(&mut self, call: u64) -> bool {
+        self.bytes_by_call.remove(&call).inspect(|bytes| self.bytes -= bytes).is_some()
+    }
 }
 
 /// Why a client's connection ends.
@@ -258,7 +286,7 @@ impl ServedClient {
                 self.pending_proposals.set(self.pending_proposals.get().saturating_sub(1));
                 true
             }
-            Reply::Answered { call, .. } | Reply::Failed { call, .. } => self.pending_calls.borrow_mut().remove(call),
+            Reply::Answered { call, .. } | Reply::Failed { call, .. } => self.pending_calls.borrow_mut().remove(*call),
             // Proposals of an expired session are never answered.
             Reply::Expired => {
                 self.pending_proposals.set(0);
@@ -405,16 +433,16 @@ impl ServedClient {
         }
     }
 
-    /// Waits while this client has too many pending requests, or the driver has too much unread data.
+    /// Waits while this client has too many or too long pending requests, or the driver has too much unread data.
     async fn wait_for_capacity(&self, peers: &Peers) {
         let is_full = || {
-            self.pending_proposals.get() + self.pending_calls.borrow().len()
+            self.pending_proposals.get() + self.pending_calls.borrow().bytes_by_call.len()
                 >= peers.options.client_in_flight_max.max(1)
         };
         if is_full() {
             peers.limits.record_refusal(Limit::ClientCalls);
         }
-        while is_full() {
+        while is_full() || self.pending_calls.borrow().bytes >= QUERY_BYTES_MAX {
             self.answered.notified().await;
         }
         peers.events.wait_for_capacity(peers.options.unread_bytes_max).await;
@@ -456,8 +484,8 @@ impl ServedClient {
             }
             match request? {
                 ClientRequest::Propose { .. } => self.pending_proposals.set(self.pending_proposals.get() + 1),
-                ClientRequest::Ask { call, .. } => drop(pending_calls.insert(call)),
-                ClientRequest::Cancel { call } => drop(pending_calls.remove(&call)),
+                ClientRequest::Ask { call, ask, .. } => pending_calls.insert(call, &ask),
+                ClientRequest::Cancel { call } => drop(pending_calls.remove(call)),
                 _ => {}
             }
         }
