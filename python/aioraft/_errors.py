@@ -9,6 +9,7 @@ RaftError                          `.outcome` says what became of the proposal, 
  ├── ProposalError                 this `propose` failed; the node continues
  │    ├── NotCommittedError        not applied anywhere, and never will be: safe to retry
  │    │    ├── ProposalTimeoutError     the deadline passed before it left this process          (also TimeoutError)
+ │    │    ├── MemoryLimitError         a voter has no memory for it, or `Config.max_state_bytes` is reached
  │    │    └── ProposalTooLargeError    longer than `Config.max_entry_bytes`                       (also ValueError)
  │    ├── OutcomeUnknownError      the deadline passed while it was under way: it may be applied  (also TimeoutError)
  │    ├── AppliedWithoutResultError     applied exactly once, but its result is not known here
@@ -46,6 +47,7 @@ __all__ = [
     "LockTimeoutError",
     "MembershipError",
     "MembershipTimeoutError",
+    "MemoryLimitError",
     "NodeClosedError",
     "NotCommittedError",
     "Outcome",
@@ -66,10 +68,13 @@ __all__ = [
     "WrongLoopError",
     "contains_pem",
     "describe_type",
+    "format_bytes",
     "safe_repr",
 ]
 
 _REPR_CHARS_MAX = 200
+
+_UNITS: Final = ("B", "KiB", "MiB", "GiB", "TiB")
 
 _PEM: Final = re.compile(r"-----(BEGIN|END)|\bM[A-Z][A-Za-z0-9+/]{60,}")
 """The BEGIN and END lines of a PEM file, or base64 text as at the beginning of every key and certificate."""
@@ -95,6 +100,13 @@ def describe_type(value: object) -> str:
     """Return the type of `value`, such as "an int", for errors that must not show commands or state."""
     name = type(value).__name__
     return f"{'an' if name[:1].lower() in 'aeiou' else 'a'} {name}"
+
+
+def format_bytes(count: int) -> str:
+    size, unit = float(count), 0
+    while size >= 1024 and unit < len(_UNITS) - 1:
+        size, unit = size / 1024, unit + 1
+    return f"{count} B" if unit == 0 else f"{size:.1f} {_UNITS[unit]}"
 
 
 class Outcome(enum.Enum):
@@ -190,6 +202,14 @@ class ProposalTimeoutError(NotCommittedError, TimeoutError):
 
 class ProposalTooLargeError(NotCommittedError, ValueError):
     """The command is longer than `Config.max_entry_bytes` here or on the leader, or a client's query is too long."""
+
+
+class MemoryLimitError(NotCommittedError):
+    """A voter has no memory for this command of a replicated object, or the state is at `Config.max_state_bytes`.
+
+    Reads and deletions go on. Repeating the call helps only after data was deleted or the limit was raised, or with
+    less data in one call. The message names the node and its limit.
+    """
 
 
 class OutcomeUnknownError(ProposalError, TimeoutError):

@@ -16,6 +16,7 @@ from ._errors import (
     LockTimeoutError,
     MembershipError,
     MembershipTimeoutError,
+    MemoryLimitError,
     NodeClosedError,
     NotCommittedError,
     Outcome,
@@ -53,7 +54,7 @@ from ._metrics import (
 from ._node import Node
 from ._snapshots import SnapshotData
 from ._state_machine import StateMachine
-from ._status import GroupCounts, GroupInfo, GroupOrder, PeerState, PeerStatus, Role, Status
+from ._status import GroupCounts, GroupInfo, GroupOrder, MemoryStatus, PeerState, PeerStatus, Role, Status
 from .objects import Replicated, command, query
 
 __all__ = [
@@ -93,6 +94,8 @@ __all__ = [
     "MembershipChange",
     "MembershipError",
     "MembershipTimeoutError",
+    "MemoryLimitError",
+    "MemoryStatus",
     "Metrics",
     "Node",
     "NodeClosedError",

@@ -17,6 +17,7 @@ __all__ = [
     "GroupInfo",
     "GroupOrder",
     "GroupRow",
+    "MemoryStatus",
     "PeerState",
     "PeerStatus",
     "Role",
@@ -25,6 +26,7 @@ __all__ = [
     "failures_tolerated",
     "from_core",
     "group_info_from_core",
+    "reserve_bytes",
     "why_no_leader",
 ]
 
@@ -76,6 +78,46 @@ class GroupCounts:
     """Groups of which this node has a copy, and knows no leader."""
     failed: int
     """Groups whose state machine has failed on this node, which applies no more commands to them until it restarts."""
+
+
+def reserve_bytes(limit_bytes: int) -> int:
+    """Return the part of a memory limit that new data must leave for reads, deletions, snapshots and restarts.
+
+    A small limit needs a larger part, because the buffers of a snapshot and of the log have fixed sizes.
+    """
+    return max(limit_bytes // 5, min(64 << 20, 2 * limit_bytes // 5))
+
+
+@dataclasses.dataclass(frozen=True, slots=True, kw_only=True)
+class MemoryStatus:
+    """The memory of a node's process, and the size of its replicated objects. The values are up to a second old."""
+
+    limit_bytes: int
+    """The tightest limit of the process: that of a cgroup, RLIMIT_DATA, RLIMIT_AS, or the machine's memory."""
+    used_bytes: int
+    """What counts against that limit, without the page cache."""
+    spare_bytes: int
+    """How much one call may take for a moment, for example to decode its arguments."""
+    state_bytes: int
+    """The size of all tables of replicated objects on this node, in all groups: the keys, the encoded values, and 224
+    bytes for each row."""
+    common_bytes: int
+    """The part of `state_bytes` of which every node has a copy."""
+    capacity_bytes: int
+    """The `state_bytes` at which only the reserve would be left: a fifth of the limit, and more below 320 MiB."""
+    max_state_bytes: int | None
+    """The node's `Config.max_state_bytes`."""
+
+    @property
+    def state_limit_bytes(self) -> int:
+        """The `state_bytes` from which commands that add data are refused."""
+        return self.capacity_bytes if self.max_state_bytes is None else min(self.capacity_bytes, self.max_state_bytes)
+
+    @property
+    def fill(self) -> float:
+        """How near the node is to refusing commands that add data: from 0, to 1 or more when it refuses all of them."""
+        of_memory = 1 - (self.capacity_bytes - self.state_bytes) / (self.limit_bytes - reserve_bytes(self.limit_bytes))
+        return max(0.0, of_memory, self.state_bytes / self.max_state_bytes if self.max_state_bytes else 0.0)
 
 
 @dataclasses.dataclass(frozen=True, slots=True, kw_only=True)
@@ -150,6 +192,10 @@ class Status:
     """What an operator must do about the certificates, in one sentence, from 30 days before one expires."""
     groups: GroupCounts | None = None
     """The groups beside the cluster's own log; None for a client, and in the status of a group."""
+    memory: MemoryStatus | None = None
+    """The node's memory; None for a moment after its start, and in the status of a copy of a group."""
+    memory_trouble: str | None = None
+    """Which voters are short of memory, in one sentence, from a `MemoryStatus.fill` of 0.85 on."""
 
     @property
     def voters(self) -> int:
@@ -175,8 +221,13 @@ def failures_tolerated(voters: int, connected: int) -> int:
 
 def from_core(figures: dict[str, Any]) -> Status:
     peers = tuple(PeerStatus(**peer) for peer in figures.pop("peers"))
-    groups = figures.pop("groups")
-    return Status(**figures, peers=peers, groups=None if groups is None else GroupCounts(**groups))
+    groups, memory = figures.pop("groups"), figures.pop("memory")
+    return Status(
+        **figures,
+        peers=peers,
+        groups=None if groups is None else GroupCounts(**groups),
+        memory=None if memory is None else MemoryStatus(**memory),
+    )
 
 
 def describe_disconnected_peers(status: Status) -> str:

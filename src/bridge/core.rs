@@ -521,6 +521,24 @@ impl Core {
         Ok(())
     }
 
+    /// Report this node's memory, an `aioraft.MemoryStatus`, in its status and to its peers. `trouble` becomes
+    /// `Status.memory_trouble`.
+    #[pyo3(signature = (memory, trouble: "str | None"))]
+    fn set_memory(&self, memory: &Bound<'_, PyAny>, trouble: Option<String>) -> PyResult<()> {
+        self.check_process()?;
+        if let Some(port) = self.port.get() {
+            port.inbox.request(Request::ReportMemory { memory: Box::new(memory.extract()?), trouble });
+        }
+        Ok(())
+    }
+
+    /// Return for each peer a dict with "id", "votes", "connected" and "memory": the fields of the
+    /// `aioraft.MemoryStatus` that it has reported last, or None. Never waits.
+    fn peers_memory<'py>(&self, py: Python<'py>) -> PyResult<Vec<AnyDict<'py>>> {
+        self.check_process()?;
+        self.last_status().peers.iter().map(|peer| status::peer_memory(py, peer).map(AnyDict)).collect()
+    }
+
     /// Wait until `capture`, a snapshot that is being written, has room for a chunk, or has ended. The future never
     /// fails.
     fn wait_capture_room<'py>(&self, py: Python<'py>, capture: Py<Capture>) -> PyResult<FutureOf<'py, Nothing>> {

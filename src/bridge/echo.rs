@@ -267,6 +267,7 @@ impl Echo {
                 Request::Locks { token, .. } => self.refuse(token, "the echo has no locks"),
                 Request::Alarm { .. }
                 | Request::ReportDifference { .. }
+                | Request::ReportMemory { .. }
                 | Request::Follow
                 | Request::KeepSession
                 | Request::PrepareToClose

@@ -16,7 +16,9 @@
 //! | [`loop_waker`], [`descriptor`] | wakes the loop, through a file descriptor or a helper thread |
 //! | [`owner`] | checks that a call comes from the thread, process and interpreter that created the node |
 //! | [`entry`] | `Entry` |
-//! | [`row_digest`] | the digest of a `Table`'s rows |
+//! | [`row_digest`] | the digest and the size of a `Table`'s rows |
+//! | [`weight`] | how much memory encoded data takes once Python has decoded it |
+//! | [`kernel_file`] | reads a file in /proc or /sys without releasing the GIL |
 //! | [`faults`] | network faults between the nodes of a test |
 //! | [`claims`] | `Claims`: locks, elections and timers |
 //! | [`settings`], [`listen_at`], [`payload`], [`changes`] | conversions from Python |
@@ -56,6 +58,7 @@ pub mod futures;
 pub mod group_rows;
 pub mod groups;
 pub mod inspect;
+pub mod kernel_file;
 pub mod leadership;
 mod lifecycle;
 pub mod listen_at;
@@ -76,4 +79,5 @@ pub mod start;
 pub mod state;
 pub mod status;
 pub mod task_future;
+pub mod weight;
 pub mod world;

@@ -1,4 +1,5 @@
-//! `RowDigest`: the digest of the rows of an `aioraft.objects.Table`, by which nodes compare their copies.
+//! `RowDigest`: the digest of the rows of an `aioraft.objects.Table`, by which nodes compare their copies. It
+//! sees every change, so it also counts the table's size.
 
 use crc32fast::Hasher;
 use pyo3::prelude::*;
@@ -11,6 +12,9 @@ use pyo3::types::{PyBytes, PyDict, PyList};
 pub struct RowDigest {
     sum: i128,
     weighted_sum: i128,
+    rows: i64,
+    /// Bytes of the keys, as text, and of the encoded values.
+    bytes: i64,
 }
 
 #[pymethods]
@@ -28,10 +32,13 @@ impl RowDigest {
         before: Option<&Bound<'_, PyBytes>>,
         after: Option<&Bound<'_, PyBytes>>,
     ) -> PyResult<()> {
-        let number = row_number(key)?;
+        let (number, key_bytes) = row_number(key)?;
         let change = i128::from(checksum(number, after)) - i128::from(checksum(number, before));
         self.sum += change;
         self.weighted_sum += i128::from(number) * change;
+        let bytes = |value: Option<&Bound<'_, PyBytes>>| value.map_or(0, |it| key_bytes + it.as_bytes().len()) as i64;
+        self.rows += i64::from(after.is_some()) - i64::from(before.is_some());
+        self.bytes += bytes(after) - bytes(before);
         Ok(())
     }
 
@@ -46,6 +53,11 @@ impl RowDigest {
         (self.sum, self.weighted_sum)
     }
 
+    /// Return the number of rows, and the bytes of their keys and encoded values.
+    fn size(&self) -> (i64, i64) {
+        (self.rows, self.bytes)
+    }
+
     #[pyo3(signature = (_memo: "dict[int, Any]"))]
     fn __deepcopy__(&self, _memo: &Bound<'_, PyDict>) -> Self {
         self.clone()
@@ -53,14 +65,14 @@ impl RowDigest {
 }
 
 /// A row's number: a hash of its key, which nearly always differs between two rows. Python's `_row_number` computes the
-/// same hash.
-fn row_number(key: &Bound<'_, PyAny>) -> PyResult<u32> {
-    let text = key.str()?;
+/// same hash. Also returns the bytes of the key's text.
+fn row_number(key: &Bound<'_, PyAny>) -> PyResult<(u32, usize)> {
+    let (text, hash) = (key.str()?, |bytes: &[u8]| (crc32fast::hash(bytes), bytes.len()));
     if let Ok(text) = text.to_str() {
-        return Ok(crc32fast::hash(text.as_bytes()));
+        return Ok(hash(text.as_bytes()));
     }
     let bytes = text.call_method1("encode", ("utf-8", "surrogatepass"))?;
-    Ok(crc32fast::hash(bytes.cast::<PyBytes>()?.as_bytes()))
+    Ok(hash(bytes.cast::<PyBytes>()?.as_bytes()))
 }
 
 /// The checksum of a row. Without a value it is the row's number.

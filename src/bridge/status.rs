@@ -59,6 +59,8 @@ pub fn to_dict<'py>(py: Python<'py>, status: &Status, application: &ApplicationS
         certificates_expire: status.certificates_expire_s,
         certificates_trouble: status.certificates_trouble.as_deref(),
         difference: status.difference.as_deref(),
+        memory: status.memory,
+        memory_trouble: status.memory_trouble.as_deref(),
         votes: status.votes,
         metadata: &status.metadata,
         incarnation: status.incarnation,
@@ -74,6 +76,11 @@ pub fn to_dict<'py>(py: Python<'py>, status: &Status, application: &ApplicationS
         clock_ahead_ns: clock::now().clock_skew_ns(connected.filter_map(|peer| peer.traffic.epoch_ns)),
         peers: peers,
     }))
+}
+
+/// An item of `Core.peers_memory()`.
+pub fn peer_memory<'py>(py: Python<'py>, peer: &PeerStatus) -> PyResult<Bound<'py, PyDict>> {
+    Ok(dict!(py, { id: peer.id, votes: peer.votes, connected: peer.connected, memory: peer.traffic.memory }))
 }
 
 fn peer_to_dict<'py>(py: Python<'py>, peer: &PeerStatus, term: u64) -> PyResult<Bound<'py, PyDict>> {

@@ -334,6 +334,7 @@ impl Client {
         status.term = from.term;
         status.leader = Some(from.leader).filter(|leader| *leader != 0);
         status.difference = from.difference;
+        (status.memory, status.memory_trouble) = (from.memory, from.memory_trouble);
         status.commit = from.commit;
         status.applied = from.application_applied;
         status.first_index = from.first_index;

@@ -206,6 +206,7 @@ impl Client {
             }
             Request::Alarm { .. }
             | Request::ReportDifference { .. }
+            | Request::ReportMemory { .. }
             | Request::OfferGroups { .. }
             | Request::OpenGroup { .. } => return,
             Request::KeepSession => {

@@ -477,6 +477,10 @@ impl Driver {
                     };
                     self.reported.is_stale = true;
                 }
+                Request::ReportMemory { memory, trouble } => {
+                    self.network.report_memory(*memory);
+                    self.reported.memory_trouble = trouble;
+                }
                 Request::Client(client) => client.start(),
                 Request::OpenGroup { group, port, takes_snapshots } => self.open_group(group, port, takes_snapshots),
                 request => self.node.handle_request(request, &self.network)?,

@@ -3,6 +3,8 @@
 
 mod histogram;
 mod limits;
+mod memory;
 
 pub use self::histogram::{Histogram, BOUNDS_NS};
 pub use self::limits::{Limit, LimitCounters, Refusals, LIMITS};
+pub use self::memory::MemoryReport;

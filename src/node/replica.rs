@@ -184,7 +184,7 @@ impl Replica {
                 deliver(Completion::Ended(token, CallEnd::Failed(Failure::Refused { reason })));
             }
             // `Node` handles answers to clients, and the end of the application. The driver handles `OpenGroup` and
-            // `ReportDifference`, since it keeps the applications' queues and the status. Only clients need `Follow`: a
+            // the two reports, since it keeps the applications' queues and the status. Only clients need `Follow`: a
             // node always has its own application's applied index.
             Request::ApplicationAnswers(_)
             | Request::OfferGroups { .. }
@@ -193,6 +193,7 @@ impl Replica {
             | Request::Close { .. }
             | Request::OpenGroup { .. }
             | Request::ReportDifference { .. }
+            | Request::ReportMemory { .. }
             | Request::KeepSession
             | Request::Follow => {}
             #[cfg(test)]

@@ -15,6 +15,7 @@ use crate::engine::coordination::{ClaimId, HeldClaim};
 use crate::engine::membership::Change;
 use crate::engine::{AppliedCommand, CallEnd, GroupId, Leadership, NodeId, Token, WatchUntil};
 use crate::ids::DRIVER_TOKEN;
+use crate::measures::MemoryReport;
 use crate::storage::snapshot::SnapshotFile;
 use crate::transport::admin::groups::{Filter, ListedGroup};
 
@@ -117,6 +118,13 @@ pub enum Request {
         peer: NodeId,
         /// The difference, in one sentence; `None` if there is none.
         difference: Option<String>,
+    },
+    /// Report this node's memory, in its status and to its peers.
+    ReportMemory {
+        /// The figures.
+        memory: Box<MemoryReport>,
+        /// Which voters are short of memory, in one sentence.
+        trouble: Option<String>,
     },
     /// Answer the commands and queries of clients.
     ApplicationAnswers(Vec<ApplicationAnswer>),

@@ -3,7 +3,7 @@
 use crate::engine::formation::Identity;
 use crate::engine::membership::Metadata;
 use crate::engine::NodeId;
-use crate::measures::{Histogram, Refusals};
+use crate::measures::{Histogram, MemoryReport, Refusals};
 use crate::transport::admin::groups::GroupCounts;
 use crate::transport::peer::traffic::PeerTraffic;
 
@@ -66,6 +66,10 @@ pub struct Status {
     pub certificates_trouble: Option<String>,
     /// How this node's state differs from that of other nodes, if its application has found a difference.
     pub difference: Option<String>,
+    /// This node's memory, once its application has reported it.
+    pub memory: Option<MemoryReport>,
+    /// Which voters are short of memory: one sentence.
+    pub memory_trouble: Option<String>,
     /// The metadata that this node's application has set.
     pub metadata: Metadata,
     /// The other members.

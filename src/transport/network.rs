@@ -22,7 +22,7 @@ use super::peer::{dialer, idle};
 use super::tls::secure;
 use super::wire::WireError;
 use crate::engine::{GroupId, NodeId};
-use crate::measures::LimitCounters;
+use crate::measures::{LimitCounters, MemoryReport};
 use crate::storage::snapshot::{SnapshotFile, SnapshotStore};
 use crate::transport::admin::download::send_piece;
 use crate::transport::admin::messages::{Answer, Response};
@@ -159,6 +159,18 @@ impl Network {
     /// Statistics of the connections to `peer`.
     pub fn traffic(&self, peer: NodeId) -> PeerTraffic {
         self.peers.traffic_stats(peer)
+    }
+
+    /// This node's memory, as [`Self::report_memory`] has set it.
+    pub fn memory(&self) -> Option<MemoryReport> {
+        self.peers.memory.get()
+    }
+
+    /// Sets this node's memory, and sends it to the peers if it has changed.
+    pub fn report_memory(&self, memory: MemoryReport) {
+        if self.peers.memory.replace(Some(memory)) != Some(memory) {
+            self.peers.connections().iter().for_each(|connection| idle::report_memory(connection, &self.peers));
+        }
     }
 
     /// How many times each limit on incoming data was reached.

@@ -18,7 +18,7 @@ from typing import TYPE_CHECKING, Any, Final, NoReturn, TypeAlias, TypeVar, cast
 from aioraft import _core
 from aioraft._admin import AdminError
 from aioraft._config import TLS, check_cluster, check_id, is_utf8, parse_address
-from aioraft._errors import ConfigError, NodeClosedError, Outcome, RaftError, contains_pem, safe_repr
+from aioraft._errors import ConfigError, NodeClosedError, Outcome, RaftError, contains_pem, format_bytes, safe_repr
 
 if TYPE_CHECKING:
     from aioraft._client import Client
@@ -239,8 +239,6 @@ def did_you_mean(word: str, known: Sequence[str] | dict[str, argparse.Action]) -
 
 # Output for people
 
-_UNITS = ("B", "KiB", "MiB", "GiB", "TiB")
-
 
 def columns(rows: Iterable[Sequence[object]]) -> list[str]:
     """Align rows of the same length in columns, with numbers to the right."""
@@ -275,13 +273,6 @@ def printable(text: str) -> str:
 def write_notice(source: str, text: object) -> None:
     """Write one line to standard error. `source` is "aioraft", with the command's name if it is known."""
     sys.stderr.write(f"{source}: {printable(str(text))}\n")
-
-
-def format_bytes(count: int) -> str:
-    size, unit = float(count), 0
-    while size >= 1024 and unit < len(_UNITS) - 1:
-        size, unit = size / 1024, unit + 1
-    return f"{count} B" if unit == 0 else f"{size:.1f} {_UNITS[unit]}"
 
 
 T = TypeVar("T")

@@ -380,6 +380,8 @@ impl Driver {
             peers: status.peers.into_iter().map(listed_peer).collect(),
             lists_locks: true,
             difference: status.difference,
+            memory: status.memory,
+            memory_trouble: status.memory_trouble,
             groups: status.groups,
         }
     }

@@ -15,6 +15,8 @@ pub(super) struct StatusState {
     pub measured: NodeMetrics,
     /// Peers whose replicated state differs from this node's, with a description.
     pub differences: BTreeMap<NodeId, String>,
+    /// Which voters are short of memory, as the application has reported it.
+    pub memory_trouble: Option<String>,
     /// Whether this node was the leader or a candidate at the last update.
     pub is_active: bool,
     pub uncommitted_refusals: u64,
@@ -225,6 +227,11 @@ impl Driver {
         let differences = status.peers.iter().filter_map(|peer| self.reported.differences.get(&peer.id));
         let differences = differences.map(String::as_str).collect::<Vec<_>>();
         status.difference = (!differences.is_empty()).then(|| differences.join("; "));
+        // Only the node's own status counts groups. That of a group would be outdated while the group rests.
+        if status.groups.is_some() {
+            status.memory = self.network.memory();
+            status.memory_trouble.clone_from(&self.reported.memory_trouble);
+        }
         for peer in &mut status.peers {
             peer.traffic = self.network.traffic(peer.id);
             let progress = engine.peers.iter().find(|(id, _)| *id == peer.id).and_then(|(_, progress)| *progress);

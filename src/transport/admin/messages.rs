@@ -12,6 +12,7 @@ use prost::Message;
 
 use crate::engine::coordination::{HeldClaim, Holder};
 use crate::engine::{GroupId, NodeId};
+use crate::measures::MemoryReport;
 use crate::storage::snapshot::SnapshotName;
 use crate::transport::admin::clients::ClientList;
 use crate::transport::admin::groups::{GroupCounts, GroupList, InGroup, ListGroups};
@@ -410,6 +411,12 @@ pub struct Status {
     /// How its state differs from that of other nodes, if its application has found a difference.
     #[prost(string, optional, tag = "27")]
     pub difference: Option<String>,
+    /// Its memory; `None` from older builds.
+    #[prost(message, optional, tag = "40")]
+    pub memory: Option<MemoryReport>,
+    /// Which voters are short of memory.
+    #[prost(string, optional, tag = "41")]
+    pub memory_trouble: Option<String>,
     /// The commit index that this node knows.
     #[prost(uint64, tag = "9")]
     pub commit: u64,

@@ -320,7 +320,10 @@ impl Connection {
                 let index = wire::decode_durable(body)?;
                 peers.events.push(NetworkEvent::Durable { from, group: header.group, index }, body.len());
             }
-            FrameKind::Alive => self.traffic.set_wall_clock(wire::decode_alive(body)?, (peers.options.now)()),
+            FrameKind::Alive => {
+                self.traffic.set_wall_clock(wire::decode_alive(body)?, (peers.options.now)());
+                self.traffic.memory.set(wire::decode_alive_memory(body));
+            }
             FrameKind::Goodbye => {
                 return Ok(Some(ConnectionEnd { reason: "the peer shut down cleanly".into(), clean: true }))
             }

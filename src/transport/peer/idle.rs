@@ -7,7 +7,8 @@
 //! nothing arrives for [`SILENT_INTERVALS_MAX`] intervals is closed, and the dialer makes a new one.
 //!
 //! The frame contains the sender's wall clock, so that nodes can compare their clocks
-//! ([`PeerTraffic::epoch_ns`](super::traffic::PeerTraffic::epoch_ns)).
+//! ([`PeerTraffic::epoch_ns`](super::traffic::PeerTraffic::epoch_ns)), and its
+//! [`MemoryReport`](crate::measures::MemoryReport).
 //!
 //! Every received byte counts, so a large frame on a slow link is not silence. Each end checks only what it receives,
 //! because it cannot see whether its own frames arrive.
@@ -21,7 +22,7 @@ use tokio::time::sleep;
 use super::connection::Connection;
 use super::peers::Peers;
 use crate::mutants::{self, Mutant};
-use crate::transport::wire::FrameKind;
+use crate::transport::wire::{self, FrameKind};
 
 /// A connection is closed after this many intervals without a byte.
 const SILENT_INTERVALS_MAX: u32 = 4;
@@ -76,14 +77,14 @@ pub(in crate::transport) async fn run(peers: Rc<Peers>) {
             if !is_reading {
                 connection.idle.record_receive();
             }
-            if let Err(reason) = keep_alive(&connection, interval, (peers.options.now)().wall_ns) {
+            if let Err(reason) = keep_alive(&connection, interval, &peers) {
                 peers.close(&connection, reason.into());
             }
         }
     }
 }
 
-fn keep_alive(connection: &Connection, interval: Duration, wall_ns: u64) -> Result<(), String> {
+fn keep_alive(connection: &Connection, interval: Duration, peers: &Peers) -> Result<(), String> {
     if let Some(silent_for) = connection.idle.tick(interval) {
         return Err(format!(
             "it is silent: nothing came for {silent_for:?} over an open connection; its process hangs, or the \
@@ -92,7 +93,19 @@ fn keep_alive(connection: &Connection, interval: Duration, wall_ns: u64) -> Resu
     }
     // If frames are still queued, none is added: their bytes will show the peer that this node is alive.
     match connection.unsent_bytes() {
-        0 => connection.send_frame(FrameKind::Alive, &wall_ns.to_le_bytes()),
+        0 => send_alive(connection, peers),
         _ => Ok(()),
     }
+}
+
+/// Sends this node's memory now, if it is known: the peer accepts commands by it.
+pub(in crate::transport) fn report_memory(connection: &Connection, peers: &Peers) {
+    if peers.memory.get().is_some() && !connection.idle.peer_interval.is_zero() && !peers.is_closing() {
+        // If this fails, the connection's reader or the next keepalive frame fails too, and closes it.
+        let _ = send_alive(connection, peers);
+    }
+}
+
+fn send_alive(connection: &Connection, peers: &Peers) -> Result<(), String> {
+    connection.send_frame(FrameKind::Alive, &wire::encode_alive((peers.options.now)().wall_ns, peers.memory.get()))
 }

@@ -18,9 +18,10 @@ use super::addresses::{Addresses, Source};
 use super::batch::FrameBatch;
 use super::connection::{Connection, ConnectionEnd};
 use super::ended::PeerStart;
+use super::idle;
 use super::traffic::{PeerTraffic, TrafficCounters};
 use crate::engine::{GroupId, NodeId, Origin};
-use crate::measures::{Limit, LimitCounters};
+use crate::measures::{Limit, LimitCounters, MemoryReport};
 use crate::storage::snapshot::SnapshotStore;
 use crate::transport::admin::service::Tools;
 use crate::transport::client::service::ServedClients;
@@ -50,6 +51,8 @@ pub(in crate::transport) struct Peers {
     pub(in crate::transport) services: Services,
     pub tasks: Tasks,
     pub log_limits: LogLimits,
+    /// This node's memory, for its keepalive frames.
+    pub memory: Cell<Option<MemoryReport>>,
     peers: RefCell<BTreeMap<NodeId, Peer>>,
     /// The number of the last connection.
     last_connection_number: Cell<u64>,
@@ -148,6 +151,7 @@ impl Peers {
             },
             tasks: Tasks::default(),
             log_limits: LogLimits::default(),
+            memory: Cell::new(None),
             options,
             events,
             limits: LimitCounters::default(),
@@ -218,6 +222,7 @@ impl Peers {
             self.tasks.spawn(Rc::clone(&connection).run_writer(Rc::clone(self))),
         ];
         connection.tasks.borrow_mut().extend(tasks.into_iter().flatten());
+        idle::report_memory(&connection, self);
         let (dial_now, has_ended) = {
             let mut peers = self.peers.borrow_mut();
             let peer = peers.entry(id).or_insert_with(|| Peer::new(self.options.frame_bytes_max));
@@ -495,8 +500,8 @@ impl Peers {
         let Some(peer) = peers.get(&id) else { return PeerTraffic::default() };
         let (sent_bytes, received_bytes) = peer.traffic.bytes();
         let (sending, receiving) = (self.services.snapshots.sending(id), self.services.snapshots.receiving(id));
-        let epoch_ns = peer.traffic.epoch_ns();
-        PeerTraffic { connections: peer.connect_count, sent_bytes, received_bytes, sending, receiving, epoch_ns }
+        let (connections, epoch_ns, memory) = (peer.connect_count, peer.traffic.epoch_ns(), peer.traffic.memory.get());
+        PeerTraffic { connections, sent_bytes, received_bytes, sending, receiving, epoch_ns, memory }
     }
 
     pub fn certificates_trouble(&self) -> Option<String> {

@@ -1,8 +1,9 @@
-//! Statistics of each peer's connections, for the status: bytes, snapshot transfers, and the peer's clock.
+//! Statistics of each peer's connections, for the status: bytes, snapshot transfers, the peer's clock and memory.
 
 use std::cell::Cell;
 
 use crate::engine::Now;
+use crate::measures::MemoryReport;
 use crate::transport::snapshots::Progress;
 
 /// Counts sent and received bytes, and stores the peer's clock. All connections of one peer share this.
@@ -11,6 +12,8 @@ pub(in crate::transport) struct TrafficCounters {
     sent: Cell<u64>,
     received: Cell<u64>,
     epoch_ns: Cell<Option<i64>>,
+    /// From the peer's last keepalive frame.
+    pub memory: Cell<Option<MemoryReport>>,
 }
 
 impl TrafficCounters {
@@ -53,4 +56,6 @@ pub struct PeerTraffic {
     /// The peer's wall clock minus this machine's monotonic clock (`Now::boottime_ns`), in nanoseconds. Adding the
     /// monotonic clock to it gives the peer's current Unix time. `None` if the peer has not reported its clock.
     pub epoch_ns: Option<i64>,
+    /// The peer's memory, from its last keepalive frame. `None` while it starts, and for an older release.
+    pub memory: Option<MemoryReport>,
 }

@@ -32,6 +32,7 @@ use raft::eraftpb::{Entry, EntryType, Message, MessageType};
 
 use crate::engine::command::{self, Command, CommandError};
 use crate::engine::{GroupId, NodeId, RetryAdvice};
+use crate::measures::MemoryReport;
 
 /// The length of a frame's header.
 pub const HEADER_LEN: usize = 14;
@@ -99,8 +100,8 @@ pub enum FrameKind {
     ClientRequest = 19,
     /// The node's answers to a client.
     ClientAnswer = 20,
-    /// Keepalive, with the sender's wall clock in nanoseconds since the Unix epoch. Only for peers that expect it,
-    /// [`super::peer::idle`].
+    /// Keepalive, with the sender's wall clock in nanoseconds since the Unix epoch, and then its [`MemoryReport`], if
+    /// it has one. Only for peers that expect it, [`super::peer::idle`].
     Alive = 21,
 }
 
@@ -522,6 +523,16 @@ pub fn decode_durable(body: &[u8]) -> Result<u64, WireError> {
 pub fn decode_alive(body: &[u8]) -> Result<u64, WireError> {
     let wall_ns = Fields { rest: body }.u64();
     wall_ns.ok_or_else(|| WireError::Body { kind: FrameKind::Alive, problem: "it is shorter than a timestamp".into() })
+}
+
+/// Returns the body of an Alive frame. Older releases read only the clock.
+pub fn encode_alive(wall_ns: u64, memory: Option<MemoryReport>) -> Vec<u8> {
+    wall_ns.to_le_bytes().into_iter().chain(memory.iter().flat_map(MemoryReport::encode_to_vec)).collect()
+}
+
+/// Reads the sender's memory from the body of an Alive frame; `None` if it has none that can be read.
+pub fn decode_alive_memory(body: &[u8]) -> Option<MemoryReport> {
+    MemoryReport::decode(body.get(size_of::<u64>()..)?).ok().filter(|memory| memory.limit_bytes > 0)
 }
 
 /// Makes a text from outside safe for logs: cuts it, and replaces control characters, which could forge log lines.

@@ -7,7 +7,7 @@ from asyncio import AbstractEventLoop, Future
 from collections.abc import Awaitable, Iterable
 from typing import Any, Final, SupportsIndex, final
 
-__all__ = ["AdminClient", "CallQueue", "Capture", "Chunks", "Claims", "Core", "Entry", "Faults", "Groups", "RowDigest", "World", "check_backup", "cluster_of_backup", "inspect", "listeners", "notice_fork", "read_backup", "recorded", "recover", "restore", "_raw"]
+__all__ = ["AdminClient", "CallQueue", "Capture", "Chunks", "Claims", "Core", "Entry", "Faults", "Groups", "RowDigest", "World", "check_backup", "cluster_of_backup", "inspect", "listeners", "notice_fork", "read_backup", "read_kernel_file", "recorded", "recover", "restore", "weigh_json", "weigh_msgpack", "_raw"]
 
 @final
 class AdminClient:
@@ -345,6 +345,11 @@ class Core:
         """
         The peers that are not known to run a release of this level or a higher one.
         """
+    def peers_memory(self, /) -> list[dict[str, Any]]:
+        """
+        Return for each peer a dict with "id", "votes", "connected" and "memory": the fields of the
+        `aioraft.MemoryStatus` that it has reported last, or None. Never waits.
+        """
     def prepare_to_close(self, /) -> None:
         """
         Announce that `close` follows. From now on, a call fails with `NodeClosedError` if it cannot succeed because
@@ -403,6 +408,11 @@ class Core:
     def set_difference(self, /, peer: "int", difference: "str | None") -> None:
         """
         Report in this node's status how the state of the node `peer` differs from its own. None: it does not differ.
+        """
+    def set_memory(self, /, memory: Any, trouble: "str | None") -> None:
+        """
+        Report this node's memory, an `aioraft.MemoryStatus`, in its status and to its peers. `trouble` becomes
+        `Status.memory_trouble`.
         """
     def snapshot(self, /, timeout: "float | None") -> Future[int]:
         """
@@ -626,6 +636,10 @@ class RowDigest:
         """
         Return the sum of the rows' checksums, and the sum of each checksum times its row's number.
         """
+    def size(self, /) -> tuple[int, int]:
+        """
+        Return the number of rows, and the bytes of their keys and encoded values.
+        """
 
 @final
 class World:
@@ -707,6 +721,12 @@ def read_backup(file: "str", other: "bool" = False) -> tuple[Chunks, int]:
     Releases the GIL. Raises RaftError if the backup is incomplete or damaged, or has no other group.
     """
 
+def read_kernel_file(path: "str") -> str | None:
+    """
+    Return the text of a file in /proc or /sys, or None if it cannot be read. This keeps the GIL: otherwise the event
+    loop would wait for a busy thread at each of the system calls. Private.
+    """
+
 def recorded(data_dir: "str") -> dict[str, Any] | None:
     """
     Return "id", "cluster", "identity" and "stage" of the node to which a data directory belongs, or None if no node has
@@ -732,4 +752,15 @@ def restore(file: "str", data_dir: "str", *, id: "int", cluster: "str") -> dict[
 
     Releases the GIL. Raises ConfigError if the directory is not empty or cannot be written, and RaftError for anything
     else; nothing has changed then.
+    """
+
+def weigh_json(data: "bytes") -> int:
+    """
+    Return the weight of a JSON document. Private.
+    """
+
+def weigh_msgpack(data: "bytes") -> tuple[int, int, int]:
+    """
+    Weigh one value in MessagePack. Return its weight, its number of items (of pairs for a map, 0 if it is no
+    container), and the weight of the heaviest item, key or value directly in it. Private.
     """
