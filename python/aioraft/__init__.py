@@ -21,6 +21,7 @@ Start reading at `_node`. `Node` passes most of its work to the core: the class 
 | `_calls`, `_changes` | the methods that `Node`, `Client` and `Group` share; those of `Node` that change the members |
 | `_config`, `_start` | settings, and checks of arguments; how a node binds its address and gets its id |
 | `_entries`, `_leadership`, `_status`, `_metrics` | turn the core's futures and raw data into the results of methods |
+| `_memory` | the process's memory limit; admits commands by the memory of the voters |
 | `_pacing` | keeps calls from blocking the event loop; cancels the body of an `async with` |
 | `_state_machine` | the base class of an application's state, and the comparison of its copies on different nodes |
 | `_snapshots`, `_outcomes` | called by the core: take and restore snapshots; encode results for clients |

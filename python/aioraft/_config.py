@@ -81,6 +81,9 @@ class Config:
     unless the former process still works under them."""
     max_entry_bytes: int = 8 * _MIB
     """The longest command; a longer one is refused with `ProposalTooLargeError`."""
+    max_state_bytes: int | None = None
+    """Commands of ready-made objects raise `MemoryLimitError` if they would make the state larger than this on a voter.
+    `MemoryStatus.state_bytes` says what counts. The process's memory limit applies in any case."""
     max_pending_proposals: int = 65_536
     """`propose` waits while this node has this many pending commands."""
     max_pending_bytes: int = 64 * _MIB
@@ -88,15 +91,16 @@ class Config:
     max_message_bytes: int = 1 * _MIB
     """A leader puts entries of up to this many bytes into one message (always at least one entry)."""
     max_inflight_messages: int = 32
-    """A leader sends a follower at most this many messages that are not acknowledged yet."""
+    """A leader sends a follower at most this many messages that are not acknowledged yet. Capped so that messages of
+    `max_entry_bytes` take 1/16 of the memory limit, but not below 4."""
     max_uncommitted_bytes: int = 256 * _MIB
     """A leader accepts no more commands while its uncommitted entries have this many bytes."""
     max_unapplied_bytes: int = 64 * _MIB
     """How many bytes of committed entries wait in memory for `apply`; the node reads the others from the log again. If
-    you use `Node.groups`, all groups together may use the same amount again."""
+    you use `Node.groups`, all groups together may use the same amount again. Capped at 1/32 of the memory limit."""
     entry_cache_bytes: int = 64 * _MIB
     """How many bytes of the log's newest entries are kept in memory. If you use `Node.groups`, all groups together
-    may use the same amount again."""
+    may use the same amount again. Capped at 1/32 of the memory limit."""
     snapshot_entries: int | None = 100_000
     """A node takes a snapshot when it has applied this many entries since the last one, and these entries are together
     at least as large as the last snapshot. The second condition keeps a large state from being written too often. None:
@@ -140,6 +144,7 @@ class Config:
         _check_seconds_field(self, "key_lifetime", least=1, most=1e9, usual_max=31 * 86_400)
         _check_seconds_field(self, "close_timeout", least=0, most=3600)
         _check_int_field(self, "max_entry_bytes", least=1 * _KIB, most=64 * _MIB)
+        _check_int_field(self, "max_state_bytes", least=1 * _KIB, most=2**50, optional=True)
         _check_int_field(self, "max_pending_proposals", least=1, most=2**31)
         _check_int_field(self, "max_pending_bytes", least=1 * _KIB, most=2**40)
         _check_int_field(self, "max_message_bytes", least=1 * _KIB, most=64 * _MIB)

@@ -43,6 +43,7 @@ if TYPE_CHECKING:
     from ._changes import MemberInfo
     from ._client import Client
     from ._core import Core
+    from ._memory import Budget
     from ._node import Node
 
 __all__ = [
@@ -156,6 +157,9 @@ class Group(ReplicaCalls[Any], Generic[S]):
 
     def _nodes_below(self, level: int) -> list[int]:
         return self._node._nodes_below(level)
+
+    def _budget_for_log(self) -> tuple[Budget, bool]:
+        return self._node._budget_for_log()[0], not self._node_groups._kinds[self._kind]._replicas
 
     def _unreachable_nodes(self) -> set[int]:
         return {peer.id for peer in self._node.status().peers if not peer.connected}

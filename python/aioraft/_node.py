@@ -17,6 +17,7 @@ from ._config import Config, check_cluster, check_data_dir, check_id, check_memb
 from ._core import Core, Faults
 from ._errors import ConfigError, NodeClosedError, RaftError, WrongLoopError
 from ._groups import Group, Groups, NodeGroups
+from ._memory import Budget, fit_to_memory
 from ._metrics import Metrics
 from ._pacing import paced_calls
 from ._start import (
@@ -197,6 +198,7 @@ class Node(ReplicaCalls[R], ChangesMembers):
         else:
             self._state_machine = Objects(objects or {}, state_machine)
         self._groups = NodeGroups(self)
+        self._budget: Budget | None = None
         if state_machine is not None:
             claim(state_machine)  # last, so that the state machine stays usable after a wrong argument
 
@@ -329,7 +331,7 @@ class Node(ReplicaCalls[R], ChangesMembers):
             listen=bound.fileno(),
             advertise=self._advertise or members[self._id],
             joins=joins,
-            config=self._config,
+            config=fit_to_memory(self._config),
             state_machine=machine,
             batch=has_batch(self._state_machine),
             snapshots=has_snapshot(self._state_machine),
@@ -345,6 +347,7 @@ class Node(ReplicaCalls[R], ChangesMembers):
         self._running = core
         try:
             self._address = await core.start()
+            self._budget = Budget(self._id, core, self._config)
             if isinstance(self._state_machine, Objects):
                 self._state_machine.attach(self, core)
             machine.copies.attach(core)
@@ -443,6 +446,12 @@ class Node(ReplicaCalls[R], ChangesMembers):
     def _background_calls(self) -> set[asyncio.Task[None]]:
         return super()._background_calls().union(*(group._background_calls() for group in self._groups))
 
+    def _budget_for_log(self) -> tuple[Budget, bool]:
+        """Return the node's `Budget`, and whether every node has a copy of this log."""
+        if self._budget is None:
+            raise self._not_running_error()
+        return self._budget, True
+
     def _open_groups(self) -> Iterable[Group[Any]]:
         return self._groups
 
@@ -454,6 +463,7 @@ class Node(ReplicaCalls[R], ChangesMembers):
         Can be called from any thread, and after the node has ended. `aioraft.prometheus` exports all of it.
         """
         metrics = dataclasses.replace(super().metrics(), groups=self._groups.metrics())
+        metrics.limits.update(Budget.NO_REFUSALS if self._budget is None else self._budget.refusals)
         if self._data_dir is None:
             return metrics
         try:

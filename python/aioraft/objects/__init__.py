@@ -12,7 +12,8 @@ Inside, `_objects` applies log entries: it finds the command that an entry names
 by the types that the class declares (`_replicated`). `_snapshot_codec` takes and restores snapshots of the tables and
 the fields (`_fields`). `_caller` proposes a node's commands. If a command has several versions, it proposes the newest
 one that every voter knows. `_remote` sends a client's commands, and `_answers` checks them on the node. `_ready_made`
-and `_queue` have the ready-made objects, and `_waiting` has `Waiters`, `Deadlines` and `Watch`.
+and `_queue` have the ready-made objects, and `_waiting` has `Waiters`, `Deadlines` and `Watch`. `_gate` refuses
+commands for which a voter has no memory, by the estimates of `_growth`.
 """
 
 from ._objects import Objects, ObjectsMismatch

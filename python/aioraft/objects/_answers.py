@@ -1,7 +1,8 @@
 """`Answers` handles the read-only requests of clients about a node's objects, which `_remote` calls *questions*.
 
 A client has no copy of the objects, and may run another build of the application. So its node checks a command before
-the client proposes it: an entry that some node could not apply would stop that node.
+the client proposes it: an entry that some node could not apply would stop that node. So could one for which
+a node has no memory.
 """
 
 from __future__ import annotations
@@ -9,11 +10,13 @@ from __future__ import annotations
 from collections.abc import Mapping
 from typing import TYPE_CHECKING, Any
 
-from .._errors import ConfigError, safe_repr
-from ._caller import Caller, Method, Methods
+from .._errors import ConfigError, MemoryLimitError, safe_repr
+from ._caller import Caller, Methods
+from ._gate import to_client
+from ._growth import check_decodable
 from ._remote import Admission
 from ._replicated import Replicated
-from ._values import command_header, decoder, split_header
+from ._values import command_header, decoder
 
 if TYPE_CHECKING:
     pass
@@ -31,11 +34,17 @@ class Answers:
 
     def answer(self, question: bytes, caller: Caller | None) -> Any:
         """Return the answer. Exceptions are sent to the client. `caller` is None before the node has started."""
+        try:
+            return self._answer(question, caller)
+        except MemoryLimitError as error:
+            raise to_client(error) from None
+
+    def _answer(self, question: bytes, caller: Caller | None) -> Any:
         match self._read(question):
             case ["command", target, command, calls]:
                 return self._admit(self._target(target), command, calls, caller)
-            case ["entries", entries]:
-                return caller is not None and self._admits_all(entries, caller)
+            case ["entries" | "trial" as kind, entries]:
+                return caller is not None and self._admits_all(entries, caller, is_trial=kind == "trial")
             case ["query", target, query, arguments]:
                 return self._query(self._target(target), query, arguments)
             case other:
@@ -48,20 +57,28 @@ class Answers:
             raise ConfigError(f"the nodes have no object {name!r}: they have {', '.join(map(repr, self._targets))}")
         return self._targets[name]
 
-    def _admits_all(self, entries: list[bytes], caller: Caller) -> bool:
-        """Return whether every voter can apply all these commands, which a client's `AdmissionBatcher` has sent."""
-        methods = set[Method]()
-        for data in entries:
-            beginning, arguments = split_header(data)
-            method = self._methods.by_head.get(beginning)
-            if method is None:
-                return False
-            try:
-                method.signature.decode(arguments)
-            except ValueError:
-                return False
-            methods.add(method)
-        return not any(caller.lacking(method) for method in methods)
+    def _admits_all(self, entries: list[bytes], caller: Caller, *, is_trial: bool) -> bool:
+        """Return whether every voter can apply all these commands, which a client's `AdmissionBatcher` has sent. After
+        a trial the client does not propose them.
+        """
+        by_head = self._methods.by_head
+        try:
+            methods = [by_head[data[: data[0] + 1]] for data in entries]
+        except (IndexError, KeyError):
+            return False
+        # This comes first, because decoding takes memory.
+        sizes = caller.gate.check_all(zip(methods, entries, strict=True), is_trial=is_trial)
+        if sizes is None:
+            return False
+        try:
+            for method, data in zip(methods, entries, strict=True):
+                method.signature.decode(data[len(method.head) :])
+        except ValueError:
+            return False
+        if any(caller.lacking(method) for method in set(methods)):
+            return False
+        caller.gate.budget.promise(entries, sizes)
+        return True
 
     def _admit(
         self, target: Replicated, command: str, calls: list[tuple[int, bytes]], caller: Caller | None
@@ -78,7 +95,11 @@ class Answers:
         lacking = [caller.lacking(method) for method, _ in known]
         for (method, arguments), nodes in zip(known, lacking, strict=True):
             if not nodes:
+                size_bytes = caller.gate.check(method, method.head + arguments)
+                if size_bytes is None:
+                    return 0, []  # the client asks again
                 method.signature.read_arguments(arguments)
+                caller.gate.budget.promise([method.head + arguments], [size_bytes])
                 return method.version, []
         return 0, lacking[0]
 
@@ -86,6 +107,7 @@ class Answers:
         signature = target._schema().queries.get(query)
         if signature is None:
             raise _unknown_method_error(target, query)
+        check_decodable(arguments, signature.what)
         result = signature.function(target, *signature.read_arguments(arguments))
         return result if type(result) in signature.plain else signature.copy(result)
 

@@ -19,11 +19,14 @@ from .._errors import (
     FatalError,
     NodeClosedError,
     Outcome,
+    OutcomeUnknownError,
     ProposalTimeoutError,
     ProposalTooLargeError,
 )
 from .._pacing import Deadline, paced_call, pause_after_failures
 from .._status import why_no_leader
+from ._gate import Gate
+from ._growth import SHORT_BYTES, growth_of
 from ._levels import level_of
 from ._values import command_header, decoder, encoder
 
@@ -51,7 +54,7 @@ __all__ = [
 class Method:
     """A command of one object, in one version."""
 
-    __slots__ = ("command", "head", "signature", "target", "version")
+    __slots__ = ("command", "growth", "head", "short_bytes", "short_growth_bytes", "signature", "target", "version")
 
     def __init__(self, target: Replicated, command: str, version: int, signature: Signature) -> None:
         self.target = target
@@ -59,6 +62,10 @@ class Method:
         self.version = version
         self.signature = signature
         self.head = command_header(target._name, command, version)
+        self.growth = growth = growth_of(signature.function)
+        self.short_bytes = SHORT_BYTES if growth.has_fixed_rows else 0
+        self.short_growth_bytes = growth.most_bytes(SHORT_BYTES)
+        """What an entry of at most `short_bytes` counts for. Most entries are that short."""
 
     def encode(self, args: tuple[Any, ...], kwargs: dict[str, Any]) -> bytes:
         """Encode a call as the data of a log entry. Raises TypeError if the command does not take these arguments."""
@@ -169,6 +176,8 @@ class Caller:
         self._core = core
         self._methods = methods
         self._known_commands = known_commands
+        self.gate = Gate(node, (method.target for method in methods.by_head.values()))
+        self._budget = self.gate.budget
         self._loop = asyncio.get_running_loop()
         self._waiting: set[asyncio.Future[None]] = set()
         self._pending_note: asyncio.Future[Any] | None = None
@@ -193,13 +202,25 @@ class Caller:
             method = self._known_commands.agreed.get((target._name, name))
             if method is None:
                 deadline = Deadline(seconds)
-                data = await self._negotiate_version(target, name, args, kwargs, seconds)
+                method, data = await self._negotiate_version(target, name, args, kwargs, seconds)
                 seconds = deadline.seconds()
             else:
                 data = method.head + method.signature.encode(args, kwargs)
             if core.full:
                 seconds = await wait_for_room(core, seconds)
-            return await core.propose_in_task(data, seconds, OBJECT)
+            # The usual case of `Gate.admit`, inlined.
+            budget, size_bytes = self._budget, method.short_growth_bytes
+            if len(data) > method.short_bytes or (taken := budget.taken_bytes + size_bytes) > budget.allowance_bytes:
+                size_bytes, seconds = await self.gate.admit(method, data, seconds)
+                taken = budget.taken_bytes + size_bytes
+            budget.taken_bytes = taken
+            try:
+                return await core.propose_in_task(data, seconds, OBJECT)
+            except (OutcomeUnknownError, asyncio.CancelledError):  # it may still be applied
+                budget.promise([data], [size_bytes])
+                raise
+            finally:
+                budget.ended_bytes += size_bytes
         except Exception:
             await pause_after_failures()  # inlined, because `@paced_call` would add a coroutine to each call
             raise
@@ -237,6 +258,7 @@ class Caller:
         return future
 
     def _fail_waiters(self, applied: asyncio.Future[None]) -> None:
+        self.gate.end()
         error = None if applied.cancelled() else applied.exception()
         for future in list(self._waiting):
             if error is not None and not future.done():
@@ -246,8 +268,8 @@ class Caller:
 
     async def _negotiate_version(
         self, target: Replicated, name: str, args: tuple[Any, ...], kwargs: dict[str, Any], seconds: float | None
-    ) -> bytes:
-        """Wait until every voter knows some version of a command. Return a call in the newest such version, encoded."""
+    ) -> tuple[Method, bytes]:
+        """Wait until every voter knows some version of a command. Return the newest such version, and a call in it."""
         newest, *earlier = self._methods.newest_first(target, name)
         data = newest.encode(args, kwargs)
         lacking: list[int] = []
@@ -258,11 +280,11 @@ class Caller:
                     lacking = self._known_commands.lacking(voters, newest)
                     if not lacking:
                         self._known_commands.agreed[target._name, name] = newest
-                        return data
+                        return newest, data
                     for method in earlier:
                         if not self._known_commands.lacking(voters, method):
                             with contextlib.suppress(TypeError):  # this version takes other arguments
-                                return method.encode(args, kwargs)
+                                return method, method.encode(args, kwargs)
                     self._request_notes(voters)
                     with contextlib.suppress(TimeoutError):
                         # Wait for the next entry, which may be a note. The wait is limited, because `_voters` can also

@@ -156,6 +156,8 @@ class Objects(StateMachine[Any]):
                     results.append(error)
         finally:
             self.open_caller, self._is_applying, self.is_frozen = self.caller, False, self.caller is not None
+        if self.caller is not None:
+            self.caller.gate.applied(entries)
         return results
 
     def query(self, question: bytes) -> Any:
@@ -181,6 +183,8 @@ class Objects(StateMachine[Any]):
             self.entry = entry or self.entry
             self.copies.restart()
             self._load(saved)
+            if self.caller is not None:
+                self.caller.gate.applied(())
         finally:
             self.is_frozen = self.caller is not None
 

@@ -5,12 +5,14 @@ from __future__ import annotations
 import asyncio
 import contextlib
 import heapq
-from typing import Generic, NamedTuple, TypeVar
+from typing import Final, Generic, NamedTuple, TypeVar
 
 from .._config import check_timeout
 from .._errors import RaftError, ReadTimeoutError
+from .._memory import ROW_BYTES
 from .._pacing import Deadline
 from .._status import NO_LEADER
+from ._growth import decoded_bytes, grows, handles
 from ._levels import since_level
 from ._replicated import Local, Replicated, command, query
 from ._values import Table
@@ -19,6 +21,9 @@ from ._waiting import Deadlines, Waiters
 __all__ = ["Job", "Queue"]
 
 T = TypeVar("T")
+
+_FREE_LEASES_MAX: Final = 10_000
+"""A node at its memory limit still grants this many leases, so that consumers can empty the queue."""
 
 
 class Job(NamedTuple, Generic[T]):
@@ -73,6 +78,7 @@ class Queue(Replicated, Generic[T]):
         self._consumers, self._producers = Waiters(self), Waiters(self)
 
     @command(version=2)
+    @grows(4)
     def put(self, item: T, priority: int = 0, delay: float = 0.0) -> None:
         """Add an item, available after `delay` seconds. If the queue is full, this raises `ApplyError`,
         caused by an OverflowError.
@@ -87,6 +93,7 @@ class Queue(Replicated, Generic[T]):
             self._offer(number, priority)
 
     @put.before(1)
+    @grows(2)
     def _put_1(self, item: T, priority: int = 0) -> None:
         number = self.entry.index
         self._items[number] = (priority, item)
@@ -94,6 +101,7 @@ class Queue(Replicated, Generic[T]):
 
     @command
     @since_level(3)
+    @grows(5)
     def _put_exported(
         self, item: T, priority: int = 0, delay: float = 0.0, attempts: int = 0, failed: bool = False
     ) -> None:
@@ -137,6 +145,7 @@ class Queue(Replicated, Generic[T]):
                 return job
 
     @command(version=2)
+    @grows(3, unless=lambda self, _: len(self._leases) < _FREE_LEASES_MAX)
     def take(self, lease: float = 30.0) -> Job[T] | None:
         """Lease the next item for `lease` seconds; return None if there is none."""
         if not self._is_counting:
@@ -144,6 +153,7 @@ class Queue(Replicated, Generic[T]):
         return self._take_next(lease)
 
     @take.before(1)
+    @grows(3, unless=lambda self, _: len(self._leases) < _FREE_LEASES_MAX)
     def _take_1(self, lease: float = 30.0) -> Job[T] | None:
         return self._take_next(lease)
 
@@ -198,6 +208,7 @@ class Queue(Replicated, Generic[T]):
         return True
 
     @command
+    @handles(lambda self: len(self._failed) * ROW_BYTES)
     def retry_failed(self) -> int:
         """Put back all items that were set aside, as if they had never been tried; return how many."""
         numbers = list(self._failed)
@@ -207,6 +218,7 @@ class Queue(Replicated, Generic[T]):
         return len(numbers)
 
     @command
+    @handles(lambda self: 2 * decoded_bytes(self._failed))
     def pop_failed(self) -> list[T]:
         """Remove all items that were set aside, and return them."""
         items = [item for _, item in self._failed.values()]

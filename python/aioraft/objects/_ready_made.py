@@ -1,5 +1,6 @@
 """The ready-made objects `Dict`, `Counter`, `Set`, `List` and `Map`. A new class must also be listed in
-`_content.py`, `_export.py`, `_import.py` and `_serve_node.py` of `_cli`.
+`_content.py`, `_export.py`, `_import.py` and `_serve_node.py` of `_cli`. A command that adds data needs the mark
+`@grows`.
 """
 
 from __future__ import annotations
@@ -10,6 +11,7 @@ from collections.abc import Iterable, Iterator
 from itertools import islice, repeat
 from typing import Any, Final, Generic, TypeVar, cast
 
+from ._growth import grows, is_no_longer
 from ._levels import since_level
 from ._replicated import Local, Replicated, command, query
 from ._values import Table, encoder, plain_types
@@ -77,6 +79,14 @@ class _KeyIndex:
         self._bounds, self.parts = bounds, parts
 
 
+def _replaces(target: Dict[Any], key: str, value: object, ttl: float | None) -> bool:
+    return is_no_longer(target._items, key, value) and (ttl is None or key in target._ends)
+
+
+def _has_key(target: Dict[Any], key: str, *_: object) -> bool:
+    return key in target._items
+
+
 class Dict(Replicated, Generic[V]):
     """A dictionary whose keys are strings: `prices = Dict[float]()`. Keys can expire, and changes can be watched.
 
@@ -101,11 +111,13 @@ class Dict(Replicated, Generic[V]):
         self._order = _KeyIndex(self._items)
 
     @command
+    @grows(3, unless=_replaces)
     def put(self, key: str, value: V, ttl: float | None = None) -> None:
         """Store a value, for `ttl` seconds if given."""
         self._put(key, value, ttl)
 
     @command
+    @grows(3, unless=lambda self, key, _, value, ttl: _replaces(self, key, value, ttl))
     def compare_and_set(self, key: str, expected: V | None, value: V, ttl: float | None = None) -> bool:
         """Store `value` if the present value is `expected` (None: there is no value); return whether it was stored."""
         if self._items.get(key) != expected:
@@ -141,6 +153,7 @@ class Dict(Replicated, Generic[V]):
         return value
 
     @command
+    @grows(3, unless=_replaces)
     def setdefault(self, key: str, value: V, ttl: float | None = None) -> V:
         """Store a value if the key has none; return the value that it has now."""
         if key not in self._items:
@@ -148,6 +161,7 @@ class Dict(Replicated, Generic[V]):
         return self._items[key]
 
     @command
+    @grows(is_bulk=True, has_ttl=True)
     def update(self, items: dict[str, V], ttl: float | None = None) -> None:
         """Store several values, for `ttl` seconds if given."""
         for key, value in items.items():
@@ -155,6 +169,7 @@ class Dict(Replicated, Generic[V]):
 
     @command
     @since_level(3)
+    @grows(3, unless=_has_key)
     def increment(
         self, key: str, n: int = 1, ttl: float | None = None, *, renew: bool = False, create: bool = True
     ) -> int:
@@ -335,6 +350,7 @@ class Set(Replicated, Generic[E]):
     elements: Table[E, None]
 
     @command
+    @grows(unless=lambda self, element: element in self.elements)
     def add(self, element: E) -> bool:
         """Add an element; return whether it is new."""
         is_new = element not in self.elements
@@ -347,6 +363,7 @@ class Set(Replicated, Generic[E]):
         return self.elements.pop(element, False) is None
 
     @command
+    @grows(is_bulk=True)
     def update(self, elements: list[E]) -> int:
         """Add several elements; return how many of them are new."""
         size = len(self.elements)
@@ -395,12 +412,14 @@ class List(Replicated, Generic[T]):
     _first: int = 0
 
     @command
+    @grows()
     def append(self, item: T) -> int:
         """Add an item at the end; return the new number of items."""
         self._items[self._first + len(self._items)] = item
         return len(self._items)
 
     @command
+    @grows(is_bulk=True)
     def extend(self, items: list[T]) -> int:
         """Add several items at the end; return the new number of items."""
         for item in items:
@@ -408,6 +427,7 @@ class List(Replicated, Generic[T]):
         return len(self._items)
 
     @command
+    @grows()
     def insert(self, index: int, item: T) -> int:
         """Add an item in front of the one at `index`; return the new number of items."""
         size = len(self._items)
@@ -423,6 +443,7 @@ class List(Replicated, Generic[T]):
         return len(self._items)
 
     @command
+    @grows(unless=lambda self, index, item: is_no_longer(self._items, self._place(index), item))
     def set(self, index: int, item: T) -> None:
         """Replace the item at `index`. If there is none, it raises `ApplyError`, caused by an IndexError."""
         place = self._place(index)
@@ -488,6 +509,10 @@ class List(Replicated, Generic[T]):
 K = TypeVar("K")
 
 
+def _replaces_pair(target: Map[Any, Any], key: object, value: object) -> bool:
+    return is_no_longer(target._items, _encode_key(key), (key, value))
+
+
 class Map(Replicated, Generic[K, V]):
     """A dictionary whose keys can be numbers, tuples, dates, UUIDs or anything hashable:
     `seats = Map[tuple[int, str], str]()`.
@@ -500,22 +525,26 @@ class Map(Replicated, Generic[K, V]):
     """The key and the value, by the encoded key."""
 
     @command
+    @grows(copies=2, unless=_replaces_pair)
     def put(self, key: K, value: V) -> None:
         """Store a value."""
         self._items[_encode_key(key)] = (key, value)
 
     @command
+    @grows(copies=2, is_bulk=True)
     def update(self, items: dict[K, V]) -> None:
         """Store several values."""
         for key, value in items.items():
             self._items[_encode_key(key)] = (key, value)
 
     @command
+    @grows(copies=2, unless=_replaces_pair)
     def setdefault(self, key: K, value: V) -> V:
         """Store a value if the key has none; return the value that it has now."""
         return self._items.setdefault(_encode_key(key), (key, value))[1]
 
     @command
+    @grows(copies=2, unless=lambda self, key, _, value: _replaces_pair(self, key, value))
     def compare_and_set(self, key: K, expected: V | None, value: V) -> bool:
         """Store `value` if the present value is `expected` (None: there is no value); return whether it was stored."""
         if self._get(key) != expected:

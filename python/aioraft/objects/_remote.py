@@ -21,6 +21,7 @@ from .._errors import (
     ConfigError,
     FatalError,
     NodeClosedError,
+    NotCommittedError,
     Outcome,
     ProposalTooLargeError,
     RaftError,
@@ -29,6 +30,7 @@ from .._errors import (
 from .._outcomes import await_query
 from .._pacing import Deadline, paced_call, pause_after_failures
 from ._caller import CHECK_AGAIN_S, Method, describe_unknown_version, not_sent_error
+from ._gate import from_node
 from ._replicated import check_object_name, check_objects, check_target, schema_of
 from ._values import decoder, encoder
 
@@ -44,6 +46,9 @@ _POLL_INTERVAL_MIN_S: Final = 0.01
 
 _QUESTION_BYTES_MAX: Final = 64 * 1024
 """The most bytes of arguments that are combined into one question, because the size of a question is limited."""
+
+_TURNS: Final = 8
+"""How many commands keep asking a node that has no memory for them yet. Each question repeats the arguments."""
 
 
 class Remote:
@@ -66,13 +71,15 @@ class Remote:
         self._config = config
         self._core: Core | None = None
         self._admission: AdmissionBatcher | None = None
+        self._trial: AdmissionBatcher | None = None
+        self._turns = asyncio.Semaphore(_TURNS)
         self._methods: dict[tuple[str, str], tuple[Method, list[Method]]] = {}
         """The results of `_look_up`, by the names of the object and the command."""
         for name, target in check_objects(objects).items():
             self._adopt(name, target)
 
     def attach(self, core: Core) -> None:
-        self._core, self._admission = core, AdmissionBatcher(core)
+        self._core, self._admission, self._trial = core, AdmissionBatcher(core), AdmissionBatcher(core, "trial")
 
     def find(self, kind: type[Replicated], name: str) -> Replicated:
         """Return the object called `name`. If there is none, create it with `kind()`."""
@@ -166,7 +173,7 @@ class Remote:
                 calls[other] = other.signature.encode((), kwargs)
         self._check_size({it: it.head + arguments for it, arguments in calls.items()})
         seconds = self._config.propose_timeout
-        if self._admission is None or not await self._admission.admits(method.head + calls[method], seconds):
+        if self._trial is None or not await self._trial.admits(method.head + calls[method], seconds):
             await self._wait_for_admission(calls, Deadline(seconds))
 
     def _look_up(self, target: Replicated, name: str) -> tuple[Method, list[Method]]:
@@ -184,7 +191,9 @@ class Remote:
                 f"Config.max_entry_bytes = {limit}: split them, or raise the limit on every node and here"
             )
 
-    async def _wait_for_admission(self, calls: dict[Method, bytes], deadline: Deadline) -> Method:
+    async def _wait_for_admission(
+        self, calls: dict[Method, bytes], deadline: Deadline, *, has_turn: bool = False
+    ) -> Method:
         """Wait until every voter knows one of these versions of a command, and return that version. `calls` maps each
         version to its encoded arguments, newest first.
         """
@@ -209,6 +218,8 @@ class Remote:
                 except ConfigError as error:  # the nodes may know an earlier version
                     refused.append(error)
                     continue
+                except NotCommittedError as error:
+                    raise from_node(error) from None
                 except ReadTimeoutError as error:
                     raise not_sent_error(newest.signature.what, str(error)) from error
                 except TimeoutError as error:
@@ -223,6 +234,19 @@ class Remote:
             if not missing:
                 raise refused[0]
             lacking = missing[0]
+            if not lacking and not has_turn:
+                return await self._wait_in_turn(calls, deadline)
+
+    async def _wait_in_turn(self, calls: dict[Method, bytes], deadline: Deadline) -> Method:
+        try:
+            async with asyncio.timeout(deadline.seconds()):
+                await self._turns.acquire()
+        except TimeoutError as error:
+            raise not_sent_error(next(iter(calls)).signature.what, self._explain_wait(0, [])) from error
+        try:
+            return await self._wait_for_admission(calls, deadline, has_turn=True)
+        finally:
+            self._turns.release()
 
     def _explain_wait(self, version: int, lacking: list[int]) -> str:
         if self.core.leadership[2] is None:
@@ -230,7 +254,7 @@ class Remote:
         return (
             describe_unknown_version(version, lacking)
             if lacking
-            else "the node that this client uses was still starting: try again"
+            else "the node that this client uses was still starting, or earlier commands took its memory: try again"
         )
 
     @paced_call
@@ -381,8 +405,9 @@ class AdmissionBatcher:
     aioraft that does not support batches.
     """
 
-    def __init__(self, core: Core) -> None:
-        self._core = core
+    def __init__(self, core: Core, kind: str = "entries") -> None:
+        """With the `kind` "trial", the node reserves no memory for the commands."""
+        self._core, self._kind = core, kind
         self._loop = asyncio.get_running_loop()
         self._open_batch: _Batch | None = None
         """The newest batch, until it is sent. Commands are added only to this one, so that they keep their order."""
@@ -409,7 +434,7 @@ class AdmissionBatcher:
         if self._open_batch is batch:
             self._open_batch = None
         try:
-            answer = self._core.query(encoder()(("entries", batch.entries)), OBJECT, True, batch.seconds)
+            answer = self._core.query(encoder()((self._kind, batch.entries)), OBJECT, True, batch.seconds)
         except RaftError as error:
             answer = self._loop.create_future()
             answer.set_exception(error)

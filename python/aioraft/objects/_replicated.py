@@ -29,8 +29,9 @@ from typing import (
 
 from .._config import DEFAULT_TIMEOUT, Timeout
 from .._core import Entry
-from .._errors import ConfigError, NodeClosedError, RaftError, describe_type, safe_repr
+from .._errors import ConfigError, MemoryLimitError, NodeClosedError, RaftError, describe_type, safe_repr
 from .._pacing import raise_paced
+from ._growth import SMALL_BYTES, check_decodable
 from ._values import (
     ARGUMENT_LEVELS_MAX,
     ObjectCommand,
@@ -587,7 +588,11 @@ class Signature:
         args = self._bind_arguments(args, kwargs) if rest is None else args + rest
         try:
             data = self._write(args)
+            if len(data) > SMALL_BYTES:
+                check_decodable(data, self.what)
             self.decode(data)  # check now that the nodes will be able to decode it
+        except MemoryLimitError:
+            raise
         except Exception as error:
             raise TypeError(f"{self.what}: {self._with_argument_name(str(error))}; nothing was sent") from None
         return data

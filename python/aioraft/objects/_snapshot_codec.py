@@ -14,6 +14,7 @@ from .._state_machine import (
 )
 from ._caller import KnownCommands
 from ._fields import Fields, check_fields, read_fields, write_fields
+from ._growth import split_rows
 from ._replicated import Replicated
 from ._values import decoder, encoder
 
@@ -162,7 +163,7 @@ def _check_known(name: str, found: Iterable[str], known: Mapping[str, Any]) -> N
 
 def _table_chunks(name: str, table: str, rows: Any) -> Iterator[bytes]:
     """Return chunks with the present rows of a table."""
-    parts = rows._snapshot()
+    parts = chain.from_iterable(map(split_rows, rows._snapshot()))
     return (encoder()(("rows", name, table, keys, values)) for keys, values in parts)
 
 

@@ -1,0 +1,15 @@
+"""Keeps the state of ready-made objects within the memory of every voter (rule B1 in docs/internals.md).
+
+| module | what |
+|---|---|
+| `_system` | the limits that the operating system sets, and what counts against them |
+| `_process` | how much of the tightest limit is left: for the state, and for a moment |
+| `_budget` | a node's `Budget`: exchanges these figures with its peers, and admits commands |
+
+`objects._growth` estimates what a command needs. `objects._gate` connects a log's objects with the `Budget`.
+"""
+
+from ._budget import ROW_BYTES, Budget, Need, Size, Verdict
+from ._process import UNCHECKED_BYTES, check_spare, fit_to_memory
+
+__all__ = ["ROW_BYTES", "UNCHECKED_BYTES", "Budget", "Need", "Size", "Verdict", "check_spare", "fit_to_memory"]

@@ -1,0 +1,103 @@
+"""How much of this process's memory limit is left: for the state (`Gauge`), and for a moment (`check_spare`)."""
+
+from __future__ import annotations
+
+import copy
+import time
+from typing import Final, NamedTuple
+
+from .._config import Config
+from .._errors import MemoryLimitError, format_bytes
+from .._status import reserve_bytes
+from . import _system
+
+__all__ = ["UNCHECKED_BYTES", "Gauge", "Reading", "check_spare", "fit_to_memory"]
+
+UNCHECKED_BYTES: Final = 1 << 20
+"""A call that does not grow the state may always take this much memory for a moment. So deletions go on."""
+
+_HEAP_CHECK_FROM: Final = 0.4
+"""The part of the limit from which the free memory of `malloc` matters."""
+
+_HEAP_INTERVAL_S: Final = 1.0
+
+_BUFFER_SHARE: Final = 32
+"""Each buffer of entries gets this fraction of the limit at most. A node with groups has four, and they may fill while
+the state is at its limit, such as during a restart."""
+
+_INFLIGHT_MESSAGES_MIN: Final = 4
+
+
+class Reading(NamedTuple):
+    limit_bytes: int
+    used_bytes: int
+    room_bytes: int
+    """How much more the state may take; negative if it has too much."""
+    spare_bytes: int
+    """How much may be taken for a moment."""
+
+
+class Gauge:
+    """Measures the process's memory, and corrects it for freed memory that the allocators keep."""
+
+    def __init__(self) -> None:
+        self._peak_state_bytes = self._used_at_peak_bytes = 0
+        self._free_heap_bytes = self._used_at_heap_check_bytes = 0
+        self._heap_due = 0.0
+
+    def read(self, state_bytes: int) -> Reading:
+        """`state_bytes` is the memory that the state has now."""
+        limit = self._limit()
+        limit_bytes, used_bytes = limit.limit_bytes, limit.used_bytes
+        # Python seldom returns the memory of deleted rows to the system, but it uses that memory for new ones.
+        kept_bytes = self._peak_state_bytes - state_bytes - max(0, self._used_at_peak_bytes - used_bytes)
+        if kept_bytes <= 0:
+            self._peak_state_bytes, self._used_at_peak_bytes = state_bytes, used_bytes
+        free_heap_bytes = self._free_heap_bytes - max(0, self._used_at_heap_check_bytes - used_bytes)
+        # Freed memory may replace only a part of the reserve: the holes of small values are useless for large ones.
+        reserve, left_bytes = reserve_bytes(limit_bytes), limit_bytes - used_bytes
+        reusable_bytes = max(0, min(kept_bytes, limit_bytes // 10), min(free_heap_bytes, limit_bytes // 20))
+        room_bytes = left_bytes - reserve + reusable_bytes
+        spare_bytes = left_bytes - reserve // 2 + min(reusable_bytes, reserve // 4)
+        return Reading(limit_bytes, used_bytes, room_bytes, max(0, spare_bytes))
+
+    def _limit(self) -> _system.Limit:
+        limit = _tightest_limit()
+        if limit.used_bytes < _HEAP_CHECK_FROM * limit.limit_bytes:
+            self._free_heap_bytes = 0
+        elif time.monotonic() >= self._heap_due and limit.used_bytes != self._used_at_heap_check_bytes:
+            began = time.monotonic()
+            self._free_heap_bytes = _system.free_heap_bytes(limit)
+            self._heap_due = began + max(_HEAP_INTERVAL_S, 200 * (time.monotonic() - began))  # 0.5 % of the time
+            limit = _tightest_limit()
+            self._used_at_heap_check_bytes = limit.used_bytes
+        return limit
+
+
+def _tightest_limit() -> _system.Limit:
+    return min(_system.limits(), key=lambda it: it.limit_bytes - reserve_bytes(it.limit_bytes) - it.used_bytes)
+
+
+def check_spare(needed_bytes: int, what: str) -> None:
+    """Raise `MemoryLimitError` if this process cannot take `needed_bytes` for a moment, to decode `what`."""
+    if needed_bytes <= UNCHECKED_BYTES:
+        return
+    reading = Gauge().read(0)
+    if needed_bytes > reading.spare_bytes:
+        raise MemoryLimitError(
+            f"decoding {what} needs about {format_bytes(needed_bytes)}, and this process has "
+            f"{format_bytes(reading.spare_bytes)} to spare of {format_bytes(reading.limit_bytes)}: send less at once, "
+            "or raise its memory limit; nothing was sent"
+        )
+
+
+def fit_to_memory(config: Config) -> Config:
+    """Return `config` with buffers that fit the memory limit."""
+    share_bytes = _tightest_limit().limit_bytes // _BUFFER_SHARE
+    fitted = copy.copy(config)  # `dataclasses.replace` would repeat the warnings of `Config`
+    for field in ("entry_cache_bytes", "max_unapplied_bytes"):
+        object.__setattr__(fitted, field, min(getattr(config, field), share_bytes))
+    # A leader holds the unacknowledged messages of each follower that catches up, and one entry can fill a message.
+    messages = max(_INFLIGHT_MESSAGES_MIN, 2 * share_bytes // max(config.max_entry_bytes, config.max_message_bytes))
+    object.__setattr__(fitted, "max_inflight_messages", min(config.max_inflight_messages, messages))
+    return fitted

@@ -1,0 +1,130 @@
+"""The limits of this process's memory, and what counts against each. This differs between Linux and macOS."""
+
+from __future__ import annotations
+
+import functools
+import os
+import pathlib
+import resource
+import sys
+from collections.abc import Callable, Iterator
+from typing import Final, NamedTuple
+
+from .._core import read_kernel_file
+
+__all__ = ["Limit", "cgroup_limits", "free_heap_bytes", "limits"]
+
+_PAGE_BYTES: Final = resource.getpagesize()
+
+
+class Limit(NamedTuple):
+    limit_bytes: int
+    used_bytes: int
+    counts_addresses: bool = False
+    """Whether mapped memory counts, as for an rlimit. Otherwise only resident memory does."""
+
+
+def limits() -> list[Limit]:
+    """Return the limits as they are now. The machine's memory is always one of them."""
+    machine_bytes = os.sysconf("SC_PHYS_PAGES") * _PAGE_BYTES
+    if sys.platform == "darwin":
+        # macOS has no cgroups, and does not enforce rlimits on `mmap`. Python can read only the peak of its memory.
+        return [Limit(machine_bytes, resource.getrusage(resource.RUSAGE_SELF).ru_maxrss)]
+    pages = (read_kernel_file("/proc/self/statm") or "0 0 0 0 0 0").split()
+    mapped, resident, of_files, _, _, data = (int(count) * _PAGE_BYTES for count in pages[:6])
+    found = [Limit(machine_bytes, resident - of_files), *cgroup_limits("/proc/self", machine_bytes)]
+    for kind, used_bytes in ((resource.RLIMIT_DATA, data), (resource.RLIMIT_AS, mapped)):
+        limit_bytes, _ = resource.getrlimit(kind)
+        if limit_bytes > 0:  # no limit is -1
+            found.append(Limit(limit_bytes, used_bytes, counts_addresses=True))
+    return found
+
+
+class _CgroupFiles(NamedTuple):
+    limit: str
+    usage: str
+    reclaimable: tuple[str, ...]
+    """The figures in `memory.stat` that count as usage, but which the kernel frees before it kills a process."""
+
+
+_CGROUP_FILES: Final = {
+    "cgroup": _CgroupFiles(
+        "memory.limit_in_bytes", "memory.usage_in_bytes", ("total_active_file", "total_inactive_file")
+    ),
+    "cgroup2": _CgroupFiles("memory.max", "memory.current", ("active_file", "inactive_file", "slab_reclaimable")),
+}
+"""By the type of the file system: versions 1 and 2."""
+
+
+def cgroup_limits(process: str, machine_bytes: int) -> Iterator[Limit]:
+    """Yield the limits below `machine_bytes` of a process's cgroup and its ancestors. `process` is its folder in
+    /proc.
+    """
+    for folder, files in _cgroup_folders(process):
+        limit_bytes = _read_number(f"{folder}/{files.limit}")
+        if 0 < limit_bytes < machine_bytes:
+            figures = (line.split() for line in (read_kernel_file(f"{folder}/memory.stat") or "").splitlines())
+            reclaimable = sum(int(line[1]) for line in figures if len(line) == 2 and line[0] in files.reclaimable)
+            yield Limit(limit_bytes, max(0, _read_number(f"{folder}/{files.usage}") - reclaimable))
+
+
+def _read_number(path: str) -> int:
+    """Return 0 if the file is missing, or says "max"."""
+    text = (read_kernel_file(path) or "").strip()
+    return int(text) if text.isdecimal() else 0
+
+
+@functools.cache
+def _cgroup_folders(process: str) -> list[tuple[pathlib.PurePath, _CgroupFiles]]:
+    """Return the folders of the process's memory cgroup, and of those ancestors that are mounted."""
+    paths: dict[str, pathlib.PurePath] = {}
+    for line in (read_kernel_file(f"{process}/cgroup") or "").splitlines():
+        controllers, _, path = line.partition(":")[2].partition(":")
+        if not controllers or "memory" in controllers.split(","):
+            paths["cgroup" if controllers else "cgroup2"] = pathlib.PurePath(path)
+    found: list[tuple[pathlib.PurePath, _CgroupFiles]] = []
+    for line in (read_kernel_file(f"{process}/mountinfo") or "").splitlines():
+        mount, _, system = line.partition(" - ")
+        match mount.split(), system.split():
+            case [_, _, _, root, mounted_at, *_], [kind, *_, options] if kind in paths:
+                if kind == "cgroup2" or "memory" in options.split(","):
+                    # In a container, the mount often begins at the container's own cgroup.
+                    own = paths[kind].relative_to(root) if paths[kind].is_relative_to(root) else pathlib.PurePath()
+                    found += [(mounted_at / folder, _CGROUP_FILES[kind]) for folder in (own, *own.parents)]
+            case _:
+                pass
+    return found
+
+
+def free_heap_bytes(limit: Limit) -> int:
+    """Return how much memory counts against `limit` although `malloc` has it free. This can take milliseconds.
+
+    Resident memory is returned to the kernel instead, so it no longer counts.
+    """
+    trim, count_free = _glibc()
+    if limit.counts_addresses:
+        return count_free()
+    trim()
+    return 0
+
+
+@functools.cache
+def _glibc() -> tuple[Callable[[], object], Callable[[], int]]:
+    """Return the two functions for `free_heap_bytes`. Other C libraries lack them, and keep little free memory."""
+    try:
+        import ctypes  # only near the limit, and some builds of Python lack it
+
+        library = ctypes.PyDLL(None)
+    except (ImportError, OSError):
+        return int, int
+
+    class Mallinfo(ctypes.Structure):
+        _fields_ = (("others", ctypes.c_size_t * 8), ("fordblks", ctypes.c_size_t), ("keepcost", ctypes.c_size_t))
+
+    trim, info = getattr(library, "malloc_trim", None), getattr(library, "mallinfo2", None)
+    if info is not None:
+        info.restype = Mallinfo
+    return (
+        int if trim is None else functools.partial(trim, ctypes.c_size_t(0)),
+        int if info is None else lambda: int(info().fordblks),
+    )

@@ -1,0 +1,137 @@
+"""`Gate`: admits the commands of one log's objects by the memory of its voters, which the node's `Budget` knows."""
+
+from __future__ import annotations
+
+import asyncio
+from collections.abc import Iterable, Sequence
+from typing import TYPE_CHECKING, Any, Final
+
+from .._errors import MemoryLimitError, NotCommittedError, ProposalTimeoutError
+from .._memory import Size, Verdict
+from .._pacing import Deadline
+from ._growth import ENTRY_COPIES, SMALL_BYTES
+
+if TYPE_CHECKING:
+    from .._core import Entry
+    from .._groups import Group
+    from .._node import Node
+    from ._caller import Method
+    from ._replicated import Replicated
+
+__all__ = ["Gate", "from_node", "to_client"]
+
+_RETRY_S: Final = 0.005
+"""How often the first waiting call checks for room."""
+
+
+class Gate:
+    """Counts the tables of a log's objects, and decides whether a command may enter that log."""
+
+    def __init__(self, node: Node[Any] | Group[Any], targets: Iterable[Replicated]) -> None:
+        self.budget, self.is_common = node._budget_for_log()
+        self._node = node
+        self._targets = list({id(target): target for target in targets}.values())  # an object can have several names
+        self._has_ended = False
+        self.applied(())
+
+    def size(self) -> Size:
+        sizes = [getattr(it, table)._checksums.size() for it in self._targets for table in it._schema().tables]
+        return Size(*map(sum, zip(*sizes, strict=True)))
+
+    def applied(self, entries: Sequence[Entry]) -> None:
+        """Called after the objects have applied these entries, or restored a snapshot."""
+        if not self._has_ended:
+            self.budget.changed.add(self)
+            if self.budget.promises:
+                self.budget.settle(entries)
+
+    def end(self) -> None:
+        self._has_ended = True
+        self.budget.forget(self)
+
+    async def admit(self, method: Method, data: bytes, seconds: float | None) -> tuple[int, float | None]:
+        """Wait until a command of this node may be proposed. Return the bytes that it counts for while it is in flight,
+        and what is left of `seconds`. Raises `MemoryLimitError` and `ProposalTimeoutError`.
+        """
+        turn = self.budget.turn
+        if not (turn.locked() and method.growth.rows) and (size_bytes := self.check(method, data)) is not None:
+            return size_bytes, seconds
+        deadline = Deadline(seconds)
+        try:
+            async with asyncio.timeout(seconds), turn:
+                self.budget.allowance_bytes = 0
+                while (size_bytes := self.check(method, data)) is None:
+                    self._node._running_core()  # raises if the node has ended
+                    await asyncio.sleep(_RETRY_S)
+        except TimeoutError as error:
+            raise ProposalTimeoutError(
+                f"{method.signature.what} was not sent: earlier commands that are not applied yet may take the memory "
+                "that is left; send less at once, and check that a majority of the members is up"
+            ) from error
+        return size_bytes, deadline.seconds()
+
+    def check(self, method: Method, data: bytes) -> int | None:
+        """Return the bytes that a command counts for while it is in flight, or None if it has to wait. Raises
+        `MemoryLimitError` if a voter has no room for it.
+        """
+        try:
+            return self._check(method, data)
+        except MemoryLimitError as error:
+            self.budget.count_refusal(error)
+            raise
+
+    def check_all(self, commands: Iterable[tuple[Method, bytes]], *, is_trial: bool) -> list[int] | None:
+        """Return what `check` returns for each command, if all of them may be proposed now. In a trial they count for
+        nothing, and it is enough that none is refused.
+        """
+        budget, sizes = self.budget, list[int]()
+        size_bytes: int | None
+        try:
+            for method, data in commands:
+                size_bytes = method.short_growth_bytes
+                if len(data) > method.short_bytes or budget.taken_bytes + size_bytes > budget.allowance_bytes:
+                    size_bytes = self._check(method, data)
+                if is_trial:
+                    size_bytes = 0
+                elif size_bytes is None:
+                    return None
+                sizes.append(size_bytes)
+                budget.taken_bytes += size_bytes
+        except (MemoryLimitError, TypeError):
+            return None
+        finally:
+            budget.taken_bytes -= sum(sizes)
+        return sizes
+
+    def _check(self, method: Method, data: bytes) -> int | None:
+        if len(data) <= SMALL_BYTES and method.growth.has_fixed_rows:
+            size_bytes = method.growth.most_bytes(len(data))
+            if not size_bytes or self.budget.taken_bytes + size_bytes <= self.budget.allowance_bytes:
+                return size_bytes
+        what, arguments = method.signature.what, data[len(method.head) :]
+        need = method.growth.need(method.target, arguments)
+        try:
+            verdict = self.budget.judge(what, need, self._voters)
+        except MemoryLimitError:
+            if method.growth.unless is None:
+                raise
+            need = need._replace(growth_bytes=0, can_wait=len(data) > SMALL_BYTES)
+            verdict = self.budget.judge(what, need, self._voters)  # this also shows that it can be decoded
+            if not method.growth.unless(method.target, *method.signature.read_arguments(arguments)):
+                raise
+        if verdict is Verdict.WAIT:
+            return None
+        return need.growth_bytes + ENTRY_COPIES * len(arguments) if need.can_wait else 0
+
+    def _voters(self) -> list[int]:
+        return [node_id for node_id, member in self._node.members().items() if member.votes]
+
+
+def to_client(error: MemoryLimitError) -> NotCommittedError:
+    """Return the error that a node sends instead. Clients of older releases lack its class, and know its base."""
+    return NotCommittedError(str(error), MemoryLimitError.__name__)
+
+
+def from_node(error: NotCommittedError) -> NotCommittedError:
+    """Undo `to_client`; return any other error as it is."""
+    return MemoryLimitError(str(error)) if error.args[1:] == (MemoryLimitError.__name__,) else error
