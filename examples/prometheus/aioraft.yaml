@@ -25,6 +25,10 @@ groups:
         expr: aioraft_disk_free_bytes / aioraft_disk_bytes < 0.15
         for: 1m
         annotations: {summary: "A node whose disk is full stops. Free some space, or give it a larger volume."}
+      - alert: RaftMemoryFillsUp
+        expr: aioraft_memory_fill_ratio >= 0.85
+        for: 1m
+        annotations: {summary: "At 1, commands that add data are refused. Delete data, or raise the memory limit or max_state_bytes."}
       - alert: RaftCertificateExpires
         expr: aioraft_certificates_expire_timestamp_seconds - time() < 7 * 86400
         annotations: {summary: "Write new files in the place of the old ones: docs/security.md."}

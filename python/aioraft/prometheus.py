@@ -18,7 +18,7 @@ from ._calls import Calls
 from ._client import Client
 from ._errors import RaftError
 from ._metrics import Histogram, Metrics
-from ._status import Status
+from ._status import MemoryStatus, Status
 
 try:
     from prometheus_client.metrics_core import (
@@ -139,6 +139,10 @@ def _node_gauge(name: str, text: str, value: Callable[[Status, Metrics], float |
     return _ScalarFamily(GaugeMetricFamily, name, text, None, samples)
 
 
+def _memory_gauge(name: str, text: str, value: Callable[[MemoryStatus], float]) -> _ScalarFamily:
+    return _node_gauge(name, text, lambda status, _: None if status.memory is None else value(status.memory))
+
+
 def _gauges(name: str, text: str, label: str, samples: Callable[[Status, Metrics], Iterable[Sample]]) -> _ScalarFamily:
     return _ScalarFamily(GaugeMetricFamily, name, text, label, samples)
 
@@ -205,6 +209,14 @@ _FAMILIES: Final[list[_ScalarFamily | _HistogramFamily]] = [
         "aioraft_disk_free_bytes",
         "Free bytes on the data directory's volume.",
         lambda _, metrics: metrics.disk_free_bytes,
+    ),
+    _memory_gauge("aioraft_memory_limit_bytes", "The tightest memory limit of the process.", lambda it: it.limit_bytes),
+    _memory_gauge("aioraft_memory_used_bytes", "What counts against the memory limit.", lambda it: it.used_bytes),
+    _memory_gauge("aioraft_state_bytes", "Size of the replicated objects' tables.", lambda it: it.state_bytes),
+    _memory_gauge(
+        "aioraft_memory_fill_ratio",
+        "How near the node is to its memory limit or max_state_bytes. At 1, commands that add data are refused.",
+        lambda it: it.fill,
     ),
     _gauge(
         "aioraft_state_differs",

@@ -112,6 +112,7 @@ def test_each_alert_fires_for_its_fault(tmp_path: pathlib.Path, addresses: list[
             "RaftNodeStandsStill",
             "RaftStateDiffers",
             "RaftDiskFillsUp",
+            "RaftMemoryFillsUp",
             "RaftCertificateExpires",
         }
         assert not not_yet_fired & prometheus.firing().keys()
@@ -124,6 +125,8 @@ def test_each_alert_fires_for_its_fault(tmp_path: pathlib.Path, addresses: list[
 
         inject(nodes[1], "fill the disk")
         expect_alert("RaftDiskFillsUp", node="1")
+        inject(nodes[1], "fill the memory")
+        expect_alert("RaftMemoryFillsUp", node="1")
         authority.tls("2", life=DAY)
         expect_alert("RaftCertificateExpires", node="2")
         inject(nodes[2], "stand still")

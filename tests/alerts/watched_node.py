@@ -17,6 +17,7 @@ import prometheus_client
 
 import aioraft
 from aioraft import _state_machine
+from aioraft._memory import _system
 from aioraft.prometheus import RaftCollector
 
 
@@ -70,6 +71,8 @@ async def main() -> None:
             match fault:
                 case "fill the disk":
                     volume = Volume(free=1 << 30)
+                case "fill the memory":
+                    _system.limits = lambda: [_system.Limit(1 << 30, 750 << 20)]
                 case "differ":
                     machine.factor = 2
                 case "stand still":

@@ -12,7 +12,7 @@ from collections.abc import Callable, Iterator, Sequence
 from typing import TYPE_CHECKING, NamedTuple, TypeAlias, TypedDict, cast
 
 from aioraft._admin import AdminError
-from aioraft._status import ORDERS, GroupInfo, GroupRow, failures_tolerated, group_info_from_core
+from aioraft._status import ORDERS, GroupInfo, GroupRow, MemoryStatus, failures_tolerated, group_info_from_core
 
 from ._command import (
     CommandError,
@@ -37,7 +37,17 @@ from ._command import (
 if TYPE_CHECKING:
     from aioraft import _core
 
-__all__ = ["COMMANDS", "CountedGroups", "Member", "Members", "NodeStatus", "Peer", "StatusAnswer", "role_of"]
+__all__ = [
+    "COMMANDS",
+    "CountedGroups",
+    "Member",
+    "Members",
+    "NodeMemory",
+    "NodeStatus",
+    "Peer",
+    "StatusAnswer",
+    "role_of",
+]
 
 
 def _add_query_arguments(parser: argparse.ArgumentParser) -> None:
@@ -87,6 +97,9 @@ def _status_sections(status: StatusAnswer) -> Iterator[tuple[str, list[str]]]:
     yield "voters", [_voters_line(status)]
     if status["difference"] is not None:
         yield "difference", [f"the copies of the state differ: {status['difference']}"]
+    if (memory := status["memory"]) is not None:
+        trouble = status["memory_trouble"]
+        yield "memory", [_memory_line(memory), *([] if trouble is None else [trouble])]
     yield "log", list(_log_lines(status))
     snapshot = f"of entry {status['snapshot_index']}, {format_bytes(status['snapshot_bytes'])}"
     yield "snapshot", [snapshot if status["snapshot_index"] else "none yet"]
@@ -107,6 +120,14 @@ def _voters_line(status: StatusAnswer) -> str:
             "if their disks are lost, see `aioraft recover`"
         )
     return f"{connected} of {voters} are connected; failures tolerated: {tolerated}"
+
+
+def _memory_line(memory: NodeMemory) -> str:
+    figures = MemoryStatus(**memory)
+    return (
+        f"{format_bytes(figures.used_bytes)} of {format_bytes(figures.limit_bytes)}; objects have "
+        f"{format_bytes(figures.state_bytes)}, and may grow to {format_bytes(figures.state_limit_bytes)}"
+    )
 
 
 def _groups_line(counts: CountedGroups) -> str:
@@ -205,6 +226,18 @@ class CountedGroups(TypedDict):
     failed: int
 
 
+class NodeMemory(TypedDict):
+    """The fields of `aioraft.MemoryStatus`."""
+
+    limit_bytes: int
+    used_bytes: int
+    spare_bytes: int
+    state_bytes: int
+    common_bytes: int
+    capacity_bytes: int
+    max_state_bytes: int | None
+
+
 class NodeStatus(TypedDict):
     """The status of a node. Keys without a description are the fields of `aioraft.Status` with the same names."""
 
@@ -220,6 +253,9 @@ class NodeStatus(TypedDict):
     trouble: str | None
     """One sentence that says why there is no leader, or which other nodes cannot be reached, and why."""
     difference: str | None
+    memory: NodeMemory | None
+    """None from a node of an older version."""
+    memory_trouble: str | None
     commit: int
     applied: int
     python_applied: int

@@ -67,7 +67,7 @@ def describe(objects: Mapping[str, Replicated], admin: str, *, has_token: bool) 
         "components": {
             "responses": {
                 "Error": {
-                    "description": "After 503 nothing has changed; after 504 a change may have been made.",
+                    "description": "After 503 and 507 nothing has changed; after 504 a change may have been made.",
                     "content": {
                         "application/json": {"schema": {"$ref": "#/components/schemas/Error"}},
                         "text/plain": {"schema": _TEXT},

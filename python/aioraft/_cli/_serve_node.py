@@ -22,6 +22,8 @@ from aiohttp.typedefs import Handler
 import aioraft
 import aioraft.aiohttp
 from aioraft._config import is_loopback
+from aioraft._core import weigh_json
+from aioraft._memory import check_spare
 from aioraft._start import bind
 from aioraft._web._admin import has_token
 from aioraft.aiohttp import hand_over
@@ -121,6 +123,8 @@ async def _error_middleware(request: web.Request, handler: Handler) -> web.Strea
         response = await handler(request)
     except aioraft.ProposalTooLargeError as error:
         return _error_response(request, 413, error)
+    except aioraft.MemoryLimitError as error:
+        return _error_response(request, 507, error, error.outcome)
     except aioraft.ApplyError as error:
         return _error_response(request, 409, error.__cause__ or error, error.outcome)
     except aioraft.OutcomeUnknownError as error:  # its message recommends `key=`, which HTTP does not offer
@@ -342,6 +346,11 @@ _FLAGS: Final = {
 }
 _INT_PATTERN: Final = re.compile(r"-?[0-9]{1,19}")
 
+_BODY_STEP_BYTES: Final = 256 * 1024
+"""The free memory is checked each time this much of a body has arrived."""
+_BODY_COPIES: Final = 4
+"""A body is copied as bytes, as text of up to four bytes a character, and as a command. Some of these exist at once."""
+
 
 def check_parameter_names(request: web.Request, *known: str) -> None:
     """Refuse unknown parameters. If a misspelt `ttl` were ignored, for example, the key would never expire."""
@@ -385,6 +394,19 @@ def seconds_parameter(request: web.Request, name: str) -> float | None:
     return value
 
 
+async def _read_body(request: web.Request) -> bytes:
+    """Read the body as `request.read` does. Raises `MemoryLimitError` if concurrent requests have taken the memory."""
+    body, checked_bytes = bytearray(), 0
+    async for chunk in request.content.iter_any():
+        body += chunk
+        if len(body) > request.client_max_size:
+            raise web.HTTPRequestEntityTooLarge(request.client_max_size, len(body))
+        if len(body) > checked_bytes + _BODY_STEP_BYTES:
+            checked_bytes = len(body)
+            check_spare(_BODY_COPIES * len(body), "the request")
+    return bytes(body)
+
+
 # Keys
 
 
@@ -425,7 +447,7 @@ def key_routes(keys: Dict[str]) -> web.RouteTableDef:
         key, ttl = request.match_info["key"], seconds_parameter(request, "ttl")
         expected, is_absent = request.query.get("expected"), bool_parameter(request, "absent")
         try:
-            value = (await request.read()).decode()
+            value = (await _read_body(request)).decode()
         except UnicodeDecodeError:
             raise web.HTTPBadRequest(text="the value must be text in UTF-8: encode it, for example as base64") from None
         if expected is None and not is_absent:
@@ -504,7 +526,8 @@ def _command_handler(
 
     async def handle(request: web.Request) -> web.Response:
         check_parameter_names(request)
-        body = await request.read()
+        body = await _read_body(request)
+        check_spare(weigh_json(body), "the request")
         try:
             given: Any = msgspec.json.decode(body) if body.strip(_JSON_WHITESPACE) else {}
         except ValueError as error:

@@ -48,6 +48,7 @@ from .._errors import (
     LockTimeoutError,
     MembershipError,
     MembershipTimeoutError,
+    MemoryLimitError,
     NodeClosedError,
     NotCommittedError,
     Outcome,
@@ -628,6 +629,7 @@ def report(node: Calls[Any]) -> dict[str, Any]:
         or _why_unavailable(status)
         or (status.difference and f"the copies of the state differ: {status.difference}")
         or (troubles and f"node {status.id} is not connected to {troubles}")
+        or status.memory_trouble
         or status.out_of_reach
         or status.certificates_trouble
     )
@@ -742,6 +744,7 @@ STATUSES: Final[tuple[tuple[type[RaftError], int, str], ...]] = (
     (SnapshotTimeoutError, 504, _CHECK_FIRST),
     (TransferTimeoutError, 504, _CHECK_FIRST),
     (ProposalTooLargeError, 413, "this is larger than the cluster accepts"),
+    (MemoryLimitError, 507, "the cluster has no room for this data"),
     (Compacted, 410, "these entries are no longer stored: read the current state, then continue from there"),
     (MembershipTimeoutError, 503, _TRY_AGAIN),
     (AppliedWithoutResultError, 409, "this was done already, and its result is not known here"),

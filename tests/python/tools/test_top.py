@@ -56,6 +56,8 @@ def node_answer(
         leader=leader,
         trouble=None,
         difference=None,
+        memory=None,
+        memory_trouble=None,
         commit=500,
         applied=applied,
         python_applied=applied,

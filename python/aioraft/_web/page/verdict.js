@@ -44,9 +44,9 @@ function forClient({ newest: { node }, leader, history, names }, ownDown) {
     };
   }
   return {
-    kind: node.difference ? "bad" : ownDown ? "late" : "well",
+    kind: node.difference ? "bad" : ownDown || node.memory_trouble ? "late" : "well",
     headline: `${capitaliseLabel(names.short(leader))} leads${node.difference ? ", and copies differ" : ""}`,
-    detail: `${leaderText({ leader, history, names }, node.term)}${differenceText(node.difference)}`
+    detail: `${leaderText({ leader, history, names }, node.term)}${sentence(node.difference)}${sentence(node.memory_trouble)}`
       + `${served}${note}${ownDown}`,
   };
 }
@@ -100,10 +100,12 @@ function withLeader(cluster, members, ownDown) {
     else if (streams.own.isUp || id !== streams.own.id) unreachable.push(id);
   }
   const differing = members.map(({ id }) => streams.live(id)?.node.difference).find(Boolean);
+  const shortage = members.map(({ id }) => streams.live(id)?.node.memory_trouble).find(Boolean);
   const reached = voters.filter((id) => !lacking.includes(id)).length;
   const spare = Math.max(0, reached - quorum);
   const troubles = [
-    differenceText(differing),
+    sentence(differing),
+    sentence(shortage),
     ended.length ? ` ${capitaliseLabel(names.all(ended))} ${ended.length > 1 ? "have" : "has"} stopped.` : "",
     leaderless.length
       ? ` ${capitaliseLabel(names.all(leaderless))} ${leaderless.length > 1 ? "know" : "knows"} of no leader.`
@@ -115,6 +117,7 @@ function withLeader(cluster, members, ownDown) {
   return {
     kind: differing ? "bad" : troubles ? "late" : "well",
     headline: differing ? `${voting}, and their copies differ`
+      : shortage && reached === voters.length ? `${voting}, and memory is short`
       : reached === voters.length ? `${troubles ? "" : "Healthy: "}${voting}`
       : spare ? `${voting}: ${spare} more may fail`
       : `${voting}: one more failure stops writes`,
@@ -141,7 +144,7 @@ function leaderText({ leader, history, names }, term) {
   return `${capitaliseLabel(names.full(leader))} leads${began ? ` since ${ago(began.at)}` : ""}.`;
 }
 
-const differenceText = (difference) => (difference ? ` ${capitalised(difference)}.` : "");
+const sentence = (text) => (text ? ` ${capitalised(text)}.` : "");
 const ago = (at_s) => `${moment(at_s)} (${duration(now_s() - at_s)})`;
 const capitalised = (text) => text[0].toUpperCase() + text.slice(1);
 // Capitalises "node 3" and "this client", but not the names of nodes.

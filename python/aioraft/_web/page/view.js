@@ -92,6 +92,7 @@ function nodeOf(member, cluster) {
       : lag > LAG_OF_A_BUSY_NODE ? ["late", "catching up"]
       : disconnected.length ? ["late", `no connection to ${names.all(disconnected)}`]
       : own.difference ? ["bad", own.difference]
+      : own.memory_trouble?.includes(`node ${own.id} is`) ? ["late", "short of memory"]
       : own.out_of_reach ? ["late", own.out_of_reach]
       : own.certificates_trouble ? ["late", own.certificates_trouble]
       : streams.live(member.id).is_leaving ? ["late", "about to end"]
