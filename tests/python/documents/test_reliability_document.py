@@ -55,6 +55,26 @@ TESTS: dict[str, tuple[str, ...]] = {
         "test_a_slow_follower_adds_no_duplicates_to_the_log",
         "engine::tests::overload::a_slow_follower_adds_no_duplicates_to_the_log",
     ),
+    "a voter is near its memory limit, or at its `Config.max_state_bytes`": (
+        "test_no_request_ends_a_node_that_has_a_memory_limit",
+        "test_nodes_that_are_filled_to_their_limit_go_on",
+        "test_the_smallest_voter_decides_and_a_refused_command_is_not_in_the_log",
+        "test_at_the_limit_all_that_adds_no_data_goes_on_and_deletions_make_room",
+    ),
+    "a short command would take much memory, as `List.extend` of 4 million zeros does": (
+        "test_small_commands_that_amplify_are_refused",
+        "test_a_node_does_not_decode_what_a_larger_client_sends",
+    ),
+    "many commands are in flight, on any nodes": (
+        "test_commands_in_flight_count",
+        "test_many_requests_at_once_end_no_node",
+        "test_a_burst_of_a_client_ends_no_node_that_is_at_its_limit",
+    ),
+    "groups fill a node": (
+        "test_all_groups_of_a_node_share_its_memory_and_stay_at_rest",
+        "test_a_group_on_some_nodes_is_limited_only_by_these",
+    ),
+    "the voter with the least room is down": ("test_an_absent_voter_counts_only_until_the_absence_timeout",),
     "a client sends more than its link carries": (
         "test_a_burst_of_a_client_does_not_clog_a_slow_link",
         "client::tests::back_pressure::*",
