@@ -5,7 +5,7 @@ from __future__ import annotations
 import asyncio
 import contextlib
 import heapq
-from typing import Final, Generic, NamedTuple, TypeVar
+from typing import Any, Final, Generic, NamedTuple, TypeVar
 
 from .._config import check_timeout
 from .._errors import RaftError, ReadTimeoutError
@@ -32,6 +32,10 @@ class Job(NamedTuple, Generic[T]):
     item: T
     lease: int
     """The number of the lease, which no other lease has. `done`, `renew` and `give_back` take it."""
+
+
+def _has_few_leases(queue: Queue[Any], _: float) -> bool:
+    return len(queue._leases) < _FREE_LEASES_MAX
 
 
 class Queue(Replicated, Generic[T]):
@@ -145,7 +149,7 @@ class Queue(Replicated, Generic[T]):
                 return job
 
     @command(version=2)
-    @grows(3, unless=lambda self, _: len(self._leases) < _FREE_LEASES_MAX)
+    @grows(3, unless=_has_few_leases)
     def take(self, lease: float = 30.0) -> Job[T] | None:
         """Lease the next item for `lease` seconds; return None if there is none."""
         if not self._is_counting:
@@ -153,7 +157,7 @@ class Queue(Replicated, Generic[T]):
         return self._take_next(lease)
 
     @take.before(1)
-    @grows(3, unless=lambda self, _: len(self._leases) < _FREE_LEASES_MAX)
+    @grows(3, unless=_has_few_leases)
     def _take_1(self, lease: float = 30.0) -> Job[T] | None:
         return self._take_next(lease)
 

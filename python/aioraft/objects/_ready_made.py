@@ -83,6 +83,10 @@ def _replaces(target: Dict[Any], key: str, value: object, ttl: float | None) -> 
     return is_no_longer(target._items, key, value) and (ttl is None or key in target._ends)
 
 
+def _swaps(target: Dict[Any], key: str, _: object, value: object, ttl: float | None) -> bool:
+    return _replaces(target, key, value, ttl)
+
+
 def _has_key(target: Dict[Any], key: str, *_: object) -> bool:
     return key in target._items
 
@@ -117,7 +121,7 @@ class Dict(Replicated, Generic[V]):
         self._put(key, value, ttl)
 
     @command
-    @grows(3, unless=lambda self, key, _, value, ttl: _replaces(self, key, value, ttl))
+    @grows(3, unless=_swaps)
     def compare_and_set(self, key: str, expected: V | None, value: V, ttl: float | None = None) -> bool:
         """Store `value` if the present value is `expected` (None: there is no value); return whether it was stored."""
         if self._items.get(key) != expected:
@@ -344,13 +348,17 @@ class Counter(Replicated):
 E = TypeVar("E", bound=str | int)
 
 
+def _has_element(target: Set[Any], element: object) -> bool:
+    return element in target.elements
+
+
 class Set(Replicated, Generic[E]):
     """A set, which keeps the order in which elements were added: `Set[str]()`."""
 
     elements: Table[E, None]
 
     @command
-    @grows(unless=lambda self, element: element in self.elements)
+    @grows(unless=_has_element)
     def add(self, element: E) -> bool:
         """Add an element; return whether it is new."""
         is_new = element not in self.elements
@@ -400,6 +408,10 @@ class Set(Replicated, Generic[E]):
 T = TypeVar("T")
 
 
+def _replaces_item(target: List[Any], index: int, item: object) -> bool:
+    return is_no_longer(target._items, target._place(index), item)
+
+
 class List(Replicated, Generic[T]):
     """A list: `steps = List[str]()`.
 
@@ -443,7 +455,7 @@ class List(Replicated, Generic[T]):
         return len(self._items)
 
     @command
-    @grows(unless=lambda self, index, item: is_no_longer(self._items, self._place(index), item))
+    @grows(unless=_replaces_item)
     def set(self, index: int, item: T) -> None:
         """Replace the item at `index`. If there is none, it raises `ApplyError`, caused by an IndexError."""
         place = self._place(index)
@@ -513,6 +525,10 @@ def _replaces_pair(target: Map[Any, Any], key: object, value: object) -> bool:
     return is_no_longer(target._items, _encode_key(key), (key, value))
 
 
+def _swaps_pair(target: Map[Any, Any], key: object, _: object, value: object) -> bool:
+    return _replaces_pair(target, key, value)
+
+
 class Map(Replicated, Generic[K, V]):
     """A dictionary whose keys can be numbers, tuples, dates, UUIDs or anything hashable:
     `seats = Map[tuple[int, str], str]()`.
@@ -544,7 +560,7 @@ class Map(Replicated, Generic[K, V]):
         return self._items.setdefault(_encode_key(key), (key, value))[1]
 
     @command
-    @grows(copies=2, unless=lambda self, key, _, value: _replaces_pair(self, key, value))
+    @grows(copies=2, unless=_swaps_pair)
     def compare_and_set(self, key: K, expected: V | None, value: V) -> bool:
         """Store `value` if the present value is `expected` (None: there is no value); return whether it was stored."""
         if self._get(key) != expected:

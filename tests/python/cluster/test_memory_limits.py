@@ -148,11 +148,16 @@ async def test_at_the_limit_all_that_adds_no_data_goes_on_and_deletions_make_roo
     async with Unequal() as cluster:
         node = cluster.nodes[0]
         jobs, pairs = Queue[Any].on(node, "queue"), Map[Any, Any].on(node, "map")
-        await asyncio.gather(jobs.put("job"), pairs.put((1, 2), "old"))
+        items, names = List[Any].on(node, "list"), Set[str].on(node, "set")
+        await asyncio.gather(jobs.put("job"), pairs.put((1, 2), VALUE), items.append(VALUE), names.add(VALUE))
         keys = await fill_dict(node)
         assert await keys.get("large 0") == VALUE
         await keys.put("large 0", VALUE.upper())
-        await pairs.put((1, 2), "new")
+        assert await keys.compare_and_set("large 0", VALUE.upper(), VALUE)
+        await pairs.put((1, 2), VALUE.upper())
+        assert await pairs.compare_and_set((1, 2), VALUE.upper(), VALUE)
+        await items.set(0, VALUE.upper())
+        assert not await names.add(VALUE)
         assert await keys.increment("small 0") == 1
         assert await Counter.on(node, "hits").add() == 1
         job = await jobs.get()
