@@ -15,6 +15,7 @@ import contextlib
 import dataclasses
 import enum
 import logging
+import math
 import weakref
 from collections.abc import Callable, Container, Iterable
 from typing import TYPE_CHECKING, Final, NamedTuple, Protocol
@@ -153,7 +154,7 @@ class Budget:
         """This node, and the peers that have reported."""
         self._shares = 2
         self._was_busy = self._is_short = False
-        self._measured_at = 0.0
+        self._measured_at = self._shrunk_at = -math.inf
         self._timer: asyncio.TimerHandle | None = None
         self._report()
         core.wait_applied(_UNREACHABLE_INDEX).add_done_callback(self._end)
@@ -174,7 +175,7 @@ class Budget:
             counted = voters() if counted is None else counted
             if node_id != self._id and node_id not in counted:
                 continue
-            if refusal is not None:
+            if refusal is not None and not (need.can_wait and self._precedes_deletions(member)):
                 raise MemoryLimitError(f"{what} was refused: {refusal}{self._absence_hint(node_id, member)}")
             verdict = Verdict.WAIT
         return verdict
@@ -241,6 +242,12 @@ class Budget:
             return False
         return state_bytes + (in_flight_bytes + _lasting_bytes(need, memory)) * self._shares <= memory.capacity_bytes
 
+    def _precedes_deletions(self, member: _Member) -> bool:
+        """Whether much was deleted since a member's report, so that its next one may show more memory."""
+        deleted_bytes = member.memory.common_bytes - self._common_bytes
+        is_recent = self._loop.time() < self._shrunk_at + _REPORT_DELAY_MAX_S
+        return is_recent and member.absent_since is None and deleted_bytes > member.memory.limit_bytes // 64
+
     def _state_of(self, member: _Member, common_bytes: int) -> int:
         """Return the size of a member's state once the logs that all nodes have are of this size."""
         return member.memory.state_bytes - member.memory.common_bytes + common_bytes
@@ -290,6 +297,8 @@ class Budget:
         before = self._sizes.get(log, Size())
         self._sizes[log] = size
         growth_bytes = size.content_bytes - before.content_bytes + (size.rows - before.rows) * ROW_BYTES
+        if growth_bytes < 0:
+            self._shrunk_at = self._loop.time()
         self._rows += size.rows - before.rows
         self._state_bytes += growth_bytes
         self._common_bytes += growth_bytes if log.is_common else 0

@@ -56,7 +56,10 @@ class Gauge:
         free_heap_bytes = self._free_heap_bytes - max(0, self._used_at_heap_check_bytes - used_bytes)
         # Freed memory may replace only a part of the reserve: the holes of small values are useless for large ones.
         reserve, left_bytes = reserve_bytes(limit_bytes), limit_bytes - used_bytes
-        reusable_bytes = max(0, min(kept_bytes, limit_bytes // 10), min(free_heap_bytes, limit_bytes // 20))
+        # A burst of large requests leaves much of the heap free. Half of that counts, and less as the limit comes near:
+        # the stacks of new threads cannot use it.
+        heap_bytes = min(free_heap_bytes // 2, 2 * (left_bytes - reserve // 4))
+        reusable_bytes = max(0, min(kept_bytes, limit_bytes // 10), heap_bytes)
         room_bytes = left_bytes - reserve + reusable_bytes
         spare_bytes = left_bytes - reserve // 2 + min(reusable_bytes, reserve // 4)
         return Reading(limit_bytes, used_bytes, room_bytes, max(0, spare_bytes))

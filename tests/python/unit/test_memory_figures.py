@@ -98,6 +98,15 @@ def test_freed_memory_that_the_process_keeps_is_room_until_it_is_returned(monkey
     assert room(state=0, used=800) == 0, "now the application has taken it"
 
 
+@pytest.mark.parametrize(("used_mib", "room_mib"), [(800, 300), (850, 150), (900, 0)])
+def test_free_heap_is_room_while_a_tenth_of_the_limit_is_left(
+    monkeypatch: pytest.MonkeyPatch, used_mib: int, room_mib: int
+) -> None:
+    monkeypatch.setattr(_system, "limits", lambda: [Limit(1000 * MIB, used_mib * MIB, counts_addresses=True)])
+    monkeypatch.setattr(_system, "free_heap_bytes", lambda _: 700 * MIB)
+    assert _process.Gauge().read(0).room_bytes == room_mib * MIB
+
+
 def test_buffers_fit_a_small_limit(monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setattr(_system, "limits", lambda: [Limit(256 * MIB, 0)])
     fitted = fit_to_memory(aioraft.Config(entry_cache_bytes=MIB))
