@@ -403,7 +403,7 @@ async def _read_body(request: web.Request) -> bytes:
             raise web.HTTPRequestEntityTooLarge(request.client_max_size, len(body))
         if len(body) > checked_bytes + _BODY_STEP_BYTES:
             checked_bytes = len(body)
-            check_spare(_BODY_COPIES * len(body), "the request")
+            check_spare(_BODY_COPIES * len(body), "the request", keeps_reserve=True)
     return bytes(body)
 
 

@@ -81,15 +81,19 @@ def _tightest_limit() -> _system.Limit:
     return min(_system.limits(), key=lambda it: it.limit_bytes - reserve_bytes(it.limit_bytes) - it.used_bytes)
 
 
-def check_spare(needed_bytes: int, what: str) -> None:
-    """Raise `MemoryLimitError` if this process cannot take `needed_bytes` for a moment, to decode `what`."""
+def check_spare(needed_bytes: int, what: str, *, keeps_reserve: bool = False) -> None:
+    """Raise `MemoryLimitError` if this process cannot take `needed_bytes` for a moment, to decode `what`.
+
+    `keeps_reserve` is for memory that many calls take at once: the heap keeps its size afterwards.
+    """
     if needed_bytes <= UNCHECKED_BYTES:
         return
     reading = Gauge().read(0)
-    if needed_bytes > reading.spare_bytes:
+    spare_bytes = max(0, reading.room_bytes) if keeps_reserve else reading.spare_bytes
+    if needed_bytes > spare_bytes:
         raise MemoryLimitError(
             f"decoding {what} needs about {format_bytes(needed_bytes)}, and this process has "
-            f"{format_bytes(reading.spare_bytes)} to spare of {format_bytes(reading.limit_bytes)}: send less at once, "
+            f"{format_bytes(spare_bytes)} to spare of {format_bytes(reading.limit_bytes)}: send less at once, "
             "or raise its memory limit; nothing was sent"
         )
 
