@@ -44,10 +44,12 @@ class Gauge:
         self._peak_state_bytes = self._used_at_peak_bytes = 0
         self._free_heap_bytes = self._used_at_heap_check_bytes = 0
         self._heap_due = 0.0
+        self._state_max_bytes = 0
+        """The largest state since the heap was checked."""
 
     def read(self, state_bytes: int) -> Reading:
         """`state_bytes` is the memory that the state has now."""
-        limit = self._limit()
+        limit = self._limit(state_bytes)
         limit_bytes, used_bytes = limit.limit_bytes, limit.used_bytes
         # Python seldom returns the memory of deleted rows to the system, but it uses that memory for new ones.
         kept_bytes = self._peak_state_bytes - state_bytes - max(0, self._used_at_peak_bytes - used_bytes)
@@ -64,12 +66,14 @@ class Gauge:
         spare_bytes = left_bytes - reserve // 2 + min(reusable_bytes, reserve // 4)
         return Reading(limit_bytes, used_bytes, room_bytes, max(0, spare_bytes))
 
-    def _limit(self) -> _system.Limit:
+    def _limit(self, state_bytes: int) -> _system.Limit:
         limit = _tightest_limit()
+        self._state_max_bytes = max(self._state_max_bytes, state_bytes)
+        has_shrunk = self._state_max_bytes - state_bytes > limit.limit_bytes // 64
         if limit.used_bytes < _HEAP_CHECK_FROM * limit.limit_bytes:
             self._free_heap_bytes = 0
-        elif time.monotonic() >= self._heap_due and limit.used_bytes != self._used_at_heap_check_bytes:
-            began = time.monotonic()
+        elif has_shrunk or time.monotonic() >= self._heap_due:
+            began, self._state_max_bytes = time.monotonic(), state_bytes
             self._free_heap_bytes = _system.free_heap_bytes(limit)
             self._heap_due = began + max(_HEAP_INTERVAL_S, 200 * (time.monotonic() - began))  # 0.5 % of the time
             limit = _tightest_limit()

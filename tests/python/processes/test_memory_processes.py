@@ -125,4 +125,6 @@ def test_many_requests_at_once_end_no_node(tmp_path: pathlib.Path, item: str, co
         assert set(statuses) == {200, 507}
         assert [one.call("GET", "/objects/l/size") for one in served] == [(200, count * statuses.count(200))] * 3
         assert served[0].call("POST", "/objects/l/clear")[0] == 200
-        assert extend(served[0], item, count) == 200
+        body = json.dumps({"items": [json.loads(item)] * count})
+        status, answer = served[0].call("POST", "/objects/l/extend", body)
+        assert status == 200, answer

@@ -107,6 +107,13 @@ def test_free_heap_is_room_while_a_tenth_of_the_limit_is_left(
     assert _process.Gauge().read(0).room_bytes == room_mib * MIB
 
 
+def test_the_heap_is_checked_at_once_after_a_large_deletion(monkeypatch: pytest.MonkeyPatch) -> None:
+    gauge, free_bytes = _process.Gauge(), [0, 600 * MIB]
+    monkeypatch.setattr(_system, "limits", lambda: [Limit(1000 * MIB, 800 * MIB, counts_addresses=True)])
+    monkeypatch.setattr(_system, "free_heap_bytes", lambda _: free_bytes.pop(0))
+    assert [gauge.read(state * MIB).room_bytes // MIB for state in (600, 0)] == [0, 300]
+
+
 def test_buffers_fit_a_small_limit(monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setattr(_system, "limits", lambda: [Limit(256 * MIB, 0)])
     fitted = fit_to_memory(aioraft.Config(entry_cache_bytes=MIB))
