@@ -269,6 +269,7 @@ impl Echo {
                 Request::Alarm { .. }
                 | Request::Replay(_)
                 | Request::ReportDifference { .. }
+                | Request::ReportMemory { .. }
                 | Request::Follow
                 | Request::KeepSession
                 | Request::PrepareToClose

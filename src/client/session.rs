@@ -210,6 +210,7 @@ impl Client {
             Request::Alarm { .. }
             | Request::Replay(_)
             | Request::ReportDifference { .. }
+            | Request::ReportMemory { .. }
             | Request::OfferGroups { .. }
             | Request::OpenGroup { .. } => return,
             Request::KeepSession => {

@@ -65,7 +65,9 @@ impl ReplayRecord {
         // The log has verified the record's checksum, and Protobuf ignores the fields of later releases.
         let mut record: Self =
             state.records.get(KEY).and_then(|it| Self::decode(it.as_slice()).ok()).unwrap_or_default();
-        record.check.take_if(|check| check.index <= snapshot || state.term(check.index) != Some(check.term));
+        // Without a snapshot, it begins after the log's origin.
+        let begin = snapshot.max(state.truncated.0);
+        record.check.take_if(|check| check.index <= begin || state.term(check.index) != Some(check.term));
         record.stop.take_if(|stop| stop.index <= snapshot);
         record.skips.retain(|index| *index > state.truncated.0);
         record

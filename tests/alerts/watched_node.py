@@ -16,7 +16,8 @@ from typing import Any, NamedTuple
 import prometheus_client
 
 import aioraft
-from aioraft import _state_machine
+from aioraft import _comparison
+from aioraft._memory import _system
 from aioraft.prometheus import RaftCollector
 
 
@@ -52,7 +53,7 @@ async def main() -> None:
     members = {int(id): address for id, address in json.loads(sys.argv[2]).items()}
     volume, machine = Volume(), Faulty()
     shutil.disk_usage = lambda _: volume  # type: ignore[assignment, return-value]
-    _state_machine.PERIOD_NS = 1_000_000_000  # type: ignore[misc]
+    _comparison.PERIOD_NS = 1_000_000_000  # type: ignore[misc]
     tls = aioraft.TLS(cert=f"{folder}/{number}.pem", key=f"{folder}/{number}.key", ca=f"{folder}/ca.pem")
     node = aioraft.Node(
         id=number,
@@ -70,6 +71,8 @@ async def main() -> None:
             match fault:
                 case "fill the disk":
                     volume = Volume(free=1 << 30)
+                case "fill the memory":
+                    _system.limits = lambda: [_system.Limit(1 << 30, 750 << 20)]
                 case "differ":
                     machine.factor = 2
                 case "stand still":

@@ -86,8 +86,8 @@ def _run_repair(arguments: argparse.Namespace) -> ExitStatus:
         copy, error = failures[0]
         more = f" and {len(failures) - 1} more" if failures[1:] else ""
         raise CommandError(
-            f"{len(copies) - len(failures)} of {len(copies)} copies were repaired. Not {copy}{more}: {error}; mend that, "
-            "and repeat the command",
+            f"{len(copies) - len(failures)} of {len(copies)} copies were repaired. Not {copy}{more}: {error}; "
+            "mend that, and repeat the command",
             error.status,
         )
     groups = len({copy.group for copy in copies} - {None})

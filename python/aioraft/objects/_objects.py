@@ -159,6 +159,8 @@ class Objects(StateMachine[Any]):
                     results.append(error)
         finally:
             self.open_caller, self._is_applying, self.is_frozen = self.caller, False, self.caller is not None
+        if self.caller is not None:
+            self.caller.gate.applied(entries)
         return results
 
     def query(self, question: bytes) -> Any:
@@ -186,6 +188,8 @@ class Objects(StateMachine[Any]):
             self.copies.migrated = self._snapshot_codec.migrated
             self.copies.has_just_migrated = self._snapshot_codec.has_migrated
             self._load(saved)
+            if self.caller is not None:
+                self.caller.gate.applied(())
         finally:
             self.is_frozen = self.caller is not None
 

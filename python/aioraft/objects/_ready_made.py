@@ -1,5 +1,6 @@
 """The ready-made objects `Dict`, `Counter`, `Set`, `List` and `Map`. A new class must also be listed in
-`_content.py`, `_export.py`, `_import.py` and `_serve_node.py` of `_cli`.
+`_content.py`, `_export.py`, `_import.py` and `_serve_node.py` of `_cli`. A command that adds data needs the mark
+`@grows`.
 """
 
 from __future__ import annotations
@@ -11,6 +12,7 @@ from collections.abc import Callable, Iterable, Iterator
 from itertools import islice, repeat
 from typing import Any, Final, Generic, TypeVar, cast
 
+from ._growth import grows, is_no_longer
 from ._levels import since_level
 from ._replicated import Local, Replicated, command, query
 from ._shapes import shape_of
@@ -80,6 +82,18 @@ class _KeyIndex:
         self._bounds, self.parts = bounds, parts
 
 
+def _replaces(target: Dict[Any], key: str, value: object, ttl: float | None) -> bool:
+    return is_no_longer(target._items, key, value) and (ttl is None or key in target._ends)
+
+
+def _swaps(target: Dict[Any], key: str, _: object, value: object, ttl: float | None) -> bool:
+    return _replaces(target, key, value, ttl)
+
+
+def _has_key(target: Dict[Any], key: str, *_: object) -> bool:
+    return key in target._items
+
+
 class Dict(Replicated, Generic[V]):
     """A dictionary whose keys are strings: `prices = Dict[float]()`. Keys can expire, and changes can be watched.
 
@@ -104,11 +118,13 @@ class Dict(Replicated, Generic[V]):
         self._order = _KeyIndex(self._items)
 
     @command
+    @grows(3, unless=_replaces)
     def put(self, key: str, value: V, ttl: float | None = None) -> None:
         """Store a value, for `ttl` seconds if given."""
         self._put(key, value, ttl)
 
     @command
+    @grows(3, unless=_swaps)
     def compare_and_set(self, key: str, expected: V | None, value: V, ttl: float | None = None) -> bool:
         """Store `value` if the present value is `expected` (None: there is no value); return whether it was stored."""
         if self._items.get(key) != expected:
@@ -144,6 +160,7 @@ class Dict(Replicated, Generic[V]):
         return value
 
     @command
+    @grows(3, unless=_replaces)
     def setdefault(self, key: str, value: V, ttl: float | None = None) -> V:
         """Store a value if the key has none; return the value that it has now."""
         if key not in self._items:
@@ -151,6 +168,7 @@ class Dict(Replicated, Generic[V]):
         return self._items[key]
 
     @command
+    @grows(is_bulk=True, has_ttl=True)
     def update(self, items: dict[str, V], ttl: float | None = None) -> None:
         """Store several values, for `ttl` seconds if given."""
         for key, value in items.items():
@@ -158,6 +176,7 @@ class Dict(Replicated, Generic[V]):
 
     @command
     @since_level(3)
+    @grows(3, unless=_has_key)
     def increment(
         self, key: str, n: int = 1, ttl: float | None = None, *, renew: bool = False, create: bool = True
     ) -> int:
@@ -332,12 +351,17 @@ class Counter(Replicated):
 E = TypeVar("E", bound=str | int)
 
 
+def _has_element(target: Set[Any], element: object) -> bool:
+    return element in target.elements
+
+
 class Set(Replicated, Generic[E]):
     """A set, which keeps the order in which elements were added: `Set[str]()`."""
 
     elements: Table[E, None]
 
     @command
+    @grows(unless=_has_element)
     def add(self, element: E) -> bool:
         """Add an element; return whether it is new."""
         is_new = element not in self.elements
@@ -350,6 +374,7 @@ class Set(Replicated, Generic[E]):
         return self.elements.pop(element, False) is None
 
     @command
+    @grows(is_bulk=True)
     def update(self, elements: list[E]) -> int:
         """Add several elements; return how many of them are new."""
         size = len(self.elements)
@@ -386,6 +411,10 @@ class Set(Replicated, Generic[E]):
 T = TypeVar("T")
 
 
+def _replaces_item(target: List[Any], index: int, item: object) -> bool:
+    return is_no_longer(target._items, target._place(index), item)
+
+
 class List(Replicated, Generic[T]):
     """A list: `steps = List[str]()`.
 
@@ -398,12 +427,14 @@ class List(Replicated, Generic[T]):
     _first: int = 0
 
     @command
+    @grows()
     def append(self, item: T) -> int:
         """Add an item at the end; return the new number of items."""
         self._items[self._first + len(self._items)] = item
         return len(self._items)
 
     @command
+    @grows(is_bulk=True)
     def extend(self, items: list[T]) -> int:
         """Add several items at the end; return the new number of items."""
         for item in items:
@@ -411,6 +442,7 @@ class List(Replicated, Generic[T]):
         return len(self._items)
 
     @command
+    @grows()
     def insert(self, index: int, item: T) -> int:
         """Add an item in front of the one at `index`; return the new number of items."""
         size = len(self._items)
@@ -426,6 +458,7 @@ class List(Replicated, Generic[T]):
         return len(self._items)
 
     @command
+    @grows(unless=_replaces_item)
     def set(self, index: int, item: T) -> None:
         """Replace the item at `index`. If there is none, it raises `ApplyError`, caused by an IndexError."""
         place = self._place(index)
@@ -491,6 +524,14 @@ class List(Replicated, Generic[T]):
 K = TypeVar("K")
 
 
+def _replaces_pair(target: Map[Any, Any], key: object, value: object) -> bool:
+    return is_no_longer(target._items, _encode_key(key), (key, value))
+
+
+def _swaps_pair(target: Map[Any, Any], key: object, _: object, value: object) -> bool:
+    return _replaces_pair(target, key, value)
+
+
 class Map(Replicated, Generic[K, V]):
     """A dictionary whose keys can be numbers, tuples, dates, UUIDs or anything hashable:
     `seats = Map[tuple[int, str], str]()`.
@@ -503,22 +544,26 @@ class Map(Replicated, Generic[K, V]):
     """The key and the value, by the encoded key."""
 
     @command
+    @grows(copies=2, unless=_replaces_pair)
     def put(self, key: K, value: V) -> None:
         """Store a value."""
         self._items[self._encode_key(key)] = (key, value)
 
     @command
+    @grows(copies=2, is_bulk=True)
     def update(self, items: dict[K, V]) -> None:
         """Store several values."""
         for key, value in items.items():
             self._items[self._encode_key(key)] = (key, value)
 
     @command
+    @grows(copies=2, unless=_replaces_pair)
     def setdefault(self, key: K, value: V) -> V:
         """Store a value if the key has none; return the value that it has now."""
         return self._items.setdefault(self._encode_key(key), (key, value))[1]
 
     @command
+    @grows(copies=2, unless=_swaps_pair)
     def compare_and_set(self, key: K, expected: V | None, value: V) -> bool:
         """Store `value` if the present value is `expected` (None: there is no value); return whether it was stored."""
         if self._get(key) != expected:

@@ -29,9 +29,10 @@ from typing import (
 
 from .._config import DEFAULT_TIMEOUT, Timeout
 from .._core import Entry
-from .._errors import ConfigError, NodeClosedError, RaftError, describe_type, safe_repr
+from .._errors import ConfigError, MemoryLimitError, NodeClosedError, RaftError, describe_type, safe_repr
 from .._outcomes import Encoded
 from .._pacing import raise_paced
+from ._growth import SMALL_BYTES, check_decodable
 from ._hints import fill_in, hints_of, parameters, signature_of
 from ._raised import Raises, check_raises
 from ._shapes import shape_of
@@ -631,7 +632,11 @@ class Signature:
         args = self._bind_arguments(args, kwargs) if rest is None else args + rest
         try:
             data = self._write(args)
+            if len(data) > SMALL_BYTES:
+                check_decodable(data, self.what)
             self.check(data)  # check now that the nodes will be able to decode it
+        except MemoryLimitError:
+            raise
         except Exception as error:
             raise TypeError(f"{self.what}: {self._with_argument_name(str(error))}; nothing was sent") from None
         return data

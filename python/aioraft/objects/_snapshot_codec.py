@@ -15,6 +15,7 @@ from .._state_machine import (
 from ._caller import KnownCommands
 from ._conversion import TypeChanged
 from ._fields import Fields, InitialFields, check_fields, encode_migrated, read_fields, write_fields
+from ._growth import split_rows
 from ._replicated import Replicated
 from ._stored_types import Upgrade, types_of, upgrade_of
 from ._values import decoder, encoder
@@ -226,7 +227,7 @@ class _ObjectReader:
 
 def _table_chunks(name: str, table: str, rows: Any) -> Iterator[bytes]:
     """Return chunks with the present rows of a table."""
-    parts = rows._snapshot()
+    parts = chain.from_iterable(map(split_rows, rows._snapshot()))
     return (encoder()(("rows", name, table, keys, values)) for keys, values in parts)
 
 
