@@ -525,7 +525,7 @@ K = TypeVar("K")
 
 
 def _replaces_pair(target: Map[Any, Any], key: object, value: object) -> bool:
-    return is_no_longer(target._items, _encode_key(key), (key, value))
+    return is_no_longer(target._items, target._encode_key(key), (key, value))
 
 
 def _swaps_pair(target: Map[Any, Any], key: object, _: object, value: object) -> bool:

@@ -7,8 +7,7 @@ from asyncio import AbstractEventLoop, Future
 from collections.abc import Awaitable, Iterable
 from typing import Any, Final, SupportsIndex, final
 
-__all__ = ["AdminClient", "CallQueue", "Capture", "Chunks", "Claims", "Core", "Entry", "Faults", "Groups", "RowDigest", "World", "check_backup", "cluster_of_backup", "inspect", "listeners", "notice_fork", "order_replay", "read_backup", "recorded", "recover", "restore", "_raw"]
-__all__ = ["AdminClient", "CallQueue", "Capture", "Chunks", "Claims", "Core", "Entry", "Faults", "Groups", "RowDigest", "World", "check_backup", "cluster_of_backup", "inspect", "listeners", "notice_fork", "read_backup", "read_kernel_file", "recorded", "recover", "restore", "weigh_json", "weigh_msgpack", "_raw"]
+__all__ = ["AdminClient", "CallQueue", "Capture", "Chunks", "Claims", "Core", "Entry", "Faults", "Groups", "RowDigest", "World", "check_backup", "cluster_of_backup", "inspect", "listeners", "notice_fork", "order_replay", "read_backup", "read_kernel_file", "recorded", "recover", "restore", "weigh_json", "weigh_msgpack", "_raw"]
 
 @final
 class AdminClient:
@@ -454,10 +453,11 @@ class Core:
         Why the node accepts no more calls: a `FatalError` if it stopped by itself, a `NodeClosedError` if it was
         closed, None before.
         """
-    def store_check(self, /, digests: "object") -> None:
+    def store_check(self, /, digests: "object", is_in_doubt: "bool") -> None:
         """
         Store what `digests` returns, for the check of the next replay. It gets a digest of all results so far, and
-        describes the present state. Does nothing if the node does not run, or its own replay is not checked yet.
+        describes the present state. `is_in_doubt` comes back in `ReplayCheck.begin`. Does nothing if the node does not
+        run, or its own replay is not checked yet.
         """
     def transfer_leader(self, /, to: "int | None", timeout: "float | None") -> Future[int]:
         """
