@@ -95,11 +95,12 @@ impl Engine {
         if begin > origin && snapshot.as_ref().is_none_or(|(name, _)| name.index < begin) {
             return Err(Fault::NoSnapshot { begin });
         }
-        // A snapshot, a check and the application's own durable state cover only committed entries. So the commit index
-        // is at least the index of each (rule D2).
+        // A snapshot, a check, a stop and the application's own durable state cover only committed entries. So the commit
+        // index is at least the index of each (rule D2).
         let snapshot_index = snapshot.as_ref().map_or(0, |(name, _)| name.index);
         let replay = ReplayRecord::read(&state, snapshot_index);
-        let known = snapshot_index.max(replay.checked_index()).max(durable.map_or(0, |(index, _)| index));
+        let stopped = replay.stop.as_ref().map_or(0, |stop| stop.index.min(state.last_index));
+        let known = snapshot_index.max(replay.checked_index()).max(stopped).max(durable.map_or(0, |(index, _)| index));
         state.hard_state.commit = state.hard_state.commit.max(known);
         let (commit, last) = (state.hard_state.commit, state.last_index);
         check_durable(&state, durable)?;

@@ -1,7 +1,7 @@
 //! Checkpoints, checks of a replay, repairs, and entries that are passed over (rules E1 to E4).
 
 use super::*;
-use crate::engine::replay::ReplayRecord;
+use crate::engine::replay::{ReplayRecord, Stop};
 
 const CALL: Reader = Reader { token: 100, deadline_ns: u64::MAX };
 
@@ -57,6 +57,19 @@ fn e2_a_replay_reaches_its_check_without_a_majority() {
     world.settle();
     assert_eq!(payloads(world.machine(3)), [b"a", b"b"]);
     assert_eq!(world.machine(3).engine.replay_record().check.as_ref().unwrap().digests, b"digests");
+}
+
+#[test]
+fn e4_a_replay_reaches_the_entry_of_a_stop_without_a_majority() {
+    let mut world = with_commands(ON_DEMAND, &[b"a", b"b"]);
+    let index = world.machine(3).engine.applied();
+    world.machine(3).engine.handle_application_stop(Stop { index, is_check: false, reason: "OSError".into() });
+    world.settle();
+    assert!(world.machine(3).state.hard_state.commit < index, "the commit index is saved at the next tick");
+    world.restart(3);
+    world.isolate(3);
+    world.settle();
+    assert_eq!(payloads(world.machine(3)), [b"a", b"b"]);
 }
 
 #[test]

@@ -4,16 +4,36 @@ from __future__ import annotations
 
 import asyncio
 import contextlib
+import itertools
 import json
 import logging
+import pathlib
 import sys
+import time
 from typing import Any
 
 import aioraft
+import banks
 from aioraft import _replay
-from banks import Ledger, bank_class, checks_are_stored
+from banks import POISON, Ledger, bank_class, checks_are_stored
 
 SETTINGS = json.loads(sys.argv[1])
+
+
+def stop_together() -> None:
+    """Make each node wait in a poisoned command until all have reached it, so that none misses its commit."""
+    credit, reached = banks.credit, itertools.count()
+    folder = pathlib.Path(SETTINGS["data_dir"]).parent
+
+    def waiting_credit(build: str, cents: int) -> int:
+        if cents == POISON:
+            name = f"poison-{next(reached)}"
+            (folder / f"{name}-{SETTINGS['number']}").touch()
+            while len(list(folder.glob(f"{name}-*"))) < len(SETTINGS["members"]):
+                time.sleep(0.01)
+        return credit(build, cents)
+
+    banks.credit = waiting_credit
 
 
 class Program:
@@ -41,10 +61,12 @@ class Program:
 
     async def deposit(self, amounts: list[int]) -> None:
         ledger = await self.ledgers.open("one")
+        # A repair replaces the results of the commands that its snapshot contains.
+        ignored = aioraft.ApplyError, aioraft.AppliedWithoutResultError, aioraft.FatalError
         for cents in amounts:
-            with contextlib.suppress(aioraft.ApplyError, aioraft.FatalError):
+            with contextlib.suppress(*ignored):
                 await ledger.propose(b"%d" % cents)
-            with contextlib.suppress(aioraft.ApplyError, aioraft.FatalError):
+            with contextlib.suppress(*ignored):
                 await self.bank.deposit(cents)
 
     async def totals(self) -> list[int | str]:
@@ -83,4 +105,5 @@ async def main() -> None:
 if __name__ == "__main__":
     logging.basicConfig(level=logging.CRITICAL)  # the commands raise on purpose
     vars(_replay)["_CHECKPOINT_PAUSE_S"] = 3600.0  # as for a large state: only a clean close takes a snapshot
+    stop_together()
     asyncio.run(main())
