@@ -35,6 +35,8 @@ pub struct Cluster {
     pub sessions: Cell<u64>,
     pub live_sessions: RefCell<Vec<u64>>,
     pub leader: RefCell<(NodeId, String)>,
+    /// The term that hosts report in their handshakes.
+    pub term: Cell<u64>,
     /// The peers that each host lists in its status.
     pub peers: RefCell<Vec<ListedPeer>>,
 }
@@ -58,7 +60,7 @@ impl Cluster {
     }
 }
 
-struct ClientsOnlyGate(NodeId);
+struct ClientsOnlyGate(NodeId, Rc<Cluster>);
 
 impl Gate for ClientsOnlyGate {
     fn hello(&self, to: NodeId) -> Hello {
@@ -75,7 +77,7 @@ impl Gate for ClientsOnlyGate {
             role: Role::Peer,
             advertise: String::new(),
             formation: Vec::new(),
-            durable_state: DurableState::default(),
+            durable_state: DurableState { term: self.1.term.get(), ..DurableState::default() },
             keepalive_interval_ms: 0,
             max_entry_bytes: 0,
             serves_groups: false,
@@ -144,8 +146,15 @@ impl Host {
         let events = Events::new(wake.clone());
         let listener = TcpListener::bind("127.0.0.1:0").unwrap();
         let snapshots = memory::open().snapshots;
-        let network =
-            Network::start(listener, id, Rc::new(ClientsOnlyGate(id)), options, events.clone(), snapshots).unwrap();
+        let network = Network::start(
+            listener,
+            id,
+            Rc::new(ClientsOnlyGate(id, cluster.clone())),
+            options,
+            events.clone(),
+            snapshots,
+        )
+        .unwrap();
         let host = Rc::new(Self {
             id,
             address: network.local_address(),

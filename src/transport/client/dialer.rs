@@ -10,7 +10,8 @@ use std::time::Duration;
 use tokio::net::{TcpStream, UnixStream};
 use tokio::time::timeout;
 
-use crate::engine::NodeId;
+use crate::engine::membership::RECOVERY_SHIFT;
+use crate::engine::{epoch, NodeId};
 use crate::inherited;
 use crate::transport::client::duplex::{ClientStream, Duplex};
 use crate::transport::client::handshake::{handshake_with_host, ClientHandshakeError};
@@ -188,7 +189,8 @@ impl ClientDialer {
             endpoint,
             serves_groups,
             lineage: hello.lineage,
-            recoveries: hello.incarnation >> crate::engine::membership::RECOVERY_SHIFT,
+            // A node that has just started may not have applied its recovery yet. Its term shows that at once.
+            recoveries: (hello.incarnation >> RECOVERY_SHIFT).max(epoch::of_term(hello.durable_state.term)),
             keepalive_interval: Duration::from_millis(hello.keepalive_interval_ms.into()),
             duplex: Duplex::new(stream, version, FrameKind::ClientRequest),
         })
