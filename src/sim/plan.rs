@@ -1143,6 +1143,7 @@ mod tests {
         assert_eq!(drawn(27), drawn(25));
         assert_eq!(drawn(28), drawn(25));
         assert_eq!(drawn(29), drawn(25));
-        assert_eq!(EDITION, 29, "a new edition needs a line of its own here");
+        assert_eq!(drawn(30), drawn(25));
+        assert_eq!(EDITION, 30, "a new edition needs a line of its own here");
     }
 }

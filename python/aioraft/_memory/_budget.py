@@ -157,7 +157,8 @@ class Budget:
         self._measured_at = self._shrunk_at = -math.inf
         self._timer: asyncio.TimerHandle | None = None
         self._report()
-        core.wait_applied(_UNREACHABLE_INDEX).add_done_callback(self._end)
+        with contextlib.suppress(RaftError):  # the node has stopped already, which its calls report
+            core.wait_applied(_UNREACHABLE_INDEX).add_done_callback(self._end)
 
     # Commands
 
