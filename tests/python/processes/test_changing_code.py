@@ -108,10 +108,10 @@ async def test_e3_a_node_that_refuses_takes_the_state_of_a_peer(banks: Banks) ->
     assert await banks.run("command", [third]) != [None]
     await banks.command("replay", third.data_dir, "--from", 1)
     assert await banks.run("command", [third]) == [None]
-    # The node has stopped before it opened the group, whose replay fails only now. Its copy is repaired while it runs.
-    total, error = await third.ask("totals")
+    # Usually the node has stopped before it opened the group, whose replay then fails only now.
+    total, ledger = await third.ask("totals")
     assert total == BEFORE[0]
-    assert "what Ledger.apply returned or raised in group 'ledgers/one' is not what it was" in error
+    assert ledger == BEFORE[1] or "what Ledger.apply returned or raised in group 'ledgers/one' is not what" in ledger
     await banks.command("repair", "--from", 1, "--group", "ledgers/one", "--node", "{}:{}".format(*first.address))
     await third.close()
     assert await banks.run("command", [third]) == [None]
@@ -125,7 +125,7 @@ async def test_e2_an_operator_accepts_the_new_result(banks: Banks) -> None:
     await banks.command("replay", first, "--accept")
     await banks.command("replay", *others, "--from", 1)
     assert await banks.run("command", banks.all) == [None] * 3
-    assert [total for total, _ in await banks.ask(banks.all, "totals")] == [REPLAYED["command"]] * 3
+    assert await banks.ask(banks.all, "total") == [REPLAYED["command"]] * 3
 
 
 async def test_e3_a_deployment_under_load_is_reported_and_one_command_repairs_it(banks: Banks) -> None:

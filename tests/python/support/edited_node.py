@@ -77,6 +77,9 @@ class Program:
             ledger = str(error)
         return [await self.bank.total(), ledger]
 
+    async def total(self) -> int:
+        return int(await self.bank.total())
+
     async def settle(self) -> None:
         await self.totals()
         await checks_are_stored(self.node)
