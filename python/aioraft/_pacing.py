@@ -23,6 +23,7 @@ from typing import Any, Final, ParamSpec, TypeVar, cast
 from weakref import WeakKeyDictionary
 
 __all__ = [
+    "UNREACHABLE_INDEX",
     "Body",
     "Deadline",
     "JobQueue",
@@ -33,6 +34,9 @@ __all__ = [
     "pause_after_failures",
     "raise_paced",
 ]
+
+UNREACHABLE_INDEX: Final = 2**64 - 1
+"""An index that no log reaches. So a wait for it ends only when the node ends, with the node's error."""
 
 _log: Final = logging.getLogger("aioraft.locks")
 

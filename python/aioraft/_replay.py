@@ -21,7 +21,7 @@ from collections.abc import Callable
 from typing import TYPE_CHECKING, Final, Protocol
 
 from ._errors import WrongLoopError
-from ._pacing import JobQueue
+from ._pacing import UNREACHABLE_INDEX, JobQueue
 
 if TYPE_CHECKING:
     from ._comparison import Digests, StateComparison
@@ -54,8 +54,6 @@ _COMPLETE_BYTES_PER_S: Final = 32 << 10
 
 _UNCHECKED_S_MAX: Final = 6.0
 """A part whose type has changed has another digest. Its replay passes only if it covers no more than this time."""
-
-_UNREACHABLE_INDEX: Final = 2**64 - 1
 
 _log = logging.getLogger("aioraft.copies")
 
@@ -132,7 +130,7 @@ class ReplayCheck:
     async def wait(self) -> None:
         """Wait until the state may be shown. Raises `FatalError` if the replay has given another one."""
         if not self._is_passed and self._core is not None:
-            ended = self._core.wait_applied(_UNREACHABLE_INDEX)  # fails when the node ends; `_pass` resolves it
+            ended = self._core.wait_applied(UNREACHABLE_INDEX)  # fails when the node ends; `_pass` resolves it
             self._waiters += (ended,)
             await ended
 

@@ -21,6 +21,7 @@ from collections.abc import Callable, Container, Iterable
 from typing import TYPE_CHECKING, Final, NamedTuple, Protocol
 
 from .._errors import MemoryLimitError, RaftError, format_bytes
+from .._pacing import UNREACHABLE_INDEX
 from .._status import MemoryStatus
 from ._process import UNCHECKED_BYTES, Gauge
 
@@ -61,8 +62,6 @@ _REPORT_DELAY_MAX_S: Final = 2.0
 
 _PROMISE_S: Final = 10.0
 """How long a promised command may take to be applied while there is a leader. Its sender may have given it up."""
-
-_UNREACHABLE_INDEX: Final = 2**64 - 1
 
 _log: Final = logging.getLogger("aioraft.node")
 
@@ -158,7 +157,7 @@ class Budget:
         self._timer: asyncio.TimerHandle | None = None
         self._report()
         with contextlib.suppress(RaftError):  # the node has stopped already, which its calls report
-            core.wait_applied(_UNREACHABLE_INDEX).add_done_callback(self._end)
+            core.wait_applied(UNREACHABLE_INDEX).add_done_callback(self._end)
 
     # Commands
 

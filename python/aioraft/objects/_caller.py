@@ -24,7 +24,7 @@ from .._errors import (
     ProposalTooLargeError,
 )
 from .._outcomes import Encoded
-from .._pacing import Deadline, paced_call, pause_after_failures
+from .._pacing import UNREACHABLE_INDEX, Deadline, paced_call, pause_after_failures
 from .._status import why_no_leader
 from ._gate import Gate
 from ._growth import SHORT_BYTES, growth_of
@@ -204,9 +204,6 @@ class KnownCommands:
 CHECK_AGAIN_S: Final = 0.5
 """How often a command that waits for notes checks which voters are connected."""
 
-_UNREACHABLE_INDEX: Final = 2**64 - 1
-"""An index that no log reaches. So a wait for it ends only when the node ends, with the node's error."""
-
 
 class Caller:
     """Proposes the commands of a running node, and runs its queries."""
@@ -228,7 +225,7 @@ class Caller:
         self._has_requested_notes = False
         self._note_error: str | None = None
         """Why this node's note cannot be written."""
-        core.wait_applied(_UNREACHABLE_INDEX).add_done_callback(self._fail_waiters)
+        core.wait_applied(UNREACHABLE_INDEX).add_done_callback(self._fail_waiters)
         self._propose_note_after_election()
 
     @property
