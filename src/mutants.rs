@@ -210,12 +210,16 @@ pub enum Mutant {
     GroupsReuseIndexes,
     /// A node frees the locks of its earlier run, although work under them goes on (rule L4).
     FreeEarlierLocks,
+    /// An operator can release a lock by force before its holder has had it for its time to live (rule L1).
+    ReleaseTooEarly,
+    /// A backup has what its node has applied, which may lack commands that were acknowledged before the request.
+    BackupWithoutReadIndex,
 }
 
 #[cfg(feature = "mutants")]
 impl Mutant {
     /// All bugs.
-    pub const ALL: [Self; 94] = [
+    pub const ALL: [Self; 96] = [
         Self::AcknowledgeBeforeFsync,
         Self::AnswerEmptyReadyAtOnce,
         Self::PersistOutOfOrder,
@@ -310,6 +314,8 @@ impl Mutant {
         Self::FreeEarlierLocks,
         Self::SnapshotBeforeCheck,
         Self::RepairGoesBack,
+        Self::ReleaseTooEarly,
+        Self::BackupWithoutReadIndex,
     ];
 }
 

@@ -19,7 +19,7 @@ use std::time::Duration;
 use tokio::sync::Notify;
 use tokio::time::Instant;
 
-use self::admin::AdminCalls;
+use self::admin::BackupFiles;
 use self::data_dir::DataDir;
 use self::groups::GroupPorts;
 use self::status::StatusState;
@@ -125,6 +125,10 @@ impl Routes for Network {
     fn client_may_write(&self, connection: u64) -> bool {
         Network::client_may_write(self, connection)
     }
+
+    fn client_address(&self, connection: u64) -> String {
+        Network::client_address(self, connection)
+    }
 }
 
 struct Driver {
@@ -143,8 +147,7 @@ struct Driver {
     reported: StatusState,
     /// Limits how often the same message is logged.
     log_limiter: LogLimiter,
-    /// Pending calls of operators' tools.
-    admin_calls: AdminCalls,
+    backup_files: BackupFiles,
     /// Held while the node runs. An application that uses locks holds it too ([`Port::work_mark`]).
     _work_mark: Option<Arc<dyn Send + Sync>>,
 }
@@ -241,7 +244,7 @@ impl Driver {
             wake,
             reported: StatusState::default(),
             log_limiter: LogLimiter::default(),
-            admin_calls: AdminCalls::default(),
+            backup_files: BackupFiles::default(),
             _work_mark: work_mark,
             options,
         };
@@ -258,7 +261,6 @@ impl Driver {
                 Ok(Ok(ControlFlow::Continue(()))) => self.wait().await,
                 Ok(Ok(ControlFlow::Break(()))) => break None,
                 Ok(Err(Stop::Ended(ended))) => {
-                    self.answer_all_tools(ended);
                     self.node.handle_exclusion(ended, &self.network);
                     break Some(Fatal { exclusion: Some(ended), ..Fatal::new(ended.to_string()) });
                 }
@@ -377,10 +379,7 @@ impl Driver {
 
     /// The address at which a member is reached; empty if it is unknown.
     fn address_of(&self, member: NodeId) -> String {
-        match member == self.id {
-            true => self.node.own_address(&self.network),
-            false => self.node.address_of(member, &self.network),
-        }
+        self.node.member_address(member, &self.network)
     }
 
     fn send_snapshot(&mut self, name: &SnapshotName, message: &raft::eraftpb::Message) {
@@ -448,11 +447,10 @@ impl Driver {
     }
 
     fn handle_network_event(&mut self, event: NetworkEvent) {
-        match event {
-            NetworkEvent::ToolRequest { connection, request } => self.handle_admin_request(connection, request),
-            NetworkEvent::ToolDisconnected { connection } => self.admin_calls.forget(connection),
-            event => self.node.handle(event, &self.network),
+        if let NetworkEvent::ToolDisconnected { connection } = event {
+            self.backup_files.forget(connection);
         }
+        self.node.handle(event, &self.network);
     }
 
     fn may_log(&mut self, what: impl Hash) -> bool {

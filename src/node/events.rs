@@ -1,4 +1,4 @@
-//! Events of the network: messages from peers and clients, and changes of connections.
+//! Events of the network: messages from peers, clients and tools, and changes of connections.
 
 use raft::eraftpb::Message;
 
@@ -14,8 +14,7 @@ use crate::storage::snapshot::{SnapshotFile, SnapshotName};
 use crate::transport::{NetworkEvent, RefusalCode, Rejected, Source};
 
 impl Node {
-    /// Handles an event of the network. Requests of operators' tools are ignored here: the driver (the node's main
-    /// loop) handles them, because they need the node's status.
+    /// Handles an event of the network.
     pub fn handle(&mut self, event: NetworkEvent, routes: &dyn Routes) {
         self.reporting.is_status_changed |= !event.is_routine();
         let formed = self.members.borrow().formation.is_formed();
@@ -171,7 +170,8 @@ impl Node {
             }
             NetworkEvent::ClientDisconnected { connection } => self.handle_client_disconnect(connection, routes),
             NetworkEvent::ClientExited { connection } => self.handle_client_exit(connection, routes),
-            NetworkEvent::ToolRequest { .. } | NetworkEvent::ToolDisconnected { .. } => {}
+            NetworkEvent::ToolRequest { connection, request } => self.handle_admin_request(connection, request, routes),
+            NetworkEvent::ToolDisconnected { connection } => self.admin_calls.forget(connection),
         }
     }
 

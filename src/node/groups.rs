@@ -31,6 +31,7 @@ mod upkeep;
 use self::balance::LeaderBalancer;
 use self::load::Load;
 pub use self::store::{GroupStore, StoredGroup};
+use super::admin::AdminCalls;
 use super::clients::{is_client_token, HostedClients};
 use super::group_clients::GROUP_REMOVED_REASON;
 use super::internal_calls::InternalCalls;
@@ -291,9 +292,9 @@ impl GroupReplicas {
     }
 
     /// Ends all calls, because the node closes.
-    pub(super) fn close(&mut self, outputs: &mut VecDeque<Output>) {
+    pub(super) fn close(&mut self, outputs: &mut VecDeque<Output>, tools: &mut AdminCalls) {
         for local in self.replicas.values_mut() {
-            local.end_calls(outputs);
+            local.end_calls(outputs, tools);
         }
     }
 
@@ -314,39 +315,37 @@ impl GroupReplica {
         self.is_being_removed || self.replica.engine.is_sealed()
     }
 
-    fn run_effect(&mut self, effect: Effect, outputs: &mut VecDeque<Output>) {
+    fn run_effect(&mut self, effect: Effect, outputs: &mut VecDeque<Output>, tools: &mut AdminCalls) {
         match effect.caller() {
             Some(OWN) => self.internal_calls.finish(&effect),
-            Some(token) if is_tool_token(token) => {
-                outputs.extend(effect.into_end().map(|(token, end)| Output::AnswerTool(token, end)));
-            }
+            Some(token) if is_tool_token(token) => tools.ended.extend(effect.into_end()),
             _ => self.replica.run_effect(effect, outputs),
         }
     }
 
-    fn end_calls(&mut self, outputs: &mut VecDeque<Output>) {
+    fn end_calls(&mut self, outputs: &mut VecDeque<Output>, tools: &mut AdminCalls) {
         for effect in self.replica.engine.close() {
-            self.run_effect(effect, outputs);
+            self.run_effect(effect, outputs, tools);
         }
     }
 
     /// The replica has moved to another member: ends the calls of this node itself and of operators' tools. The
     /// application's calls end when its group is closed, with the move as the reason.
-    fn end_internal_and_tool_calls(&mut self, outputs: &mut VecDeque<Output>) {
+    fn end_internal_and_tool_calls(&mut self, outputs: &mut VecDeque<Output>, tools: &mut AdminCalls) {
         for effect in self.replica.engine.close() {
             if effect.caller().is_none_or(|token| token == OWN || is_tool_token(token)) {
-                self.run_effect(effect, outputs);
+                self.run_effect(effect, outputs, tools);
             }
         }
     }
 
     /// The group was removed: fails the calls of operators' tools. The application's calls end when its group is
     /// closed.
-    fn fail_tool_calls(&mut self, outputs: &mut VecDeque<Output>) {
+    fn fail_tool_calls(&mut self, tools: &mut AdminCalls) {
         let calls = self.replica.engine.close();
         for token in calls.iter().filter_map(Effect::caller).filter(|token| is_tool_token(*token)) {
             let failure = Failure::Refused { reason: GROUP_REMOVED_REASON.to_owned() };
-            outputs.push_back(Output::AnswerTool(token, CallEnd::Failed(failure)));
+            tools.ended.push((token, CallEnd::Failed(failure)));
         }
     }
 
@@ -406,7 +405,7 @@ impl Node {
             }
             match effect.caller() {
                 Some(token) if token != OWN && is_client_token(token) => client_effects.push(effect),
-                _ => local.run_effect(effect, &mut self.outputs),
+                _ => local.run_effect(effect, &mut self.outputs, &mut self.admin_calls),
             }
         }
         local.replica.answer_expired_overtaken(now.boottime_ns, &mut self.outputs);

@@ -118,7 +118,7 @@ impl Node {
     ///
     /// If `is_guarded`, the leader refuses the changes unless it can reach a majority of the new voters. Python's
     /// `force=True` turns that off.
-    pub fn change_members(
+    pub(super) fn change_members(
         &mut self,
         token: Token,
         changes: &[Change],
@@ -145,6 +145,7 @@ impl Node {
     /// This node no longer belongs to the cluster. If it was removed, a peer may have reported that before this node
     /// has applied the change. Pending calls that requested only this node's removal therefore end with success here.
     pub fn handle_exclusion(&mut self, ended: Exclusion, routes: &dyn Routes) {
+        self.answer_all_tools(ended);
         if ended != Exclusion::Removed {
             return;
         }
@@ -173,6 +174,14 @@ impl Node {
         match self.advertised() {
             advertised if advertised.is_empty() => routes.listen_address(),
             advertised => advertised,
+        }
+    }
+
+    /// The address at which a member is reached, which may be this node; empty if it is unknown.
+    pub fn member_address(&self, id: NodeId, routes: &dyn Routes) -> String {
+        match id == self.id {
+            true => self.own_address(routes),
+            false => self.address_of(id, routes),
         }
     }
 

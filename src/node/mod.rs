@@ -19,6 +19,7 @@
 //! | [`replica`] | one Raft group on this node: its engine, and the progress of its application |
 //! | [`groups`] | the replicas of all groups besides the first group, which holds the cluster's members |
 //! | `requests` | requests of the application |
+//! | [`admin`] | requests of operators' tools |
 //! | `last_checkpoints` | the snapshots that a closing node takes |
 //! | `snapshot_files` | when the files of unused snapshots are removed |
 //! | `members` | changes of the members, and which peers to dial and to inform |
@@ -34,6 +35,7 @@ use std::hash::Hash;
 use std::rc::Rc;
 use std::time::Duration;
 
+pub mod admin;
 pub(crate) mod auto_changes;
 mod clients;
 mod diagnostics;
@@ -55,6 +57,7 @@ mod snapshot_files;
 mod ticks;
 pub(crate) mod tuning;
 
+use self::admin::AdminCalls;
 use self::clients::HostedClients;
 use self::gate::Members;
 use self::group_clients::GroupClients;
@@ -135,6 +138,7 @@ pub struct Node {
     changes: PendingChanges,
     ticks: Ticks,
     hosting: Hosting,
+    admin_calls: AdminCalls,
     snapshot_files: SnapshotFiles,
     closing: Closing,
     reporting: Reporting,
@@ -215,6 +219,7 @@ impl Node {
             ticks: Ticks::new(now.uptime + settings.tuning.tick_interval()),
             settings,
             hosting: Hosting { swept_at: now.uptime, ..Hosting::default() },
+            admin_calls: AdminCalls::default(),
             snapshot_files: SnapshotFiles::default(),
             closing: Closing::default(),
             reporting: Reporting { is_status_changed: true, log_limiter: LogLimiter::default() },
@@ -340,6 +345,7 @@ impl Node {
             self.replica.answer_expired_overtaken(now.clock.boottime_ns, &mut self.outputs);
         }
         self.poll_groups(routes)?;
+        self.answer_tools(routes);
         self.continue_last_checkpoints();
         self.open_pending_sessions(routes);
         self.with_clients_no_wake(self.replica.group, routes, |clients, context| clients.send_due_answers(context));
@@ -387,7 +393,7 @@ impl Node {
         let answered =
             self.with_clients_no_wake(group, routes, |clients, context| clients.handle_call_end(context, token, end));
         if let Some(end) = answered.flatten() {
-            self.push_output(Output::AnswerTool(token, end));
+            self.admin_calls.ended.push((token, end));
         }
     }
 
@@ -447,7 +453,7 @@ impl Node {
 
     /// Whether the last round was cut short, and has left work for the next one.
     pub fn has_more(&self) -> bool {
-        self.replica.has_more || self.groups.has_more()
+        self.replica.has_more || self.groups.has_more() || self.admin_calls.has_more
     }
 
     // Closing
@@ -484,7 +490,8 @@ impl Node {
         let ended = self.replica.engine.close();
         if !mutants::on(Mutant::CloseWithoutAnswers) {
             ended.into_iter().for_each(|effect| self.run_effect(effect, routes));
-            self.groups.close(&mut self.outputs);
+            self.groups.close(&mut self.outputs, &mut self.admin_calls);
+            self.answer_tools(routes);
         }
     }
 

@@ -5,9 +5,10 @@ use std::collections::BTreeMap;
 
 use raft::eraftpb::Message;
 
+use super::admin::{Caller, ToTool};
 use crate::engine::command::Command;
 use crate::engine::membership::Change;
-use crate::engine::{CallEnd, GroupId, NodeId, PersistRequest, SnapshotMarker, Token};
+use crate::engine::{GroupId, NodeId, PersistRequest, SnapshotMarker};
 use crate::measures::Limit;
 use crate::port::Completion;
 use crate::storage::snapshot::SnapshotName;
@@ -53,8 +54,8 @@ pub enum Output {
         /// Why, in one sentence; `None` if the application has asked for it.
         reason: Option<String>,
     },
-    /// Answer an operator's tool, whose call has ended.
-    AnswerTool(Token, CallEnd),
+    /// Answer a request of an operator's tool, if it is still connected.
+    AnswerTool(Caller, ToTool),
     /// Send this to a client, if it is still connected.
     SendToClient {
         /// The connection's number.
@@ -268,4 +269,6 @@ pub trait Routes {
     fn listen_address(&self) -> String;
     /// Whether the certificate of the client on this connection allows changes.
     fn client_may_write(&self, connection: u64) -> bool;
+    /// The address or process of the client on this connection, for operators; empty if it has disconnected.
+    fn client_address(&self, connection: u64) -> String;
 }

@@ -4,7 +4,7 @@ use std::time::Duration;
 
 use super::{Node, Output, Routes};
 use crate::engine::membership::Change;
-use crate::engine::{Fault, GroupId, NodeId, Reader};
+use crate::engine::Fault;
 use crate::port::{transfer_timeout_ns, Proposal, Request};
 
 impl Node {
@@ -42,13 +42,6 @@ impl Node {
             request => self.replica.handle_request(request, &mut self.outputs)?,
         }
         Ok(())
-    }
-
-    /// An operator has `node` replace the state of a group's application by that of node `source` (rule E3).
-    pub fn repair(&mut self, group: GroupId, node: NodeId, source: NodeId, call: Reader) {
-        if let Some(engine) = self.engine_of(group) {
-            engine.handle_repair(call, Some(node), source);
-        }
     }
 
     fn handle_close(&mut self, drain: Duration) {

@@ -82,10 +82,18 @@ pub enum MachineEvent<'a> {
     TransferCalled { call: Token, deadline: Option<Time> },
     /// A call for a transfer ends: with a new leader, with an error, or because its process has ended (`is_lost`).
     TransferCallEnded { call: Token, is_lost: bool },
-    /// An application asks for these membership changes.
+    /// An application or a tool asks for these membership changes.
     ChangeCalled { call: Token, deadline: Option<Time>, changes: &'a [Change] },
     /// A call for a membership change ends.
     ChangeCallEnded { call: Token, how: &'a ChangeOutcome },
+    /// A node reads the request of an operator's tool, unless that is for a membership change. `backs_up` is the group,
+    /// if the request is for a backup that may not be stale.
+    ToolCalled { call: Token, deadline: Option<Time>, backs_up: Option<GroupId> },
+    /// Such a request ends: with an answer, or because the process has ended (`is_lost`). `backup` is the index of the
+    /// snapshot that the answer names as a backup.
+    ToolCallEnded { call: Token, backup: Option<u64>, is_lost: bool },
+    /// An operator asks for the release of the lock that a node or a client holds with this fencing token.
+    ForcesRelease { name: u64, token: u64, is_of_client: bool },
     /// A node that joins by name, without a configured id, asks for the removal of this member in order to replace it.
     /// That is right only if the member has lost its disk, so it is wrong if the member `is_healthy`.
     RequestsRemoval { id: NodeId, is_healthy: bool },
@@ -149,6 +157,11 @@ pub enum ChangeOutcome {
         index: u64,
         /// The members that it concerns.
         ids: Vec<NodeId>,
+    },
+    /// A machine that asked to join by name is a member. The answer has no index.
+    Joined {
+        /// The id that it has got.
+        id: NodeId,
     },
     /// The called node learned from its peers that it was removed. It reports the removal as done, but cannot know the
     /// index.

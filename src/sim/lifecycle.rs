@@ -142,7 +142,7 @@ impl World {
             id,
             name,
             node,
-            network: ProcessNetwork { gate, addresses, peers: BTreeMap::new(), events: Vec::new(), outbox: Vec::new() },
+            network: ProcessNetwork { gate, addresses, peers: BTreeMap::new(), events: Vec::new(), outbox: Vec::new(), tool_answers: Vec::new() },
             persister: Persister {
                 writer,
                 tasks: Vec::new(),
@@ -308,6 +308,10 @@ impl World {
             self.report(machine, &MachineEvent::Resumed);
         }
         self.drain_completions(machine, process);
+        let is_excluded = process.node.exclusion().is_some();
+        for (caller, answer) in std::mem::take(&mut process.network.tool_answers) {
+            self.handle_tool_answer(caller, answer, is_excluded);
+        }
     }
 
     pub(super) fn start_again(&mut self, machine: MachineId, down: Time) {

@@ -16,6 +16,7 @@ use super::state::ApplicationState;
 use crate::driver::options::JoinOptions;
 use crate::driver::persister::{PersistReport, TaskBatch};
 use crate::engine::{EngineProgress, FollowerIndexes, GroupId, NodeId, SnapshotMarker, FIRST_GROUP};
+use crate::node::admin::{Caller, ToTool};
 use crate::node::gate::Gate;
 use crate::node::{Node, Routes, WriteTask};
 use crate::port::results::Results;
@@ -257,6 +258,8 @@ pub struct ProcessNetwork {
     pub events: Vec<NetworkEvent>,
     /// Packets that are sent at the end of the round.
     pub outbox: Vec<(NodeId, Packet)>,
+    /// Answers that operators' tools get after the round.
+    pub tool_answers: Vec<(Caller, ToTool)>,
 }
 
 /// What passes between a node and its application.
@@ -323,6 +326,10 @@ impl Routes for ProcessRoutes<'_> {
 
     fn client_may_write(&self, _connection: u64) -> bool {
         true
+    }
+
+    fn client_address(&self, _connection: u64) -> String {
+        String::new()
     }
 }
 

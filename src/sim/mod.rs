@@ -20,6 +20,7 @@
 //! | `transfers` | calls for leadership transfers |
 //! | `members` | the members as the simulator knows them, and the faults that come with membership changes |
 //! | `operator` | calls for membership changes, and machines that join |
+//! | `tools` | requests of operators' tools, such as backups and releases of locks by force |
 //! | `recover` | a quorum that is lost for good, and `aioraft recover` |
 //! | `guest` | a user's state machine in the simulator: `aioraft.testing.Simulation` |
 //! | `inject` | how faults begin and end |
@@ -68,6 +69,7 @@ mod snapshots;
 mod state;
 #[cfg(all(test, feature = "mutants"))]
 mod tests;
+mod tools;
 mod trace;
 mod transfers;
 mod wiring;

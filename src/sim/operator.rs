@@ -1,6 +1,7 @@
 //! The simulated operator, who changes the members. The operator adds machines with empty disks, and promotes, demotes
 //! and removes members. A request goes to any node, and concerns one member or several. The operator chooses from the
-//! members that the called node knows, which may be out of date.
+//! members that the called node knows, which may be out of date. A request is that of a tool, or of the
+//! node's application. A machine that joins by name always sends its own request, as a tool does.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -10,14 +11,15 @@ use super::machine::{name, Process, StorageImage};
 use super::members::has_quorum;
 use super::network::MachineId;
 use super::plan::{JoinId, PlannedChange, Target, HEALED_AT};
+use super::tools::ToolPurpose;
 use super::world::{ScheduledEvent, World};
 use crate::driver::options::JoinOptions;
 use crate::engine::formation::Identity;
-use crate::engine::membership::{Change, Member, Membership, Metadata};
+use crate::engine::membership::{encode_changes, Change, Member, Membership, Metadata};
 use crate::engine::{NodeId, Token, BOOTSTRAP};
-use crate::node::auto_changes::{running_member_named, NAME_KEY};
-use crate::node::Routes as _;
+use crate::node::auto_changes::NAME_KEY;
 use crate::port::Request;
+use crate::transport::admin::messages::{AdminOperation, Join, MemberChanges};
 
 /// The token of the operator's first call. Clients' calls and leadership transfers have lower tokens.
 pub const FIRST_TOKEN: Token = 1 << 49;
@@ -158,19 +160,11 @@ impl World {
         retry: Option<ChangeRetry>,
     ) {
         let Some(process) = self.calling_process(machine) else { return };
-        // A machine may not join under the name of a running member, as in `driver::node::admin`.
-        if let Some(JoinOptions { name, identity: Some(identity) }) =
-            request.joins.as_ref().and_then(|joins| joins.by_name.as_ref())
-        {
-            let runs = |id| id == process.id || process.routes().is_connected(id);
-            if running_member_named(name, *identity, process.node.replica.engine.membership(), runs).is_some() {
-                return self.schedule_retry(retry);
-            }
-        }
         let members = process.node.replica.engine.membership().members.keys().copied().collect::<Vec<_>>();
         let token = FIRST_TOKEN + self.callers.operator.calls;
         self.callers.operator.calls += 1;
         let (deadline_ns, deadline) = self.deadline(machine, timeout);
+        let is_by_name = request.is_by_name();
         let ChangeRequest { mut changes, joins, .. } = request;
         // Most calls store their number in the metadata of a member, so that the checkers find them in the log.
         if self.rng.u32(0..4) > 0 {
@@ -190,8 +184,16 @@ impl World {
             format!("the operator on machine {machine}: call {token}, {changes:?}, until {deadline:?}")
         });
         self.callers.operator.pending.insert(token, OperatorCall { machine, retry, joins });
-        self.report(machine, &MachineEvent::ChangeCalled { call: token, deadline, changes: &changes });
-        self.send_request(machine, Request::Change { token, changes, is_guarded: false, deadline_ns });
+        let ask = match changes.as_slice() {
+            [Change::AddLearner { member, .. }] if is_by_name => AdminOperation::Join(join_request(member)),
+            _ if self.plan.uses_tools => AdminOperation::Change(MemberChanges { encoded: encode_changes(&changes, false) }),
+            _ => {
+                self.report(machine, &MachineEvent::ChangeCalled { call: token, deadline, changes: &changes });
+                return self.send_request(machine, Request::Change { token, changes, is_guarded: false, deadline_ns });
+            }
+        };
+        self.send_tool_request(machine, token, ask, timeout, ToolPurpose::Change(changes));
+        self.wake_soon(machine);
     }
 
     fn tag_with_call(&mut self, changes: &mut Vec<Change>, members: &[NodeId], token: Token) {
@@ -214,13 +216,16 @@ impl World {
             return;
         };
         self.trace.note(self.now, &[24, token], || format!("call {token} ends: {how:?}"));
-        self.figures.changes += u64::from(matches!(how, ChangeOutcome::Done { .. }));
         self.report(called_machine, &MachineEvent::ChangeCallEnded { call: token, how });
-        if let ChangeOutcome::Done { ids, .. } = how {
-            self.readmit_empty_nodes(ids);
-        }
-        match (how, joins) {
-            (ChangeOutcome::Done { ids, .. }, Some(JoiningMachine { machine, by_name })) => {
+        let ids = match how {
+            ChangeOutcome::Done { ids, .. } => ids.as_slice(),
+            ChangeOutcome::Joined { id } => std::slice::from_ref(id),
+            ChangeOutcome::SelfRemoved => return,
+            _ => return self.schedule_retry(retry),
+        };
+        self.figures.changes += 1;
+        self.readmit_empty_nodes(ids);
+        if let Some(JoiningMachine { machine, by_name }) = joins {
                 // A data directory is created only once. If it was lost, the answer to a repeated request must not
                 // create another one with the same identity.
                 let identity = by_name.as_ref().and_then(|by_name| by_name.identity);
@@ -231,9 +236,12 @@ impl World {
                     self.start_joining_node(machine, ids[0], by_name, Some(called_machine));
                 }
             }
-            (ChangeOutcome::Done { .. }, None) | (ChangeOutcome::SelfRemoved, _) => {}
-            _ => self.schedule_retry(retry),
-        }
+    }
+
+    /// A process has ended before it read a tool's request for a membership change.
+    pub(super) fn drop_change(&mut self, token: Token) {
+        let retry = self.callers.operator.pending.remove(&token).and_then(|call| call.retry);
+        self.schedule_retry(retry);
     }
 
     /// Counts these new members as healthy again if a recovery (`aioraft recover`) had excluded them and their logs are
@@ -483,6 +491,13 @@ impl World {
             self.kill(machine, down);
         }
     }
+}
+
+/// The request with which a machine asks to become this member.
+fn join_request(member: &Member) -> Join {
+    let mut metadata = member.metadata.clone();
+    let name = metadata.remove(NAME_KEY).expect("it joins by name");
+    Join { name, identity: member.identity.to_be_bytes().to_vec(), address: member.address.clone(), metadata }
 }
 
 /// The member that a change concerns; 0 if the cluster chooses its id.

@@ -273,6 +273,10 @@ pub struct Plan {
     pub sees_exits: bool,
     /// Whether applications check their replays, closing nodes take checkpoints, and operators repair states.
     pub checks_replays: bool,
+    /// Whether the operator keeps using tools, and asks for membership changes with them, not through applications.
+    pub uses_tools: bool,
+    /// Whether the operator also releases the locks of clients without a replica by force.
+    pub releases_locks_of_clients: bool,
     /// Whether all faults that hit the leader end long before an election timeout: it must continue to lead.
     pub keeps_leader: bool,
     /// Pairs of machines of which the first can never open a connection to the second. The second can dial the first,
@@ -291,7 +295,7 @@ pub struct Plan {
 /// The edition of the rules by which plans are drawn now. A change that draws something new must increase it, and draw
 /// from a random generator of its own: then a seed in the corpus (`tests/corpus.txt`, seeds that once failed) still
 /// stands for the plan with which it failed.
-pub const EDITION: u32 = 30;
+pub const EDITION: u32 = 31;
 
 impl Plan {
     /// The plan of `seed`.
@@ -464,6 +468,9 @@ impl Plan {
             }
         }
         plan.checks_replays = plan.takes_snapshots && plan.idle_periods.is_empty() && rare(30, 0x30, 2).is_some();
+        if let Some(mut rng) = rare(31, 0x41, 5) {
+            (plan.uses_tools, plan.releases_locks_of_clients) = (true, rng.bool());
+        }
         // Editions before 4 keep the faults during the cluster's formation in the order in which they were drawn.
         if edition >= 4 {
             plan.sort_faults();
@@ -925,6 +932,8 @@ impl Plan {
             detects_process_ends: false,
             sees_exits: false,
             checks_replays: false,
+            uses_tools: false,
+            releases_locks_of_clients: false,
             keeps_leader: false,
             faults: draw_faults(&mut rng, nodes),
         }
@@ -1144,6 +1153,7 @@ mod tests {
         assert_eq!(drawn(28), drawn(25));
         assert_eq!(drawn(29), drawn(25));
         assert_eq!(drawn(30), drawn(25));
-        assert_eq!(EDITION, 30, "a new edition needs a line of its own here");
+        assert_eq!(drawn(31), drawn(25));
+        assert_eq!(EDITION, 31, "a new edition needs a line of its own here");
     }
 }

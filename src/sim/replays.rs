@@ -5,17 +5,19 @@ use super::clock::{MS, SECOND};
 use super::machine::Application;
 use super::network::ProcessId;
 use super::plan::HEALED_AT;
+use super::tools::{request_for_group, ToolPurpose};
 use super::world::World;
-use crate::engine::{Reader, FIRST_GROUP};
-use crate::port::{ReplayRequest, Request, DRIVER_TOKEN};
+use crate::engine::FIRST_GROUP;
+use crate::port::{ReplayRequest, Request};
+use crate::transport::admin::groups::GroupOperation;
+use crate::transport::admin::messages::Repair;
 
 impl World {
     /// At random, the application stores a check or takes a checkpoint, and an operator repairs one of the node's groups.
     pub(super) fn prepare_replay(&mut self, pid: ProcessId) {
-        let (deadline_ns, _) = self.deadline(pid.machine, Some(SECOND + 500 * MS));
         let [node, source] = [(); 2].map(|()| self.machines[self.rng.usize(0..self.plan.machines())].node);
         let repairs = self.now < HEALED_AT && self.rng.u32(0..12) == 0;
-        self.with_process(pid, |world, process| {
+        let repair = self.with_process(pid, |world, process| {
             let Application { applied, state, unchecked, .. } = &process.application;
             let request = match world.rng.u32(0..4) {
                 0 => ReplayRequest::Checkpoint,
@@ -28,12 +30,17 @@ impl World {
             if unchecked.is_none() && !world.plan.has_durable_state {
                 process.queues.inbox.requests.push(Request::Replay(request));
             }
-            if repairs {
-                let groups = process.groups.applications.keys().copied().chain([FIRST_GROUP]).collect::<Vec<_>>();
-                let call = Reader { token: DRIVER_TOKEN | 1, deadline_ns: deadline_ns.unwrap_or(u64::MAX) };
-                process.node.repair(groups[world.rng.usize(0..groups.len())], node, source, call);
+            if !repairs {
+                return None;
             }
+            let groups = process.groups.applications.keys().copied().chain([FIRST_GROUP]).collect::<Vec<_>>();
+            let group = groups[world.rng.usize(0..groups.len())];
+            request_for_group(process, group, GroupOperation::Repair(Repair { node, source }))
         });
+        if let Some(ask) = repair.flatten() {
+            let number = self.callers.tools.next_number();
+            self.send_tool_request(pid.machine, number, ask, Some(SECOND + 500 * MS), ToolPurpose::None);
+        }
     }
 }
 

@@ -15,6 +15,7 @@ use super::world::{ScheduledEvent, World};
 use crate::driver::persister::batch_tasks;
 use crate::engine::membership::Change;
 use crate::engine::{Fault, GroupId, Leadership, NodeId, PersistRequest, BOOTSTRAP, FIRST_GROUP};
+use crate::node::admin::ToTool;
 use crate::node::round::{round, Environment};
 use crate::node::{ClockReading, Node, Output, Routes, WriteTask};
 use crate::port::{Completion, Exclusion, Request};
@@ -114,6 +115,9 @@ impl Environment for RunningProcess<'_> {
     fn pass_network_events(&mut self) {
         let Self { world, process, .. } = self;
         for event in std::mem::take(&mut process.network.events) {
+            if let transport::NetworkEvent::ToolRequest { request, .. } = &event {
+                world.report_tool_request(request.number);
+            }
             let is_end = matches!(event, transport::NetworkEvent::ProcessEnded { .. });
             let before = process.node.replica.engine.raft_leader_id();
             let (node, routes) = process.node_and_routes();
@@ -207,8 +211,10 @@ impl World {
             Ok(ControlFlow::Break(())) => self.close_gracefully(machine, process),
             Ok(ControlFlow::Continue(())) => {
                 let at = self.next_round(machine, &mut process);
+                let tool_answers = std::mem::take(&mut process.network.tool_answers);
                 self.machines[machine].process = Some(process);
                 self.wake(machine, at);
+                tool_answers.into_iter().for_each(|(caller, answer)| self.handle_tool_answer(caller, answer, false));
             }
             Err(Halt::Crash(kind)) => self.crash(machine, process, kind),
             Err(Halt::Disk) => self.stop_on_disk_failure(machine, process),
@@ -264,10 +270,14 @@ impl World {
                     process.queues.completions.push(ToApplication::Completion(group, completion));
                 }
                 Output::SendToClient { connection, answer } => self.answer_remote(process, connection, answer),
-                // The simulator has no operator's tools. Its clients ask for no status, leave on their own, and are too
-                // few for any limit.
-                Output::AnswerTool(..)
-                | Output::AnswerStatus { .. }
+                Output::AnswerTool(caller, answer) => {
+                    if let ToTool::Backup(name) = &answer {
+                        self.machines[machine].storage.snapshots.open(name).expect("a backup has a file");
+                    }
+                    process.network.tool_answers.push((caller, answer));
+                }
+                // The simulator's clients ask for no status, leave on their own, and are too few for any limit.
+                Output::AnswerStatus { .. }
                 | Output::RefuseClient { .. }
                 | Output::RedirectClients
                 | Output::LimitReached(_) => {}

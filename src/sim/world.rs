@@ -22,6 +22,7 @@ use super::network::{ConnectionId, MachineId, ProcessId, SimulatedNetwork, ACCEP
 use super::operator::{ChangeRetry, Operator};
 use super::plan::{Fault, Plan, Since, Target, END, HEALED_AT};
 use super::remotes::Remotes;
+use super::tools::Tools;
 use super::trace::Trace;
 use super::transfers::TransferCalls;
 use super::workload::Workload;
@@ -82,6 +83,8 @@ pub(super) enum ScheduledEvent {
     Captured(ProcessId, Box<(Head, Vec<u8>)>),
     /// A snapshot arrives at a machine: its sender, and the message that belongs to it.
     Snapshot(ProcessId, MachineId, Box<Message>, Arc<dyn SnapshotFile>),
+    /// The operator uses a tool.
+    Operator,
     /// The operator repeats a request.
     RetryChange(Box<ChangeRetry>),
     /// The operator recovers the cluster from this machine.
@@ -119,6 +122,10 @@ pub struct RunFigures {
     pub joined: u64,
     /// Nodes that were started with a name instead of an id, to join.
     pub joined_by_name: u64,
+    /// Locks that an operator has released by force.
+    pub released: u64,
+    /// Backups that an operator has got.
+    pub backups: u64,
     /// Clusters that were recovered after they had lost their quorum.
     pub recovered: u64,
     /// Entries that had been applied on any node, and that a recovery lost.
@@ -186,6 +193,7 @@ pub(super) struct Callers {
     pub group_clients: GroupClients,
     /// The operator, who changes the members.
     pub operator: Operator,
+    pub tools: Tools,
 }
 
 /// How far the founders, the cluster's first members, have come in forming it.
@@ -220,6 +228,7 @@ impl World {
                 remotes: Remotes::new(plan),
                 group_clients: GroupClients::new(plan),
                 operator: Operator::default(),
+                tools: Tools::new(plan),
             },
             formation: FormationProgress::default(),
             rng,
@@ -241,6 +250,9 @@ impl World {
         world.begin_workload();
         world.begin_remotes();
         world.begin_group_clients();
+        if plan.uses_tools {
+            world.schedule(0, ScheduledEvent::Operator);
+        }
         for (number, scheduled) in world.plan.faults.clone().into_iter().enumerate() {
             if scheduled.since != Since::Beginning {
                 continue;
@@ -324,6 +336,7 @@ impl World {
             ScheduledEvent::FaultEnds(number) => self.end_fault(number),
             ScheduledEvent::Captured(pid, captured) => self.finish_snapshot(pid, &captured),
             ScheduledEvent::Snapshot(from, to, message, file) => self.snapshot_arrives(from, to, message, &file),
+            ScheduledEvent::Operator => self.run_operator(),
             ScheduledEvent::RetryChange(again) => self.retry_change(*again),
             ScheduledEvent::Recover(machine) => self.recover(machine),
             ScheduledEvent::Copy(number) => self.copy_disk(number),
@@ -406,6 +419,7 @@ impl World {
         self.report(machine, &MachineEvent::Stopped { why });
         self.lose_calls(machine);
         self.lose_transfers(machine);
+        self.lose_tool_calls(machine);
         self.lose_changes(machine);
         self.lose_group_calls(machine);
     }

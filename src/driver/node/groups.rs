@@ -45,11 +45,6 @@ impl GroupPorts {
         }
     }
 
-    /// Whether an application on this node uses the group.
-    pub fn has_application(&self, group: GroupId) -> bool {
-        self.ports.contains_key(&group)
-    }
-
     /// Closes a group's port, and sends `Completion::Stopped` to its application.
     pub fn close(&mut self, group: GroupId, reason: Option<String>) {
         if let Some(port) = self.ports.remove(&group) {

@@ -101,7 +101,7 @@ impl Environment for Driver {
                 }
                 Output::RedirectClients => self.network.redirect_clients(),
                 Output::LimitReached(limit) => self.network.limits().record_refusal(limit),
-                Output::AnswerTool(token, end) => self.answer_tool(token, end),
+                Output::AnswerTool(caller, answer) => self.answer_tool(caller, answer),
                 Output::SendSnapshot { name, message } => self.send_snapshot(&name, &message),
                 Output::Capture { group, marker: SnapshotMarker { index, term, meta } } => {
                     let capture = self.data.captures.begin(group, index, term, meta.encode());
@@ -111,10 +111,7 @@ impl Environment for Driver {
                     let file = self.data.snapshots.open(&name)?;
                     self.deliver(name.group, Completion::Restore { file });
                 }
-                Output::CloseGroup { group, reason } => {
-                    self.groups.close(group, reason);
-                    self.end_backups_of(group);
-                }
+                Output::CloseGroup { group, reason } => self.groups.close(group, reason),
                 Output::RemoveSnapshots { keep } => self.data.remove_snapshots(self.id, keep),
                 Output::LearnAddress { peer, source, address } => self.network.learn_address(peer, source, &address),
                 Output::StopDialling(peer) => self.network.stop_dialling(peer),

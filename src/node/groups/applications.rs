@@ -40,7 +40,7 @@ impl Node {
         // The previous application, if there was one, has received entries that the new one lacks. So delivery starts
         // again, with the whole state.
         if !matches!(local.application, Application::Missing) {
-            local.end_calls(&mut self.outputs);
+            local.end_calls(&mut self.outputs, &mut self.admin_calls);
             local.replica.restart_application();
         }
         local.application = Application::Open(cursor);
@@ -75,7 +75,7 @@ impl Node {
             match request {
                 Request::Close { .. } => {
                     local.application = Application::Closed;
-                    local.end_calls(&mut self.outputs);
+                    local.end_calls(&mut self.outputs, &mut self.admin_calls);
                     local.clients = None;
                     // Without an application no snapshot can be taken, so a new member catches up from the log.
                     local.replica.engine.set_snapshots_possible(false);

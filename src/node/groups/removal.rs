@@ -65,7 +65,7 @@ impl Node {
         let Some(local) = self.groups.replicas.get_mut(&group) else { return };
         (local.application, local.clients) = (Application::Closed, None);
         local.replica.engine.set_snapshots_possible(false);
-        local.fail_tool_calls(&mut self.outputs);
+        local.fail_tool_calls(&mut self.admin_calls);
         self.groups.groups_with_clients.remove(&group);
         self.push_output(Output::CloseGroup { group, reason: Some(GROUP_REMOVED_REASON.to_owned()) });
         self.redirect_group_clients(group, ReadFailure::Refused, GROUP_REMOVED_REASON);

@@ -88,7 +88,7 @@ impl Node {
         local.clients = None;
         if let Application::Open(_) = local.application {
             local.application = Application::Closed;
-            local.end_internal_and_tool_calls(&mut self.outputs);
+            local.end_internal_and_tool_calls(&mut self.outputs, &mut self.admin_calls);
             let reason = "its copy has moved to another node: open it again".to_owned();
             self.push_output(Output::CloseGroup { group, reason: Some(reason) });
         }
@@ -111,7 +111,7 @@ impl Node {
             self.groups.awake.remove(&group);
             self.groups.groups_with_clients.remove(&group);
             self.groups.share_memory();
-            local.fail_tool_calls(&mut self.outputs);
+            local.fail_tool_calls(&mut self.admin_calls);
             self.push_output(Output::CloseGroup { group, reason: Some(GROUP_REMOVED_REASON.to_owned()) });
             self.redirect_group_clients(group, ReadFailure::Refused, GROUP_REMOVED_REASON);
         }

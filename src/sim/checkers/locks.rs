@@ -1,5 +1,7 @@
 //! A lock has one holder at a time, by the simulator's own clock (rule L1). Fencing tokens grow (rule M4). Each tick
 //! (firing) of a timer is claimed once (rule L2). Every machine that waits for a lock gets it in the end.
+//!
+//! Only an operator can take a lock from a holder that still relies on it, and only after the lock's time to live.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -7,16 +9,27 @@ use super::{Checker, EventContext, RecoveredLog, Verdict};
 use crate::sim::clock::{Time, SECOND};
 use crate::sim::event::{FinalClusterState, MachineEvent};
 use crate::sim::network::{MachineId, FIRST_REMOTE};
+use crate::sim::plan::Plan;
 
 pub struct LocksChecker {
     locks: BTreeMap<u64, LockState>,
     /// Whether work under a lock goes on after the process of its node has ended (rule L4).
     work_outlives_process: bool,
+    /// How long after its request a lock may be released by force: its time to live, less the drift of clocks.
+    forced_after: Time,
+    /// Whether an operator has asked for the release of a client's lock. That closes the client's session, perhaps much
+    /// later, and so ends whatever locks the client has by then.
+    may_close_sessions: bool,
 }
 
 impl LocksChecker {
-    pub fn new(work_outlives_process: bool) -> Self {
-        Self { locks: BTreeMap::new(), work_outlives_process }
+    pub fn new(plan: &Plan) -> Self {
+        Self {
+            locks: BTreeMap::new(),
+            work_outlives_process: !plan.tuning.release_locks_on_exit,
+            forced_after: plan.lock_ttl.unwrap_or(0) / 100 * 99,
+            may_close_sessions: false,
+        }
     }
 }
 
@@ -30,6 +43,11 @@ struct LockState {
     lingers_until: Time,
     /// The highest fencing token, and the machine that got it.
     newest: (u64, MachineId),
+    /// When each machine last requested the lock, and when the holder of the highest token did.
+    requested_at: BTreeMap<MachineId, Time>,
+    newest_requested_at: Time,
+    /// The tokens whose release an operator has asked for.
+    forced: BTreeSet<u64>,
     /// When each tick was due, by its fencing token. Events do not come in the order of the tokens: a node may learn
     /// late that it has claimed a tick.
     ticks: BTreeMap<u64, u64>,
@@ -55,7 +73,13 @@ impl Checker for LocksChecker {
                 }
             }
             MachineEvent::RequestsLock { name } => {
-                self.locks.entry(*name).or_default().requested_by.insert(machine);
+                let lock = self.locks.entry(*name).or_default();
+                lock.requested_by.insert(machine);
+                lock.requested_at.insert(machine, now);
+            }
+            MachineEvent::ForcesRelease { name, token, is_of_client } => {
+                self.locks.entry(*name).or_default().forced.insert(*token);
+                self.may_close_sessions |= is_of_client;
             }
             MachineEvent::LeavesLock { name } => self.locks.entry(*name).or_default().remove_machine(machine),
             MachineEvent::RefusedLock { name } => {
@@ -68,6 +92,17 @@ impl Checker for LocksChecker {
             MachineEvent::HoldsLock { name: key, token, until } => {
                 let lock = self.locks.entry(*key).or_default();
                 if (*token, machine) != lock.newest {
+                    let may_be_released = |(token, holder): (u64, MachineId), requested_at: Time| {
+                        lock.forced.contains(&token) && now >= requested_at + self.forced_after
+                            || holder >= FIRST_REMOTE && self.may_close_sessions
+                    };
+                    let requested_at = lock.requested_at.get(&machine).copied().unwrap_or(0);
+                    if *token < lock.newest.0 && may_be_released((*token, machine), requested_at) {
+                        return Ok(());
+                    }
+                    if may_be_released(lock.newest, lock.newest_requested_at) {
+                        (lock.held_by, lock.lingers_until) = (BTreeMap::new(), 0);
+                    }
                     if *token <= lock.newest.0 {
                         let (newest, holder) = lock.newest;
                         return Err(format!(
@@ -83,7 +118,7 @@ impl Checker for LocksChecker {
                     if lock.lingers_until > now {
                         return Err(format!("it holds lock {key}, under which the work of an ended process goes on"));
                     }
-                    lock.newest = (*token, machine);
+                    (lock.newest, lock.newest_requested_at) = ((*token, machine), requested_at);
                 }
                 lock.held_by.insert(machine, *until);
             }

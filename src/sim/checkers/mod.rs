@@ -13,6 +13,7 @@
 //! | `pace` | those timestamps are neither early nor late |
 //! | `members`, `incarnations` | membership changes, and `aioraft recover` |
 //! | `locks`, `groups` | locks and timers, and the Raft groups besides the cluster's own log |
+//! | `backups` | a backup has everything that was applied before its request |
 //! | `stops`, `recovery`, `bounds` | no stop without a reason, progress after the last fault, and bounded memory |
 //!
 //! `logs` checks nothing: it is the model of all logs that the checkers read.
@@ -20,6 +21,7 @@
 mod acknowledged;
 mod append_only;
 mod awaits;
+mod backups;
 mod bounds;
 mod commits;
 mod completeness;
@@ -202,8 +204,9 @@ impl Checkers {
             ("every await ends", Box::<awaits::Awaits>::default()),
             ("the cluster recovers", Box::new(recovery::Recovery::new(plan.nodes))),
             ("linearizability", Box::<linearizability::Linearizability>::default()),
-            ("one holder at a time", Box::new(locks::LocksChecker::new(!plan.tuning.release_locks_on_exit))),
+            ("one holder at a time", Box::new(locks::LocksChecker::new(plan))),
             ("groups are isolated", Box::<groups::GroupsChecker>::default()),
+            ("backups are not stale", Box::<backups::Backups>::default()),
         ];
         let (logs, applied, outsiders) = (Logs::default(), BTreeMap::new(), BTreeSet::new());
         Self { logs, checkers, applied, outsiders, violation: None }

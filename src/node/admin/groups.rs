@@ -1,0 +1,127 @@
+//! Operators' requests that concern one Raft group: the cluster's own, which is called the first group, or another.
+
+use super::{refused, Purpose, ToolRequest};
+use crate::engine::{level, Engine, GroupId, NodeId, Reader, Token, FIRST_GROUP};
+use crate::node::{Node, Replica, Routes};
+use crate::transport::admin::groups::{GroupOperation, InGroup};
+use crate::transport::admin::messages::{Answer, ListLocks, Problem, ProblemKind, Release, Repair};
+
+impl Node {
+    /// Carries out a request for a group of which this node has a replica.
+    pub(super) fn operate_on_group(
+        &mut self,
+        request: ToolRequest,
+        group: GroupId,
+        ask: GroupOperation,
+        routes: &dyn Routes,
+    ) -> Result<(), Problem> {
+        let (me, ToolRequest { caller, deadline_ns }) = (self.id, request);
+        match ask {
+            GroupOperation::Locks(ListLocks { most, name }) => {
+                let locks = self.existing_replica(group)?.list_locks(most, &name);
+                self.answer(caller, Answer::Locks(locks));
+                Ok(())
+            }
+            GroupOperation::Release(release) => {
+                let command = self.release_command(group, &release, routes)?;
+                let Release { name: lock, token, .. } = release;
+                tracing::warn!(node = me, group, lock, token, "an operator releases the lock {lock:?} by force");
+                self.call_engine(request, group, |engine, call| engine.handle_proposal(call, command, deadline_ns))
+            }
+            GroupOperation::TransferLeader(to) => {
+                self.check_leadership(group, routes)?;
+                tracing::info!(node = me, group, to, "an operator asks for another leader");
+                // 0 means the voter with the most entries.
+                let to = Some(to).filter(|to| *to != 0);
+                self.call_engine(request, group, |engine, call| engine.handle_transfer(call, to, deadline_ns))
+            }
+            GroupOperation::Snapshot(()) => {
+                tracing::info!(node = me, group, "an operator asks for a snapshot");
+                self.call_engine(request, group, |engine, call| engine.handle_snapshot_call(call, deadline_ns))
+            }
+            GroupOperation::Repair(Repair { node, source }) => self.repair(request, group, node, source),
+        }
+    }
+
+    /// Has `node` replace the state of a group's application by that of node `source` (rule E3).
+    fn repair(&mut self, request: ToolRequest, group: GroupId, node: NodeId, source: NodeId) -> Result<(), Problem> {
+        let (me, too_old) = (self.id, self.replica.engine.members_below(level::EPOCHS));
+        if let Some(id) = [source, node].into_iter().find(|id| too_old.contains(id)) {
+            return Err(refused(format!("node {id} runs a release of aioraft without repairs: upgrade it")));
+        }
+        tracing::warn!(node = me, group, peer = node, "an operator has node {node} take the state of node {source}");
+        self.call_engine(request, group, |engine, token| {
+            engine.handle_repair(Reader { token, deadline_ns: request.deadline_ns }, Some(node), source);
+        })
+    }
+
+    /// Makes a call of a group's engine, whose end answers the request.
+    fn call_engine(
+        &mut self,
+        request: ToolRequest,
+        group: GroupId,
+        call: impl FnOnce(&mut Engine, Token),
+    ) -> Result<(), Problem> {
+        self.existing_replica(group)?;
+        let token = self.admin_calls.begin(request.caller, Purpose::Plain);
+        if let Some(engine) = self.engine_of(group) {
+            call(engine, token);
+        }
+        Ok(())
+    }
+
+    /// Returns the id of a group of which this node has a replica.
+    pub(super) fn find_group(&self, InGroup { kind, name, .. }: &InGroup, routes: &dyn Routes) -> Result<GroupId, Problem> {
+        let me = self.id;
+        let table = self.replica.engine.groups();
+        let found = table.find(kind, name).and_then(|id| Some((id, table.get(id)?)));
+        let Some((id, group)) = found else {
+            let reason = format!("node {me} knows of no group {name:?} of {kind:?}: `aioraft groups` lists all");
+            return Err(refused(reason));
+        };
+        if group.has_replica_on(me) && self.group(id).is_some() {
+            return Ok(id);
+        }
+        let hosts = group.placement.as_ref().map_or(&group.founders, |placement| &placement.hosts);
+        let leader = hosts.iter().copied().find(|host| *host != me).unwrap_or_default();
+        let leader_address = self.address_of(leader, routes);
+        let reason = format!("node {me} has no copy of group {name:?} of {kind:?}: ask node {leader}");
+        Err(Problem { leader, leader_address, ..Problem::new(ProblemKind::NotLeader, reason) })
+    }
+
+    /// This node's replica of a group.
+    pub(super) fn existing_replica(&self, group: GroupId) -> Result<&Replica, Problem> {
+        match group {
+            FIRST_GROUP => Ok(&self.replica),
+            _ => self.group(group).ok_or_else(|| refused("the group was removed")),
+        }
+    }
+
+    /// Fails, and names the leader, unless this node leads the group.
+    fn check_leadership(&self, group: GroupId, routes: &dyn Routes) -> Result<(), Problem> {
+        let (me, what) = (self.id, self.group_label(group));
+        match self.existing_replica(group)?.engine.leader().0 {
+            Some(leader) if leader == me => Ok(()),
+            Some(leader) => {
+                let address = routes.address_of(leader).unwrap_or_default();
+                let reason = format!("node {me} does not lead{what}: ask node {leader} at {address}, which does");
+                Err(Problem { leader, leader_address: address, ..Problem::new(ProblemKind::NotLeader, reason) })
+            }
+            None => {
+                let trouble =
+                    self.obstacle(routes).map(|trouble| format!(" ({trouble})")).unwrap_or_default();
+                let of = if what.is_empty() { "" } else { " of" };
+                let reason = format!("node {me} knows of no leader{of}{what}{trouble}: wait for one, and ask it");
+                Err(Problem::new(ProblemKind::NotLeader, reason))
+            }
+        }
+    }
+
+    /// The group's name in error messages, with a leading space; empty for the first group.
+    fn group_label(&self, group: GroupId) -> String {
+        match self.replica.engine.groups().get(group) {
+            Some(found) if group != FIRST_GROUP => format!(" group {:?} of {:?}", found.name, found.kind),
+            _ => String::new(),
+        }
+    }
+}

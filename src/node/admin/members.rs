@@ -1,0 +1,122 @@
+//! Operators' requests about the cluster's members and clients, and the requests of new nodes to join by name.
+
+use std::collections::BTreeMap;
+use std::time::Duration;
+
+use super::{refused, Purpose, ToolRequest};
+use crate::engine::formation::Identity;
+use crate::engine::membership::{self, decode_changes, is_guarded, Change, Metadata};
+use crate::engine::NodeId;
+use crate::node::auto_changes::{running_member_named, NAME_KEY};
+use crate::node::{Node, Routes};
+use crate::transport::admin::clients::{ClientConnection, ClientList, ListedClient};
+use crate::transport::admin::messages::{Join, Joined, Member, MemberList, Problem, ProblemKind};
+
+impl Node {
+    /// Requests the membership changes that an operator has sent.
+    pub(super) fn change_for_operator(
+        &mut self,
+        request: ToolRequest,
+        encoded: &[u8],
+        routes: &dyn Routes,
+    ) -> Result<(), Problem> {
+        let (changes, is_guarded) = (self.check_changes(encoded)?, is_guarded(encoded));
+        tracing::info!(node = self.id, ?changes, is_guarded, "an operator changes the members");
+        let purpose = if changes == [Change::Remove(self.id)] { Purpose::SelfRemoval } else { Purpose::Plain };
+        let token = self.admin_calls.begin(request.caller, purpose);
+        self.change_members(token, &changes, is_guarded, request.deadline_ns, routes);
+        Ok(())
+    }
+
+    /// Requests that a new node is added.
+    pub(super) fn join(&mut self, request: ToolRequest, join: &Join, routes: &dyn Routes) -> Result<(), Problem> {
+        let change = self.check_join(join, routes)?;
+        tracing::info!(node = self.id, "{:?} at {} asks to join the cluster", join.name, join.address);
+        let token = self.admin_calls.begin(request.caller, Purpose::Join);
+        self.change_members(token, &[change], false, request.deadline_ns, routes);
+        Ok(())
+    }
+
+    /// Decodes membership changes. Refuses those that an operator may not make in a running cluster.
+    fn check_changes(&self, encoded: &[u8]) -> Result<Vec<Change>, Problem> {
+        let changes = decode_changes(encoded).ok_or_else(|| self.unsupported_request_problem())?;
+        let reason = changes.iter().find_map(|change| match change {
+            // Only `aioraft recover` makes this change, in a data directory that no node has open.
+            Change::Recover(_) => {
+                Some("a running cluster cannot be recovered: stop this node, and call `aioraft recover`")
+            }
+            Change::Withdraw(_) | Change::PlacementVersion(_) => {
+                Some("only nodes make this change, and only in groups other than the first one")
+            }
+            _ => None,
+        });
+        reason.map_or(Ok(changes), |reason| Err(refused(reason)))
+    }
+
+    /// Returns the change that adds a new node. Refuses the name of a running member. If a stopped member has that
+    /// name, the new node replaces that member when it becomes a voter.
+    fn check_join(&self, join: &Join, routes: &dyn Routes) -> Result<Change, Problem> {
+        let members = self.members.borrow();
+        if !members.formation.is_formed() {
+            return Err(Problem::new(ProblemKind::Forming, self.why_not_formed(routes)));
+        }
+        let identity = <[u8; 16]>::try_from(join.identity.as_slice()).map_or(0, Identity::from_be_bytes);
+        if identity == 0 || join.name.is_empty() || join.address.is_empty() {
+            let reason = "a joining node must send its name, its address and the identity of its data directory";
+            return Err(refused(reason));
+        }
+        let is_running = |id| id == self.id || routes.is_connected(id);
+        if let Some(id) = running_member_named(&join.name, identity, members.formation.membership(), is_running) {
+            let reason = format!(
+                "node {id} runs under the name {:?}: stop it first, or give the new node another name",
+                join.name
+            );
+            return Err(refused(reason));
+        }
+        let mut metadata: Metadata = join.metadata.clone();
+        metadata.insert(NAME_KEY.into(), join.name.clone());
+        let address = join.address.clone();
+        let member = membership::Member { identity, address, metadata, auto_promote: true, ..Default::default() };
+        Ok(Change::AddLearner { id: 0, member })
+    }
+
+    pub(super) fn join_answer(&self, id: NodeId, routes: &dyn Routes) -> Joined {
+        let members = self.replica.engine.membership().members.keys().filter(|member| **member != id);
+        let addresses = members.map(|id| (*id, self.member_address(*id, routes))).filter(|(_, address)| !address.is_empty());
+        Joined { id, members: addresses.collect() }
+    }
+
+    pub(super) fn clients_for_operators(&self, routes: &dyn Routes) -> ClientList {
+        let ns = |ago: Duration| u64::try_from(ago.as_nanos()).unwrap_or(u64::MAX);
+        let connections = self.connected_clients().map(|(connection, session, connected, idle)| {
+            let address = routes.client_address(connection);
+            (session, ClientConnection { address, connected_ns: ns(connected), idle_ns: ns(idle) })
+        });
+        let (mut connections, now_ns) =
+            (connections.collect::<BTreeMap<_, _>>(), self.replica.engine.status().timestamp_ns);
+        let sessions = self.replica.engine.clients().renewal_times().map(|(session, renewed_ns)| ListedClient {
+            session,
+            silent_ns: now_ns.saturating_sub(renewed_ns),
+            connection: connections.remove(&session),
+        });
+        ClientList::new(sessions.collect())
+    }
+
+    pub(super) fn members_for_operators(&self, routes: &dyn Routes) -> MemberList {
+        let conf = self.replica.engine.conf_state();
+        let member = |(id, member): (&NodeId, &membership::Member)| Member {
+            id: *id,
+            address: self.member_address(*id, routes),
+            votes: conf.voters.contains(id) || conf.voters_outgoing.contains(id),
+            identity: if member.identity == 0 { Vec::new() } else { member.identity.to_be_bytes().to_vec() },
+            metadata: member.metadata.clone(),
+            connected: *id == self.id || routes.is_connected(*id),
+        };
+        let membership = self.replica.engine.membership();
+        MemberList {
+            leader: self.replica.engine.leader().0.unwrap_or_default(),
+            members: membership.members.iter().map(member).collect(),
+            incarnation: membership.incarnation,
+        }
+    }
+}
