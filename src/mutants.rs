@@ -214,12 +214,20 @@ pub enum Mutant {
     ReleaseTooEarly,
     /// A backup has what its node has applied, which may lack commands that were acknowledged before the request.
     BackupWithoutReadIndex,
+    /// Followers send every overdue command again, and the leader appends the copies: a slow cluster gets slower.
+    RepeatOverdue,
+    /// A node sends each command at once, however many are in flight: under overload, all miss their deadlines.
+    IgnoreSendBudget,
+    /// The leader of an idle group keeps sending heartbeats (rule G3).
+    NeverRest,
+    /// The logs of all groups but the first are never compacted.
+    CompactOnlyFirstGroup,
 }
 
 #[cfg(feature = "mutants")]
 impl Mutant {
     /// All bugs.
-    pub const ALL: [Self; 96] = [
+    pub const ALL: [Self; 100] = [
         Self::AcknowledgeBeforeFsync,
         Self::AnswerEmptyReadyAtOnce,
         Self::PersistOutOfOrder,
@@ -316,6 +324,10 @@ impl Mutant {
         Self::RepairGoesBack,
         Self::ReleaseTooEarly,
         Self::BackupWithoutReadIndex,
+        Self::RepeatOverdue,
+        Self::IgnoreSendBudget,
+        Self::NeverRest,
+        Self::CompactOnlyFirstGroup,
     ];
 }
 

@@ -216,6 +216,9 @@ impl Proposals {
                 None => {}
             }
         }
+        if mutants::on(Mutant::RepeatOverdue) {
+            lost.extend(overdue.drain(..).map(|(number, _)| number));
+        }
         lost.extend(self.silence.choose_lost(&overdue, now));
         self.window.make_numbers_due(lost, |unanswered| unanswered + 1);
     }
@@ -255,6 +258,7 @@ impl Proposals {
         let is_blocked_for_long = || self.ticks >= self.last_sent + BLOCKED_ELECTION_TIMEOUTS_MAX * self.election_ticks;
         self.window.in_flight_bytes + self.given_up.bytes() <= bytes_max
             || self.window.in_flight_bytes == 0 && is_blocked_for_long()
+            || mutants::on(Mutant::IgnoreSendBudget)
     }
 
     /// Makes an attempt for one proposal. Returns false if `send` does not take the command.

@@ -76,6 +76,8 @@ pub enum MachineEvent<'a> {
     AppliedThrough { through: u64 },
     /// A client makes a call.
     Called { call: Token, operation: Operation, deadline: Option<Time> },
+    /// This call, which was just made, belongs to a fixed load (`Fault::Load`).
+    LoadCalled { call: Token },
     /// A client's call ends.
     CallEnded { call: Token, how: CallOutcome },
     /// An application asks for a leadership transfer.
@@ -133,6 +135,8 @@ pub enum MachineEvent<'a> {
     FollowerProgress { term: u64, last: u64, peers: &'a [crate::engine::FollowerIndexes] },
     /// The process or its application was paused, and continues now.
     Resumed,
+    /// The node works in an idle run that has settled (`costs::SETTLED`).
+    WorksWhileIdle(IdleWork),
     /// A link of this machine becomes slow.
     LinkSlows,
     /// An application requests a lock.
@@ -146,6 +150,19 @@ pub enum MachineEvent<'a> {
     RefusedLock { name: u64 },
     /// The application has claimed the tick of a timer that was due at this time.
     ClaimedTick { name: u64, at_ns: u64, token: u64 },
+}
+
+/// What a node does although no call is made.
+#[derive(Clone, Copy, Debug)]
+pub enum IdleWork {
+    /// It sends a Raft message of this group.
+    Message(GroupId),
+    /// It sends another packet.
+    Report,
+    /// Its replica of this group, which is not the first one, gets a tick.
+    Tick(GroupId),
+    /// It writes to its disk.
+    Write,
 }
 
 /// How a call for a membership change ended.
@@ -225,6 +242,17 @@ pub struct FinalClusterState {
     pub lost_groups: BTreeSet<GroupId>,
     /// Members with a replica of a lost group. They cannot leave it, so their removal waits (rule G2).
     pub in_lost_groups: BTreeSet<NodeId>,
+    /// The logs on the healthy machines, unless they are never compacted by size.
+    pub logs: Vec<FinalLog>,
+}
+
+/// The log of a group on one machine, at the end of a run.
+#[derive(Clone, Copy, Debug)]
+pub struct FinalLog {
+    pub machine: MachineId,
+    pub group: GroupId,
+    /// The bytes of its applied entries, without the first `snapshot_trail` entries.
+    pub bytes: u64,
 }
 
 /// The applied index of each group, and a hash of its state.

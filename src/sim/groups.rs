@@ -146,7 +146,7 @@ impl World {
         };
         let pause = self.callers.group_clients.rng.u64(0..if is_lull { 40 * pause } else { 2 * pause });
         self.schedule(self.now + pause, ScheduledEvent::GroupClient(machine));
-        if !self.may_call(machine) {
+        if !self.may_call(machine) || self.plan.idle_period(self.now).is_some() {
             return;
         }
         let name = format!("group-{}", self.callers.group_clients.rng.usize(0..self.plan.groups));

@@ -29,6 +29,7 @@ impl World {
                 });
             }
             Fault::Burst { target, calls } => self.burst(target, calls),
+            Fault::Load { .. } => self.continue_load(number),
             Fault::Transfer { target, to, timeout } => self.request_transfer(target, to, timeout),
             Fault::Close { target, drain, down } => {
                 let machine = self.update_process(target, |process| {

@@ -120,6 +120,7 @@ impl World {
         let (begin, end) = group.map_or((BOOTSTRAP, 0), |state| (state.truncated, state.last_index));
         let log = opened.reader.entries(FIRST_GROUP, begin.0 + 1, end + 1, u64::MAX);
         let log = log.map_err(|error| error.to_string())?;
+        let reader = Arc::clone(&opened.reader);
         let Resumed { engine, groups, writer, members, .. } =
             resume(&options, opened, &nonces).map_err(|error| error.to_string())?;
         let (state, applied) =
@@ -142,9 +143,17 @@ impl World {
             id,
             name,
             node,
-            network: ProcessNetwork { gate, addresses, peers: BTreeMap::new(), events: Vec::new(), outbox: Vec::new(), tool_answers: Vec::new() },
+            network: ProcessNetwork {
+                gate,
+                addresses,
+                peers: BTreeMap::new(),
+                events: Vec::new(),
+                outbox: Vec::new(),
+                tool_answers: Vec::new(),
+            },
             persister: Persister {
                 writer,
+                reader,
                 tasks: Vec::new(),
                 queue: Vec::new(),
                 writing: None,

@@ -22,7 +22,7 @@ use crate::node::{Node, Routes, WriteTask};
 use crate::port::results::Results;
 use crate::port::{Completion, InboxBatch};
 use crate::storage::snapshot::{SnapshotFile, SnapshotName, SnapshotStore};
-use crate::storage::{memory, LogWriter};
+use crate::storage::{memory, LogReader, LogWriter};
 use crate::transport::{Addresses, NetworkEvent, Source};
 
 /// A machine, with everything that outlives its processes.
@@ -177,6 +177,8 @@ pub enum ToApplication {
 pub struct Persister {
     /// The log's writer.
     pub writer: Box<dyn LogWriter>,
+    /// Reads what it has written.
+    pub reader: Arc<dyn LogReader>,
     /// Tasks of the current round. The persist thread gets them before the round's messages are sent.
     pub tasks: Vec<WriteTask>,
     /// Tasks that have not been written.

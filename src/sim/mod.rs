@@ -10,6 +10,7 @@
 //! | `lifecycle` | how processes start, crash, stop and close |
 //! | `wiring`, `network` | dialling, the handshake, and connections that keep their order until they break |
 //! | `disk` | disks that keep what was synced |
+//! | `costs` | the bandwidth of disks and links, runs under load, and idle runs |
 //! | `clock` | clocks that drift and jump |
 //! | `application`, `state`, `objects`, `workload` | the application, its state machine, the clients and their calls |
 //! | `lockers` | applications that use locks |
@@ -42,6 +43,7 @@ mod checkers;
 #[cfg(feature = "mutants")]
 pub mod cli;
 mod clock;
+mod costs;
 mod disk;
 mod event;
 mod event_queue;

@@ -37,6 +37,8 @@ pub struct ProcessId {
 pub struct OutgoingStream {
     /// The packets on their way, oldest first.
     pub queue: VecDeque<Packet>,
+    /// When the link has taken the last of their bytes.
+    pub busy_until: Time,
     /// When the last of these packets arrives.
     pub last_arrival: Time,
     /// How many packets are held back by a blocked link. They are delivered when the link works again.

@@ -186,7 +186,9 @@ impl World {
         self.callers.operator.pending.insert(token, OperatorCall { machine, retry, joins });
         let ask = match changes.as_slice() {
             [Change::AddLearner { member, .. }] if is_by_name => AdminOperation::Join(join_request(member)),
-            _ if self.plan.uses_tools => AdminOperation::Change(MemberChanges { encoded: encode_changes(&changes, false) }),
+            _ if self.plan.uses_tools => {
+                AdminOperation::Change(MemberChanges { encoded: encode_changes(&changes, false) })
+            }
             _ => {
                 self.report(machine, &MachineEvent::ChangeCalled { call: token, deadline, changes: &changes });
                 return self.send_request(machine, Request::Change { token, changes, is_guarded: false, deadline_ns });
@@ -226,16 +228,16 @@ impl World {
         self.figures.changes += 1;
         self.readmit_empty_nodes(ids);
         if let Some(JoiningMachine { machine, by_name }) = joins {
-                // A data directory is created only once. If it was lost, the answer to a repeated request must not
-                // create another one with the same identity.
-                let identity = by_name.as_ref().and_then(|by_name| by_name.identity);
-                let is_created =
-                    identity.is_some_and(|identity| self.callers.operator.created_identities.contains(&identity));
-                if self.is_free(machine) && !is_created && self.now < HEALED_AT {
-                    self.callers.operator.created_identities.extend(identity);
-                    self.start_joining_node(machine, ids[0], by_name, Some(called_machine));
-                }
+            // A data directory is created only once. If it was lost, the answer to a repeated request must not
+            // create another one with the same identity.
+            let identity = by_name.as_ref().and_then(|by_name| by_name.identity);
+            let is_created =
+                identity.is_some_and(|identity| self.callers.operator.created_identities.contains(&identity));
+            if self.is_free(machine) && !is_created && self.now < HEALED_AT {
+                self.callers.operator.created_identities.extend(identity);
+                self.start_joining_node(machine, ids[0], by_name, Some(called_machine));
             }
+        }
     }
 
     /// A process has ended before it read a tool's request for a membership change.

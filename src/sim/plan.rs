@@ -9,6 +9,7 @@ use std::time::Duration;
 use fastrand::Rng;
 
 use super::clock::{Time, MS, SECOND};
+use super::costs::Bandwidth;
 use super::groups::{BUSY_PAUSE, PAUSE};
 use super::network::MachineId;
 use super::objects;
@@ -119,6 +120,9 @@ pub enum Fault {
     Transfer { target: Target, to: Option<usize>, timeout: Option<Time> },
     /// The application makes this many calls at once.
     Burst { target: Target, calls: u32 },
+    /// Calls come at this percentage of the cluster's capacity, whatever the answers are: on one machine, or without
+    /// `target` on all.
+    Load { target: Option<Target>, percent: u64, lasts: Time },
     /// The application closes its node, and starts it again.
     Close { target: Target, drain: Time, down: Time },
     /// The process is suspended (SIGSTOP).
@@ -237,6 +241,12 @@ pub struct Plan {
     pub latency: (Time, Time),
     /// How long an fsync takes, at least and at most.
     pub fsync: (Time, Time),
+    /// What each disk writes in a second.
+    pub disk_bandwidth: Bandwidth,
+    /// What each connection between two nodes carries in a second, in each direction.
+    pub link_bandwidth: Bandwidth,
+    /// Whether this is an idle run, in which the checkers count the work (`costs`).
+    pub is_idle: bool,
     /// Whether the simulated disks keep their logs in real files (`storage::disk`).
     pub uses_files: bool,
     /// Whether applications take snapshots, and logs are compacted.
@@ -470,6 +480,18 @@ impl Plan {
         plan.checks_replays = plan.takes_snapshots && plan.idle_periods.is_empty() && rare(30, 0x30, 2).is_some();
         if let Some(mut rng) = rare(31, 0x41, 5) {
             (plan.uses_tools, plan.releases_locks_of_clients) = (true, rng.bool());
+        }
+        if let Some(mut rng) = rare(31, 0x42, 6) {
+            plan.draw_bandwidths(&mut rng);
+        }
+        // These plans have nothing of the above, because any other fault or caller would change what is counted.
+        let plain = |nodes| Self { edition, uses_files: false, ..Self::first_edition(seed, Some(nodes)) };
+        if let Some(mut rng) = rare(31, 0x43, 20) {
+            plan = plain(3);
+            plan.draw_load(&mut rng);
+        } else if let Some(mut rng) = rare(31, 0x44, 30) {
+            plan = plain(*pick(&mut rng, &[3, 5]));
+            plan.draw_idleness(&mut rng);
         }
         // Editions before 4 keep the faults during the cluster's formation in the order in which they were drawn.
         if edition >= 4 {
@@ -911,6 +933,9 @@ impl Plan {
             batch_bytes: *pick(&mut rng, &[1, 500, 1 << 18]),
             latency: (MS / 10, latency_max),
             fsync: (MS / 10, fsync_max),
+            disk_bandwidth: Bandwidth::default(),
+            link_bandwidth: Bandwidth::default(),
+            is_idle: false,
             uses_files: rng.u32(0..3) == 0,
             lock_ttl: None,
             idle_periods: Vec::new(),
@@ -949,7 +974,7 @@ const FORGERIES: [Forgery; 6] = [
     Forgery::OldCommand,
 ];
 
-fn pick<'a, T>(rng: &mut Rng, from: &'a [T]) -> &'a T {
+pub(super) fn pick<'a, T>(rng: &mut Rng, from: &'a [T]) -> &'a T {
     &from[rng.usize(0..from.len())]
 }
 
@@ -1001,7 +1026,7 @@ fn draw_faults(rng: &mut Rng, nodes: usize) -> Vec<ScheduledFault> {
     faults
 }
 
-fn scheduled(at: Time, fault: Fault) -> ScheduledFault {
+pub(super) fn scheduled(at: Time, fault: Fault) -> ScheduledFault {
     ScheduledFault { since: Since::Beginning, at, fault }
 }
 

@@ -6,7 +6,8 @@ use std::ops::ControlFlow;
 use raft::eraftpb::EntryType;
 
 use super::clock::{Time, MS};
-use super::event::{MachineEvent, StopReason};
+use super::costs::batch_bytes;
+use super::event::{IdleWork, MachineEvent, StopReason};
 use super::machine::{Process, ToApplication};
 use super::network::{MachineId, Packet, PeerConnections};
 use super::plan::{Crash, HEALED_AT};
@@ -156,6 +157,11 @@ impl Environment for RunningProcess<'_> {
 
     fn on_tick(&mut self) {
         self.world.readmit(self.machine, self.process);
+        let node = &self.process.node;
+        self.world.report_idle_work(self.machine, || {
+            let mut groups = node.replica.engine.groups().iter().map(|(group, _)| group);
+            groups.find(|group| node.is_group_awake(*group)).map(IdleWork::Tick)
+        });
     }
 
     fn run_outputs(&mut self) -> Result<(), Halt> {
@@ -245,6 +251,10 @@ impl World {
                     if let Packet::Raft(FIRST_GROUP, message) = &packet {
                         self.report_message(machine, message);
                     }
+                    self.report_idle_work(machine, || match packet {
+                        Packet::Raft(group, _) => Some(IdleWork::Message(group)),
+                        _ => Some(IdleWork::Report),
+                    });
                     match process.network.peers.get(&to).and_then(PeerConnections::route) {
                         Some(_) => process.network.outbox.push((to, packet)),
                         None => process.node.handle_unsent(to, &packet),
@@ -388,6 +398,8 @@ impl World {
             (true, Some(fsync)) => fsync,
             (true, None) => self.rng.u64(least..=most),
         };
+        let duration = duration + self.plan.disk_bandwidth.time_for(|| batch_bytes(&gathered.batch));
+        self.report_idle_work(machine, || Some(IdleWork::Write));
         process.persister.writing = Some(gathered);
         self.schedule(self.now + duration, ScheduledEvent::Written(process.pid));
     }

@@ -72,7 +72,11 @@ impl Tools {
 pub(super) fn request_for_group(process: &Process, group: GroupId, ask: GroupOperation) -> Option<AdminOperation> {
     if group != FIRST_GROUP {
         let row = process.node.replica.engine.groups().get(group)?;
-        return Some(AdminOperation::InGroup(InGroup { kind: row.kind.clone(), name: row.name.clone(), ask: Some(ask) }));
+        return Some(AdminOperation::InGroup(InGroup {
+            kind: row.kind.clone(),
+            name: row.name.clone(),
+            ask: Some(ask),
+        }));
     }
     Some(match ask {
         GroupOperation::Locks(query) => AdminOperation::Locks(query),
@@ -149,7 +153,12 @@ impl World {
     }
 
     /// A tool gets its answer. `is_excluded` says that the node no longer belongs to the cluster.
-    pub(super) fn handle_tool_answer(&mut self, Caller { number: call, .. }: Caller, answer: ToTool, is_excluded: bool) {
+    pub(super) fn handle_tool_answer(
+        &mut self,
+        Caller { number: call, .. }: Caller,
+        answer: ToTool,
+        is_excluded: bool,
+    ) {
         // The call is gone if an earlier answer has made the operator replace this process.
         let Some(ToolCall { machine, purpose, .. }) = self.callers.tools.pending.remove(&call) else { return };
         self.trace.note(self.now, &[61, call], || format!("a tool gets the answer to call {call}: {answer:?}"));

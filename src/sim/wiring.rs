@@ -8,6 +8,7 @@
 use std::rc::Rc;
 
 use super::clock::{Time, MS, SECOND};
+use super::costs::packet_bytes;
 use super::machine::Process;
 use super::network::{event_of_packet, ConnectionId, MachineId, Packet, ProcessId, ACCEPTOR, DIALLER};
 use super::round::fingerprint;
@@ -353,7 +354,9 @@ impl World {
         let latency = self.draw_latency(pid.machine, connection.ends[1 - end].machine);
         let Some(connection) = self.network.connections.get_mut(&id) else { return };
         let stream = &mut connection.streams[end];
-        stream.last_arrival = stream.last_arrival.max(self.now + latency);
+        stream.busy_until =
+            stream.busy_until.max(self.now) + self.plan.link_bandwidth.time_for(|| packet_bytes(&packet));
+        stream.last_arrival = stream.last_arrival.max(stream.busy_until + latency);
         stream.queue.push_back(packet);
         let at = stream.last_arrival;
         self.schedule(at, ScheduledEvent::Deliver(id, end));

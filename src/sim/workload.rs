@@ -25,7 +25,7 @@ const GENERATION: Time = 3 * SECOND;
 /// How many objects are in use at the same time.
 const OBJECTS: u64 = 6;
 
-/// The calls of a burst (`World::burst`) write to registers with keys above this one. No other client uses them.
+/// The calls of a burst or a fixed load write to registers with keys above this one. No other client uses them.
 const BURST_KEYS_BASE: Key = 3 << 32;
 
 struct WorkloadClient {
@@ -177,12 +177,18 @@ impl World {
             return;
         }
         for _ in 0..calls {
-            let value = self.callers.workload.last + 1;
-            let operation = Operation { key: BURST_KEYS_BASE + 3 * value, action: ObjectAction::Write(value) };
             let timeout = self.callers.workload.rng.u64(200..8000) * MS;
-            self.call(None, machine, operation, Some(timeout));
+            self.write_new_register(machine, timeout);
         }
         self.wake_soon(machine);
+    }
+
+    /// An application writes to a register that no other call uses. Returns the call.
+    pub(super) fn write_new_register(&mut self, machine: MachineId, timeout: Time) -> Token {
+        let call = self.callers.workload.last + 1;
+        let operation = Operation { key: BURST_KEYS_BASE + 3 * call, action: ObjectAction::Write(call) };
+        self.call(None, machine, operation, Some(timeout));
+        call
     }
 
     fn call(&mut self, client: Option<usize>, machine: MachineId, operation: Operation, timeout: Option<Time>) {

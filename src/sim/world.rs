@@ -77,6 +77,8 @@ pub(super) enum ScheduledEvent {
     GroupClient(MachineId),
     /// A fault of the plan begins.
     Fault(usize),
+    /// The next call of this fault of the plan, a fixed load, is due.
+    Load(usize),
     /// A fault of the plan ends.
     FaultEnds(usize),
     /// The file of a snapshot is complete: its head, and the application's state.
@@ -333,6 +335,7 @@ impl World {
             ScheduledEvent::Silent(connection, end) => self.close_if_silent(connection, end),
             ScheduledEvent::GroupClient(machine) => self.run_group_client(machine),
             ScheduledEvent::Fault(number) => self.begin_fault(number),
+            ScheduledEvent::Load(number) => self.continue_load(number),
             ScheduledEvent::FaultEnds(number) => self.end_fault(number),
             ScheduledEvent::Captured(pid, captured) => self.finish_snapshot(pid, &captured),
             ScheduledEvent::Snapshot(from, to, message, file) => self.snapshot_arrives(from, to, message, &file),
@@ -491,7 +494,11 @@ impl World {
         };
         let lost_groups = self.lost_groups(&newest, &healthy);
         let in_lost_groups = self.members_with_replicas(&lost_groups, &newest);
+        let is_limited = self.plan.takes_snapshots && self.plan.tuning.snapshot_bytes < u64::MAX;
+        let processes = healthy.iter().filter_map(|(machine, _)| self.machines[*machine].process.as_ref());
+        let logs = processes.filter(|_| is_limited).flat_map(|process| self.final_logs(process)).collect();
         FinalClusterState {
+            logs,
             healthy,
             must_recover,
             removed_but_running,

@@ -12,6 +12,7 @@ use crate::engine::persist::PersistRequest;
 use crate::engine::replicated::ReplicatedState;
 use crate::engine::snapshots::SnapshotCallAnswer;
 use crate::engine::{CallEnd, Effect, Failure, Fault, GroupId, NodeId, Token};
+use crate::ids::FIRST_GROUP;
 use crate::mutants::{self, Mutant};
 use crate::storage::snapshot::SnapshotName;
 
@@ -284,6 +285,7 @@ impl Engine {
             }
         };
         let conf_state = self.snapshots.newest.as_ref().map(|(_, conf_state)| conf_state.clone()).unwrap_or_default();
+        let index = if mutants::on(Mutant::CompactOnlyFirstGroup) && name.group != FIRST_GROUP { begin } else { index };
         let log = self.raw.mut_store();
         log.snapshot = Some((name, conf_state));
         let truncated = log.term(index).ok().map(|term| (index, term));

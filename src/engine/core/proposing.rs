@@ -170,7 +170,7 @@ impl Engine {
         });
         let excess = forwarded.split_off(full_at.unwrap_or(forwarded.len()));
         leading.appended.set_scope(self.raw.raft.term, self.membership().version);
-        forwarded.retain(|command| leading.appended.insert(&command.header()));
+        forwarded.retain(|command| leading.appended.insert(&command.header()) || mutants::on(Mutant::RepeatOverdue));
         if !forwarded.is_empty() {
             let first = self.raw.raft.raft_log.last_index() + 1;
             let headers = forwarded.iter().map(Command::header).collect::<Vec<_>>();

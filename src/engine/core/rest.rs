@@ -12,6 +12,7 @@ use super::repairs::is_of_repair;
 use super::timekeeping::TIME_CONTEXT;
 use super::{send_effect, Engine};
 use crate::engine::NodeId;
+use crate::mutants::{self, Mutant};
 
 /// The `Message::context` of a leader's last heartbeat before it rests, and of the answers to that heartbeat.
 const REST_CONTEXT: &[u8] = b"rest";
@@ -101,7 +102,7 @@ impl Engine {
             raft.prs().iter().all(|(id, progress)| is_caught_up(*id, progress.matched))
         };
         self.rest.idle_ticks = if is_idle { self.rest.idle_ticks + 1 } else { 0 };
-        if self.rest.idle_ticks < IDLE_TICKS {
+        if self.rest.idle_ticks < IDLE_TICKS || mutants::on(Mutant::NeverRest) {
             return false;
         }
         self.rest.idle_ticks = 0;

@@ -71,7 +71,11 @@ impl Node {
     }
 
     /// Returns the id of a group of which this node has a replica.
-    pub(super) fn find_group(&self, InGroup { kind, name, .. }: &InGroup, routes: &dyn Routes) -> Result<GroupId, Problem> {
+    pub(super) fn find_group(
+        &self,
+        InGroup { kind, name, .. }: &InGroup,
+        routes: &dyn Routes,
+    ) -> Result<GroupId, Problem> {
         let me = self.id;
         let table = self.replica.engine.groups();
         let found = table.find(kind, name).and_then(|id| Some((id, table.get(id)?)));
@@ -108,8 +112,7 @@ impl Node {
                 Err(Problem { leader, leader_address: address, ..Problem::new(ProblemKind::NotLeader, reason) })
             }
             None => {
-                let trouble =
-                    self.obstacle(routes).map(|trouble| format!(" ({trouble})")).unwrap_or_default();
+                let trouble = self.obstacle(routes).map(|trouble| format!(" ({trouble})")).unwrap_or_default();
                 let of = if what.is_empty() { "" } else { " of" };
                 let reason = format!("node {me} knows of no leader{of}{what}{trouble}: wait for one, and ask it");
                 Err(Problem::new(ProblemKind::NotLeader, reason))

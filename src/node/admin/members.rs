@@ -82,7 +82,8 @@ impl Node {
 
     pub(super) fn join_answer(&self, id: NodeId, routes: &dyn Routes) -> Joined {
         let members = self.replica.engine.membership().members.keys().filter(|member| **member != id);
-        let addresses = members.map(|id| (*id, self.member_address(*id, routes))).filter(|(_, address)| !address.is_empty());
+        let addresses =
+            members.map(|id| (*id, self.member_address(*id, routes))).filter(|(_, address)| !address.is_empty());
         Joined { id, members: addresses.collect() }
     }
 

@@ -57,7 +57,9 @@ impl Checker for Awaits {
             MachineEvent::Resumed => {
                 self.resumed_at.insert(context.machine, context.now);
             }
-            MachineEvent::Called { call, deadline, .. } | MachineEvent::TransferCalled { call, deadline } | MachineEvent::ToolCalled { call, deadline, .. } => {
+            MachineEvent::Called { call, deadline, .. }
+            | MachineEvent::TransferCalled { call, deadline }
+            | MachineEvent::ToolCalled { call, deadline, .. } => {
                 self.pending.insert(*call, (context.machine, *deadline));
             }
             MachineEvent::ChangeCalled { call, deadline, changes } => {
@@ -73,7 +75,9 @@ impl Checker for Awaits {
             MachineEvent::CallEnded { call, how } => {
                 return self.check_call_end(context, *call, *how == CallOutcome::Lost)
             }
-            MachineEvent::TransferCallEnded { call, is_lost } | MachineEvent::ToolCallEnded { call, is_lost, .. } => return self.check_call_end(context, *call, *is_lost),
+            MachineEvent::TransferCallEnded { call, is_lost } | MachineEvent::ToolCallEnded { call, is_lost, .. } => {
+                return self.check_call_end(context, *call, *is_lost)
+            }
             _ => {}
         }
         Ok(())

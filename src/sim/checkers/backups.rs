@@ -32,7 +32,9 @@ impl Checker for Backups {
             }
             MachineEvent::ToolCallEnded { call, backup, .. } => match self.pending.remove(&call).zip(backup) {
                 Some(((group, applied), index)) if index < applied => {
-                    return Err(format!("its backup of group {group} ends at {index}, but {applied} was applied before"));
+                    return Err(format!(
+                        "its backup of group {group} ends at {index}, but {applied} was applied before"
+                    ));
                 }
                 _ => {}
             },

@@ -18,7 +18,8 @@ pub struct LocksChecker {
     /// How long after its request a lock may be released by force: its time to live, less the drift of clocks.
     forced_after: Time,
     /// Whether an operator has asked for the release of a client's lock. That closes the client's session, perhaps much
-    /// later, and so ends whatever locks the client has by then.
+    /// later, and so ends whatever locks the client has by then. The locks that a node has disowned (rule L4) are
+    /// listed as a client's, too.
     may_close_sessions: bool,
 }
 
@@ -94,7 +95,7 @@ impl Checker for LocksChecker {
                 if (*token, machine) != lock.newest {
                     let may_be_released = |(token, holder): (u64, MachineId), requested_at: Time| {
                         lock.forced.contains(&token) && now >= requested_at + self.forced_after
-                            || holder >= FIRST_REMOTE && self.may_close_sessions
+                            || self.may_close_sessions && (holder >= FIRST_REMOTE || self.work_outlives_process)
                     };
                     let requested_at = lock.requested_at.get(&machine).copied().unwrap_or(0);
                     if *token < lock.newest.0 && may_be_released((*token, machine), requested_at) {

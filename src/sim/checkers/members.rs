@@ -137,7 +137,8 @@ impl MembersChecker {
             }
             ChangeOutcome::Joined { id } => {
                 let mut outcomes = self.outcomes.values();
-                let is_added = outcomes.any(|(changes, outcome)| *changes == requested && *outcome != EntryOutcome::Refused);
+                let is_added =
+                    outcomes.any(|(changes, outcome)| *changes == requested && *outcome != EntryOutcome::Refused);
                 let is_known = self.model.state.members.contains_key(id) || self.model.state.retired.contains(id);
                 if !is_added || !is_known {
                     return Err(format!("call {call} has joined as node {id}, but no entry has added it"));

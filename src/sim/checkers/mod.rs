@@ -14,6 +14,7 @@
 //! | `members`, `incarnations` | membership changes, and `aioraft recover` |
 //! | `locks`, `groups` | locks and timers, and the Raft groups besides the cluster's own log |
 //! | `backups` | a backup has everything that was applied before its request |
+//! | `entries`, `drain`, `idle`, `log_bytes` | costs: of a command, of an overload, of idle groups, and of the log |
 //! | `stops`, `recovery`, `bounds` | no stop without a reason, progress after the last fault, and bounded memory |
 //!
 //! `logs` checks nothing: it is the model of all logs that the checkers read.
@@ -27,14 +28,18 @@ mod commits;
 mod completeness;
 mod deposed;
 mod digests;
+mod drain;
 mod election;
+mod entries;
 mod exactly_once;
 mod followers;
 mod groups;
+mod idle;
 mod incarnations;
 mod linearizability;
 pub mod linearizable;
 mod locks;
+mod log_bytes;
 mod logs;
 mod matching;
 mod members;
@@ -207,6 +212,10 @@ impl Checkers {
             ("one holder at a time", Box::new(locks::LocksChecker::new(plan))),
             ("groups are isolated", Box::<groups::GroupsChecker>::default()),
             ("backups are not stale", Box::<backups::Backups>::default()),
+            ("one entry for a command", Box::new(entries::Entries::new(plan))),
+            ("an overload drains", Box::new(drain::Drain::new(plan))),
+            ("idle groups rest", Box::new(idle::Idle::new(plan))),
+            ("bounded logs", Box::new(log_bytes::LogBytes::new(plan))),
         ];
         let (logs, applied, outsiders) = (Logs::default(), BTreeMap::new(), BTreeSet::new());
         Self { logs, checkers, applied, outsiders, violation: None }

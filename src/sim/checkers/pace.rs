@@ -21,6 +21,9 @@ const DRIFT_DIVISOR: u64 = 490;
 /// How long a machine may need to reach its peers after its start or a fault of the network.
 const RECONNECT: Time = 4 * SECOND;
 
+/// How many bytes may wait for a link before a message that carries the time: the commands of a burst.
+const QUEUED_BYTES_MAX: usize = 256 << 10;
+
 /// An entry with a timestamp, when it was first appended.
 struct Stamped {
     at: Time,
@@ -57,7 +60,10 @@ impl Pace {
             };
             match scheduled.fault {
                 Fault::Crash { .. } | Fault::Close { .. } | Fault::FailDisk { .. } | Fault::Transfer { .. } => {}
-                Fault::Burst { .. } | Fault::BlockApplication { .. } | Fault::SetWallClock { .. } => {}
+                Fault::Burst { .. }
+                | Fault::Load { .. }
+                | Fault::BlockApplication { .. }
+                | Fault::SetWallClock { .. } => {}
                 Fault::Forge { .. } | Fault::Sleep { .. } => {}
                 Fault::Isolate { lasts, .. } => absences.push(period(lasts)),
                 Fault::Pause { lasts, .. }
@@ -73,7 +79,7 @@ impl Pace {
         }
         Self {
             nodes: plan.nodes,
-            loss_max: 3 * plan.latency.1 + 5 * MS,
+            loss_max: 3 * (plan.latency.1 + plan.link_bandwidth.time_for(|| QUEUED_BYTES_MAX)) + 5 * MS,
             has_jumps: plan.faults.iter().any(|scheduled| matches!(scheduled.fault, Fault::Sleep { .. })),
             unchecked,
             absences,

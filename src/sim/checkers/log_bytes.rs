@@ -1,0 +1,46 @@
+//! Once the cluster has recovered, the log of every group is as short as `snapshot_bytes` promises.
+
+use std::collections::BTreeMap;
+
+use super::{Checker, EventContext, Verdict};
+use crate::sim::event::{FinalClusterState, FinalLog, MachineEvent};
+use crate::sim::network::MachineId;
+use crate::sim::plan::Plan;
+
+pub struct LogBytes {
+    /// A snapshot is due after this many bytes of commands, and the log is then compacted, except for the trail.
+    snapshot_bytes: u64,
+    /// Whether nodes take checkpoints. These do not compact the log, and after a restart the bytes count from the
+    /// checkpoint on. So each start of a node may add `snapshot_bytes`.
+    has_checkpoints: bool,
+    starts: BTreeMap<MachineId, u64>,
+}
+
+impl LogBytes {
+    pub fn new(plan: &Plan) -> Self {
+        let snapshot_bytes = if plan.takes_snapshots { plan.tuning.snapshot_bytes } else { u64::MAX };
+        Self { snapshot_bytes, has_checkpoints: plan.checks_replays, starts: BTreeMap::new() }
+    }
+}
+
+impl Checker for LogBytes {
+    fn on_event(&mut self, context: &EventContext, event: &MachineEvent) -> Verdict {
+        if let MachineEvent::Started { .. } = event {
+            *self.starts.entry(context.machine).or_default() += 1;
+        }
+        Ok(())
+    }
+
+    fn on_end(&mut self, ending: &FinalClusterState) -> Verdict {
+        for FinalLog { machine, group, bytes } in ending.logs.iter().filter(|_| ending.must_recover) {
+            let starts = self.starts.get(machine).copied().filter(|_| self.has_checkpoints).unwrap_or(1);
+            let allowed = self.snapshot_bytes.saturating_mul(starts);
+            if *bytes > allowed {
+                return Err(format!(
+                    "machine {machine} keeps {bytes} bytes of group {group} beyond the trail, but {allowed} are allowed"
+                ));
+            }
+        }
+        Ok(())
+    }
+}
