@@ -25,12 +25,12 @@ export PIP_CONSTRAINT := $(CURDIR)/.ci/constraints.txt
 # Tests and the extension module share the compiled dependencies.
 CHECKED := --release --config .ci/checked.toml
 
-# The simulator. SIM compiles it as one codegen unit: it runs a quarter faster, which pays off from a thousand seeds on.
-WORLD := $(CHECKED) --no-default-features --features mutants
-SIM := $(WORLD) --config profile.release.package.aioraft.codegen-units=1 --config profile.release.package.aioraft.opt-level=3
+# The simulator. SIM compiles each crate as one codegen unit: it runs a quarter faster, which pays off from a thousand seeds on.
+WORLD := $(CHECKED) --no-default-features --features aioraft-sim/mutants
+SIM := $(WORLD) $(foreach crate,core io sim,$(foreach it,codegen-units=1 opt-level=3,--config profile.release.package.aioraft-$(crate).$(it)))
 
 # The stubs are read from a build of the extension module that is never run, so it needs no optimisation.
-STUBS = $(BIN)/maturin generate-stubs --features stubs --profile release --config profile.release.package.aioraft.opt-level=0
+STUBS = $(BIN)/maturin generate-stubs --features stubs --profile release $(foreach crate,aioraft aioraft-core aioraft-io aioraft-sim,--config profile.release.package.$(crate).opt-level=0)
 
 # Builds the extension module into .venv. Unlike a wheel it has the echo driver, which tests of the Python classes need.
 DEVELOP = PIP_QUIET=1 VIRTUAL_ENV=$(CURDIR)/$(VENV) $(BIN)/maturin develop --release --features echo --group build --extras cli,objects
@@ -62,7 +62,7 @@ test-rust: $(BUILD_TOOLS)
 # The bridge's Rust tests, which must link with libpython. The rest of the bridge is tested from Python.
 test-bridge: $(BUILD_TOOLS)
 	@libdir=$$($(BIN)/python -c 'import sysconfig as s; print(s.get_config_var("LIBDIR") if s.get_config_var("Py_ENABLE_SHARED") else "")'); \
-	if [ -n "$$libdir" ] && ls "$$libdir"/libpython3.*.so >/dev/null 2>&1; then LD_LIBRARY_PATH="$$libdir" cargo test $(CHECKED) --lib bridge; \
+	if [ -n "$$libdir" ] && ls "$$libdir"/libpython3.*.so >/dev/null 2>&1; then LD_LIBRARY_PATH="$$libdir" cargo test $(CHECKED) --package aioraft --lib bridge; \
 	else echo "this Python has no libpython to link with: the bridge is tested by pytest alone"; fi
 
 # SEED=x replays one seed (EDITION=n: with version n of the generator; TELL=1: printing every event).
@@ -79,7 +79,7 @@ test-python: venv build
 
 # Uses the options of `make build`, so that both share the compiled code.
 test-pythons: $(BUILD_TOOLS) ## Run quick tests with every installed Python from 3.11 on (ARGS=tests/python/unit)
-	$(BIN)/maturin build --release --features echo --config .ci/checked.toml --compatibility linux --out target/pythons/dist
+	$(BIN)/maturin build --release --features echo,aioraft-io/mutants --config .ci/checked.toml --compatibility linux --out target/pythons/dist
 	$(BIN)/python .ci/pythons.py target/pythons/dist $(or $(ARGS),tests/python/unit tests/python/cluster/test_propose.py)
 
 # CHROMIUM=/path/to/it if it has another name, or is not on PATH.
@@ -131,10 +131,10 @@ verify: venv build ## Check formatting, lints, types, links in comments and stub
 	@$(MAKE) --no-print-directory --jobs 2 --output-sync=target verify-rust verify-python
 
 verify-rust:
-	cargo fmt --check
+	cargo fmt --check --all
 	cargo fmt --check --manifest-path fuzz/Cargo.toml
-	cargo clippy --release --workspace --all-targets --features aioraft/mutants,aioraft/echo,aioraft-benches/times -- -D warnings
-	RUSTDOCFLAGS='-D warnings' cargo doc --release --no-deps --document-private-items --features mutants,echo
+	cargo clippy --release --workspace --all-targets --features aioraft-sim/mutants,aioraft/echo,aioraft-benches/times -- -D warnings
+	RUSTDOCFLAGS='-D warnings' cargo doc --release --no-deps --document-private-items --features aioraft-sim/mutants,echo
 	rm -rf target/stubs
 	$(STUBS) --out target/stubs
 	diff -ru target/stubs stubs
@@ -149,9 +149,7 @@ verify-python:
 	$(BIN)/python -m mypy.stubtest --mypy-config-file pyproject.toml --allowlist .ci/stubtest-allowlist aioraft
 
 verify-features: $(BUILD_TOOLS) ## Lint each set of features by itself
-	cargo clippy --release --no-default-features -- -D warnings
-	cargo clippy --release --no-default-features --features driver -- -D warnings
-	cargo clippy --release -- -D warnings
+	for package in aioraft-core aioraft-io aioraft-sim aioraft; do cargo clippy --release --package $$package -- -D warnings || exit 1; done
 
 # On Linux, the macOS code can only be type-checked.
 check-macos: venv $(WHEEL_TOOLS) ## Type-check Rust and Python for macOS, on arm64 and x86_64
@@ -159,7 +157,7 @@ check-macos: venv $(WHEEL_TOOLS) ## Type-check Rust and Python for macOS, on arm
 	$(BIN)/mypy --platform darwin python
 
 fix: venv ## Format, and apply the linters' automatic fixes
-	cargo fmt
+	cargo fmt --all
 	cargo fmt --manifest-path fuzz/Cargo.toml
 	$(BIN)/ruff check --fix .
 	$(BIN)/ruff format .
@@ -225,10 +223,10 @@ stubs: $(BUILD_TOOLS) ## Regenerate the stubs of the extension module from the R
 audit: venv .tools/bin/cargo-deny ## Check the known vulnerabilities, licenses and sources of the dependencies
 	@PATH="$(CURDIR)/.tools/bin:$$PATH" BIN=$(BIN) .ci/audit
 
-# With the same checks as the Rust tests. It compiles in half the time of a wheel, and runs an eighth slower.
+# With the same checks and features as the Rust tests, so both share the compiled core and io. It compiles in half the time of a wheel, and runs an eighth slower.
 build: $(BUILD_TOOLS) ## Build the extension module into .venv, for tests and trials
 	@test -d target/release || echo "Building aioraft and what it depends on; the first time this takes some minutes." >&2
-	@$(DEVELOP) --config .ci/checked.toml </dev/null >&2
+	@$(DEVELOP) --features aioraft-io/mutants --config .ci/checked.toml </dev/null >&2
 
 optimised: $(BUILD_TOOLS) ## Like `make build`, but optimised like a wheel, for measurements
 	@$(DEVELOP) </dev/null >&2

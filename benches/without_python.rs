@@ -15,10 +15,10 @@ use std::rc::Rc;
 use std::sync::Arc;
 use std::time::{Duration, Instant};
 
-use aioraft::driver::{self, Listen, NodeOptions};
-use aioraft::engine::command::Command;
-use aioraft::node::{AdminFrom, Tuning};
-use aioraft::port::{CallEnd, Completion, Port, Proposal, Wake};
+use aioraft_core::engine::command::Command;
+use aioraft_core::node::{AdminFrom, Tuning};
+use aioraft_core::port::{CallEnd, Completion, Port, Proposal, Wake};
+use aioraft_io::driver::{self, Listen, NodeOptions};
 use tokio::sync::{mpsc, oneshot, Notify};
 use tokio::task::{spawn_local, LocalSet};
 
@@ -50,6 +50,7 @@ async fn run(id: u64, members: BTreeMap<u64, String>, data_dir: PathBuf) {
         listen,
         advertise: None,
         tuning: tuning(),
+        tls: None,
         takes_snapshots: false,
         has_objects: false,
         client_socket: None,
@@ -93,7 +94,6 @@ fn tuning() -> Tuning {
         max_clients: 4096,
         max_clients_per_address: 1024,
         insecure: false,
-        tls: None,
         admin_from: AdminFrom::Localhost,
         absence_timeout: Duration::from_secs(300),
         release_locks_on_exit: true,
@@ -108,7 +108,7 @@ impl Wake for Waker {
     }
 }
 
-/// The pending proposals, and the queues to and from the node (`port`). With Python, `src/bridge` has this role.
+/// The pending proposals, and the queues to and from the node (`port`). With Python, `src/python/bridge` has this role.
 struct Application {
     port: Port,
     /// For each client task, the channel that ends its pending proposal. The index is also the proposal's token.

@@ -6,12 +6,12 @@
 use std::collections::VecDeque;
 use std::sync::Arc;
 
-use aioraft::engine::command::Command;
-use aioraft::engine::{
+use aioraft_core::engine::command::Command;
+use aioraft_core::engine::{
     ApplicationStep, Effect, Engine, EngineSettings, GroupId, InitialState, NodeId, Now, SnapshotPolicy, BOOTSTRAP,
     FIRST_GROUP,
 };
-use aioraft::storage::{GroupState, LogReader, StorageError};
+use aioraft_io::storage::{GroupState, LogReader, StorageError};
 use raft::eraftpb::{Entry, Message};
 
 use super::VALUE;

@@ -1,9 +1,9 @@
 //! Frames between nodes: encodes and decodes a leader's append message.
 
-use aioraft::engine::command::Command;
-use aioraft::engine::FIRST_GROUP;
-use aioraft::transport::peer::batch::FrameBatch;
-use aioraft::transport::wire::{decode_raft, Header, HEADER_LEN, PROTOCOL_VERSION};
+use aioraft_core::engine::command::Command;
+use aioraft_core::engine::FIRST_GROUP;
+use aioraft_core::messages::wire::{decode_raft, Header, HEADER_LEN, PROTOCOL_VERSION};
+use aioraft_io::transport::peer::batch::FrameBatch;
 use raft::eraftpb::{Entry, Message, MessageType};
 
 use super::VALUE;

@@ -5,9 +5,9 @@
 use std::fs::File;
 use std::io::Write;
 
-use aioraft::engine::command::Command;
-use aioraft::engine::{BOOTSTRAP, FIRST_GROUP};
-use aioraft::storage::{disk, GroupWrite, OpenLog, WriteBatch};
+use aioraft_core::engine::command::Command;
+use aioraft_core::engine::{BOOTSTRAP, FIRST_GROUP};
+use aioraft_io::storage::{disk, GroupWrite, OpenLog, WriteBatch};
 use raft::eraftpb::Entry;
 use tempfile::TempDir;
 

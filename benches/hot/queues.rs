@@ -4,8 +4,8 @@
 
 use std::collections::VecDeque;
 
-use aioraft::engine::command::Command;
-use aioraft::port::{AppliedCommand, Completion, Completions, Inbox, InboxBatch, Proposal, Wake};
+use aioraft_core::engine::command::Command;
+use aioraft_core::port::{AppliedCommand, Completion, Completions, Inbox, InboxBatch, Proposal, Wake};
 
 use super::VALUE;
 

@@ -1,4 +1,4 @@
-//! Runs every parser of the log's files on arbitrary bytes. This is a module of `src/storage/disk.rs`, where the
+//! Runs every parser of the log's files on arbitrary bytes. This is a module of `src/io/storage/disk.rs`, where the
 //! parsers are private.
 
 use std::io::Cursor;

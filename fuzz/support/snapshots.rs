@@ -1,5 +1,5 @@
 //! Runs the parser and the receiver of snapshot files on arbitrary bytes, in slices of any length. This is a module of
-//! `src/storage/snapshot.rs`, where both are private.
+//! `src/io/storage/snapshot.rs`, where both are private.
 
 use super::format::{checksum, u32_at, Counts, Encoder, Parser, PieceKind, HEAD_LEN, MAGIC, PIECE_HEAD_LEN};
 use super::{FolderStore, MemoryFolder, SnapshotName, SnapshotStore};

@@ -3,11 +3,11 @@
 
 #![no_main]
 
-use aioraft::engine::formation::FormationReport;
-use aioraft::transport::handshake::{
+use aioraft_core::engine::formation::FormationReport;
+use aioraft_core::messages::handshake::{
     check_non_node_hello, check_peer_hello, decode_offer, decode_refusal, encode_offer, encode_refusal,
 };
-use aioraft::transport::wire::{FrameKind, Header, HANDSHAKE_BYTES_MAX, HANDSHAKE_FORMAT, HEADER_LEN};
+use aioraft_core::messages::wire::{FrameKind, Header, HANDSHAKE_BYTES_MAX, HANDSHAKE_FORMAT, HEADER_LEN};
 use libfuzzer_sys::fuzz_target;
 
 fuzz_target!(|bytes: &[u8]| {

@@ -6,6 +6,6 @@
 use libfuzzer_sys::fuzz_target;
 
 fuzz_target!(|bytes: &[u8]| {
-    aioraft::storage::disk::read_anything(bytes);
-    aioraft::driver::read_node_record(bytes);
+    aioraft_io::storage::disk::read_anything(bytes);
+    aioraft_io::driver::read_node_record(bytes);
 });

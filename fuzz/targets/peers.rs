@@ -5,15 +5,15 @@
 
 #![no_main]
 
-use aioraft::engine::command::{Command, CommandKind};
-use aioraft::engine::membership::{encode_changes, Change, Member};
-use aioraft::engine::snapshot::Meta;
-use aioraft::engine::{
+use aioraft_core::engine::command::{Command, CommandKind};
+use aioraft_core::engine::membership::{encode_changes, Change, Member};
+use aioraft_core::engine::snapshot::Meta;
+use aioraft_core::engine::{
     ApplicationStep, Effect, Engine, EngineSettings, InitialState, Now, Reader, Rejection, SnapshotPolicy, BOOTSTRAP,
     FIRST_GROUP,
 };
-use aioraft::storage::snapshot::SnapshotName;
-use aioraft::storage::{memory, GroupState, GroupWrite, WriteBatch};
+use aioraft_io::storage::snapshot::SnapshotName;
+use aioraft_io::storage::{memory, GroupState, GroupWrite, WriteBatch};
 use arbitrary::Arbitrary;
 use libfuzzer_sys::fuzz_target;
 use prost::Message as _;
@@ -187,7 +187,7 @@ fuzz_target!(|steps: Vec<Step>| {
     let mut engine = Engine::new(&settings(), opening, disk.reader.clone(), &logger).unwrap();
     let mut capture = None;
     let mut now = Now { boottime_ns: 1, wall_ns: 1 };
-    let mut unsynced = std::collections::VecDeque::<aioraft::engine::PersistRequest>::new();
+    let mut unsynced = std::collections::VecDeque::<aioraft_core::engine::PersistRequest>::new();
     let mut token = 0;
     for step in steps {
         token += 1;
@@ -237,7 +237,7 @@ fuzz_target!(|steps: Vec<Step>| {
             Step::TakeSnapshot => engine.handle_snapshot_call(token, u64::MAX),
             Step::Captured(succeeded) => {
                 if let Some(marker) = capture.take() {
-                    let aioraft::engine::SnapshotMarker { index, term, .. } = marker;
+                    let aioraft_core::engine::SnapshotMarker { index, term, .. } = marker;
                     let name = SnapshotName { group, index, term, bytes: 1, checksum: 1 };
                     let outcome = if succeeded { Ok(name) } else { Err("the disk is full".to_owned()) };
                     engine.handle_captured(index, outcome);

@@ -4,4 +4,4 @@
 
 use libfuzzer_sys::fuzz_target;
 
-fuzz_target!(|bytes: &[u8]| aioraft::storage::snapshot::parse_anything(bytes));
+fuzz_target!(|bytes: &[u8]| aioraft_io::storage::snapshot::parse_anything(bytes));

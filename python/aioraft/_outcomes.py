@@ -78,7 +78,7 @@ class Encoded:
 
 
 def of_result(value: object) -> bytes:
-    """Encode a result. `Machine::encode_directly` in src/bridge/machine.rs does the same, if there is no error."""
+    """Encode a result. `Machine::encode_directly` in src/python/bridge/machine.rs does so, if there is no error."""
     try:
         return _RESULT + _encoder()(value)
     except Exception as error:

@@ -10,7 +10,7 @@ use pyo3::prelude::*;
 use pyo3::types::{PyDict, PyTuple};
 
 use super::exit::PythonCall;
-use crate::clock;
+use crate::system::clock;
 
 /// A field's value.
 #[derive(Clone, Debug, PartialEq, IntoPyObjectRef)]

@@ -210,7 +210,7 @@ fn mutants(name: Option<&str>) -> ExitCode {
     let all = Mutant::ALL.into_iter().filter(|mutant| name.is_none_or(|name| name == format!("{mutant:?}")));
     let all = all.collect::<Vec<_>>();
     if all.is_empty() {
-        eprintln!("there is no such deliberate bug: src/mutants.rs lists them");
+        eprintln!("there is no such deliberate bug: src/core/mutants.rs lists them");
         return ExitCode::FAILURE;
     }
     let results = Mutex::new(std::collections::BTreeMap::new());

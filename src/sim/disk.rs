@@ -21,7 +21,7 @@ use crate::engine::GroupId;
 use crate::storage::disk::open_simulated;
 #[cfg(feature = "mutants")]
 use crate::storage::disk::power::Power;
-use crate::storage::{memory, GroupState, LogStats, LogWriter, OpenLog, StorageError, WriteBatch};
+use crate::storage::{GroupState, LogStats, LogWriter, OpenLog, StorageError, WriteBatch};
 
 /// The contents of a disk that holds write batches.
 #[derive(Clone, Debug, Default)]
@@ -38,7 +38,7 @@ pub struct BatchDisk(Arc<Mutex<DiskContents>>);
 impl BatchDisk {
     /// Opens the log. What is recovered becomes durable with the first synced write.
     pub fn open(&self) -> Result<OpenLog, StorageError> {
-        let OpenLog { mut writer, reader, snapshots, .. } = memory::open();
+        let OpenLog { mut writer, reader, snapshots, .. } = OpenLog::in_memory();
         let mut groups = BTreeMap::<GroupId, GroupState>::new();
         let mut node_records = BTreeMap::new();
         for batch in &self.0.lock().batches {

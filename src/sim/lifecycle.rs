@@ -19,6 +19,8 @@ use crate::driver::start::{resume, Resumed};
 use crate::driver::{Listen, NodeOptions};
 use crate::engine::formation::FormationStage;
 use crate::engine::{Origin, BOOTSTRAP, FIRST_GROUP};
+use crate::messages::handshake::EXIT_WAIT;
+use crate::messages::{Gate as _, Hello, NetworkEvent};
 use crate::node::gate::Gate;
 use crate::node::identity::{self, NodeRecord, StartNonces};
 use crate::node::AdminFrom;
@@ -26,8 +28,6 @@ use crate::node::{Node, NodeSettings, Replica};
 use crate::port::results::Results;
 use crate::port::Exclusion;
 use crate::storage::StorageError;
-use crate::transport::common::process::EXIT_WAIT;
-use crate::transport::{Gate as _, Hello, NetworkEvent};
 
 impl World {
     /// Starts a process, unless one runs already or the start was postponed.
@@ -104,6 +104,7 @@ impl World {
             listen: Listen::Address(String::new()),
             advertise: None,
             tuning,
+            tls: None,
             takes_snapshots: self.plan.takes_snapshots && self.guest.is_none(),
             has_objects: false,
             client_socket: None,
@@ -131,7 +132,7 @@ impl World {
         });
         self.report(machine, &MachineEvent::Started { begin, log: &log, application: applied });
         let addresses = members.borrow().peers_to_dial(&listed);
-        let gate = Gate::new(members.clone(), Arc::default(), AdminFrom::Localhost);
+        let gate = Gate::new(members.clone(), || (), AdminFrom::Localhost);
         let results = Arc::<Results>::default();
         let replica = Replica::new(engine, results.clone(), self.plan.batch_bytes);
         let (session_ttl_min, load_warm_up) = (Duration::ZERO, Duration::from_secs(3));

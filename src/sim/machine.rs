@@ -16,13 +16,13 @@ use super::state::ApplicationState;
 use crate::driver::options::JoinOptions;
 use crate::driver::persister::{PersistReport, TaskBatch};
 use crate::engine::{EngineProgress, FollowerIndexes, GroupId, NodeId, SnapshotMarker, FIRST_GROUP};
+use crate::messages::{Addresses, NetworkEvent, Source};
 use crate::node::gate::Gate;
 use crate::node::{Node, Routes, WriteTask};
 use crate::port::results::Results;
 use crate::port::{Completion, InboxBatch};
 use crate::storage::snapshot::{SnapshotFile, SnapshotName, SnapshotStore};
-use crate::storage::{memory, LogWriter};
-use crate::transport::{Addresses, NetworkEvent, Source};
+use crate::storage::{LogWriter, OpenLog};
 
 /// A machine, with everything that outlives its processes.
 pub struct Machine {
@@ -65,7 +65,7 @@ impl MachineStorage {
     /// Replaces everything that the machine stores.
     pub fn restore_image(&mut self, image: StorageImage) {
         self.disk.replace(image.disk);
-        self.snapshots = memory::open().snapshots;
+        self.snapshots = OpenLog::in_memory().snapshots;
         for file in image.snapshots {
             copy_snapshot(file.as_ref(), self.snapshots.as_ref());
         }
@@ -95,7 +95,7 @@ impl Machine {
             clock,
             storage: MachineStorage {
                 disk,
-                snapshots: memory::open().snapshots,
+                snapshots: OpenLog::in_memory().snapshots,
                 saved_state: None,
                 copies: BTreeMap::new(),
             },

@@ -5,5 +5,5 @@
 static ALLOCATOR: mimalloc::MiMalloc = mimalloc::MiMalloc;
 
 fn main() -> std::process::ExitCode {
-    aioraft::sim::cli::main()
+    aioraft_sim::cli::main()
 }

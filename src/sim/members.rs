@@ -12,7 +12,7 @@ use super::plan::{Crash, HEALED_AT};
 use super::world::{ScheduledEvent, World};
 use crate::engine::membership::Membership;
 use crate::engine::NodeId;
-use crate::transport::Source;
+use crate::messages::Source;
 
 impl World {
     /// The current address of a machine.

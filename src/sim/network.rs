@@ -6,8 +6,8 @@ use std::rc::Rc;
 use super::clock::Time;
 use crate::engine::NodeId;
 use crate::ids::LED_GROUPS;
+use crate::messages::{Hello, NetworkEvent};
 pub use crate::node::Packet;
-use crate::transport::{Hello, NetworkEvent};
 
 /// The number of a machine. The node that runs on it has an id of its own.
 pub type MachineId = usize;

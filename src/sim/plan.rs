@@ -965,7 +965,6 @@ fn draw_tuning(rng: &mut Rng) -> Tuning {
         max_clients: 4096,
         max_clients_per_address: 1024,
         insecure: false,
-        tls: None,
         admin_from: AdminFrom::Localhost,
         absence_timeout: Duration::from_secs(4),
         release_locks_on_exit: true,

@@ -1,6 +1,6 @@
 //! Simulated clients without a replica, called remotes. Each is connected to one node at a time, its host. When a
 //! client changes its host, it resends all commands that have no outcome yet. The previous host may still propose its
-//! copies of them. In real processes, `src/client` does the same.
+//! copies of them. In real processes, `src/io/client` does the same.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -18,11 +18,11 @@ use super::world::{ScheduledEvent, World};
 use crate::engine::command::CommandKind;
 use crate::engine::coordination::{self, ClaimId};
 use crate::engine::{GroupId, NodeId, Token};
+use crate::messages::client::answers::decode_claims;
+use crate::messages::client::{ClientRead, ClientRequest, ReadFailure, Requests};
+use crate::messages::NetworkEvent;
 use crate::node::output::ToClient;
 use crate::port::results::CommandOutcome;
-use crate::transport::client::answers::decode_claims;
-use crate::transport::client::messages::{ClientRead, ClientRequest, ReadFailure, Requests};
-use crate::transport::NetworkEvent;
 
 /// How many calls one client makes at the same time.
 const CALLS_MAX: usize = 3;

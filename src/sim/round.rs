@@ -15,10 +15,10 @@ use super::world::{ScheduledEvent, World};
 use crate::driver::persister::batch_tasks;
 use crate::engine::membership::Change;
 use crate::engine::{Fault, GroupId, Leadership, NodeId, PersistRequest, BOOTSTRAP, FIRST_GROUP};
+use crate::messages;
 use crate::node::round::{round, Environment};
 use crate::node::{ClockReading, Node, Output, Routes, WriteTask};
 use crate::port::{Completion, Exclusion, Request};
-use crate::transport;
 
 /// The state is hashed once in this many rounds.
 const ROUNDS_PER_DIGEST: u64 = 32;
@@ -114,7 +114,7 @@ impl Environment for RunningProcess<'_> {
     fn pass_network_events(&mut self) {
         let Self { world, process, .. } = self;
         for event in std::mem::take(&mut process.network.events) {
-            let is_end = matches!(event, transport::NetworkEvent::ProcessEnded { .. });
+            let is_end = matches!(event, messages::NetworkEvent::ProcessEnded { .. });
             let before = process.node.replica.engine.raft_leader_id();
             let (node, routes) = process.node_and_routes();
             node.handle(event, &routes);

@@ -10,9 +10,9 @@ use super::machine::Process;
 use super::network::{MachineId, ProcessId};
 use super::world::{ScheduledEvent, World};
 use crate::engine::{GroupId, NodeId};
+use crate::messages::NetworkEvent;
 use crate::mutants::{self, Mutant};
 use crate::storage::snapshot::{SnapshotFile, SnapshotName, SnapshotStore};
-use crate::transport::NetworkEvent;
 
 impl World {
     /// Sends a snapshot to `message.to`.

@@ -38,7 +38,7 @@ impl ApplicationState {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::sim::objects::{ObjectAction, Operation};
+    use crate::objects::{ObjectAction, Operation};
 
     #[test]
     fn a_state_survives_its_snapshot() {

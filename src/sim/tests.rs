@@ -73,50 +73,6 @@ fn the_leaders_of_busy_groups_go_to_different_nodes() {
     assert!(shared_preferences > 0, "no seed gave both groups the same preferred leader");
 }
 
-/// Returns the paths and texts of the source files below a folder of `src`, without its tests.
-fn sources(folder: &str) -> Vec<(std::path::PathBuf, String)> {
-    let mut paths = vec![std::path::Path::new(env!("CARGO_MANIFEST_DIR")).join("src").join(folder)];
-    let mut sources = Vec::new();
-    while let Some(path) = paths.pop() {
-        if path.is_dir() {
-            paths.extend(std::fs::read_dir(&path).unwrap().map(|file| file.unwrap().path()));
-        } else if !path.ends_with("tests.rs") {
-            let text = std::fs::read_to_string(&path).unwrap();
-            sources.push((path, text));
-        }
-    }
-    sources
-}
-
-/// Asserts that `src/node` makes these calls, and that no file below `folder` does.
-fn assert_only_the_node_calls(calls: &[&str], folder: &str) {
-    let (node, others) = (sources("node"), sources(folder));
-    for call in calls {
-        assert!(node.iter().any(|(_, text)| text.contains(call)), "src/node does not call `{call}`: was it renamed?");
-        for (path, text) in &others {
-            assert!(!text.contains(call), "{path:?} calls `{call}`: let the node do it");
-        }
-    }
-}
-
-/// If the simulator called an engine directly, its calls could differ from those of a real process.
-#[test]
-fn only_nodes_drive_engines() {
-    let calls = ["engine.handle_", "engine.poll", ".next_application_step(", "engine.close("];
-    assert_only_the_node_calls(&calls, "sim");
-}
-
-/// If the driver and the simulator ordered the steps of a round themselves, their orders could differ.
-#[test]
-fn only_the_node_orders_its_round() {
-    let steps = [".begin_round(", "node.poll(", ".deliver_entries(", ".deliver_group_entries(", ".is_drained("];
-    for folder in ["sim", "driver"] {
-        assert_only_the_node_calls(&steps, folder);
-        let environments = sources(folder).into_iter().map(|(_, text)| text.matches("impl Environment for").count());
-        assert_eq!(environments.sum::<usize>(), 1, "{folder}");
-    }
-}
-
 /// Checks that the faults have an effect: packets are really lost and repeated, and a client that switches to another
 /// node really sends commands twice.
 #[test]

@@ -13,9 +13,9 @@ use super::network::{event_of_packet, ConnectionId, MachineId, Packet, ProcessId
 use super::round::fingerprint;
 use super::world::{ScheduledEvent, World};
 use crate::engine::NodeId;
+use crate::messages::handshake::check_peer_hello;
+use crate::messages::{Addresses, Gate as _, Hello, NetworkEvent, Refusal, Source};
 use crate::mutants::{self, Mutant};
-use crate::transport::handshake::check_peer_hello;
-use crate::transport::{Addresses, Gate as _, Hello, NetworkEvent, Refusal, Source};
 
 /// How often a handshake checks whether the node has durably recorded the peer's *start*: the current run of the peer's
 /// process, which has its own boot number.

@@ -28,10 +28,10 @@ use super::workload::Workload;
 use crate::driver::options::JoinOptions;
 use crate::engine::command::Command;
 use crate::engine::{GroupId, NodeId};
+use crate::messages::{self, Hello};
 use crate::node::output::ToClient;
 use crate::node::ClockReading;
 use crate::storage::snapshot::{Head, SnapshotFile};
-use crate::transport::{self, Hello};
 
 /// An event that happens at its scheduled time.
 #[derive(Debug)]
@@ -53,7 +53,7 @@ pub(super) enum ScheduledEvent {
     /// A client without a replica runs its next step.
     Remote(usize),
     /// An event from the network arrives at a process.
-    Arrival(ProcessId, Box<transport::NetworkEvent>),
+    Arrival(ProcessId, Box<messages::NetworkEvent>),
     /// A node's reply arrives at a client without a replica, on this connection.
     Reply(usize, ConnectionId, Box<ToClient>),
     /// A process dials a peer.

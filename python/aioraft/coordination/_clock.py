@@ -3,7 +3,8 @@ docs/internals.md).
 
 NTP clients slew CLOCK_MONOTONIC and CLOCK_BOOTTIME: chrony changes their speed by up to a twelfth. With a slow clock,
 the holder of a lock could learn too late that its lease has ended. CLOCK_MONOTONIC_RAW is not slewed, but on Linux it
-stops while the machine sleeps, so this module adds the time asleep. The leader uses the same clock: `src/clock.rs`.
+stops while the machine sleeps, so this module adds the time asleep. The leader uses the same clock:
+`src/io/system/clock.rs`.
 """
 
 from __future__ import annotations

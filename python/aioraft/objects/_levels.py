@@ -1,4 +1,4 @@
-"""Which release of aioraft has added a command of a ready-made object: its level in src/engine/level.rs (rule R1)."""
+"""Which release of aioraft has added a command of a ready-made object: its level (`engine/level.rs`, rule R1)."""
 
 from __future__ import annotations
 

@@ -4,9 +4,9 @@
 use std::collections::BTreeMap;
 
 use super::{Checker, EventContext, RecoveredLog, Verdict};
-use crate::sim::event::{CallOutcome, FinalClusterState, MachineEvent};
-use crate::sim::network::MachineId;
-use crate::sim::objects::decode;
+use crate::event::{CallOutcome, FinalClusterState, MachineEvent};
+use crate::network::MachineId;
+use crate::objects::decode;
 
 #[derive(Default)]
 pub struct Acknowledged {

@@ -3,8 +3,8 @@
 use std::collections::BTreeMap;
 
 use super::{Checker, EventContext, Verdict};
-use crate::sim::event::MachineEvent;
-use crate::sim::network::MachineId;
+use crate::event::MachineEvent;
+use crate::network::MachineId;
 
 #[derive(Default)]
 pub struct AppendOnly {

@@ -4,11 +4,11 @@
 use std::collections::BTreeMap;
 
 use super::{Checker, EventContext, Verdict};
+use crate::clock::{Time, SECOND};
 use crate::engine::membership::Change;
 use crate::engine::NodeId;
-use crate::sim::clock::{Time, SECOND};
-use crate::sim::event::{CallOutcome, ChangeOutcome, FinalClusterState, MachineEvent, StopReason};
-use crate::sim::network::{MachineId, FIRST_REMOTE};
+use crate::event::{CallOutcome, ChangeOutcome, FinalClusterState, MachineEvent, StopReason};
+use crate::network::{MachineId, FIRST_REMOTE};
 
 /// How long after its deadline a call may end, if the application runs.
 const GRACE: Time = SECOND;

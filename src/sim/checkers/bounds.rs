@@ -3,10 +3,10 @@
 use std::collections::BTreeMap;
 
 use super::{Checker, EventContext, Verdict};
+use crate::clock::{Time, SECOND};
+use crate::event::{FinalClusterState, MachineEvent};
+use crate::network::MachineId;
 use crate::node::Tuning;
-use crate::sim::clock::{Time, SECOND};
-use crate::sim::event::{FinalClusterState, MachineEvent};
-use crate::sim::network::MachineId;
 
 /// A node's session has a bitmap that records which of its commands were applied. The bitmap may have this many 64-bit
 /// words more than the node's pending sequence numbers need. The margin is there because sizes are reported only from

@@ -3,8 +3,8 @@
 use std::collections::BTreeMap;
 
 use super::{Checker, EventContext, RecoveredLog, Verdict};
-use crate::sim::event::MachineEvent;
-use crate::sim::trace::hash_of;
+use crate::event::MachineEvent;
+use crate::trace::hash_of;
 
 #[derive(Default)]
 pub struct Commits {

@@ -3,7 +3,7 @@
 use std::collections::BTreeMap;
 
 use super::{Checker, EventContext, RecoveredLog, Verdict};
-use crate::sim::event::MachineEvent;
+use crate::event::MachineEvent;
 
 #[derive(Default)]
 pub struct Completeness {

@@ -2,9 +2,9 @@
 //! Followers must not mistake such a fault for the end of the leader's process (`transport::peer::ended`).
 
 use super::{Checker, EventContext, Verdict};
-use crate::sim::event::MachineEvent;
-use crate::sim::network::MachineId;
-use crate::sim::plan::{Plan, LEADER_ELECTED_BY};
+use crate::event::MachineEvent;
+use crate::network::MachineId;
+use crate::plan::{Plan, LEADER_ELECTED_BY};
 
 pub struct Deposed {
     keeps_leader: bool,

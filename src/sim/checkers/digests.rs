@@ -4,7 +4,7 @@ use std::collections::BTreeMap;
 
 use super::{Checker, EventContext, RecoveredLog, Verdict};
 use crate::engine::BOOTSTRAP;
-use crate::sim::event::MachineEvent;
+use crate::event::MachineEvent;
 
 #[derive(Default)]
 pub struct Digests {

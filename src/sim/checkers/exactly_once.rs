@@ -3,8 +3,8 @@
 use std::collections::BTreeMap;
 
 use super::{Checker, EventContext, RecoveredLog, Verdict};
-use crate::sim::event::{CallOutcome, MachineEvent};
-use crate::sim::objects::decode;
+use crate::event::{CallOutcome, MachineEvent};
+use crate::objects::decode;
 
 #[derive(Default)]
 pub struct ExactlyOnce {

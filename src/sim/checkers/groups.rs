@@ -5,10 +5,10 @@
 use std::collections::{BTreeMap, BTreeSet};
 
 use super::{Checker, EventContext, RecoveredLog, Verdict};
+use crate::clock::SECOND;
 use crate::engine::GroupId;
-use crate::sim::clock::SECOND;
-use crate::sim::event::{CallOutcome, FinalClusterState, MachineEvent};
-use crate::sim::plan::HEALED_AT;
+use crate::event::{CallOutcome, FinalClusterState, MachineEvent};
+use crate::plan::HEALED_AT;
 
 /// A group counts as broken if it got at least this many calls after the cluster had time to recover, and answered none
 /// of them. Fewer calls prove nothing, because some have short deadlines.

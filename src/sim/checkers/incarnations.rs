@@ -7,8 +7,8 @@ use std::collections::BTreeSet;
 use super::{Checker, EventContext, RecoveredLog, Verdict};
 use crate::engine::membership::RetiredIds;
 use crate::engine::BOOTSTRAP;
-use crate::sim::event::{CallOutcome, ChangeOutcome, MachineEvent, StopReason};
-use crate::sim::network::MachineId;
+use crate::event::{CallOutcome, ChangeOutcome, MachineEvent, StopReason};
+use crate::network::MachineId;
 
 #[derive(Default)]
 pub struct Incarnations {

@@ -5,9 +5,9 @@ use std::collections::BTreeMap;
 
 use super::linearizable::{check, HistoryCall};
 use super::{Checker, EventContext, HistoryCounts, RecoveredLog, Verdict};
-use crate::sim::clock::Time;
-use crate::sim::event::{CallOutcome, FinalClusterState, MachineEvent};
-use crate::sim::objects::{kind, Key, ObjectAction, Operation};
+use crate::clock::Time;
+use crate::event::{CallOutcome, FinalClusterState, MachineEvent};
+use crate::objects::{kind, Key, ObjectAction, Operation};
 
 #[derive(Default)]
 pub struct Linearizability {

@@ -14,8 +14,8 @@
 
 use std::collections::HashSet;
 
-use crate::sim::clock::{Time, SECOND};
-use crate::sim::objects::{Answer, Key, Object, ObjectAction};
+use crate::clock::{Time, SECOND};
+use crate::objects::{Answer, Key, Object, ObjectAction};
 
 /// Steps after which a search ends without a decision.
 const STEPS_MAX: usize = 300_000;
@@ -183,7 +183,7 @@ impl Search<'_> {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::sim::objects::{kind, ObjectKind};
+    use crate::objects::{kind, ObjectKind};
 
     const REGISTER: Key = 0;
     const COUNTER: Key = 1;

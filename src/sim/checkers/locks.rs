@@ -4,9 +4,9 @@
 use std::collections::{BTreeMap, BTreeSet};
 
 use super::{Checker, EventContext, RecoveredLog, Verdict};
-use crate::sim::clock::{Time, SECOND};
-use crate::sim::event::{FinalClusterState, MachineEvent};
-use crate::sim::network::{MachineId, FIRST_REMOTE};
+use crate::clock::{Time, SECOND};
+use crate::event::{FinalClusterState, MachineEvent};
+use crate::network::{MachineId, FIRST_REMOTE};
 
 pub struct LocksChecker {
     locks: BTreeMap<u64, LockState>,

@@ -6,9 +6,9 @@ use std::collections::BTreeMap;
 use raft::eraftpb::Entry;
 
 use crate::engine::BOOTSTRAP;
-use crate::sim::event::MachineEvent;
-use crate::sim::network::MachineId;
-use crate::sim::trace::{hash_of, hash_pair};
+use crate::event::MachineEvent;
+use crate::network::MachineId;
+use crate::trace::{hash_of, hash_pair};
 
 /// One entry of a log.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]

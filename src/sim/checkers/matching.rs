@@ -11,8 +11,8 @@ use std::collections::BTreeMap;
 use raft::eraftpb::Entry;
 
 use super::{Checker, EventContext, RecoveredLog, Verdict};
-use crate::sim::event::MachineEvent;
-use crate::sim::network::MachineId;
+use crate::event::MachineEvent;
+use crate::network::MachineId;
 
 /// An entry that is or was in a log.
 struct SeenEntry {

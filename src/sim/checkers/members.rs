@@ -7,13 +7,13 @@ use std::collections::{BTreeMap, BTreeSet};
 
 use self::model::{EntryEffect, EntryOutcome, Model, ModelMembers};
 use super::{Checker, EventContext, RecoveredLog, Verdict};
+use crate::clock::{Time, SECOND};
 use crate::engine::formation::Identity;
 use crate::engine::membership::{Change, Membership};
 use crate::engine::{NodeId, BOOTSTRAP};
+use crate::event::{ChangeOutcome, FinalClusterState, MachineEvent, NodeView, StopReason};
 use crate::node::auto_changes::NAME_KEY;
-use crate::sim::clock::{Time, SECOND};
-use crate::sim::event::{ChangeOutcome, FinalClusterState, MachineEvent, NodeView, StopReason};
-use crate::sim::plan::END;
+use crate::plan::END;
 
 /// The time within which a joint configuration must be left.
 const JOINT_DURATION_MAX: Time = 5 * SECOND;

@@ -4,8 +4,8 @@
 use std::collections::{BTreeMap, BTreeSet};
 
 use super::{Checker, EventContext, RecoveredLog, Verdict};
-use crate::sim::event::{CallOutcome, FinalClusterState, MachineEvent};
-use crate::sim::objects::decode;
+use crate::event::{CallOutcome, FinalClusterState, MachineEvent};
+use crate::objects::decode;
 
 #[derive(Default)]
 pub struct Outcomes {

@@ -9,11 +9,11 @@ use prost::Message as _;
 use raft::eraftpb::{ConfChangeV2, Entry, EntryType};
 
 use super::{Checker, EventContext, Verdict};
+use crate::clock::{Time, MS, SECOND};
 use crate::engine::command;
-use crate::sim::clock::{Time, MS, SECOND};
-use crate::sim::event::MachineEvent;
-use crate::sim::network::MachineId;
-use crate::sim::plan::{Fault, Plan, Since};
+use crate::event::MachineEvent;
+use crate::network::MachineId;
+use crate::plan::{Fault, Plan, Since};
 
 /// A clock is wrong by at most the elapsed time divided by this.
 const DRIFT_DIVISOR: u64 = 490;

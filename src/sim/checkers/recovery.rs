@@ -4,10 +4,10 @@
 use std::collections::BTreeMap;
 
 use super::{Checker, EventContext, Verdict};
-use crate::sim::clock::SECOND;
-use crate::sim::event::{CallOutcome, FinalClusterState, FinalState, MachineEvent};
-use crate::sim::network::MachineId;
-use crate::sim::plan::HEALED_AT;
+use crate::clock::SECOND;
+use crate::event::{CallOutcome, FinalClusterState, FinalState, MachineEvent};
+use crate::network::MachineId;
+use crate::plan::HEALED_AT;
 
 pub struct Recovery {
     nodes: usize,

@@ -4,9 +4,9 @@ use std::collections::BTreeMap;
 
 use super::{Checker, EventContext, RecoveredLog, Verdict};
 use crate::engine::BOOTSTRAP;
-use crate::sim::event::MachineEvent;
-use crate::sim::network::MachineId;
-use crate::sim::trace::{hash_of, hash_pair};
+use crate::event::MachineEvent;
+use crate::network::MachineId;
+use crate::trace::{hash_of, hash_pair};
 
 #[derive(Default)]
 pub struct Safety {

@@ -1,7 +1,7 @@
 //! A node stops, or refuses to start, only for a good reason.
 
 use super::{Checker, EventContext, Verdict};
-use crate::sim::event::{MachineEvent, StopReason};
+use crate::event::{MachineEvent, StopReason};
 
 pub struct Stops;
 

@@ -8,10 +8,10 @@ use raft::eraftpb::{ConfChangeType, ConfChangeV2, ConfState, Entry, EntryType};
 
 use super::{Checker, EventContext, RecoveredLog, Verdict};
 use crate::engine::{EngineProgress, NodeId};
+use crate::event::{MachineEvent, NodeView};
+use crate::members::has_quorum;
+use crate::network::MachineId;
 use crate::node::Tuning;
-use crate::sim::event::{MachineEvent, NodeView};
-use crate::sim::members::has_quorum;
-use crate::sim::network::MachineId;
 
 /// A learner that is promoted must have all entries that were committed an election timeout plus this many ticks ago.
 const TICKS_SPARE: u64 = 2;

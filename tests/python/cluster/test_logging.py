@@ -102,9 +102,9 @@ def test_every_logger_is_documented() -> None:
     subjects = " ".join(re.findall(r"^\| (.*?) \|", text, re.MULTILINE))
     rows = set(re.findall(r"`(aioraft\.\w+)`", subjects))
     rust = {
-        # Code in src/node runs on the driver's thread, and logs as `aioraft.driver`.
+        # Code in src/core/node runs on the driver's thread, and logs as `aioraft.driver`.
         f"aioraft.{path.name.replace('node', 'driver')}"
-        for path in (ROOT / "src").iterdir()
+        for path in (ROOT / "src").glob("*/*")
         if says(path, "*.rs", r"tracing::\w+!\((?!\s*target)")
     }
     assert rust - {"aioraft.bridge"} <= rows, "the first folder of a module is its logger's name"

@@ -56,7 +56,7 @@ def inner_command(command: str) -> None:
 
 
 def cargo_example(command: str) -> None:
-    examples = tomllib.loads((ROOT / "Cargo.toml").read_text())["example"]
+    examples = tomllib.loads((ROOT / "src/sim/Cargo.toml").read_text())["example"]
     assert re.findall(r"--example (\w+)", command)[0] in [example["name"] for example in examples]
 
 

@@ -30,7 +30,7 @@ pytestmark = pytest.mark.asyncio
 
 QUICK = aioraft.Config(election_timeout=0.3, heartbeat_interval=0.03, close_timeout=1.0)
 IN_FLIGHT = 8
-# As in src/transport: the header of a handshake frame, and the limit on unfinished handshakes per address.
+# As in src/io/transport: the header of a handshake frame, and the limit on unfinished handshakes per address.
 HEADER = struct.Struct("<IBBQ")
 HELLO, REFUSE, HANDSHAKE_FORMAT = 1, 3, 1
 PER_ADDRESS_MAX = 64
@@ -41,7 +41,7 @@ A_FEW_FILES = 10  # margin for connections between the nodes, which come and go
 
 
 def hello(to: int, *, version: int = 1, cluster: bytes = b"default") -> bytes:
-    """Return a Hello frame to node `to` that claims to be from the next node; see src/transport/handshake/mod.rs."""
+    """Return a Hello frame to node `to` that claims to be from the next node; see src/core/messages/handshake.rs."""
     body = struct.pack("<BBB", version, version, 1) + bytes(32) + struct.pack("<5Q", 1, 1 + to % 3, to, 1, 1)
     body += b"".join(struct.pack("<I", len(text)) + text for text in (cluster, b"host:1", b"")) + bytes(24)
     return HEADER.pack(len(body), HANDSHAKE_FORMAT, HELLO, 0) + body

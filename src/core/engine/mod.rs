@@ -1,0 +1,421 @@
+//! The consensus engine of one Raft group: raft-rs with the replicated state. It is sans-I/O: it uses no tokio, pyo3,
+//! clocks or files, and draws random numbers only from a seed.
+//!
+//! [`Engine`] wraps raft-rs' `RawNode`. The node (`src/core/node`) passes events to the `handle_*` methods, then calls
+//! [`Engine::poll`] and runs the returned [`Effect`]s in order. Comments name rules, such as P1: they are listed in
+//! docs/internals.md.
+//!
+//! | file | what it is |
+//! |---|---|
+//! | `core` | the engine's loop, and its parts: elections, proposals, snapshots, members, waiting calls |
+//! | `persist`, `log_view` | the order in which Readies become durable, and the log as raft-rs reads it |
+//! | `applier`, `application_queue` | applies committed entries, and queues the commands for the application |
+//! | `replicated`, `session`, `time` | the replicated state, with the sessions of nodes and the timestamps of entries |
+//! | `carried_time` | how the time of these timestamps passes from one leader to the next |
+//! | [`membership`], [`coordination`], [`clients`], [`keys`], [`group_table`] | the rest of the replicated state |
+//! | [`command`], [`level`] | the header of every command in the log, and which releases can read a command |
+//! | [`epoch`] | indexes that are never used again, also after a recovery |
+//! | [`tokens`] | fencing tokens that only grow, also after a restore |
+//! | `proposals`, `reads`, `calls`, `watches` | pending commands, ReadIndex rounds, and other calls that wait |
+//! | [`send_budget`] | how many bytes of commands may be in flight |
+//! | `leader_state`, `appended`, `changes`, `commit_broadcast`, `snapshot_catch_up` | the state of a leader |
+//! | `election_timeout`, `succession`, `transfer`, `quorum` | when to campaign, leadership transfers, majorities |
+//! | `snapshots` | when a snapshot is taken, and which one the node uses |
+//! | [`replay`] | what a node remembers to check its next replay, and an operator's orders for it |
+//! | [`formation`] | forming a cluster |
+//! | `admission` | checks the messages of peers |
+
+mod admission;
+mod appended;
+mod application_queue;
+mod applier;
+mod calls;
+mod carried_time;
+mod changes;
+pub mod clients;
+pub mod command;
+mod commit_broadcast;
+pub mod coordination;
+mod core;
+mod election_timeout;
+pub mod epoch;
+pub mod formation;
+pub mod group_table;
+pub mod keys;
+mod leader_state;
+pub mod level;
+mod log_view;
+pub mod membership;
+mod persist;
+mod proposals;
+mod quorum;
+mod reads;
+pub mod replay;
+mod replicated;
+pub mod send_budget;
+mod session;
+mod snapshot_catch_up;
+mod snapshots;
+mod succession;
+#[cfg(test)]
+mod tests;
+mod time;
+pub mod tokens;
+mod transfer;
+mod watches;
+
+use raft::eraftpb::Message;
+
+pub use self::admission::DropReason;
+pub use self::application_queue::{ApplicationStep, AppliedBatch, SnapshotMarker};
+pub use self::applier::Origin;
+pub use self::calls::Waiter as Reader;
+pub use self::core::{
+    lets_leader_rest, preferred_leader, Engine, EngineSettings, EngineStatus, InitialState, PeerProgress, ReplicaUsage,
+};
+#[cfg(feature = "sim")]
+pub use self::core::{EngineProgress, EngineSizes, FollowerIndexes};
+pub use self::persist::PersistRequest;
+pub use self::proposals::FORWARDED_BYTES_MAX;
+pub use self::replicated::ReplicatedState;
+pub use self::session::{SessionStatus, WINDOW};
+pub use self::snapshots::SnapshotPolicy;
+pub use self::time::Now;
+pub use self::watches::WatchUntil;
+pub use crate::ids::{GroupId, NodeId, Token, FIRST_GROUP};
+use crate::storage::snapshot::SnapshotName;
+use crate::storage::StorageError;
+use command::{Command, CommandError};
+use coordination::ClaimAnswer;
+
+/// The engine's part of a snapshot, which is its replicated state.
+pub mod snapshot {
+    pub use super::replicated::{MetaError, ReplicatedState as Meta};
+}
+
+/// Index and term of the empty snapshot with which a log begins (rule M1), unless its group has a
+/// [`group_table::GroupStart`].
+pub const BOOTSTRAP: (u64, u64) = (1, 1);
+
+/// An action that the engine requests of its node. The node runs effects in the order in which it gets them.
+#[derive(Debug)]
+pub enum Effect {
+    /// Send this message to `message.to`. Messages to one peer keep their order. If it cannot be sent, call
+    /// [`Engine::handle_unreachable`].
+    Send(Box<Message>),
+    /// Send this snapshot and the message to `message.to`. Once the file is durable there, that peer calls
+    /// [`Engine::handle_snapshot`]. Call [`Engine::handle_snapshot_sent`] with the outcome.
+    SendSnapshot {
+        /// The snapshot.
+        name: SnapshotName,
+        /// The Raft message that belongs to it.
+        message: Box<Message>,
+    },
+    /// Write this to the log, after all earlier writes. Then call [`Engine::handle_persisted`].
+    Persist(PersistRequest),
+    /// Send this command to the leader.
+    Forward {
+        /// The leader.
+        to: NodeId,
+        /// The command.
+        command: Command,
+    },
+    /// Inform a peer that this node did not append the commands that the peer forwarded.
+    Reject {
+        /// The node that forwarded them.
+        to: NodeId,
+        /// The commands, and the reason.
+        rejection: Rejection,
+    },
+    /// A call of the application has ended.
+    Ended(Token, CallEnd),
+    /// Ends a proposal that was applied, but whose result is lost ([`Failure::AppliedWithoutResult`]). Report this at
+    /// the deadline, or earlier once all entries through `index` have been delivered to the application: the caller
+    /// then finds the proposal's effect in the state.
+    AppliedWithoutResult {
+        /// The call.
+        token: Token,
+        /// The proposal was applied at this index or before.
+        index: u64,
+        /// Deadline of the call, in nanoseconds on the monotonic clock ([`Now::boottime_ns`]).
+        deadline_ns: u64,
+    },
+    /// The members have changed. [`Engine::membership`] returns them.
+    Membership,
+    /// These groups were created, removed or moved to other members. [`Engine::groups`] returns all that exist.
+    Groups(Vec<GroupId>),
+    /// The term or the leader has changed, or this node has become able to act as leader.
+    Leadership(Leadership),
+}
+
+impl Effect {
+    /// The call that this effect ends, if any.
+    pub fn caller(&self) -> Option<Token> {
+        match self {
+            Self::Ended(token, _) | Self::AppliedWithoutResult { token, .. } => Some(*token),
+            Self::Send(_)
+            | Self::SendSnapshot { .. }
+            | Self::Persist(_)
+            | Self::Forward { .. }
+            | Self::Reject { .. }
+            | Self::Membership
+            | Self::Groups(_)
+            | Self::Leadership(_) => None,
+        }
+    }
+
+    /// The call that this effect ends, and its outcome. Use this for callers that do not wait until the application has
+    /// applied the log.
+    pub fn into_end(self) -> Option<(Token, CallEnd)> {
+        match self {
+            Self::Ended(token, end) => Some((token, end)),
+            Self::AppliedWithoutResult { token, index, .. } => {
+                Some((token, CallEnd::Failed(Failure::AppliedWithoutResult { index })))
+            }
+            _ => None,
+        }
+    }
+}
+
+/// How a call of the application ended.
+#[derive(Debug)]
+pub enum CallEnd {
+    /// The call failed.
+    Failed(Failure),
+    /// The read index of a read barrier. The call ends once the application has applied it.
+    Barrier(u64),
+    /// A snapshot of this index is durable, and a restart begins with it. The log is compacted up to it, except for the
+    /// last entries, which stay for followers.
+    Snapshot(u64),
+    /// The leadership was transferred to the node with this id.
+    Transferred(NodeId),
+    /// The changes of the members have taken effect, or there was nothing to change.
+    Changed {
+        /// Index of the change in the log.
+        index: u64,
+        /// The ids of the changed members, in the order of the changes.
+        ids: Vec<NodeId>,
+    },
+    /// The answer to a call about a lock, a timer, a client's session or a group. The call ends once the application
+    /// has applied `index`.
+    Answered {
+        /// The index of the state that the answer describes.
+        index: u64,
+        /// The answer.
+        answer: ClaimAnswer,
+    },
+}
+
+/// Forwarded commands that a node did not append.
+#[derive(Clone, Debug, Default, PartialEq, Eq)]
+pub struct Rejection {
+    /// Boot number of the node that forwarded the commands. It grows each time that node starts (rule S2).
+    pub boot: u64,
+    /// Numbers of the commands.
+    pub numbers: Vec<u64>,
+    /// The reason.
+    pub reason: String,
+    /// When to send them again.
+    pub advice: RetryAdvice,
+}
+
+/// When to send a refused command again.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
+pub enum RetryAdvice {
+    /// After a pause. Older builds send no advice, which means this.
+    #[default]
+    Later,
+    /// When the leader has room again, and sends [`RetryAdvice::Now`].
+    WhenRoom,
+    /// Now: the leader has room again for commands that it refused with [`RetryAdvice::WhenRoom`]. A [`Rejection`] with
+    /// this advice lists no commands.
+    Now,
+    /// Never: the leader refuses the command for good, because it is too long, for example.
+    Never,
+}
+
+/// A committed command for the application's state machine.
+#[derive(Clone, Debug)]
+pub struct AppliedCommand {
+    /// Its index in the log.
+    pub index: u64,
+    /// The term in which it was appended.
+    pub term: u64,
+    /// Header, with timestamps, and payload.
+    pub command: Command,
+    /// The call that proposed it, if that was made since this node started and is still pending.
+    pub token: Option<Token>,
+}
+
+impl AppliedCommand {
+    /// Whether it may change the application's state.
+    pub fn may_change_state(&self) -> bool {
+        self.command.header().may_change_state()
+    }
+}
+
+/// Why a call ended without a result, and what that means for its proposal (rules S4 and S5).
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub enum Failure {
+    /// The deadline passed before the proposal left this process: it will never be committed. Reads end with this too.
+    TimedOutUnsent {
+        /// What it was waiting for.
+        reason: String,
+    },
+    /// The deadline passed while the proposal was under way: it may or may not be applied.
+    TimedOut,
+    /// The deadline passed while a change of the members was under way: it may or may not take effect. The leader's
+    /// last answer was that the change had to wait.
+    ChangeTimedOut {
+        /// What it was waiting for.
+        reason: String,
+    },
+    /// The outcome cannot be determined: the proposal may or may not be applied.
+    Unknown {
+        /// Why.
+        reason: String,
+    },
+    /// The proposal never takes effect. It was refused before it entered the log, or all replicas refuse it when they
+    /// apply its entry.
+    Refused {
+        /// Why, with what to do.
+        reason: String,
+    },
+    /// Like [`Failure::Refused`], for a command that is longer than the leader allows.
+    TooLong {
+        /// The leader and its limit, with what to do.
+        reason: String,
+    },
+    /// The proposal was applied exactly once, but its result is lost, for example because this node got it only in a
+    /// snapshot.
+    AppliedWithoutResult {
+        /// It was applied at or before this index.
+        index: u64,
+    },
+    /// A snapshot could not be taken.
+    Snapshot {
+        /// Why, with what to do.
+        reason: String,
+    },
+    /// Leadership was not transferred.
+    Transfer {
+        /// Why, with what to do.
+        reason: String,
+    },
+    /// The node closed before the call left this process: its proposal will never be committed.
+    ClosedUnsent,
+    /// The node closed while the call was under way: its proposal may or may not be applied.
+    Closed,
+}
+
+/// The leader that this node knows.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
+pub struct Leadership {
+    /// This node's current term.
+    pub term: u64,
+    /// Its leader, if known.
+    pub leader: Option<NodeId>,
+    /// Set if this node leads: the index that the application must have applied before it acts as the leader.
+    pub leading_from: Option<u64>,
+}
+
+/// An error that stops the node.
+#[derive(Debug, thiserror::Error)]
+pub enum Fault {
+    /// The log cannot be read.
+    #[error(transparent)]
+    Storage(#[from] StorageError),
+    /// raft-rs returned an error.
+    #[error("raft-rs returned an error: {0}")]
+    Raft(#[from] raft::Error),
+    /// Committed entries are missing from the log.
+    #[error(
+        "the log has the entries after {begin} up to {last}, but the commit index is {commit}: the data directory is \
+         damaged; remove it and start this node as a new member"
+    )]
+    Commit {
+        /// The commit index.
+        commit: u64,
+        /// Index before the log's first entry.
+        begin: u64,
+        /// Index of the log's last entry.
+        last: u64,
+    },
+    /// An entry of a format that this build does not know.
+    #[error("entry {index} of the log cannot be applied: {source}")]
+    Entry {
+        /// Index of the entry.
+        index: u64,
+        /// What is wrong with it.
+        source: CommandError,
+    },
+    /// The log contains a command that this node proposed under a higher boot number than its present one (rule S2).
+    #[error(
+        "entry {index} of the log was proposed by start {found} of this node, and this is start {boot}: its data \
+         directory was rolled back or copied; remove it and start this node as a new member"
+    )]
+    RolledBack {
+        /// Index of the entry.
+        index: u64,
+        /// The boot number in the entry.
+        found: u64,
+        /// This node's present boot number.
+        boot: u64,
+    },
+    /// The log contains a command with this node's id and present boot number, but another run of the node proposed it.
+    #[error(
+        "entry {index} of the log was proposed by another start of this node with the same number: its data directory \
+         is an earlier copy that was put back, or another process runs as this node, from a copy; stop them, and let a \
+         new member take their place"
+    )]
+    Copied {
+        /// Index of the entry.
+        index: u64,
+    },
+    /// raft-rs installs a snapshot that did not come through [`Engine::handle_snapshot`].
+    #[error("raft-rs installs a snapshot of index {index} that this node has not received: please report this")]
+    StraySnapshot {
+        /// Index of the snapshot.
+        index: u64,
+    },
+    /// The application's durable state is not a prefix of the log (rule D2).
+    #[error(
+        "the state machine says that it holds everything up to entry {index} of term {term}, and the log {found}: \
+         state machine and data directory do not belong together, or one of them was rolled back; restore both from \
+         the same point in time, or start this node as a new member"
+    )]
+    Durable {
+        /// Last index of that state.
+        index: u64,
+        /// Its term.
+        term: u64,
+        /// What the log has at that index.
+        found: String,
+    },
+    /// The log contains calls of replicated objects, and this node was started without any.
+    #[error(
+        "entry {index} of the log is a call of a replicated object, and this node was started without any: give it the \
+         same objects as the other nodes"
+    )]
+    NoObjects {
+        /// Index of the entry.
+        index: u64,
+    },
+    /// No snapshot contains the entries that were removed from the log.
+    #[error(
+        "the log begins after entry {begin}, and no snapshot contains the entries before that: the data directory is \
+         damaged; remove it and start this node as a new member"
+    )]
+    NoSnapshot {
+        /// Index before the log's first entry.
+        begin: u64,
+    },
+    /// An entry that a newer build has written.
+    #[error("the log holds {what} at index {index}, which this version of aioraft does not know: upgrade this node")]
+    Unknown {
+        /// Its kind.
+        what: &'static str,
+        /// Index of the entry.
+        index: u64,
+    },
+}

@@ -1,0 +1,84 @@
+//! What a node remembers for the next *replay*: when it starts, its application applies the entries after the snapshot
+//! again, perhaps with code that was edited since (rules E1 to E4). The record is this node's own, and is stored in the
+//! log of its group. Older releases ignore it.
+
+use prost::Message;
+
+use super::NodeId;
+use crate::storage::GroupState;
+
+/// The key of the record in [`GroupState::records`].
+const KEY: &[u8] = b"replay";
+
+/// The record.
+#[derive(Clone, PartialEq, Message)]
+pub struct ReplayRecord {
+    /// The newest check.
+    #[prost(message, optional, tag = "1")]
+    pub check: Option<Check>,
+    /// Where the application has stopped, until it gets past that entry.
+    #[prost(message, optional, tag = "2")]
+    pub stop: Option<Stop>,
+    /// The entries that an operator has told this node to pass over (rule E4).
+    #[prost(uint64, repeated, tag = "3")]
+    pub skips: Vec<u64>,
+    /// The node whose state an operator has told this node to take, instead of replaying; 0 for none (rule E3).
+    #[prost(uint64, tag = "4")]
+    pub source: NodeId,
+    /// Whether the application's state may differ from a peer's, so that its next run must compare them.
+    #[prost(bool, tag = "5")]
+    pub is_in_doubt: bool,
+}
+
+/// What the application's state was after an entry.
+#[derive(Clone, PartialEq, Message)]
+pub struct Check {
+    /// The entry's index.
+    #[prost(uint64, tag = "1")]
+    pub index: u64,
+    /// Its term.
+    #[prost(uint64, tag = "2")]
+    pub term: u64,
+    /// Digests of the state. Only the application can read them.
+    #[prost(bytes = "vec", tag = "3")]
+    pub digests: Vec<u8>,
+}
+
+/// Why the application has stopped.
+#[derive(Clone, PartialEq, Eq, Message)]
+pub struct Stop {
+    /// The entry that it could not apply, or that of the check that has failed.
+    #[prost(uint64, tag = "1")]
+    pub index: u64,
+    /// Whether a check has failed.
+    #[prost(bool, tag = "2")]
+    pub is_check: bool,
+    /// The error's message.
+    #[prost(string, tag = "3")]
+    pub reason: String,
+}
+
+impl ReplayRecord {
+    /// Reads the record of a group, without what is outdated: a replay begins after the index `snapshot`.
+    pub fn read(state: &GroupState, snapshot: u64) -> Self {
+        // The log has verified the record's checksum, and Protobuf ignores the fields of later releases.
+        let mut record: Self =
+            state.records.get(KEY).and_then(|it| Self::decode(it.as_slice()).ok()).unwrap_or_default();
+        // Without a snapshot, it begins after the log's origin.
+        let begin = snapshot.max(state.truncated.0);
+        record.check.take_if(|check| check.index <= begin || state.term(check.index) != Some(check.term));
+        record.stop.take_if(|stop| stop.index <= snapshot);
+        record.skips.retain(|index| *index > state.truncated.0);
+        record
+    }
+
+    /// The index of the check; 0 without one.
+    pub fn checked_index(&self) -> u64 {
+        self.check.as_ref().map_or(0, |check| check.index)
+    }
+
+    /// The key and the value, for [`GroupWrite::records`](crate::storage::GroupWrite::records).
+    pub fn as_stored(&self) -> (Vec<u8>, Vec<u8>) {
+        (KEY.to_vec(), self.encode_to_vec())
+    }
+}

@@ -1,0 +1,24 @@
+//! The decisions of nodes and clients. Events and the time go in, and outputs come out: this crate has no clock, file,
+//! socket or thread. So the simulator runs the same code as a real process.
+//!
+//! Comments name rules, such as P1: docs/internals.md lists them.
+//!
+//! | module | what it is |
+//! |---|---|
+//! | [`engine`] | one Raft group: raft-rs, and what raft-rs leaves to its caller |
+//! | [`node`] | one node: its engines, and all other decisions, such as who may connect |
+//! | [`messages`] | what nodes, clients and operators' tools send each other |
+//! | [`port`] | a *port* is the set of queues between the application and its node or client; also the status |
+//! | [`storage`] | the traits and names of the log and of the snapshot files |
+//! | [`ids`] | ids that all of these share |
+//! | [`log_limiter`] | limits how often the same message is logged |
+//! | [`mutants`] | deliberate bugs, which the simulator must find |
+
+pub mod engine;
+pub mod ids;
+pub mod log_limiter;
+pub mod messages;
+pub mod mutants;
+pub mod node;
+pub mod port;
+pub mod storage;

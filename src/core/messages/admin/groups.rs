@@ -1,0 +1,179 @@
+//! The list of a cluster's groups, which a node sends to operators' tools, and requests that concern one group.
+
+use prost::Message;
+
+use crate::engine::{GroupId, NodeId};
+use crate::messages::admin::{take_fitting, ListLocks, Release, Repair};
+
+/// Which groups to list.
+#[derive(Clone, Debug, Default, PartialEq, Eq)]
+pub struct Filter {
+    /// Only groups of this kind; empty for all kinds.
+    pub kind: String,
+    /// Only groups whose names contain this text.
+    pub name: String,
+}
+
+impl Filter {
+    /// Whether the group of this kind and name matches the filter.
+    pub fn matches(&self, kind: &str, name: &str) -> bool {
+        (self.kind.is_empty() || self.kind == kind) && name.contains(&self.name)
+    }
+}
+
+/// A request for a part of the list.
+#[derive(Clone, PartialEq, Message)]
+pub struct ListGroups {
+    /// The list begins after the group with this id.
+    #[prost(uint64, tag = "1")]
+    pub after: GroupId,
+    /// See [`Filter::kind`].
+    #[prost(string, tag = "2")]
+    pub kind: String,
+    /// See [`Filter::name`].
+    #[prost(string, tag = "3")]
+    pub name: String,
+}
+
+/// A part of the list, in the order of the groups' ids. The answering node knows all groups from the replicated state.
+#[derive(Clone, PartialEq, Message)]
+pub struct GroupList {
+    /// As many groups as fit into an answer.
+    #[prost(message, repeated, tag = "1")]
+    pub groups: Vec<ListedGroup>,
+    /// Whether more groups follow those in this answer.
+    #[prost(bool, tag = "2")]
+    pub is_cut: bool,
+}
+
+/// A group besides the first group (the cluster's own log, which every node has).
+#[derive(Clone, PartialEq, Message)]
+pub struct ListedGroup {
+    /// Its id.
+    #[prost(uint64, tag = "1")]
+    pub id: GroupId,
+    /// Its kind.
+    #[prost(string, tag = "2")]
+    pub kind: String,
+    /// Its name.
+    #[prost(string, tag = "3")]
+    pub name: String,
+    /// What the answering node knows from its copy (replica) of the group; `None` without a copy.
+    #[prost(message, optional, tag = "4")]
+    pub copy: Option<GroupCopy>,
+    /// The ids of the members that have a copy.
+    #[prost(uint64, repeated, tag = "5")]
+    pub members: Vec<NodeId>,
+}
+
+/// A node's copy of a group.
+#[derive(Clone, PartialEq, Message)]
+pub struct GroupCopy {
+    /// The leader; 0 if none is known.
+    #[prost(uint64, tag = "1")]
+    pub leader: NodeId,
+    /// About how many bytes the commands in its log have.
+    #[prost(uint64, tag = "2")]
+    pub log_bytes: u64,
+    /// Bytes of its snapshot.
+    #[prost(uint64, tag = "3")]
+    pub snapshot_bytes: u64,
+    /// How many commands it has applied per second lately.
+    #[prost(double, tag = "4")]
+    pub commands_per_s: f64,
+    /// Whether the group's state machine has failed on this node, which then applies no more commands to it.
+    #[prost(bool, tag = "5")]
+    pub has_failed: bool,
+}
+
+/// How many groups there are. A node updates these counts at each change, so that the cost of its status does not grow
+/// with the number of groups.
+#[derive(Clone, Copy, PartialEq, Eq, Message)]
+pub struct GroupCounts {
+    /// Groups of the cluster.
+    #[prost(uint64, tag = "1")]
+    pub known: u64,
+    /// Groups of which the node has a copy.
+    #[prost(uint64, tag = "2")]
+    pub copies: u64,
+    /// Groups that the node leads.
+    #[prost(uint64, tag = "3")]
+    pub led: u64,
+    /// Groups of which the node has a copy, but knows no leader.
+    #[prost(uint64, tag = "4")]
+    pub leaderless: u64,
+    /// Groups whose state machine has failed on the node.
+    #[prost(uint64, tag = "5")]
+    pub failed: u64,
+}
+
+/// A request about a group other than the first one. It is a separate kind of request, so that older builds (versions
+/// of aioraft) without groups refuse it. They would ignore a new field in an existing request, and carry the request
+/// out on the first group.
+#[derive(Clone, PartialEq, Message)]
+pub struct InGroup {
+    /// The group's kind.
+    #[prost(string, tag = "1")]
+    pub kind: String,
+    /// The group's name.
+    #[prost(string, tag = "2")]
+    pub name: String,
+    /// The content of the request; `None` if only newer builds know its kind.
+    #[prost(oneof = "GroupOperation", tags = "3, 4, 5, 6, 7")]
+    pub ask: Option<GroupOperation>,
+}
+
+/// The kinds of requests for one group. The answers are those of the same requests for the first group.
+#[derive(Clone, PartialEq, prost::Oneof)]
+pub enum GroupOperation {
+    /// As [`AdminOperation::Locks`](super::AdminOperation::Locks).
+    #[prost(message, tag = "3")]
+    Locks(ListLocks),
+    /// As [`AdminOperation::Release`](super::AdminOperation::Release).
+    #[prost(message, tag = "4")]
+    Release(Release),
+    /// As [`AdminOperation::TransferLeader`](super::AdminOperation::TransferLeader).
+    #[prost(uint64, tag = "5")]
+    TransferLeader(NodeId),
+    /// As [`AdminOperation::Snapshot`](super::AdminOperation::Snapshot).
+    #[prost(message, tag = "6")]
+    Snapshot(()),
+    /// As [`AdminOperation::Repair`](super::AdminOperation::Repair).
+    #[prost(message, tag = "7")]
+    Repair(Repair),
+}
+
+impl GroupList {
+    /// A list with as many of `groups` as fit into an answer. The rest of the iterator is not consumed.
+    pub fn new(groups: impl Iterator<Item = ListedGroup>) -> Self {
+        let mut seen = 0;
+        let groups = take_fitting(groups.inspect(|_| seen += 1));
+        Self { is_cut: groups.len() < seen, groups }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::messages::admin::{encode_response, Answer, Response};
+
+    #[test]
+    fn the_list_is_cut_where_an_answer_is_full() {
+        let group =
+            |id: u64| ListedGroup { id, kind: "rooms".into(), name: format!("{id:0>250}"), ..Default::default() };
+        let all = GroupList::new((1..=3).map(group));
+        assert_eq!((all.groups.len(), all.is_cut), (3, false));
+        let mut made = 0;
+        let cut = GroupList::new((1..=10_000).map(group).inspect(|_| made += 1));
+        assert!(cut.is_cut && cut.groups.len() > 900, "{}", cut.groups.len());
+        assert_eq!(made, cut.groups.len() + 1, "the iterator is read only up to the first group that does not fit");
+        encode_response(&Response { number: 1, answer: Some(Answer::Groups(cut)) }).unwrap();
+    }
+
+    #[test]
+    fn a_filter_matches_the_whole_kind_and_a_part_of_the_name() {
+        let filter = |kind: &str, name: &str| Filter { kind: kind.into(), name: name.into() };
+        assert!(filter("", "").matches("rooms", "lobby") && filter("rooms", "ob").matches("rooms", "lobby"));
+        assert!(!filter("room", "").matches("rooms", "lobby") && !filter("rooms", "cellar").matches("rooms", "lobby"));
+    }
+}

@@ -1,0 +1,619 @@
+//! The handshake: what two nodes send each other, and check, before anything else.
+//!
+//! The dialer sends its [`Hello`]. The acceptor answers with its own (Welcome) or with a [`Refusal`]. The dialer checks
+//! the Welcome, then confirms or refuses. Both sides log a refusal.
+//!
+//! This file has the messages and the checks. `transport::handshake` runs the handshake on a socket.
+
+use std::time::Duration;
+
+use super::wire::{
+    frame, printable, put_each, put_string, put_words, truncate_reason, Fields, FrameKind, WireError,
+    HANDSHAKE_BYTES_MAX, HANDSHAKE_FORMAT, PROTOCOL_VERSION, PROTOCOL_VERSION_MIN,
+};
+use crate::engine::level::{self, KnownLevels, Level};
+use crate::engine::NodeId;
+use crate::storage::snapshot::SnapshotName;
+
+/// The purpose of a connection.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, prost::Enumeration)]
+#[repr(u8)]
+pub enum Role {
+    /// A node of the cluster.
+    Peer = 1,
+    /// A client, [`crate::messages::client`]. It is not a node, so `from` is 0.
+    Client = 2,
+    /// An operator's tool, [`crate::messages::admin`]. It is not a node, so `from` is 0.
+    Admin = 3,
+    /// A node of the cluster that sends or receives one snapshot, on a connection of its own.
+    Snapshot = 4,
+    /// A new node that asks to join the cluster, and may do nothing else. It has no id yet, so `from` is 0.
+    Join = 5,
+}
+
+impl Role {
+    /// Whether the dialer has no node id: it is a client, a tool, or a new node.
+    pub fn is_non_node(self) -> bool {
+        matches!(self, Self::Admin | Self::Join | Self::Client)
+    }
+}
+
+/// What a node's disk contained when it started. Peers compare this with the node's earlier messages, to detect that it
+/// has lost data.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
+pub struct DurableState {
+    /// The node's term.
+    pub term: u64,
+    /// Its vote in that term; 0 if it has not voted.
+    pub vote: NodeId,
+    /// The last index in its log.
+    pub last_index: u64,
+}
+
+/// A node's description of itself.
+#[derive(Clone, Debug, Default, PartialEq, Eq)]
+pub struct Hello {
+    /// The cluster's name.
+    pub cluster: String,
+    /// A random number that identifies the cluster, drawn when it was formed; 0 until then.
+    pub lineage: u128,
+    /// Counts removals of members, and recoveries of the cluster (rule M3).
+    pub incarnation: u64,
+    /// The sender.
+    pub from: NodeId,
+    /// The node that the sender wants to reach.
+    pub to: NodeId,
+    /// A random number that identifies the sender's data directory (rule M1).
+    pub identity: u128,
+    /// The number of the sender's current run. It grows each time that the sender is started (rule S2).
+    pub boot: u64,
+    /// A random number that distinguishes this run from another one with the same `boot` (rule S2).
+    pub nonce: u64,
+    /// The nonces of the sender's earlier runs, the latest first (rule S2).
+    pub earlier_nonces: Vec<u64>,
+    /// What the connection is for.
+    pub role: Role,
+    /// The address at which the sender can be dialled.
+    pub advertise: String,
+    /// The sender's progress in forming the cluster, and the members that it knows: an encoded `FormationReport`.
+    pub formation: Vec<u8>,
+    /// What the sender's disk contained when it started (rule S2).
+    pub durable_state: DurableState,
+    /// The sender sends at least one frame in each interval of this length ([`super::peer::idle`]). Older builds send
+    /// 0 here, and send no keepalive frames.
+    pub keepalive_interval_ms: u32,
+    /// The longest command that the sender accepts while it is the leader; 0 if unknown.
+    pub max_entry_bytes: u64,
+    /// Whether the sender's clients can use Raft groups other than the first group (the one that every cluster has).
+    pub serves_groups: bool,
+    /// For this run of the sender and its earlier runs, the latest first: the number of the last batch (one atomic
+    /// write) that the run found in its log. Peers use it to detect a log that was rolled back (rule S2). Empty in
+    /// older builds.
+    pub found_batches: Vec<u64>,
+    /// Identifies the sender's process (rule L3). `None` if the sender's locks must not be released when the process
+    /// exits, or if its system cannot create a [`ProcessMark`].
+    pub process: Option<ProcessMark>,
+    /// What the sender can read, and what it knows of the other nodes (rule R1). Empty in older builds.
+    pub levels: KnownLevels,
+}
+
+impl Hello {
+    /// The level of the node that has sent this.
+    pub fn level(&self) -> Level {
+        self.levels.of(self.from).unwrap_or(if self.serves_groups { level::GROUPS } else { level::FIRST })
+    }
+
+    /// The Hello of a client or tool. It is not a node, and accepts any node.
+    pub fn for_non_node(cluster: &str, role: Role) -> Self {
+        Self { cluster: cluster.to_owned(), role, ..Self::default() }
+    }
+}
+
+/// The kind of a refusal, for programs.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Hash)]
+#[non_exhaustive]
+pub enum RefusalCode {
+    /// The handshake itself is damaged.
+    Malformed,
+    /// The two sides have no protocol version in common.
+    Version,
+    /// The clusters have different names.
+    Cluster,
+    /// The clusters have the same name, but are different ones.
+    Lineage,
+    /// The cluster was recovered without the other side (rule M3).
+    Incarnation,
+    /// The dialled node does not have the expected id.
+    WrongNode,
+    /// Both sides are the same node, or claim to be.
+    SelfConnection,
+    /// The other side is not a member, or not any more.
+    NotAMember,
+    /// The other side has a known id, but another data directory.
+    Identity,
+    /// The other side has an outdated boot number, or reuses the boot number of another run (rule S2).
+    Boot,
+    /// The two sides disagree on how the cluster was formed.
+    Formation,
+    /// This node does not serve that role.
+    Role,
+    /// The other side has restarted, and lacks data that was on its disk before (rule S2).
+    Forgotten,
+    /// The snapshot is not needed, or cannot be stored.
+    Snapshot,
+    /// The other side was removed from the members.
+    Removed,
+    /// This node has reached its limit of connections.
+    Busy,
+    /// One side has no TLS, or does not trust the other's certificate.
+    Certificate,
+    /// Any other reason.
+    Other(u16),
+}
+
+impl RefusalCode {
+    const NAMED: [Self; 17] = [
+        Self::Malformed,
+        Self::Version,
+        Self::Cluster,
+        Self::Lineage,
+        Self::Incarnation,
+        Self::WrongNode,
+        Self::SelfConnection,
+        Self::NotAMember,
+        Self::Identity,
+        Self::Boot,
+        Self::Formation,
+        Self::Role,
+        Self::Forgotten,
+        Self::Snapshot,
+        Self::Removed,
+        Self::Busy,
+        Self::Certificate,
+    ];
+
+    fn number(self) -> u16 {
+        match self {
+            Self::Other(number) => number,
+            named => Self::NAMED.iter().position(|code| *code == named).map_or(0, |at| at as u16 + 1),
+        }
+    }
+
+    fn from_number(number: u16) -> Self {
+        let at = usize::from(number).checked_sub(1);
+        at.and_then(|at| Self::NAMED.get(at)).copied().unwrap_or(Self::Other(number))
+    }
+}
+
+/// A refused connection.
+#[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
+#[error("{reason}")]
+pub struct Refusal {
+    /// The kind of the refusal, for programs.
+    pub code: RefusalCode,
+    /// The reason, for people: what is wrong, and what to do.
+    pub reason: String,
+}
+
+impl Refusal {
+    /// A refusal with its reason.
+    pub fn new(code: RefusalCode, reason: impl Into<String>) -> Self {
+        Self { code, reason: reason.into() }
+    }
+}
+
+/// How long a node waits for a process to exit after its connection has ended. A large process needs seconds.
+pub const EXIT_WAIT: Duration = Duration::from_secs(10);
+
+/// The data by which other processes on the same machine can identify a process.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub struct ProcessMark {
+    /// The id of the process, in its own PID namespace.
+    pub id: u32,
+    /// The process's descriptor of the anonymous file.
+    pub descriptor: u32,
+    /// The random number in the name of that file.
+    pub nonce: u128,
+}
+
+/// Decides which connections are accepted. The driver (the loop that runs a node) provides the gate. The network calls
+/// the gate on both sides of every connection, on the driver's thread, and never while the driver itself calls the
+/// network.
+pub trait Gate {
+    /// This node's Hello for `to`. For an incoming connection this is called before the other side is admitted, and
+    /// `to` is only the id that it claims to have.
+    fn hello(&self, to: NodeId) -> Hello;
+
+    /// Whether the other side may connect to this node.
+    ///
+    /// # Errors
+    /// The reason, which is sent to the other side.
+    fn admit(&self, hello: &Hello) -> Result<(), Refusal>;
+
+    /// Whether an operator's tool or a client may use this node. `is_local` says whether it runs on this machine.
+    /// Called instead of [`Gate::admit`]: a tool has no identity, and nothing about it is stored.
+    ///
+    /// # Errors
+    /// The reason, which is sent to the tool.
+    fn admit_non_node(&self, hello: &Hello, is_local: bool) -> Result<(), Refusal>;
+
+    /// Whether another member now has the address of `peer`.
+    fn is_replaced(&self, _peer: NodeId) -> bool {
+        false
+    }
+
+    /// Whether this node has durably recorded the other side's boot number and nonce (rule S2). Only then does
+    /// the handshake continue.
+    fn has_recorded(&self, _hello: &Hello) -> bool {
+        true
+    }
+
+    /// Whether this node accepts a snapshot with this name from `from`, which was admitted. Called before any of it is
+    /// transferred.
+    ///
+    /// # Errors
+    /// The reason, which is sent to `from`.
+    fn admit_snapshot(&self, from: NodeId, name: &SnapshotName) -> Result<(), Refusal>;
+}
+
+/// A [`Hello`] with the protocol versions that its sender supports.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub struct HandshakeOffer {
+    /// The sender's description of itself.
+    pub hello: Hello,
+    /// Oldest protocol version.
+    pub version_min: u8,
+    /// Newest protocol version.
+    pub version_max: u8,
+}
+
+impl HandshakeOffer {
+    /// This build's offer.
+    pub fn new(hello: Hello) -> Self {
+        Self { hello, version_min: PROTOCOL_VERSION_MIN, version_max: PROTOCOL_VERSION }
+    }
+
+    /// The newest version that both sides support.
+    ///
+    /// # Errors
+    /// There is no such version.
+    pub fn common_version(&self) -> Result<u8, Refusal> {
+        let newest = self.version_max.min(PROTOCOL_VERSION);
+        if newest >= self.version_min.max(PROTOCOL_VERSION_MIN) {
+            return Ok(newest);
+        }
+        let (theirs_min, theirs_max) = (self.version_min, self.version_max);
+        Err(Refusal::new(
+            RefusalCode::Version,
+            format!(
+                "node {} speaks protocol versions {theirs_min} to {theirs_max} and this node {PROTOCOL_VERSION_MIN} to \
+                 {PROTOCOL_VERSION}: upgrade the older one",
+                self.hello.from
+            ),
+        ))
+    }
+}
+
+/// Encodes a whole Hello or Welcome frame.
+///
+/// # Errors
+/// It is larger than a handshake may be.
+pub fn encode_offer(kind: FrameKind, offer: &HandshakeOffer) -> Result<Vec<u8>, WireError> {
+    let hello = &offer.hello;
+    frame(HANDSHAKE_FORMAT, kind, 0, HANDSHAKE_BYTES_MAX, |buffer| {
+        buffer.extend_from_slice(&[offer.version_min, offer.version_max, hello.role as u8]);
+        buffer.extend_from_slice(&hello.lineage.to_le_bytes());
+        buffer.extend_from_slice(&hello.identity.to_le_bytes());
+        put_each(buffer, &[hello.incarnation, hello.from, hello.to, hello.boot, hello.nonce]);
+        put_string(buffer, hello.cluster.as_bytes());
+        put_string(buffer, hello.advertise.as_bytes());
+        put_string(buffer, &hello.formation);
+        put_each(buffer, &[hello.durable_state.term, hello.durable_state.vote, hello.durable_state.last_index]);
+        put_words(buffer, &hello.earlier_nonces);
+        buffer.extend_from_slice(&hello.keepalive_interval_ms.to_le_bytes());
+        buffer.extend_from_slice(&hello.max_entry_bytes.to_le_bytes());
+        buffer.push(u8::from(hello.serves_groups));
+        put_words(buffer, &hello.found_batches);
+        buffer.push(u8::from(hello.process.is_some()));
+        if let Some(ProcessMark { id, descriptor, nonce }) = hello.process {
+            buffer.extend_from_slice(&id.to_le_bytes());
+            buffer.extend_from_slice(&descriptor.to_le_bytes());
+            buffer.extend_from_slice(&nonce.to_le_bytes());
+        }
+        put_words(buffer, &hello.levels.to_words());
+    })
+}
+
+/// Encodes a whole Confirm frame.
+pub fn encode_confirm() -> Vec<u8> {
+    // An empty frame always fits.
+    frame(HANDSHAKE_FORMAT, FrameKind::Confirm, 0, 0, |_| {}).unwrap_or_default()
+}
+
+/// Reads the body of a Hello or Welcome frame. Ignores bytes after the known fields, which are from newer builds.
+///
+/// # Errors
+/// Fields are missing or damaged.
+pub fn decode_offer(kind: FrameKind, body: &[u8]) -> Result<HandshakeOffer, WireError> {
+    let read = || {
+        let mut fields = Fields { rest: body };
+        let (version_min, version_max, role) = (fields.u8()?, fields.u8()?, fields.u8()?);
+        let Some(role) = Role::from_i32(role.into()) else { return Some(Err(role)) };
+        // The fields are read in this order, which is that of the frame.
+        let hello = Hello {
+            role,
+            lineage: fields.u128()?,
+            identity: fields.u128()?,
+            incarnation: fields.u64()?,
+            from: fields.u64()?,
+            to: fields.u64()?,
+            boot: fields.u64()?,
+            nonce: fields.u64()?,
+            cluster: fields.text()?.to_owned(),
+            advertise: fields.text()?.to_owned(),
+            formation: fields.string()?.to_vec(),
+            durable_state: DurableState { term: fields.u64()?, vote: fields.u64()?, last_index: fields.u64()? },
+            // Frames of older builds can end before any of the following fields.
+            earlier_nonces: if fields.rest.is_empty() { Vec::new() } else { fields.words()? },
+            keepalive_interval_ms: if fields.rest.is_empty() { 0 } else { fields.u32()? },
+            max_entry_bytes: if fields.rest.is_empty() { 0 } else { fields.u64()? },
+            serves_groups: !fields.rest.is_empty() && fields.u8()? != 0,
+            found_batches: if fields.rest.is_empty() { Vec::new() } else { fields.words()? },
+            process: match !fields.rest.is_empty() && fields.u8()? != 0 {
+                true => Some(ProcessMark { id: fields.u32()?, descriptor: fields.u32()?, nonce: fields.u128()? }),
+                false => None,
+            },
+            levels: KnownLevels::from_words(&if fields.rest.is_empty() { Vec::new() } else { fields.words()? }),
+        };
+        Some(Ok(HandshakeOffer { hello, version_min, version_max }))
+    };
+    let damaged = |problem| WireError::Body { kind, problem };
+    read()
+        .ok_or_else(|| damaged("its fields do not fit its length".into()))?
+        .map_err(|role| damaged(format!("this build does not know role {role}: upgrade it")))
+}
+
+/// Encodes a whole Refuse frame. A long reason is cut.
+pub fn encode_refusal(refusal: &Refusal) -> Vec<u8> {
+    let frame = frame(HANDSHAKE_FORMAT, FrameKind::Refuse, 0, HANDSHAKE_BYTES_MAX, |buffer| {
+        buffer.extend_from_slice(&refusal.code.number().to_le_bytes());
+        put_string(buffer, truncate_reason(&refusal.reason).as_bytes());
+    });
+    // A cut reason always fits.
+    frame.unwrap_or_default()
+}
+
+/// Reads the body of a Refuse frame. Replaces control characters, because the reason is from outside.
+///
+/// # Errors
+/// Fields are missing or damaged.
+pub fn decode_refusal(body: &[u8]) -> Result<Refusal, WireError> {
+    let read = || {
+        let mut fields = Fields { rest: body };
+        let code = RefusalCode::from_number(fields.u16()?);
+        Some(Refusal { code, reason: printable(fields.text()?) })
+    };
+    read()
+        .ok_or_else(|| WireError::Body { kind: FrameKind::Refuse, problem: "its fields do not fit its length".into() })
+}
+
+/// Reads the answer to a Hello: the acceptor's offer, or its refusal.
+///
+/// # Errors
+/// It is neither, or damaged.
+pub fn decode_answer(kind: FrameKind, body: &[u8]) -> Result<Result<HandshakeOffer, Refusal>, WireError> {
+    match kind {
+        FrameKind::Welcome => decode_offer(kind, body).map(Ok),
+        FrameKind::Refuse => decode_refusal(body).map(Err),
+        other => Err(WireError::Unexpected(other)),
+    }
+}
+
+/// Checks that the other side of a connection is another node, and the expected one.
+///
+/// # Errors
+/// The reason why it is not.
+pub fn check_peer_hello(ours: &Hello, theirs: &Hello) -> Result<(), Refusal> {
+    let me = ours.from;
+    if theirs.from == me {
+        let reason = if theirs.identity == ours.identity && theirs.nonce == ours.nonce {
+            format!("node {me} lists itself under another address: correct its list of members")
+        } else if theirs.identity == ours.identity {
+            format!("another process runs as node {me} on a copy of its data directory: stop one of them")
+        } else {
+            format!("another node runs under id {me}: give each node an id of its own")
+        };
+        return Err(Refusal::new(RefusalCode::SelfConnection, reason));
+    }
+    if theirs.to != me {
+        return Err(Refusal::new(
+            RefusalCode::WrongNode,
+            format!(
+                "node {} dialled node {}, but reached node {me}: correct the addresses in its list of members",
+                theirs.from, theirs.to
+            ),
+        ));
+    }
+    if theirs.role != ours.role {
+        let reason = format!("node {me} expects a connection of role {:?}, not {:?}", ours.role, theirs.role);
+        return Err(Refusal::new(RefusalCode::Role, reason));
+    }
+    Ok(())
+}
+
+/// Checks the Hello of a client or an operator's tool. It need not name the node that it expects.
+///
+/// # Errors
+/// It claims to be a node, or expects another one.
+pub fn check_non_node_hello(me: NodeId, theirs: &Hello) -> Result<(), Refusal> {
+    if theirs.from != 0 {
+        let reason =
+            format!("a client or a tool claims to be node {}, but it is not a node: its id must be 0", theirs.from);
+        return Err(Refusal::new(RefusalCode::Malformed, reason));
+    }
+    if theirs.to != 0 && theirs.to != me {
+        let reason = format!("this is node {me}, not node {}: correct the address", theirs.to);
+        return Err(Refusal::new(RefusalCode::WrongNode, reason));
+    }
+    Ok(())
+}
+
+#[cfg(test)]
+mod tests {
+    use proptest::prelude::*;
+
+    use super::*;
+    use crate::messages::wire::{Header, HEADER_LEN};
+
+    fn hello() -> impl Strategy<Value = Hello> {
+        let role = prop_oneof![
+            Just(Role::Peer),
+            Just(Role::Client),
+            Just(Role::Admin),
+            Just(Role::Snapshot),
+            Just(Role::Join)
+        ];
+        let lists = (any::<Vec<u8>>(), any::<Vec<u64>>());
+        (any::<[u64; 9]>(), any::<[u128; 2]>(), role, ".{0,40}", ".{0,40}", lists, any::<u32>()).prop_map(
+            |(
+                [incarnation, from, to, boot, nonce, term, vote, last_index, max_entry_bytes],
+                [lineage, identity],
+                role,
+                cluster,
+                advertise,
+                (formation, earlier_nonces),
+                keepalive_interval_ms,
+            )| Hello {
+                cluster,
+                lineage,
+                incarnation,
+                from,
+                to,
+                identity,
+                boot,
+                nonce,
+                earlier_nonces,
+                role,
+                advertise,
+                formation,
+                durable_state: DurableState { term, vote, last_index },
+                keepalive_interval_ms,
+                max_entry_bytes,
+                serves_groups: keepalive_interval_ms % 2 == 1,
+                found_batches: vec![term, vote],
+                process: Some(ProcessMark { id: keepalive_interval_ms, descriptor: 3, nonce: lineage }),
+                levels: KnownLevels::from_words(&[from, boot, level::OWN]),
+            },
+        )
+    }
+
+    proptest! {
+        #[test]
+        fn offers_survive_the_round_trip(hello in hello(), more in any::<Vec<u8>>()) {
+            let offer = HandshakeOffer::new(hello);
+            let frame = encode_offer(FrameKind::Hello, &offer).map_err(|e| TestCaseError::fail(e.to_string()))?;
+            let header = Header::decode(&frame, HANDSHAKE_FORMAT, HANDSHAKE_BYTES_MAX);
+            prop_assert_eq!(header, Ok(Some(Header { body_len: frame.len() - HEADER_LEN, kind: FrameKind::Hello, group: 0 })));
+            let mut body = frame[HEADER_LEN..].to_vec();
+            prop_assert_eq!(decode_offer(FrameKind::Hello, &body), Ok(offer.clone()));
+            // A newer build adds fields at the end, and older builds lack the last fields.
+            let mut older = body[..body.len() - 13 - 20 - 25 - 28].to_vec();
+            body.extend(more);
+            prop_assert_eq!(decode_offer(FrameKind::Hello, &body), Ok(offer.clone()));
+            let hello = Hello {
+                keepalive_interval_ms: 0,
+                max_entry_bytes: 0,
+                serves_groups: false,
+                found_batches: Vec::new(),
+                process: None,
+                levels: KnownLevels::default(),
+                ..offer.hello.clone()
+            };
+            prop_assert_eq!(decode_offer(FrameKind::Hello, &older), Ok(HandshakeOffer { hello: hello.clone(), ..offer }));
+            older.truncate(older.len() - 4 - 8 * offer.hello.earlier_nonces.len());
+            let hello = Hello { earlier_nonces: Vec::new(), ..hello };
+            prop_assert_eq!(decode_offer(FrameKind::Hello, &older), Ok(HandshakeOffer { hello, ..offer }));
+        }
+
+        #[test]
+        fn refusals_survive_the_round_trip(number in any::<u16>(), reason in "[ -~]{0,200}") {
+            let refusal = Refusal::new(RefusalCode::from_number(number), reason);
+            prop_assert_eq!(refusal.code.number(), number);
+            prop_assert_eq!(decode_refusal(&encode_refusal(&refusal)[HEADER_LEN..]), Ok(refusal));
+        }
+
+        #[test]
+        fn decoding_garbage_never_panics(bytes in proptest::collection::vec(any::<u8>(), 0..300)) {
+            let _ = decode_offer(FrameKind::Welcome, &bytes);
+            let _ = decode_refusal(&bytes);
+        }
+    }
+
+    fn peer_hello(from: NodeId, to: NodeId) -> Hello {
+        let (cluster, identity) = ("test".into(), u128::from(from));
+        Hello { cluster, from, to, identity, boot: 1, nonce: from, role: Role::Peer, ..Hello::default() }
+    }
+
+    #[test]
+    fn only_the_dialled_node_may_answer() {
+        let code = |ours: Hello, theirs: Hello| check_peer_hello(&ours, &theirs).map_err(|refusal| refusal.code);
+        assert_eq!(code(peer_hello(1, 2), peer_hello(2, 1)), Ok(()));
+        assert_eq!(code(peer_hello(1, 2), peer_hello(2, 3)), Err(RefusalCode::WrongNode));
+        assert_eq!(code(peer_hello(1, 2), Hello { role: Role::Client, ..peer_hello(2, 1) }), Err(RefusalCode::Role));
+        let snapshot = |hello| Hello { role: Role::Snapshot, ..hello };
+        assert_eq!(code(snapshot(peer_hello(1, 2)), snapshot(peer_hello(2, 1))), Ok(()));
+        assert_eq!(code(snapshot(peer_hello(1, 2)), peer_hello(2, 1)), Err(RefusalCode::Role));
+        assert_eq!(code(peer_hello(1, 2), snapshot(peer_hello(2, 1))), Err(RefusalCode::Role));
+        for (theirs, expected) in [
+            (peer_hello(1, 2), "lists itself"),
+            (Hello { nonce: 9, ..peer_hello(1, 2) }, "copy of its data directory"),
+            (Hello { identity: 9, ..peer_hello(1, 2) }, "another node runs under id 1"),
+        ] {
+            let refusal = check_peer_hello(&peer_hello(1, 1), &theirs).err().unwrap();
+            assert!(refusal.reason.contains(expected), "{refusal}");
+            assert_eq!(refusal.code, RefusalCode::SelfConnection);
+        }
+    }
+
+    #[test]
+    fn a_tool_has_no_node_id_and_need_not_name_a_node() {
+        let code = |from, to| {
+            check_non_node_hello(2, &Hello { role: Role::Admin, ..peer_hello(from, to) })
+                .map_err(|refusal| refusal.code)
+        };
+        assert_eq!(code(0, 0), Ok(()));
+        assert_eq!(code(0, 2), Ok(()));
+        assert_eq!(code(0, 3), Err(RefusalCode::WrongNode));
+        assert_eq!(code(1, 2), Err(RefusalCode::Malformed));
+    }
+
+    #[test]
+    fn an_unknown_role_is_refused_with_advice_to_upgrade() {
+        let mut frame = encode_offer(FrameKind::Hello, &HandshakeOffer::new(peer_hello(1, 2))).unwrap();
+        frame[HEADER_LEN + 2] = 9;
+        let error = decode_offer(FrameKind::Hello, &frame[HEADER_LEN..]).err().unwrap().to_string();
+        assert!(error.contains("role 9") && error.contains("upgrade"), "{error}");
+    }
+
+    #[test]
+    fn a_missing_common_version_is_an_error() {
+        let newer = HandshakeOffer { version_min: 2, version_max: 3, ..HandshakeOffer::new(peer_hello(2, 1)) };
+        let refusal = newer.common_version().err().unwrap();
+        assert_eq!(refusal.code, RefusalCode::Version);
+        assert!(refusal.reason.contains("2 to 3"), "{refusal}");
+        assert_eq!(HandshakeOffer { version_max: 3, ..HandshakeOffer::new(peer_hello(2, 1)) }.common_version(), Ok(1));
+    }
+
+    #[test]
+    fn control_characters_in_a_received_refusal_are_replaced() {
+        let refusal = Refusal::new(RefusalCode::Other(7), "one\ntwo\x1b[0m");
+        let read = decode_refusal(&encode_refusal(&refusal)[HEADER_LEN..]).unwrap();
+        assert_eq!(read.reason, "one two [0m");
+    }
+
+    #[test]
+    fn an_offer_that_is_too_large_is_not_sent() {
+        let hello = Hello { formation: vec![0; HANDSHAKE_BYTES_MAX], ..peer_hello(1, 2) };
+        assert!(encode_offer(FrameKind::Hello, &HandshakeOffer::new(hello)).is_err());
+    }
+}

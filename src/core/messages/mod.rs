@@ -1,0 +1,26 @@
+//! What nodes, clients and operators' tools send each other: types, and pure functions that encode and decode them.
+//!
+//! | module | what it is |
+//! |---|---|
+//! | [`wire`] | the frame format, and the frames between peers |
+//! | [`handshake`] | what both sides check before anything else: [`Hello`], [`Refusal`], and the node's [`Gate`] |
+//! | [`client`] | calls of clients, and their answers |
+//! | [`admin`] | requests of operators' tools, and their answers |
+//! | [`addresses`] | the known addresses of a peer |
+//! | `memory` | what a node reports about its memory |
+//! | `events` | what the network reports to a node |
+
+pub mod addresses;
+pub mod admin;
+pub mod client;
+mod events;
+pub mod handshake;
+mod memory;
+pub mod wire;
+
+pub use self::addresses::{Addresses, Source};
+pub use self::client::Address;
+pub use self::events::NetworkEvent;
+pub use self::handshake::{DurableState, Gate, Hello, Refusal, RefusalCode, Role};
+pub use self::memory::MemoryReport;
+pub use self::wire::Rejected;

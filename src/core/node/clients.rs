@@ -1,0 +1,805 @@
+//! What a node does for the clients of a group, which are processes without a replica: it proposes commands on their
+//! behalf, and sends them the results.
+
+use std::collections::{BTreeMap, BTreeSet, HashMap, VecDeque};
+use std::time::Duration;
+
+use prost::Message;
+
+use super::output::ToClient;
+use super::{ClockReading, NodeSettings, Output, Replica, Routes, APPLY_BATCH_BYTES};
+use crate::engine::clients::{SessionAction, CLIENTS_MAX};
+use crate::engine::command::{ClientHeader, Command, CommandKind, KEY_LEN};
+use crate::engine::{coordination, group_table, CallEnd, Failure, NodeId, Reader, Token, FIRST_GROUP};
+use crate::ids::CLIENT_TOKEN;
+use crate::messages::client::answers::{encode_claims, encode_range};
+use crate::messages::client::{ClientRead, ClientRequest, ReadFailure, Requests};
+use crate::mutants::{self, Mutant};
+use crate::port::measures::Limit;
+use crate::port::{ApplicationAnswer, ClientCommandMetrics, Completion, CLAIM_TEXT_BYTES_MAX};
+
+/// The longest time to live of a client's session.
+const TTL_MAX: Duration = Duration::from_secs(24 * 3600);
+
+/// The timeout of a renewal of sessions.
+const RENEWAL_TIMEOUT_NS: u64 = 5_000_000_000;
+
+/// The timeout of the read barrier before a session is resumed. Without it, barriers of clients that have disconnected
+/// could pile up.
+const RESUME_TIMEOUT_NS: u64 = 60_000_000_000;
+
+/// How many times the sessions of connected clients are renewed within the shortest time to live among them.
+const RENEWALS_PER_TTL: u32 = 4;
+
+/// The most locks that one client may hold and wait for. They are limited because every snapshot contains them.
+/// Requests that are not applied yet are not counted, so a client can exceed the limit.
+const LOCKS_MAX: usize = 10_000;
+
+/// The reason that a client gets for failures without a more specific one.
+const INCOMPLETE_REASON: &str = "the node could not complete the call";
+
+/// What a node knows about the clients of one group.
+#[derive(Default)]
+pub(super) struct HostedClients {
+    /// The number of the last token. A token is the id of a pending call.
+    last_token: u64,
+    /// Calls that the engine or the application is working on.
+    calls: HashMap<Token, ClientCall>,
+    /// The connected clients, by connection number.
+    connected: BTreeMap<u64, ConnectedClient>,
+    /// Calls to answer once the application has applied the entry at this index.
+    waiting: Vec<(u64, WaitingCall)>,
+    /// When the sessions were last renewed.
+    renewed_at: Option<Duration>,
+    /// The commands that clients have given up since the last tick: the connection and the command's number.
+    given_up: BTreeSet<(u64, u64)>,
+    /// The commands of clients that have disconnected since the last tick.
+    orphaned: BTreeSet<Token>,
+}
+
+/// What [`HostedClients`] uses of its node.
+pub(super) struct ClientContext<'a> {
+    pub host: NodeId,
+    pub now: ClockReading,
+    pub settings: &'a NodeSettings,
+    pub replica: &'a mut Replica,
+    pub outputs: &'a mut VecDeque<Output>,
+    pub routes: &'a dyn Routes,
+    /// The commands of all clients, counted by outcome.
+    pub counts: &'a mut ClientCommandMetrics,
+    /// The kinds of groups that this node's application uses, with the number of replicas of each.
+    pub kinds: &'a BTreeMap<String, u64>,
+}
+
+impl ClientContext<'_> {
+    fn put(&mut self, output: Output) {
+        self.outputs.push_back(output);
+    }
+
+    /// Passes a completion to the application of the group.
+    fn deliver(&mut self, completion: Completion) {
+        self.put(Output::Deliver(self.replica.group, completion));
+    }
+
+    fn send(&mut self, connection: u64, answer: ToClient) {
+        self.put(Output::SendToClient { connection, answer });
+    }
+
+    fn answer_call(&mut self, connection: u64, call: u64, answer: Vec<u8>) {
+        self.send(connection, ToClient::Answered { call, index: self.replica.application_applied, answer });
+    }
+
+    fn fail_call(&mut self, connection: u64, call: u64, problem: ReadFailure, reason: String) {
+        self.send(connection, ToClient::Failed { call, problem, reason });
+    }
+
+    fn count_applied(&mut self, arrived_ns: Option<u64>) {
+        if let Some(arrived_ns) = arrived_ns {
+            let now_ns = self.now.clock.boottime_ns;
+            self.counts.applied += 1;
+            self.counts.latency.observe(now_ns.saturating_sub(arrived_ns));
+        }
+    }
+
+    /// Sends the result of a command that was applied at `applied_by` or before.
+    fn send_result(&mut self, connection: u64, client: NodeId, number: u64, applied_by: u64) {
+        let group = self.replica.group;
+        self.send(connection, ToClient::Result { group, client, number, applied_by });
+    }
+}
+
+/// A connected client.
+struct ConnectedClient {
+    /// 0 while the client has no session.
+    session: NodeId,
+    ttl: Duration,
+    /// The client has an outcome for each of its commands below this number.
+    floor: u64,
+    /// The last applied index that was sent to the client; `None` if the client has not requested these updates.
+    reported_applied: Option<u64>,
+    /// The session could not be opened. The next tick tries again.
+    must_reopen: bool,
+    /// Whether the client may close its session. A read-only client that resumes a session may not, because it could
+    /// have given the id of another client's session.
+    owns_session: bool,
+    /// When the client connected, and when its last call arrived.
+    connected_at: Duration,
+    last_call_at: Duration,
+}
+
+impl ConnectedClient {
+    /// The session, if there is one that this client may close.
+    fn own_session(&self) -> Option<NodeId> {
+        Some(self.session).filter(|session| *session != 0 && self.owns_session)
+    }
+}
+
+/// A pending call of a client.
+#[derive(Clone, Debug, PartialEq, Eq)]
+enum ClientCall {
+    Open {
+        connection: u64,
+    },
+    Resume {
+        connection: u64,
+        session: NodeId,
+    },
+    /// `arrived_ns` is the time of arrival; `None` for commands about locks or groups, which are not measured.
+    Propose {
+        connection: u64,
+        client: NodeId,
+        number: u64,
+        arrived_ns: Option<u64>,
+    },
+    Ask {
+        connection: u64,
+        call: u64,
+    },
+    Query {
+        connection: u64,
+        call: u64,
+        kind: CommandKind,
+        payload: Vec<u8>,
+    },
+}
+
+impl ClientCall {
+    fn connection(&self) -> u64 {
+        match self {
+            Self::Open { connection }
+            | Self::Resume { connection, .. }
+            | Self::Propose { connection, .. }
+            | Self::Ask { connection, .. }
+            | Self::Query { connection, .. } => *connection,
+        }
+    }
+}
+
+/// A call to answer once the application has applied the call's index.
+#[derive(Debug)]
+struct WaitingCall {
+    call: ClientCall,
+    /// The engine's answer, if the call was about locks or groups.
+    answer: Option<coordination::ClaimAnswer>,
+}
+
+impl HostedClients {
+    /// Returns the number of connected clients, and the number of their pending calls.
+    pub(super) fn counts(&self) -> (u64, u64) {
+        (self.connected.len() as u64, (self.calls.len() + self.waiting.len()) as u64)
+    }
+
+    /// Returns the connected clients that have a session: the connection, the session, the time since the client
+    /// connected, and the time since its last call.
+    pub(super) fn connected_clients(
+        &self,
+        now: Duration,
+    ) -> impl Iterator<Item = (u64, NodeId, Duration, Duration)> + '_ {
+        let ago = move |then| now.saturating_sub(then);
+        let connected = self.connected.iter().filter(|(_, client)| client.session != 0);
+        connected.map(move |(connection, client)| {
+            (*connection, client.session, ago(client.connected_at), ago(client.last_call_at))
+        })
+    }
+
+    fn next_token(&mut self) -> Token {
+        self.last_token += 1;
+        CLIENT_TOKEN | self.last_token
+    }
+
+    fn register_call(&mut self, call: ClientCall) -> Token {
+        let token = self.next_token();
+        self.calls.insert(token, call);
+        token
+    }
+
+    fn session_of(&self, connection: u64) -> Option<NodeId> {
+        self.connected.get(&connection).map(|client| client.session).filter(|session| *session != 0)
+    }
+}
+
+/// Whether the token has both bits of [`CLIENT_TOKEN`], as the tokens of clients' calls do.
+pub(super) fn is_client_token(token: Token) -> bool {
+    token & CLIENT_TOKEN == CLIENT_TOKEN
+}
+
+impl HostedClients {
+    /// Handles the requests that have arrived on a connection.
+    pub(super) fn handle_requests(&mut self, context: &mut ClientContext<'_>, connection: u64, requests: &Requests) {
+        // Requests that the client's library sends by itself, such as renewals of locks, do not count as calls.
+        let is_call = |request| match request {
+            ClientRequest::Propose { kind, .. } => kind != CommandKind::Coordination,
+            ClientRequest::Ask { ask, .. } => {
+                matches!(ask, ClientRead::Barrier | ClientRead::Range { .. } | ClientRead::Query { .. })
+            }
+            _ => false,
+        };
+        if let Some(client) = self.connected.get_mut(&connection).filter(|_| requests.iter().any(is_call)) {
+            client.last_call_at = context.now.uptime;
+        }
+        for request in requests.iter() {
+            match request {
+                ClientRequest::Open { session, ttl_ns } => self.open_session(context, connection, session, ttl_ns),
+                // `Node::handle_client_requests` has handled it.
+                ClientRequest::OpenGroup { .. } => {}
+                ClientRequest::AnsweredBelow(floor) => {
+                    if let Some(client) = self.connected.get_mut(&connection) {
+                        client.floor = client.floor.max(floor);
+                    }
+                }
+                ClientRequest::Propose { number, kind, payload } => {
+                    self.handle_propose(context, connection, number, kind, payload);
+                }
+                ClientRequest::Ask { call, timeout_ms, ask } => {
+                    self.handle_ask(context, connection, call, timeout_ms, ask)
+                }
+                ClientRequest::Cancel { call: cancelled } => self.forget_calls(context, |call| match call {
+                    ClientCall::Ask { connection: of, call } | ClientCall::Query { connection: of, call, .. } => {
+                        (*of, *call) == (connection, cancelled)
+                    }
+                    _ => false,
+                }),
+                ClientRequest::GiveUp { number } => drop(self.given_up.insert((connection, number))),
+                ClientRequest::Follow => {
+                    if let Some(client) = self.connected.get_mut(&connection) {
+                        client.reported_applied = Some(0);
+                    }
+                }
+                ClientRequest::Close => {
+                    if let Some(session) = self.connected.remove(&connection).and_then(|client| client.own_session()) {
+                        self.close_session(context, session);
+                    }
+                }
+            }
+        }
+    }
+
+    /// A client has disconnected. Its session continues, since it may connect again; it then sends its pending commands
+    /// again. Returns the session, if this client may close it.
+    pub(super) fn handle_disconnect(&mut self, context: &mut ClientContext<'_>, connection: u64) -> Option<NodeId> {
+        let is_own_command =
+            |call: &ClientCall| matches!(call, ClientCall::Propose { .. }) && call.connection() == connection;
+        self.orphaned.extend(self.calls.iter().filter(|(_, call)| is_own_command(call)).map(|(token, _)| *token));
+        self.forget_calls(context, |call| call.connection() == connection);
+        self.connected.remove(&connection)?.own_session()
+    }
+
+    /// Closes a session, which releases its locks.
+    pub(super) fn close_session(&mut self, context: &mut ClientContext<'_>, session: NodeId) {
+        self.propose_session_action(context, &SessionAction::Close { client: session });
+    }
+
+    fn forget_calls(&mut self, context: &mut ClientContext<'_>, predicate: impl Fn(&ClientCall) -> bool) {
+        let Self { calls, waiting, .. } = self;
+        waiting.retain(|(_, waiting)| !predicate(&waiting.call));
+        let before = calls.len();
+        calls.retain(|_, call| !predicate(call));
+        if calls.len() < before {
+            context
+                .replica
+                .engine
+                .handle_abandoned_watches(|token| is_client_token(token) && !calls.contains_key(&token));
+        }
+    }
+
+    // Sessions
+
+    pub(super) fn open_session(
+        &mut self,
+        context: &mut ClientContext<'_>,
+        connection: u64,
+        session: NodeId,
+        ttl_ns: u64,
+    ) {
+        let ttl = Duration::from_nanos(ttl_ns).clamp(context.settings.session_ttl_min, TTL_MAX);
+        let client = ConnectedClient {
+            session: 0,
+            ttl,
+            floor: 0,
+            reported_applied: None,
+            must_reopen: false,
+            owns_session: session == 0 || context.routes.client_may_write(connection),
+            connected_at: context.now.uptime,
+            last_call_at: context.now.uptime,
+        };
+        self.connected.insert(connection, client);
+        if session == 0 {
+            self.open_new_session(context, connection, ttl);
+        } else {
+            // This node may lag behind. So a read barrier comes before the check whether the session exists.
+            let token = self.register_call(ClientCall::Resume { connection, session });
+            let deadline_ns = context.now.clock.boottime_ns.saturating_add(RESUME_TIMEOUT_NS);
+            context.replica.engine.handle_read(Reader { token, deadline_ns });
+        }
+    }
+
+    fn open_new_session(&mut self, context: &mut ClientContext<'_>, connection: u64, ttl: Duration) {
+        let ttl_ns = u64::try_from(ttl.as_nanos()).unwrap_or(u64::MAX);
+        let token = self.register_call(ClientCall::Open { connection });
+        context.replica.engine.handle_proposal(
+            token,
+            Command::of(CommandKind::Client, &SessionAction::Open { ttl_ns }.encode()),
+            context.now.clock.boottime_ns.saturating_add(ttl_ns),
+        );
+    }
+
+    fn on_session_opened(&mut self, context: &mut ClientContext<'_>, connection: u64, session: NodeId) {
+        let Some(client) = self.connected.get_mut(&connection) else { return };
+        client.session = session;
+        let (applied, payload_bytes_max) =
+            (context.replica.application_applied, context.settings.tuning.max_entry_bytes);
+        context.send(connection, ToClient::Open { session, applied, payload_bytes_max });
+        let (leader, term) = context.replica.engine.leader();
+        self.send_leader(context, connection, term, leader);
+    }
+
+    /// The client's session has expired: its commands take no effect any more, except those that were applied before.
+    fn on_session_expired(&mut self, context: &mut ClientContext<'_>, connection: u64) {
+        let Some(client) = self.connected.get_mut(&connection).filter(|client| client.session != 0) else { return };
+        client.session = 0;
+        self.forget_calls(context, |call| {
+            call.connection() == connection && matches!(call, ClientCall::Propose { .. })
+        });
+        context.send(connection, ToClient::Expired);
+    }
+
+    fn propose_session_action(&mut self, context: &mut ClientContext<'_>, action: &SessionAction) {
+        let token = self.next_token();
+        // Only renewals have a deadline: they are repeated, and would pile up while there is no leader.
+        let is_renewal = matches!(action, SessionAction::Renew { .. });
+        let deadline_ns = context.now.clock.boottime_ns.saturating_add(RENEWAL_TIMEOUT_NS);
+        let deadline_ns = if is_renewal { deadline_ns } else { u64::MAX };
+        context.replica.engine.handle_proposal(token, Command::of(CommandKind::Client, &action.encode()), deadline_ns);
+    }
+
+    /// Whether [`Self::tick`] has anything to do.
+    pub(super) fn is_due(&self, now: Duration) -> bool {
+        self.has_abandoned() || self.connected.values().any(|client| client.must_reopen) || self.is_renewal_due(now)
+    }
+
+    fn has_abandoned(&self) -> bool {
+        !self.given_up.is_empty() || !self.orphaned.is_empty()
+    }
+
+    fn is_renewal_due(&self, now: Duration) -> bool {
+        let shortest = self.connected.values().map(|client| client.ttl).min();
+        let is_due =
+            |ttl| self.renewed_at.is_none_or(|renewed_at| now.saturating_sub(renewed_at) >= ttl / RENEWALS_PER_TTL);
+        shortest.is_some_and(is_due)
+    }
+
+    /// Tries again to open sessions that could not be opened, and renews the sessions of connected clients.
+    pub(super) fn tick(&mut self, context: &mut ClientContext<'_>) {
+        let to_reopen = self.connected.iter_mut().filter_map(|(connection, client)| {
+            std::mem::take(&mut client.must_reopen).then_some((*connection, client.ttl))
+        });
+        let to_reopen = to_reopen.collect::<Vec<_>>();
+        to_reopen.into_iter().for_each(|(connection, ttl)| self.open_new_session(context, connection, ttl));
+        let is_renewal_due = self.is_renewal_due(context.now.uptime);
+        // Older clients send no `GiveUp`: only their floor shows what they have given up.
+        if is_renewal_due || self.has_abandoned() {
+            self.end_abandoned(context);
+        }
+        if is_renewal_due {
+            self.renewed_at = Some(context.now.uptime);
+            let sessions = self.connected.values().map(|client| client.session);
+            let clients = sessions.filter(|session| *session != 0).collect::<Vec<_>>();
+            if !clients.is_empty() {
+                self.propose_session_action(context, &SessionAction::Renew { clients });
+            }
+        }
+    }
+
+    /// Ends the commands for which their clients no longer wait. While the cluster has no majority, such commands never
+    /// commit, and would fill the memory.
+    fn end_abandoned(&mut self, context: &mut ClientContext<'_>) {
+        let mut ended = BTreeMap::new();
+        let (given_up, orphaned) = (std::mem::take(&mut self.given_up), std::mem::take(&mut self.orphaned));
+        self.calls.retain(|token, call| {
+            let ClientCall::Propose { connection, number, arrived_ns, .. } = call else { return true };
+            let is_awaited = self.connected.get(connection).is_none_or(|client| client.floor <= *number)
+                && !given_up.contains(&(*connection, *number));
+            if !is_awaited {
+                context.counts.unknown += u64::from(arrived_ns.is_some());
+                ended.insert(*token, (*connection, *number));
+            }
+            is_awaited
+        });
+        if ended.is_empty() && orphaned.is_empty() {
+            return;
+        }
+        context.replica.engine.handle_abandoned(|token| ended.contains_key(&token) || orphaned.contains(&token));
+        for (connection, number) in ended.into_values() {
+            // The transport stops reading from a client with too many unanswered commands, so each one needs an answer.
+            context
+                .send(connection, ToClient::Refused { number, is_unsent: false, reason: INCOMPLETE_REASON.to_owned() });
+        }
+    }
+
+    // Calls
+
+    fn handle_propose(
+        &mut self,
+        context: &mut ClientContext<'_>,
+        connection: u64,
+        number: u64,
+        kind: CommandKind,
+        payload: &[u8],
+    ) {
+        let Some(client) = self.session_of(connection) else { return };
+        let bytes_max = context.settings.tuning.max_entry_bytes;
+        let bytes = payload.len() - if kind == CommandKind::Keyed { KEY_LEN } else { 0 };
+        let mut completed_action = Vec::new();
+        let refusal = if !context.routes.client_may_write(connection) {
+            Some(
+                "the client's certificate is limited to reading: writing requires one that names aioraft:role:client"
+                    .into(),
+            )
+        } else if !matches!(
+            kind,
+            CommandKind::Application
+                | CommandKind::Keyed
+                | CommandKind::Object
+                | CommandKind::Coordination
+                | CommandKind::Group
+        ) {
+            Some("clients cannot propose commands of this kind".to_owned())
+        } else if bytes as u64 > bytes_max {
+            context.put(Output::LimitReached(Limit::MaxEntryBytes));
+            Some(format!("the command has {bytes} bytes, more than the node's Config.max_entry_bytes, {bytes_max}"))
+        } else if kind == CommandKind::Group && context.replica.group != FIRST_GROUP {
+            Some("only the first group accepts commands about groups".to_owned())
+        } else if kind == CommandKind::Coordination {
+            self.why_lock_refused(context, client, payload)
+        } else if kind == CommandKind::Group {
+            match check_group_action(context.kinds, context.host, payload) {
+                Ok(action) => {
+                    completed_action = action.encode();
+                    None
+                }
+                Err(reason) => Some(reason),
+            }
+        } else {
+            None
+        };
+        if let Some(reason) = refusal {
+            return context.send(connection, ToClient::Refused { number, is_unsent: true, reason });
+        }
+        let floor = self.connected.get(&connection).map_or(0, |client| client.floor).min(number);
+        let is_measured = !matches!(kind, CommandKind::Coordination | CommandKind::Group);
+        let arrived_ns = is_measured.then_some(context.now.clock.boottime_ns);
+        let token = self.register_call(ClientCall::Propose { connection, client, number, arrived_ns });
+        let payload = if completed_action.is_empty() { payload } else { &completed_action };
+        let command = Command::for_client(ClientHeader { client, number, floor }, kind, payload);
+        context.replica.engine.handle_proposal(token, command, u64::MAX);
+    }
+
+    /// Returns why a command about locks is refused, if it is. A command that cannot be decoded must not reach the log:
+    /// every node would stop at it.
+    fn why_lock_refused(&mut self, context: &mut ClientContext<'_>, client: NodeId, payload: &[u8]) -> Option<String> {
+        match coordination::CoordinationAction::decode(payload) {
+            None | Some(coordination::CoordinationAction::Disown) => {
+                Some(format!("node {} does not know this request about a lock: upgrade it", context.host))
+            }
+            Some(coordination::CoordinationAction::Acquire { name, note, .. })
+                if name.len().max(note.len()) > CLAIM_TEXT_BYTES_MAX =>
+            {
+                Some(format!("a lock's name and note can each have {CLAIM_TEXT_BYTES_MAX} bytes at most"))
+            }
+            Some(coordination::CoordinationAction::Acquire { .. })
+                if context.replica.engine.coordination().claim_count(client) >= LOCKS_MAX =>
+            {
+                context.put(Output::LimitReached(Limit::ClientLocks));
+                let reason = "the client holds and waits for";
+                Some(format!("{reason} {LOCKS_MAX} locks already (client_locks): release some first"))
+            }
+            Some(_) => None,
+        }
+    }
+
+    fn handle_ask(
+        &mut self,
+        context: &mut ClientContext<'_>,
+        connection: u64,
+        call: u64,
+        timeout_ms: u64,
+        ask: ClientRead<'_>,
+    ) {
+        let deadline_ns = context.now.clock.boottime_ns.saturating_add(timeout_ms.saturating_mul(1_000_000));
+        match ask {
+            ClientRead::Barrier => {
+                let token = self.register_call(ClientCall::Ask { connection, call });
+                context.replica.engine.handle_read(Reader { token, deadline_ns });
+            }
+            ClientRead::Range { after, max_bytes } => {
+                match context.replica.engine.read_applied(after, max_bytes.min(APPLY_BATCH_BYTES as u64)) {
+                    Ok(range) => context.answer_call(connection, call, encode_range(&range)),
+                    Err(fault) => context.fail_call(connection, call, ReadFailure::Elsewhere, fault.to_string()),
+                }
+            }
+            ClientRead::WatchClaim { claim, until } => {
+                let client = self.session_of(connection).unwrap_or(0);
+                let token = self.register_call(ClientCall::Ask { connection, call });
+                context.replica.engine.handle_client_claim_watch(token, client, claim, until);
+            }
+            ClientRead::WatchHolders { name, seen } => {
+                let token = self.register_call(ClientCall::Ask { connection, call });
+                context.replica.engine.handle_holders_watch(token, name.to_owned(), seen);
+            }
+            ClientRead::Query { kind, is_stale, payload } => {
+                let payload = payload.to_vec();
+                if is_stale {
+                    let token = self.register_call(ClientCall::Ask { connection, call });
+                    context.deliver(Completion::Query { token, kind, payload });
+                } else {
+                    let token = self.register_call(ClientCall::Query { connection, call, kind, payload });
+                    context.replica.engine.handle_read(Reader { token, deadline_ns });
+                }
+            }
+            ClientRead::Locks { most, name } => {
+                let locks = context.replica.list_locks(most, name);
+                context.answer_call(connection, call, locks.encode_to_vec());
+            }
+            ClientRead::Status => context.put(Output::AnswerStatus { group: context.replica.group, connection, call }),
+        }
+    }
+
+    // Answers
+
+    /// Handles the end of a client's call. If the call is not a client's, returns `end` unchanged.
+    pub(super) fn handle_call_end(
+        &mut self,
+        context: &mut ClientContext<'_>,
+        token: Token,
+        end: CallEnd,
+    ) -> Option<CallEnd> {
+        if !is_client_token(token) {
+            return Some(end);
+        }
+        let call = self.calls.remove(&token);
+        match (end, call) {
+            (CallEnd::Answered { answer, .. }, Some(ClientCall::Open { connection })) => match answer {
+                coordination::ClaimAnswer::Session(0) => self.refuse_session(context, connection),
+                coordination::ClaimAnswer::Session(session) => self.on_session_opened(context, connection, session),
+                _ => self.reopen_later(connection),
+            },
+            (CallEnd::Answered { index, answer }, Some(call)) => {
+                self.waiting.push((index, WaitingCall { call, answer: Some(answer) }));
+            }
+            (CallEnd::Answered { answer, .. }, None) => self.close_unused_session(context, &answer),
+            (CallEnd::Barrier(index), Some(call)) => self.waiting.push((index, WaitingCall { call, answer: None })),
+            (CallEnd::Failed(failure), Some(call)) => self.fail_client_call(context, call, failure),
+            // Clients make no other calls.
+            _ => {}
+        }
+        None
+    }
+
+    /// Closes a session that was opened after its client had disconnected.
+    fn close_unused_session(&mut self, context: &mut ClientContext<'_>, answer: &coordination::ClaimAnswer) {
+        let coordination::ClaimAnswer::Session(session @ 1..) = *answer else { return };
+        if !self.connected.values().any(|client| client.session == session) {
+            self.close_session(context, session);
+        }
+    }
+
+    fn refuse_session(&self, context: &mut ClientContext<'_>, connection: u64) {
+        context.put(Output::LimitReached(Limit::ClientSessions));
+        let reason = format!(
+            "the cluster knows {CLIENTS_MAX} clients already (client_sessions): close those that are not needed, or \
+             let some share a connection"
+        );
+        context.put(Output::RefuseClient { connection, reason });
+    }
+
+    fn reopen_later(&mut self, connection: u64) {
+        if let Some(client) = self.connected.get_mut(&connection) {
+            client.must_reopen = true;
+        }
+    }
+
+    fn fail_client_call(&mut self, context: &mut ClientContext<'_>, call: ClientCall, failure: Failure) {
+        match (call, failure) {
+            // The node closes. The client sends the call to another node.
+            (_, Failure::Closed | Failure::ClosedUnsent) => {}
+            (ClientCall::Open { connection } | ClientCall::Resume { connection, .. }, _) => {
+                self.reopen_later(connection)
+            }
+            (call @ ClientCall::Propose { .. }, Failure::AppliedWithoutResult { index }) => {
+                self.waiting.push((index, WaitingCall { call, answer: None }));
+            }
+            (ClientCall::Propose { connection, client, .. }, _)
+                if context.replica.engine.clients().floor(client).is_none() =>
+            {
+                self.on_session_expired(context, connection);
+            }
+            (ClientCall::Propose { connection, number, arrived_ns, .. }, failure) => {
+                let counts = &mut *context.counts;
+                match failure {
+                    _ if arrived_ns.is_none() => {}
+                    Failure::Refused { .. } | Failure::TooLong { .. } => counts.refused += 1,
+                    _ => counts.unknown += 1,
+                }
+                let (is_unsent, reason) = refusal_of(failure);
+                context.send(connection, ToClient::Refused { number, is_unsent, reason });
+            }
+            (ClientCall::Ask { connection, call } | ClientCall::Query { connection, call, .. }, failure) => {
+                let (problem, reason) = match failure {
+                    Failure::TimedOutUnsent { reason } => (ReadFailure::TimedOut, reason),
+                    Failure::TimedOut => (ReadFailure::TimedOut, "there was no answer in time".to_owned()),
+                    Failure::Refused { reason } => (ReadFailure::Refused, reason),
+                    _ => (ReadFailure::Elsewhere, INCOMPLETE_REASON.to_owned()),
+                };
+                context.fail_call(connection, call, problem, reason);
+            }
+        }
+    }
+
+    /// Takes the application's answers to commands and queries of clients.
+    pub(super) fn handle_application_answers(
+        &mut self,
+        context: &mut ClientContext<'_>,
+        answers: Vec<ApplicationAnswer>,
+    ) {
+        for ApplicationAnswer { token, index, answer } in answers {
+            match (self.calls.remove(&token), answer) {
+                (Some(ClientCall::Ask { connection, call }), Some(answer)) => {
+                    context.send(connection, ToClient::Answered { call, index, answer });
+                }
+                (Some(ClientCall::Propose { connection, client, number, arrived_ns }), None) => {
+                    context.count_applied(arrived_ns);
+                    context.send_result(connection, client, number, index);
+                }
+                // The client no longer waits for this call.
+                _ => {}
+            }
+        }
+    }
+
+    /// Answers the calls whose index the application has reached, and sends the applied index to the clients that have
+    /// requested updates.
+    pub(super) fn send_due_answers(&mut self, context: &mut ClientContext<'_>) {
+        let applied = context.replica.application_applied;
+        let answer_through = if mutants::on(Mutant::AnswerClientsEarly) { u64::MAX } else { applied };
+        if self.waiting.iter().any(|(index, _)| *index <= answer_through) {
+            let waiting = std::mem::take(&mut self.waiting).into_iter();
+            let (due, later) = waiting.partition::<Vec<_>, _>(|(index, _)| *index <= answer_through);
+            self.waiting = later;
+            due.into_iter().for_each(|(index, waiting)| self.answer_waiting_call(context, index, waiting));
+        }
+        for (connection, client) in &mut self.connected {
+            if client.reported_applied.as_mut().is_some_and(|known| std::mem::replace(known, applied) < applied) {
+                let answer = ToClient::Applied(applied);
+                context.put(Output::SendToClient { connection: *connection, answer });
+            }
+        }
+    }
+
+    /// Returns the next applied index of the application at which an answer or update for a client is due; `u64::MAX`
+    /// for none.
+    pub fn next_awaited_index(&self) -> u64 {
+        let waiting = self.waiting.iter().map(|(index, _)| *index);
+        let followed = self.connected.values().filter_map(|client| client.reported_applied).map(|known| known + 1);
+        waiting.chain(followed).min().unwrap_or(u64::MAX)
+    }
+
+    fn answer_waiting_call(
+        &mut self,
+        context: &mut ClientContext<'_>,
+        index: u64,
+        WaitingCall { call, answer }: WaitingCall,
+    ) {
+        let claims = answer.as_ref().map(encode_claims);
+        match call {
+            ClientCall::Propose { connection, client, number, arrived_ns } => match claims {
+                Some(outcome) => context.send(connection, ToClient::Outcome { number, index, outcome }),
+                None => {
+                    context.count_applied(arrived_ns);
+                    context.send_result(connection, client, number, index);
+                }
+            },
+            ClientCall::Ask { connection, call } => context.answer_call(connection, call, claims.unwrap_or_default()),
+            ClientCall::Query { connection, call, kind, payload } => {
+                let token = self.register_call(ClientCall::Ask { connection, call });
+                context.deliver(Completion::Query { token, kind, payload });
+            }
+            ClientCall::Resume { connection, session } if context.replica.engine.clients().floor(session).is_some() => {
+                self.on_session_opened(context, connection, session);
+            }
+            ClientCall::Resume { connection, .. } => context.send(connection, ToClient::Expired),
+            ClientCall::Open { .. } => {}
+        }
+    }
+
+    /// Sends all clients the current leader, or that there is none.
+    pub(super) fn send_leader_to_all(&mut self, context: &mut ClientContext<'_>, term: u64, leader: Option<NodeId>) {
+        for connection in self.connected.keys().copied().collect::<Vec<_>>() {
+            self.send_leader(context, connection, term, leader);
+        }
+    }
+
+    fn send_leader(&self, context: &mut ClientContext<'_>, connection: u64, term: u64, leader: Option<NodeId>) {
+        context.send(connection, ToClient::Leadership { term, leader: leader.unwrap_or(0) });
+    }
+}
+
+/// Checks a client's request to create or remove a group. This node's application, not the client, decides how many
+/// replicas a new group has.
+fn check_group_action(
+    kinds: &BTreeMap<String, u64>,
+    host: NodeId,
+    payload: &[u8],
+) -> Result<group_table::TableAction, String> {
+    match group_table::TableAction::decode(payload) {
+        Some(group_table::TableAction::Create { kind, name, .. }) => {
+            group_table::check_kind_and_name(&kind, &name)?;
+            let unknown = || format!("the program of node {host} has not called groups({kind:?}, ...)");
+            let replicas = *kinds.get(&kind).ok_or_else(unknown)?;
+            Ok(group_table::TableAction::Create { kind, name, replicas })
+        }
+        Some(
+            removal @ (group_table::TableAction::RemoveNamed { .. }
+            | group_table::TableAction::AwaitRemoval { .. }
+            | group_table::TableAction::ForceRemoval { .. }),
+        ) => Ok(removal),
+        _ => Err(format!("node {host} does not know this request about a group: upgrade it")),
+    }
+}
+
+/// Whether a command with this failure certainly takes no effect, and the reason for the client.
+fn refusal_of(failure: Failure) -> (bool, String) {
+    match failure {
+        Failure::Refused { reason } | Failure::TooLong { reason } => (true, reason),
+        Failure::Unknown { reason } => (false, reason),
+        _ => (false, INCOMPLETE_REASON.to_owned()),
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_client_gets_the_reason_of_a_failure_and_whether_its_command_may_take_effect() {
+        let reason = || "the reason".to_owned();
+        assert_eq!(refusal_of(Failure::Refused { reason: reason() }), (true, reason()));
+        assert_eq!(refusal_of(Failure::TooLong { reason: reason() }), (true, reason()));
+        assert_eq!(refusal_of(Failure::Unknown { reason: reason() }), (false, reason()));
+        assert_eq!(refusal_of(Failure::TimedOut), (false, INCOMPLETE_REASON.to_owned()));
+    }
+
+    #[test]
+    fn a_client_creates_groups_of_known_kinds_whose_names_are_not_too_long() {
+        let kinds = BTreeMap::from([("rooms".to_owned(), 3)]);
+        let create =
+            |kind: &str, name: String, replicas| group_table::TableAction::Create { kind: kind.into(), name, replicas };
+        let check = |action: group_table::TableAction| check_group_action(&kinds, 1, &action.encode());
+        assert_eq!(check(create("rooms", "x".repeat(255), 9)), Ok(create("rooms", "x".repeat(255), 3)));
+        for wrong in
+            [create("rooms", "x".repeat(256), 3), create("rooms", String::new(), 3), create("carts", "a".into(), 3)]
+        {
+            assert!(check(wrong).is_err());
+        }
+        assert!(check(group_table::TableAction::Remove { group: 5 }).is_err());
+    }
+}

@@ -1,0 +1,202 @@
+//! Clients of Raft groups other than the first group (the cluster's own). A client names its group when it opens its
+//! session there, and waits until this node's application uses the group. In every group, this module also closes the
+//! session of a client whose process has exited (rule L3).
+
+use std::collections::{BTreeMap, VecDeque};
+use std::time::Duration;
+
+use super::clients::{ClientContext, HostedClients};
+use super::output::ToClient;
+use super::{Node, Output, Routes};
+use crate::engine::group_table::Group;
+use crate::engine::{GroupId, NodeId};
+use crate::messages::client::{ClientRequest, ReadFailure, Requests};
+use crate::messages::handshake::EXIT_WAIT;
+
+/// The reason why the calls of a removed group end.
+pub(super) const GROUP_REMOVED_REASON: &str = "the group was removed, with its state";
+
+/// The reason why clients leave a node whose application has failed in a group.
+pub(super) const GROUP_STOPPED_REASON: &str = "the node's copy of the group has stopped";
+
+/// Which group each client uses.
+#[derive(Default)]
+pub(super) struct GroupClients {
+    /// The group of each connection, unless that is the first group.
+    groups: BTreeMap<u64, GroupId>,
+    /// The connections that wait for their group.
+    pending_opens: BTreeMap<u64, PendingOpen>,
+    /// Clients that have disconnected recently, oldest first.
+    disconnected: VecDeque<DisconnectedClient>,
+    /// The kinds of groups that this node's application uses, and how many members are to have a replica of each; 0 for
+    /// all.
+    kinds: BTreeMap<String, u64>,
+}
+
+/// The `OpenGroup` request of a client that waits for its group.
+#[derive(Clone, Copy)]
+struct PendingOpen {
+    session: NodeId,
+    ttl_ns: u64,
+    group: GroupId,
+}
+
+/// A client that has disconnected without closing its session. Its process may be exiting.
+struct DisconnectedClient {
+    connection: u64,
+    group: GroupId,
+    session: NodeId,
+    at: Duration,
+}
+
+/// What a node does with a client that wants to use a group.
+enum GroupAccess {
+    /// The client may use the group.
+    Granted,
+    /// The client waits.
+    Pending,
+    /// The client is refused for this reason, and redirected to these members.
+    Refused(ReadFailure, String, Vec<NodeId>),
+}
+
+impl Node {
+    /// From now on, this node's application uses the groups of this kind.
+    pub(super) fn offer_groups(&mut self, kind: String, replicas: u64) {
+        self.hosting.group_clients.kinds.insert(kind, replicas);
+    }
+
+    /// Handles the requests of a client.
+    pub(super) fn handle_client_requests(&mut self, connection: u64, requests: &Requests, routes: &dyn Routes) {
+        for request in requests.iter() {
+            if let ClientRequest::OpenGroup { session, ttl_ns, group } = request {
+                self.hosting.group_clients.pending_opens.insert(connection, PendingOpen { session, ttl_ns, group });
+            }
+        }
+        // A client sends nothing else before its session is open.
+        if self.hosting.group_clients.pending_opens.contains_key(&connection) {
+            return;
+        }
+        let group = self.hosting.group_clients.groups.get(&connection).copied().unwrap_or(self.replica.group);
+        self.with_clients(group, routes, |clients, context| clients.handle_requests(context, connection, requests));
+    }
+
+    /// A client has disconnected.
+    pub(super) fn handle_client_disconnect(&mut self, connection: u64, routes: &dyn Routes) {
+        self.hosting.group_clients.pending_opens.remove(&connection);
+        let group = self.hosting.group_clients.groups.remove(&connection).unwrap_or(self.replica.group);
+        let session = self
+            .with_clients(group, routes, |clients, context| clients.handle_disconnect(context, connection))
+            .flatten();
+        let (disconnected, at) = (&mut self.hosting.group_clients.disconnected, self.now.uptime);
+        // The transport reports an exit within `EXIT_WAIT`. Its timers can be late, so clients are kept twice as long.
+        disconnected.drain(..disconnected.partition_point(|it| it.at + 2 * EXIT_WAIT < at));
+        disconnected.extend(session.map(|session| DisconnectedClient { connection, group, session, at }));
+    }
+
+    /// The process of a disconnected client has exited: closes its session (rule L3).
+    pub(super) fn handle_client_exit(&mut self, connection: u64, routes: &dyn Routes) {
+        let disconnected = self.hosting.group_clients.disconnected.iter().rfind(|it| it.connection == connection);
+        if let Some(&DisconnectedClient { group, session, .. }) = disconnected {
+            self.with_clients(group, routes, |clients, context| clients.close_session(context, session));
+        }
+    }
+
+    /// Opens the sessions of waiting clients whose groups are ready, and redirects those that this node cannot serve.
+    pub(super) fn open_pending_sessions(&mut self, routes: &dyn Routes) {
+        let pending_opens =
+            self.hosting.group_clients.pending_opens.iter().map(|(connection, open)| (*connection, *open));
+        for (connection, PendingOpen { session, ttl_ns, group }) in pending_opens.collect::<Vec<_>>() {
+            match self.access_to(group) {
+                GroupAccess::Pending => continue,
+                GroupAccess::Granted => {
+                    self.hosting.group_clients.groups.insert(connection, group);
+                    self.with_clients(group, routes, |clients, context| {
+                        clients.open_session(context, connection, session, ttl_ns)
+                    });
+                }
+                GroupAccess::Refused(problem, reason, hosts) => {
+                    let answer = ToClient::NoGroup { problem, reason, hosts };
+                    self.push_output(Output::SendToClient { connection, answer });
+                }
+            }
+            self.hosting.group_clients.pending_opens.remove(&connection);
+        }
+    }
+
+    /// Ends the service for the clients of a group, and sends them the other members that have a replica of it.
+    pub(super) fn redirect_group_clients(&mut self, group: GroupId, problem: ReadFailure, reason: &str) {
+        let hosts = self.other_members_of(group);
+        let clients =
+            self.hosting.group_clients.groups.iter().filter(|(_, of)| **of == group).map(|(connection, _)| *connection);
+        for connection in clients.collect::<Vec<_>>() {
+            self.hosting.group_clients.groups.remove(&connection);
+            let (reason, hosts) = (reason.to_owned(), hosts.clone());
+            let answer = ToClient::NoGroup { problem, reason, hosts };
+            self.outputs.push_back(Output::SendToClient { connection, answer });
+        }
+    }
+
+    /// The other members that have replicas of a group.
+    fn other_members_of(&self, group: GroupId) -> Vec<NodeId> {
+        let engine = &self.replica.engine;
+        let mut hosts = match engine.groups().get(group) {
+            None => Vec::new(),
+            Some(Group { placement: Some(placement), .. }) => placement.hosts.clone(),
+            Some(_) => engine.membership().members.keys().copied().collect(),
+        };
+        hosts.retain(|host| *host != self.id);
+        hosts
+    }
+
+    fn access_to(&self, group: GroupId) -> GroupAccess {
+        let engine = &self.replica.engine;
+        let Some(Group { kind, .. }) = engine.groups().get(group).filter(|_| !self.groups.is_sealed(group)) else {
+            // A group's id is the index of the entry that created it.
+            return match engine.has_passed(group) || engine.is_of_another_cluster(group) {
+                true => GroupAccess::Refused(ReadFailure::Refused, GROUP_REMOVED_REASON.to_owned(), Vec::new()),
+                false => GroupAccess::Pending,
+            };
+        };
+        let elsewhere = |reason| GroupAccess::Refused(ReadFailure::Elsewhere, reason, self.other_members_of(group));
+        match self.groups.is_in_use(group) {
+            Some(true) => GroupAccess::Granted,
+            Some(false) if self.groups.has_stopped(group) => elsewhere(GROUP_STOPPED_REASON.to_owned()),
+            Some(false) if self.hosting.group_clients.kinds.contains_key(kind) => GroupAccess::Pending,
+            Some(false) => elsewhere(format!("the program of node {} has not called groups({kind:?}, ...)", self.id)),
+            None => elsewhere(format!("node {} has no copy of the group", self.id)),
+        }
+    }
+
+    /// Wakes a group if it rests (an idle group gets no ticks), and calls `act` with its clients. Returns `None` if the
+    /// group has no replica here.
+    pub(super) fn with_clients<T>(
+        &mut self,
+        group: GroupId,
+        routes: &dyn Routes,
+        act: impl FnOnce(&mut HostedClients, &mut ClientContext<'_>) -> T,
+    ) -> Option<T> {
+        if group != self.replica.group {
+            self.groups.wake(group);
+        }
+        self.with_clients_no_wake(group, routes, act)
+    }
+
+    /// Like [`Self::with_clients`], but does not wake the group (rule G3). For actions that do not call the engine.
+    pub(super) fn with_clients_no_wake<T>(
+        &mut self,
+        group: GroupId,
+        routes: &dyn Routes,
+        act: impl FnOnce(&mut HostedClients, &mut ClientContext<'_>) -> T,
+    ) -> Option<T> {
+        let (clients, replica) = match group == self.replica.group {
+            true => (&mut self.hosting.first, &mut self.replica),
+            false => self.groups.clients_and_replica(group)?,
+        };
+        let Self { id, now, settings, outputs, .. } = self;
+        let (counts, kinds) = (&mut self.hosting.counts, &self.hosting.group_clients.kinds);
+        Some(act(
+            clients,
+            &mut ClientContext { host: *id, now: *now, settings, replica, outputs, routes, counts, kinds },
+        ))
+    }
+}

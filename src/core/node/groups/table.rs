@@ -1,0 +1,124 @@
+//! Adds and removes this node's replicas when the table of groups changes.
+
+use super::{Application, GroupReplica, Load, LEADER_TRANSFER_INTERVAL};
+use crate::engine::group_table::{Group, Presence};
+use crate::engine::{Fault, GroupId};
+use crate::messages::admin::groups::GroupCounts;
+use crate::messages::client::ReadFailure;
+use crate::node::group_clients::GROUP_REMOVED_REASON;
+use crate::node::{Node, Output, Routes, WriteTask};
+use crate::port::Completion;
+
+impl Node {
+    /// Adapts this node's replicas after the `changed` groups were created, moved or removed in the table.
+    ///
+    /// # Errors
+    /// The log of a group cannot be continued.
+    pub(in crate::node) fn update_groups(&mut self, changed: &[GroupId], routes: &dyn Routes) -> Result<(), Fault> {
+        let is_replaying = self.replica.engine.is_replaying();
+        for group in changed {
+            let Some(info) = self.replica.engine.groups().get(*group).cloned() else {
+                self.remove_group(*group);
+                continue;
+            };
+            let (presence, is_here) = (info.presence(self.id), info.has_replica_on(self.id));
+            let before = self.groups.replicas.get_mut(group).map(|local| {
+                local.is_being_removed = info.is_being_removed;
+                std::mem::replace(&mut local.presence, presence)
+            });
+            match before {
+                // After a restart the node replays its committed entries. Create no log for a group meanwhile: a later
+                // entry may remove the group, and the node may have deleted its log for that reason (rule G5).
+                None if is_here && is_replaying && !self.groups.store.stored.contains_key(group) => continue,
+                None if is_here => self.add_group(*group, &info, routes)?,
+                Some(Presence::Host | Presence::Leaving) if !is_here => self.leave_group(*group),
+                _ => {}
+            }
+            // If this node leads the group, it may have to change the group's members to match the table.
+            self.groups.wake(*group);
+            if before != Some(presence) && !self.groups.is_sealed(*group) {
+                let (Group { kind, name, .. }, is_leaving) = (info, presence == Presence::Leaving);
+                self.deliver(Completion::GroupAdded { group: *group, kind, name, is_here, is_leaving });
+            }
+        }
+        // A group's id is the index of the entry that created it. So if this node has passed that entry, and the group
+        // is not in the table, it was removed while the node was down.
+        let engine = &self.replica.engine;
+        let known = self.groups.store.stored.keys().copied();
+        let removed = known
+            .filter(|group| engine.has_passed(*group) && engine.groups().get(*group).is_none())
+            .collect::<Vec<_>>();
+        removed.into_iter().for_each(|group| self.remove_group(group));
+        Ok(())
+    }
+
+    fn add_group(&mut self, id: GroupId, group: &Group, routes: &dyn Routes) -> Result<(), Fault> {
+        let (mut replica, first_write) = self.groups.store.open(id, group, self.groups.shares)?;
+        if let Some(persist) = first_write {
+            self.push_output(Output::Write(WriteTask::Ready(id, persist)));
+        }
+        replica.engine.protect_locks_through(self.members.borrow().record.lingering_boot);
+        routes.connected_peers().into_iter().for_each(|peer| replica.engine.handle_connected(peer));
+        let added = GroupReplica {
+            load: Load::new(replica.engine.status().commit),
+            replica,
+            application: Application::Missing,
+            wake_at_ns: u64::MAX,
+            internal_calls: Default::default(),
+            next_transfer_at: self.now.uptime + LEADER_TRANSFER_INTERVAL,
+            clients: None,
+            presence: group.presence(self.id),
+            is_being_removed: group.is_being_removed,
+            remove_at: None,
+            counted: GroupCounts::default(),
+        };
+        self.groups.replicas.insert(id, Box::new(added));
+        self.groups.share_memory();
+        self.groups.due.insert(id);
+        self.groups.awake.insert(id);
+        self.members.borrow_mut().groups.insert(id);
+        let Group { kind, name, .. } = group;
+        tracing::debug!(node = self.id, group = id, kind, name, "node {} has a replica of {kind} {name:?}", self.id);
+        Ok(())
+    }
+
+    /// The replica of a group has moved to another member.
+    fn leave_group(&mut self, group: GroupId) {
+        let Some(local) = self.groups.replicas.get_mut(&group) else { return };
+        local.clients = None;
+        if let Application::Open(_) = local.application {
+            local.application = Application::Closed;
+            local.end_internal_and_tool_calls(&mut self.outputs);
+            let reason = "its copy has moved to another node: open it again".to_owned();
+            self.push_output(Output::CloseGroup { group, reason: Some(reason) });
+        }
+        self.groups.groups_with_clients.remove(&group);
+        self.redirect_group_clients(group, ReadFailure::Elsewhere, "the group has moved to other nodes");
+    }
+
+    fn remove_group(&mut self, group: GroupId) {
+        self.members.borrow_mut().groups.remove(&group);
+        let stored = self.groups.store.stored.remove(&group);
+        let mut is_here = stored.is_some();
+        let mut snapshots =
+            stored.and_then(|stored| stored.snapshot).map(|(name, _)| name).into_iter().collect::<Vec<_>>();
+        if let Some(mut local) = self.groups.replicas.remove(&group) {
+            is_here = true;
+            self.groups.replace_counted(&local.counted, &GroupCounts::default());
+            snapshots = local.replica.engine.snapshots_in_use();
+            self.groups.alarms.remove(&(local.wake_at_ns, group));
+            self.groups.due.remove(&group);
+            self.groups.awake.remove(&group);
+            self.groups.groups_with_clients.remove(&group);
+            self.groups.share_memory();
+            local.fail_tool_calls(&mut self.outputs);
+            self.push_output(Output::CloseGroup { group, reason: Some(GROUP_REMOVED_REASON.to_owned()) });
+            self.redirect_group_clients(group, ReadFailure::Refused, GROUP_REMOVED_REASON);
+        }
+        self.deliver(Completion::GroupRemoved { group });
+        if is_here {
+            self.groups.removing.insert(group, snapshots);
+            self.push_output(Output::Write(WriteTask::RemoveGroup(group)));
+        }
+    }
+}

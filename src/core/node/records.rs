@@ -1,0 +1,230 @@
+//! Decides when to write the node record, which the data directory stores about this node. It contains the stage of
+//! forming the cluster, and for each peer the last *start* (one run of its process) that this node has accepted and
+//! what the peer's disk holds.
+
+use std::collections::BTreeMap;
+use std::time::Duration;
+
+use super::{Node, Output, Packet, Routes, WriteTask};
+use crate::engine::formation::{ClusterMismatch, FormationReport, FormationStage};
+use crate::engine::NodeId;
+use crate::ids::WHOLE_LOG;
+use crate::messages::Source;
+use crate::mutants::{self, Mutant};
+use crate::node::gate::Members;
+
+/// How often a node reports its stage of forming the cluster to its peers until it is formed. A report can be lost with
+/// its connection.
+const REPORT_INTERVAL: Duration = Duration::from_secs(1);
+/// How often the node warns that the cluster is not formed yet, or has no leader.
+const WARN_INTERVAL: Duration = Duration::from_secs(10);
+/// How often the peers' terms, votes and acknowledged indexes are written. New starts of peers are written at once.
+const WRITE_INTERVAL: Duration = Duration::from_secs(10);
+
+/// The records that are being written, and the times of the last write, report and warning.
+#[derive(Default)]
+pub(super) struct Records {
+    /// Stages of forming the cluster that are being written, by record number.
+    stages: BTreeMap<u64, FormationStage>,
+    written_at: Duration,
+    reported_at: Duration,
+    warned_at: Duration,
+    /// The index last reported to the peers: this node's disk holds everything committed up to it.
+    reported_durable: u64,
+    /// The number of the last durable batch (one atomic write to the log) that has data of a group. `reported_batch` is
+    /// the last such number that was reported to the peers.
+    durable_batch: u64,
+    reported_batch: u64,
+}
+
+impl Records {
+    pub(super) fn new(now: Duration) -> Self {
+        Self { written_at: now, reported_at: now, warned_at: now, ..Self::default() }
+    }
+}
+
+impl Node {
+    /// Makes a stage of forming the cluster durable.
+    pub(super) fn store_stage(&mut self, stage: Option<FormationStage>) {
+        // Only one stage is written at a time: a stage names the data directories of the founders (the first members),
+        // and while one such set is being written, no other may be accepted (rule M1). A stage that is dropped here is
+        // not lost: once the write is durable, `Formation::handle_stage_stored` derives the next stage from the peers'
+        // reports.
+        let Some(stage) = stage.filter(|_| self.records.stages.is_empty()) else { return };
+        let (number, record) = {
+            let mut members = self.members.borrow_mut();
+            members.record.stage = stage.clone();
+            members.next_record()
+        };
+        self.push_output(Output::Write(WriteTask::NodeRecord { number, record }));
+        self.records.stages.insert(number, stage);
+    }
+
+    pub(super) fn handle_record_durable(&mut self, number: u64) {
+        self.members.borrow_mut().set_record_durable(number);
+        let later = self.records.stages.split_off(&(number + 1));
+        for (_, stage) in std::mem::replace(&mut self.records.stages, later) {
+            self.handle_stage_durable(stage);
+        }
+    }
+
+    fn handle_stage_durable(&mut self, stage: FormationStage) {
+        let founders = match &stage {
+            FormationStage::Formed(founders) => Some(founders.clone()),
+            FormationStage::Unformed | FormationStage::Prepared(_) => None,
+        };
+        let next = self.members.borrow_mut().formation.handle_stage_stored(stage);
+        self.reporting.is_status_changed = true;
+        self.report_formation(self.other_members());
+        if let Some(founders) = founders {
+            self.replica.engine.handle_formed(&founders);
+            tracing::info!(node = self.id, "the cluster {:?} is formed", self.settings.cluster);
+        }
+        self.store_stage(next);
+    }
+
+    /// Handles a peer's report: its stage of forming the cluster, and the members that it knows.
+    pub(super) fn handle_report(&mut self, peer: NodeId, report: &[u8]) {
+        let Some(report) = FormationReport::decode(report) else { return };
+        let outcome = self.members.borrow_mut().formation.handle_report(peer, report.clone());
+        match outcome {
+            Ok(next) => {
+                self.store_stage(next);
+                let new_addresses = self.members.borrow_mut().learn_addresses(&report);
+                for (peer, address) in new_addresses {
+                    self.push_output(Output::LearnAddress { peer, source: Source::Reported, address });
+                }
+            }
+            Err(mismatch) => {
+                self.members.borrow_mut().note_mismatch(&mismatch);
+                match mismatch {
+                    // This node no longer belongs to the cluster. It stops for that reason, and logs it then.
+                    ClusterMismatch::Removed(id) | ClusterMismatch::Superseded(id) if id == self.id => {}
+                    // The peer was removed. It learns of that too, and disconnects.
+                    ClusterMismatch::Removed(id) if id == peer => tracing::debug!(node = self.id, peer, "{mismatch}"),
+                    mismatch if self.may_log(("mismatch", peer, mismatch.to_string())) => {
+                        tracing::error!(
+                            node = self.id,
+                            peer,
+                            "node {peer} does not belong to this cluster: {mismatch}"
+                        );
+                    }
+                    _ => {}
+                }
+            }
+        }
+    }
+
+    pub(super) fn tick_formation(&mut self, routes: &dyn Routes) {
+        let now = self.now.uptime;
+        if now.saturating_sub(self.records.reported_at) > REPORT_INTERVAL {
+            self.records.reported_at = now;
+            for peer in self.other_members() {
+                self.send_reports(peer);
+            }
+        }
+        if now.saturating_sub(self.records.warned_at) > WARN_INTERVAL {
+            self.records.warned_at = now;
+            tracing::warn!(node = self.id, "{}", self.why_not_formed(routes));
+        }
+    }
+
+    /// Warns if there has been no leader for some time, for example because there is no majority.
+    pub(super) fn warn_if_leaderless(&mut self, routes: &dyn Routes) {
+        let now = self.now.uptime;
+        if self.replica.engine.leader().0.is_some() {
+            self.records.warned_at = now;
+        } else if now.saturating_sub(self.records.warned_at) > WARN_INTERVAL {
+            self.records.warned_at = now;
+            let missing =
+                self.describe_disconnected_members(routes).unwrap_or_else(|| "connected to all members".into());
+            tracing::warn!(node = self.id, "no leader, so nothing can be committed; {missing}");
+        }
+    }
+
+    /// Sends what a peer may have missed: this node's stage of forming the cluster, the index up to which its disk
+    /// holds everything committed, and the load of the groups that it leads.
+    pub(super) fn send_reports(&mut self, peer: NodeId) {
+        let report = self.members.borrow().formation.report().encode();
+        self.send(peer, Packet::Formation(report));
+        self.send(peer, Packet::Durable(self.replica.group, self.records.reported_durable));
+        if self.records.reported_batch > 0 {
+            self.send(peer, Packet::Durable(WHOLE_LOG, self.records.reported_batch));
+        }
+        if let Some(load) = self.groups.balance.reported_load() {
+            self.send(peer, Packet::Load(load));
+        }
+    }
+
+    /// Notes that the log is durable up to this batch, which has data of a group. A batch with only a node record does
+    /// not count. Peers store each reported batch in their own node records, so two nodes would otherwise make each
+    /// other write records for ever.
+    pub fn handle_durable_batch(&mut self, batch: u64) {
+        self.records.durable_batch = batch;
+    }
+
+    /// Writes the node record: at once if a peer's handshake waits for it, otherwise at intervals.
+    pub(super) fn write_record_if_due(&mut self, has_ticked: bool) {
+        if has_ticked {
+            self.note_acknowledged();
+            self.report_durable();
+        }
+        let is_interval_over = self.now.uptime.saturating_sub(self.records.written_at) > WRITE_INTERVAL;
+        match is_interval_over {
+            true => self.write_record_if(Members::is_changed),
+            false if mutants::on(Mutant::RecordOnlyWhenLate) => {}
+            false => self.write_record_if(Members::is_write_due),
+        }
+    }
+
+    /// As the leader, remembers which committed entries the followers hold.
+    fn note_acknowledged(&mut self) {
+        let status = self.replica.engine.status();
+        let mut members = self.members.borrow_mut();
+        for (peer, progress) in status.peers {
+            if let Some(progress) = progress {
+                members.update_peer_record(peer, |peer| peer.note_acknowledged(progress.matched.min(status.commit)));
+            }
+        }
+    }
+
+    /// Informs the peers what this node's disk holds, also while another node leads. If the disk is rolled back later,
+    /// they detect it.
+    pub(super) fn report_durable(&mut self) {
+        let index = self.replica.engine.durable_index();
+        if index > std::mem::replace(&mut self.records.reported_durable, index) {
+            for peer in self.other_members() {
+                self.send(peer, Packet::Durable(self.replica.group, index));
+            }
+        }
+        let batch = self.records.durable_batch;
+        if batch > std::mem::replace(&mut self.records.reported_batch, batch) {
+            for peer in self.other_members() {
+                self.send(peer, Packet::Durable(WHOLE_LOG, batch));
+            }
+        }
+    }
+
+    pub(super) fn has_reported_durable(&self) -> bool {
+        let Records { reported_durable, durable_batch, reported_batch, .. } = self.records;
+        reported_durable == self.replica.engine.durable_index() && reported_batch == durable_batch
+    }
+
+    /// Writes all that is known about the peers, when the node ends properly.
+    pub fn write_final_record(&mut self) {
+        self.note_acknowledged();
+        self.write_record_if(Members::is_changed);
+    }
+
+    fn write_record_if(&mut self, is_needed: impl FnOnce(&Members) -> bool) {
+        let (number, record) = {
+            let mut members = self.members.borrow_mut();
+            if !is_needed(&members) {
+                return;
+            }
+            members.next_record()
+        };
+        self.records.written_at = self.now.uptime;
+        self.push_output(Output::Write(WriteTask::NodeRecord { number, record }));
+    }
+}

@@ -1,0 +1,283 @@
+//! This node's replica of one Raft group: its engine, and the progress of its application.
+
+use std::collections::VecDeque;
+use std::sync::Arc;
+
+use super::last_checkpoints::CATCH_UP_TOKEN;
+use super::{Output, Packet, Tuning, WriteTask};
+use crate::engine::{
+    ApplicationStep, AppliedBatch, CallEnd, Effect, Engine, Failure, Fault, GroupId, Reader, Rejection, Token,
+};
+use crate::messages::admin::LockList;
+use crate::messages::Rejected;
+use crate::port::results::Results;
+use crate::port::{Completion, Proposal, ReplayRequest, Request, SnapshotCounts};
+
+/// The most bytes of entries that are delivered to the application in one round.
+const APPLY_BYTES_PER_ROUND: usize = 1 << 20;
+
+/// Limits on the entries that are delivered to the application.
+#[derive(Clone, Copy)]
+pub(super) struct DeliveryLimits {
+    /// No more entries are delivered once this many bytes wait for the application.
+    pub queue_bytes_max: usize,
+    /// The size of one batch, in bytes.
+    pub batch_bytes: usize,
+}
+
+/// The most holders in one list of locks.
+const LISTED_HOLDERS_MAX: usize = 16 << 10;
+
+/// The replica of one Raft group.
+pub struct Replica {
+    /// The group's number in frames, in the log, and in the names of snapshots.
+    pub group: GroupId,
+    /// The consensus engine.
+    pub engine: Engine,
+    /// The size of one batch of entries for the application, in bytes.
+    apply_bytes: usize,
+    /// The index up to which all entries were delivered to the application.
+    delivered_through: u64,
+    /// Proposals that were applied, but whose results are gone, for example because an installed snapshot contains
+    /// them. The calls end once the application has received their effects, or at their deadlines.
+    overtaken: Vec<Overtaken>,
+    /// Whether the round was cut short, and has left entries for the next one.
+    pub(super) has_more: bool,
+    /// The application's applied index, as of this round.
+    pub(super) application_applied: u64,
+    /// The results of clients' commands.
+    pub(super) results: Arc<Results>,
+    /// Counts of snapshots.
+    pub snapshots: SnapshotCounts,
+}
+
+/// A proposal that was applied at `index` or before.
+struct Overtaken {
+    token: Token,
+    index: u64,
+    deadline_ns: u64,
+}
+
+impl Replica {
+    /// Creates the replica that `engine` runs.
+    pub fn new(engine: Engine, results: Arc<Results>, apply_bytes: usize) -> Self {
+        Self {
+            group: engine.group(),
+            engine,
+            apply_bytes,
+            delivered_through: 0,
+            overtaken: Vec::new(),
+            has_more: false,
+            application_applied: 0,
+            results,
+            snapshots: SnapshotCounts::default(),
+        }
+    }
+
+    /// The limits for this group's application if it need not share them with the applications of other groups.
+    pub(super) fn delivery_limits(&self, tuning: &Tuning) -> DeliveryLimits {
+        DeliveryLimits { queue_bytes_max: tuning.max_unapplied_bytes, batch_bytes: self.apply_bytes }
+    }
+
+    /// See [`Node::deliver_entries`](super::Node::deliver_entries). Returns how many bytes wait for the application
+    /// now.
+    pub(super) fn deliver_entries(
+        &mut self,
+        queued: usize,
+        room: DeliveryLimits,
+        outputs: &mut VecDeque<Output>,
+    ) -> Result<usize, Fault> {
+        let mut unapplied = queued;
+        self.has_more = self.engine.has_more();
+        while unapplied < room.queue_bytes_max {
+            // Entries may have to be read from the log, which takes time. Messages to peers must not wait for that.
+            if unapplied - queued > APPLY_BYTES_PER_ROUND {
+                self.has_more = true;
+                break;
+            }
+            match self.engine.next_application_step(room.batch_bytes)? {
+                None => break,
+                Some(ApplicationStep::Apply(AppliedBatch { entries, through, bytes })) => {
+                    unapplied += bytes;
+                    self.delivered_through = through;
+                    outputs.push_back(Output::Deliver(self.group, Completion::Apply { entries, through, bytes }));
+                }
+                Some(ApplicationStep::Capture(marker)) => {
+                    outputs.push_back(Output::Capture { group: self.group, marker })
+                }
+                Some(ApplicationStep::Restore(name)) => {
+                    self.delivered_through = name.index;
+                    outputs.push_back(Output::Restore(name));
+                }
+            }
+        }
+        let through = self.delivered_through;
+        self.answer_overtaken(|it| it.index <= through, outputs);
+        Ok(unapplied)
+    }
+
+    /// The application has applied everything through `index`. Call this before handling the requests that it sent
+    /// since, because they may depend on it.
+    pub(super) fn set_application_applied(&mut self, index: u64) {
+        self.application_applied = index;
+        self.engine.handle_application_applied(index);
+    }
+
+    /// A new application takes the place of the last one, and receives the whole state again.
+    pub(super) fn restart_application(&mut self) {
+        self.engine.restart_application();
+        (self.application_applied, self.delivered_through) = (0, 0);
+    }
+
+    /// Informs a new application, before it gets any entry, what its replay must reach (rule E2).
+    pub(super) fn announce_replay(&self, outputs: &mut VecDeque<Output>) {
+        let record = Box::new(self.engine.replay_record().clone());
+        outputs.push_back(Output::Deliver(self.group, Completion::Replay(record)));
+    }
+
+    /// Removes the results of clients whose sessions have ended.
+    pub(super) fn sweep_results(&self) {
+        self.results.retain(|client| self.engine.clients().floor(client).is_some());
+    }
+
+    /// Returns the locks and their holders, as of this node's applied index: at most `most` holders, and only those of
+    /// the lock `name` unless that is empty.
+    pub fn list_locks(&self, most: u64, name: &str) -> LockList {
+        // A longer list would not fit into one answer.
+        let most = usize::try_from(most).unwrap_or(usize::MAX).min(LISTED_HOLDERS_MAX);
+        let held = self.engine.coordination().list_held(most, Some(name).filter(|name| !name.is_empty()));
+        LockList::new(held, most, self.engine.status().timestamp_ns)
+    }
+
+    /// Handles a proposal of the application.
+    pub(super) fn propose(&mut self, Proposal { token, command, deadline_ns }: Proposal) {
+        self.engine.handle_proposal(token, command, deadline_ns.unwrap_or(u64::MAX));
+    }
+
+    /// Handles any other request of the application that concerns its group alone.
+    ///
+    /// # Errors
+    /// The log cannot be read.
+    pub(super) fn handle_request(&mut self, request: Request, outputs: &mut VecDeque<Output>) -> Result<(), Fault> {
+        let mut deliver = |completion| outputs.push_back(Output::Deliver(self.group, completion));
+        match request {
+            Request::ReadBarrier { token, deadline_ns } => {
+                self.engine.handle_read(Reader { token, deadline_ns: deadline_ns.unwrap_or(u64::MAX) });
+            }
+            Request::ReadApplied { token, after, max_bytes } => {
+                let result = self.engine.read_applied(after, max_bytes)?;
+                deliver(Completion::Range { token, result });
+            }
+            Request::Snapshot { token, deadline_ns } => {
+                self.engine.handle_snapshot_call(token, deadline_ns.unwrap_or(u64::MAX));
+            }
+            Request::Repair { token, source, deadline_ns } => {
+                self.engine.handle_repair(Reader { token, deadline_ns: deadline_ns.unwrap_or(u64::MAX) }, None, source);
+            }
+            Request::Replay(ReplayRequest::Checkpoint) => self.engine.handle_checkpoint(),
+            Request::Replay(ReplayRequest::Check { index, digests, is_in_doubt }) => {
+                self.engine.handle_check(index, digests, is_in_doubt)
+            }
+            Request::Replay(ReplayRequest::Stopped(stop)) => self.engine.handle_application_stop(stop),
+            Request::TransferLeader { token, to, deadline_ns } => {
+                self.engine.handle_transfer(token, to, deadline_ns.unwrap_or(u64::MAX));
+            }
+            Request::WatchClaim { token, claim, until } => self.engine.handle_claim_watch(token, claim, until),
+            Request::WatchHolders { token, name, seen } => self.engine.handle_holders_watch(token, name, seen),
+            Request::Locks { token, most, name } => {
+                let (held, now_ns) =
+                    (self.engine.coordination().list_held(most, name.as_deref()), self.engine.status().timestamp_ns);
+                deliver(Completion::Locks { token, held, now_ns });
+            }
+            Request::Query { token, .. } => {
+                let reason = "only clients send queries: on a node, read its state machine".to_owned();
+                deliver(Completion::Ended(token, CallEnd::Failed(Failure::Refused { reason })));
+            }
+            Request::Alarm { at_ns } => self.engine.handle_alarm(at_ns),
+            Request::Change { token, .. } => {
+                let reason = "a group's members follow the cluster's: change the cluster's members".to_owned();
+                deliver(Completion::Ended(token, CallEnd::Failed(Failure::Refused { reason })));
+            }
+            // `Node` handles answers to clients, and the end of the application. The driver handles `OpenGroup` and
+            // the two reports, since it keeps the applications' queues and the status. Only clients need `Follow`: a
+            // node always has its own application's applied index.
+            Request::ApplicationAnswers(_)
+            | Request::OfferGroups { .. }
+            | Request::Client(_)
+            | Request::PrepareToClose
+            | Request::Close { .. }
+            | Request::OpenGroup { .. }
+            | Request::ReportDifference { .. }
+            | Request::ReportMemory { .. }
+            | Request::KeepSession
+            | Request::Follow => {}
+            #[cfg(feature = "testing")]
+            Request::Unguarded(message) => self.engine.step_unchecked(*message),
+            #[cfg(not(feature = "testing"))]
+            Request::Unguarded(_) => {}
+        }
+        Ok(())
+    }
+
+    /// Carries out an effect of the engine, except for the parts that `Node` handles.
+    pub(super) fn run_effect(&mut self, effect: Effect, outputs: &mut VecDeque<Output>) {
+        let group = self.group;
+        let completion = match effect {
+            Effect::Send(message) => {
+                let to = message.to;
+                return outputs.push_back(Output::Send { to, packet: Packet::Raft(group, message) });
+            }
+            Effect::Persist(persist) => return outputs.push_back(Output::Write(WriteTask::Ready(group, persist))),
+            Effect::SendSnapshot { name, message } => {
+                return outputs.push_back(Output::SendSnapshot { name, message });
+            }
+            Effect::Forward { to, command } => {
+                return outputs.push_back(Output::Send { to, packet: Packet::Forward(group, command) });
+            }
+            Effect::Reject { to, rejection } => {
+                let (leader, term) = self.engine.leader();
+                let leader = leader.unwrap_or(0);
+                let Rejection { boot, numbers, reason, advice } = rejection;
+                let rejected = Rejected { boot, numbers, leader, term, reason, advice };
+                return outputs.push_back(Output::Send { to, packet: Packet::Reject(group, rejected) });
+            }
+            Effect::AppliedWithoutResult { token, index, deadline_ns } => {
+                return self.overtaken.push(Overtaken { token, index, deadline_ns });
+            }
+            // These effects matter only in the first group (the cluster's own log), where `Node` handles them.
+            Effect::Membership | Effect::Groups(_) => return,
+            Effect::Ended(CATCH_UP_TOKEN, _) => return,
+            Effect::Ended(token, end) => Completion::Ended(token, end),
+            Effect::Leadership(leadership) => Completion::Leadership(leadership),
+        };
+        outputs.push_back(Output::Deliver(group, completion));
+    }
+
+    /// Ends the calls in `overtaken` whose deadlines have passed, although the application has not received their
+    /// effects yet.
+    pub(super) fn answer_expired_overtaken(&mut self, now_ns: u64, outputs: &mut VecDeque<Output>) {
+        self.answer_overtaken(|it| it.deadline_ns <= now_ns, outputs);
+    }
+
+    /// Ends all calls in `overtaken`, because the node ends.
+    pub(super) fn answer_all_overtaken(&mut self, outputs: &mut VecDeque<Output>) {
+        self.answer_overtaken(|_| true, outputs);
+    }
+
+    fn answer_overtaken(&mut self, is_due: impl Fn(&Overtaken) -> bool, outputs: &mut VecDeque<Output>) {
+        let overtaken = std::mem::take(&mut self.overtaken).into_iter();
+        let (due, waiting) = overtaken.partition::<Vec<_>, _>(is_due);
+        self.overtaken = waiting;
+        outputs.extend(due.into_iter().map(|Overtaken { token, index, .. }| {
+            let failure = Failure::AppliedWithoutResult { index };
+            Output::Deliver(self.group, Completion::Ended(token, CallEnd::Failed(failure)))
+        }));
+    }
+
+    /// Returns when this replica must be polled at the latest, in nanoseconds of `Now::boottime_ns`; `u64::MAX` for
+    /// never.
+    pub(super) fn wakes_at_ns(&self) -> u64 {
+        let deadlines = self.overtaken.iter().map(|it| it.deadline_ns);
+        deadlines.chain([self.engine.wakes_at_ns()]).min().unwrap_or(u64::MAX)
+    }
+}

@@ -1,0 +1,8 @@
+//! Counters and histograms of a node. Each belongs to one thread, which copies it to the node's status once per
+//! iteration of its loop.
+
+mod histogram;
+mod limits;
+
+pub use self::histogram::{Histogram, BOUNDS_NS};
+pub use self::limits::{Limit, LimitCounters, Refusals, LIMITS};

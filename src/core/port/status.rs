@@ -1,0 +1,190 @@
+//! The status of a node, with its metrics.
+
+use super::measures::{Histogram, Refusals};
+use crate::engine::formation::Identity;
+use crate::engine::membership::Metadata;
+use crate::engine::NodeId;
+use crate::messages::admin::groups::GroupCounts;
+use crate::messages::Address;
+use crate::messages::MemoryReport;
+
+/// The status of a node, as of the last iteration of the driver's loop.
+#[derive(Clone, Debug, Default, PartialEq)]
+pub struct Status {
+    /// This node's id.
+    pub id: NodeId,
+    /// `"leader"`, `"follower"`, `"candidate"`, `"pre-candidate"`, `"learner"` or `"forming"`. A client has the role
+    /// `"client"`.
+    pub role: &'static str,
+    /// Current term.
+    pub term: u64,
+    /// The current leader, if known.
+    pub leader: Option<NodeId>,
+    /// The commit index that this node knows.
+    pub commit: u64,
+    /// The index up to which the engine has applied the log to its own state: sessions, members and time. The
+    /// application may be behind.
+    pub applied: u64,
+    /// First index in the log.
+    pub first_index: u64,
+    /// Last index in the log.
+    pub last_index: u64,
+    /// Index of the newest snapshot that the log durably refers to; 0 without one.
+    pub snapshot_index: u64,
+    /// Length of that snapshot's file.
+    pub snapshot_bytes: u64,
+    /// The timestamp that the leader wrote into the last applied entry (replicated time), in nanoseconds.
+    pub timestamp_ns: u64,
+    /// The identity of the data directory.
+    pub identity: Identity,
+    /// The boot number: how many times the node was started with this data directory.
+    pub boot: u64,
+    /// Proposals of this node that it has not applied yet.
+    pub pending_proposals: u64,
+    /// Repeated attempts of this node's proposals.
+    pub reproposals: u64,
+    /// Entries that were skipped because their command had been applied before.
+    pub duplicates_skipped: u64,
+    /// Fsyncs of the log since the start.
+    pub fsyncs: u64,
+    /// Duration of the last fsync in nanoseconds.
+    pub fsync_last_ns: u64,
+    /// Duration of the longest fsync since the start in nanoseconds.
+    pub fsync_max_ns: u64,
+    /// Bytes of the log's files on disk.
+    pub log_bytes: u64,
+    /// Counts removals of members, and recoveries of the cluster (rule M3).
+    pub incarnation: u64,
+    /// Whether this node votes.
+    pub votes: bool,
+    /// The address at which the other nodes reach this node.
+    pub address: String,
+    /// Why other nodes cannot connect to this node, if known: one sentence.
+    pub out_of_reach: Option<String>,
+    /// When the first of this node's certificates expires, in seconds since 1970; `None` without TLS.
+    pub certificates_expire_s: Option<u64>,
+    /// What to do soon about the certificates: one sentence.
+    pub certificates_trouble: Option<String>,
+    /// How this node's state differs from that of other nodes, if its application has found a difference.
+    pub difference: Option<String>,
+    /// This node's memory, once its application has reported it.
+    pub memory: Option<MemoryReport>,
+    /// Which voters are short of memory: one sentence.
+    pub memory_trouble: Option<String>,
+    /// The metadata that this node's application has set.
+    pub metadata: Metadata,
+    /// The other members.
+    pub peers: Vec<PeerStatus>,
+    /// Counts of the Raft groups besides the cluster's own log; `None` in the status of a client or of such a group.
+    pub groups: Option<GroupCounts>,
+    /// Clients only: why the client has no session on any node; `None` while it has one.
+    pub obstacle: Option<String>,
+    /// Clients only: the address at which the client has last opened its session.
+    pub host_address: Option<Address>,
+    /// Metrics.
+    pub measured: NodeMetrics,
+}
+
+/// The status of a peer.
+#[derive(Clone, Debug, Default, PartialEq)]
+pub struct PeerStatus {
+    /// What its release can read (rule R1); 0 if that is not known.
+    pub level: u64,
+    /// The peer's id.
+    pub id: NodeId,
+    /// The peer's address.
+    pub address: String,
+    /// Whether it votes. A learner does not.
+    pub votes: bool,
+    /// The metadata that its application has set.
+    pub metadata: Metadata,
+    /// Whether this node is connected to it.
+    pub connected: bool,
+    /// Why this node is not connected to it, if known: one sentence.
+    pub trouble: Option<String>,
+    /// The highest index that is known to be durable on the peer (leader only).
+    pub matched: Option<u64>,
+    /// How the leader replicates to it: `"probe"`, `"replicate"` or `"snapshot"` (leader only).
+    pub state: Option<&'static str>,
+    /// Sent and received traffic.
+    pub traffic: PeerTraffic,
+}
+
+/// Statistics of the connections to one peer.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
+pub struct PeerTraffic {
+    /// How many times the peer became connected.
+    pub connections: u64,
+    /// Bytes sent to it.
+    pub sent_bytes: u64,
+    /// Bytes received from it.
+    pub received_bytes: u64,
+    /// The snapshot that this node sends to it.
+    pub sending: Option<Progress>,
+    /// The snapshot that it sends to this node.
+    pub receiving: Option<Progress>,
+    /// The peer's wall clock minus this machine's monotonic clock (`Now::boottime_ns`), in nanoseconds. Adding the
+    /// monotonic clock to it gives the peer's current Unix time. `None` if the peer has not reported its clock.
+    pub epoch_ns: Option<i64>,
+    /// The peer's memory, from its last keepalive frame. `None` while it starts, and for an older release.
+    pub memory: Option<MemoryReport>,
+}
+
+/// The progress of a snapshot's transfer.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub struct Progress {
+    /// The snapshot's index.
+    pub index: u64,
+    /// Bytes that the receiver has.
+    pub done_bytes: u64,
+    /// The size of the file.
+    pub total_bytes: u64,
+}
+
+/// The metrics in the [`Status`].
+#[derive(Clone, Copy, Debug, Default, PartialEq)]
+pub struct NodeMetrics {
+    /// Durations of the log's fsyncs.
+    pub fsync: Histogram,
+    /// How often this node became a candidate. Repeated attempts without a winner count once.
+    pub elections: u64,
+    /// Snapshots of the application.
+    pub snapshots: SnapshotCounts,
+    /// Clients that are connected to this node.
+    pub clients: u64,
+    /// Sessions of clients that the cluster knows.
+    pub client_sessions: u64,
+    /// Pending calls of clients.
+    pub client_calls: u64,
+    /// Commands that this node has proposed for clients.
+    pub for_clients: ClientCommandMetrics,
+    /// How often each limit has refused something.
+    pub refusals: Refusals,
+}
+
+/// Commands that this node has proposed for clients, by their outcome. Commands about locks, and those that create or
+/// remove groups, are not counted. Nor are commands whose connection or node ends first.
+#[derive(Clone, Copy, Debug, Default, PartialEq)]
+pub struct ClientCommandMetrics {
+    /// Applied.
+    pub applied: u64,
+    /// Certainly not committed.
+    pub refused: u64,
+    /// Unknown: the client stopped waiting, or the command failed while an earlier attempt may be in a log.
+    pub unknown: u64,
+    /// Time from the arrival to the result, for applied commands.
+    pub latency: Histogram,
+}
+
+/// Counts of snapshots.
+#[derive(Clone, Copy, Debug, Default, PartialEq)]
+pub struct SnapshotCounts {
+    /// Taken by this node.
+    pub taken: u64,
+    /// Failed in the application or on the disk.
+    pub failed: u64,
+    /// Received from a leader and passed to raft-rs, which installs them unless they are outdated.
+    pub installed: u64,
+    /// Completely sent to a peer.
+    pub sent: u64,
+}

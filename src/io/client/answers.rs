@@ -1,0 +1,349 @@
+//! Handles the answers of the host, the node that serves this client.
+
+use prost::Message as _;
+use tokio::time::Instant;
+
+use super::calls::{PendingCall, Question};
+use super::in_flight::InFlight;
+use super::link::{Host, Link};
+use super::options::Address;
+use super::session::{Client, HEARTBEAT};
+use crate::engine::command::{Command, CommandKind};
+use crate::engine::NodeId;
+use crate::messages::admin::{ListedPeer, LockList, Status};
+use crate::messages::client::answers::{decode_claims, decode_range};
+use crate::messages::client::{read_answers, ClientRequest, ReadFailure, Reply, ANSWERS_BYTES_MAX};
+use crate::messages::handshake::decode_refusal;
+use crate::messages::wire::{printable, FrameKind, WireError};
+use crate::port::{AppliedCommand, CallEnd, ClaimAnswer, Completion, Failure, Fatal, Leadership, PeerStatus, Token};
+use crate::system::clock::now_ns;
+
+/// The reason with which a call fails if its answer cannot be decoded.
+const UNDECODABLE_REASON: &str = "the answer cannot be decoded: does the node run another version of aioraft?";
+
+/// The failure of a call that lists the holders of locks, if the host's version lacks that request. The call is not
+/// sent, because such a host would close the connection.
+pub(super) fn locks_unsupported(host: NodeId) -> Failure {
+    let reason = format!("node {host} runs a version that cannot list the holders of locks: upgrade it");
+    Failure::Refused { reason }
+}
+
+impl Client {
+    /// Handles all answers that have arrived.
+    ///
+    /// # Errors
+    /// The reason to close the connection.
+    pub(super) fn handle_answers(&mut self, link: &mut Link) -> Result<(), String> {
+        let Link { duplex, host } = link;
+        let was_open = host.is_open;
+        self.now_ns = now_ns();
+        while let Some((header, body)) = duplex.next_frame(ANSWERS_BYTES_MAX).map_err(|error| error.to_string())? {
+            match header.kind {
+                FrameKind::ClientAnswer => {
+                    for answer in read_answers(body) {
+                        self.handle_answer(answer.map_err(|error| error.to_string())?, host)?;
+                    }
+                }
+                FrameKind::Refuse => {
+                    let refusal = decode_refusal(body).map_err(|error| error.to_string())?;
+                    return Err(format!("it refuses this client: {refusal}"));
+                }
+                FrameKind::Goodbye => return Err("it is closing its connections".to_owned()),
+                other => return Err(WireError::Unexpected(other).to_string()),
+            }
+        }
+        if was_open && !host.is_open || !was_open && host.session != self.session.id {
+            self.request_session(link);
+        } else if !was_open && link.host.is_open && self.session.is_following {
+            link.put(&ClientRequest::Follow);
+        }
+        Ok(())
+    }
+
+    fn handle_answer(&mut self, answer: Reply<'_>, host: &mut Host) -> Result<(), String> {
+        match answer {
+            Reply::Open { session, applied, payload_bytes_max } => {
+                let is_requested = host.session == self.session.id && (host.session == 0 || host.session == session);
+                if !is_requested || session == 0 || host.is_open {
+                    return Err("it opened a session that this client has not requested".to_owned());
+                }
+                (self.session.id, host.session, host.is_heartbeat_pending) = (session, session, false);
+                (host.is_open, host.payload_bytes_max, host.floor) = (true, payload_bytes_max, 0);
+                self.on_session_opened(host, applied);
+            }
+            Reply::Expired if host.session == self.session.id && self.session.id != 0 => {
+                host.is_open = false;
+                self.on_session_expired();
+            }
+            Reply::Expired => return Err("it ended a session that this client does not have".to_owned()),
+            Reply::HostClosing => host.health.cannot_serve = true,
+            Reply::NoGroup { problem, reason, addresses } => {
+                let reason = printable(reason);
+                if problem == ReadFailure::Refused {
+                    self.fatal = Some(Fatal::new(reason.clone()));
+                }
+                self.failures.is_redirected = !addresses.is_empty();
+                self.hosts.follow_redirect(addresses.lines().map(|address| Address::Tcp(printable(address))).collect());
+                return Err(reason);
+            }
+            // Answers that belong to an expired session. Before the first session, only stale queries are sent.
+            _ if !host.is_open
+                && !matches!(answer, Reply::Answered { call, .. } if (1..=host.stale_sent_through).contains(&call)) => {
+            }
+            Reply::Outcome { number, index, outcome } => self.handle_outcome(number, index, outcome),
+            Reply::WithoutResult { number, index } => {
+                if let Some(proposal) = self.proposals.take(number, self.now_ns) {
+                    self.deliveries.advance(index);
+                    self.fail(proposal.token, Failure::AppliedWithoutResult { index });
+                }
+            }
+            Reply::Refused { number, is_unsent, reason } => {
+                self.fail_refused_proposal(number, is_unsent, Failure::Refused { reason: printable(reason) });
+            }
+            Reply::Answered { call: HEARTBEAT, answer, .. } => {
+                self.handle_heartbeat_answer(host);
+                self.handle_status(host, answer);
+            }
+            Reply::Answered { call, index, answer } => {
+                if let Some(call) = self.calls.take(call, self.now_ns) {
+                    if matches!(call.question, Question::Query { .. }) {
+                        host.health.stuck_at = None;
+                    }
+                    self.deliveries.advance(index);
+                    self.handle_call_answer(call, index, answer);
+                }
+            }
+            Reply::Failed { call: HEARTBEAT, .. } => self.handle_heartbeat_answer(host),
+            // This host cannot answer. The call stays pending, and is sent again to the next host.
+            Reply::Failed { problem: ReadFailure::Elsewhere, .. } => host.health.cannot_serve = true,
+            Reply::Failed { call, problem, reason } => {
+                if let Some(PendingCall { token, .. }) = self.calls.take(call, self.now_ns) {
+                    let reason = printable(reason);
+                    self.fail(
+                        token,
+                        match problem {
+                            ReadFailure::TimedOut => Failure::TimedOutUnsent { reason },
+                            ReadFailure::Refused | ReadFailure::Elsewhere => Failure::Refused { reason },
+                        },
+                    );
+                }
+            }
+            Reply::Applied(index) => self.deliveries.advance(index),
+            Reply::Leadership { term, leader, address } => self.handle_leadership(term, leader, address, host),
+        }
+        Ok(())
+    }
+
+    /// Called when a host has opened the session. All pending calls must be sent to that host.
+    fn on_session_opened(&mut self, host: &Host, applied: u64) {
+        self.proposals.mark_all_unsent();
+        self.calls.mark_all_unsent();
+        self.in_flight().for_each(|it| *it = InFlight::new(host.keepalive_interval));
+        self.deliveries.advance(applied);
+        {
+            let mut status = self.application.port.status.lock();
+            (status.id, status.obstacle) = (self.session.id, None);
+            status.host_address = Some(host.address.clone());
+        }
+        let (id, address) = (host.id, &host.address);
+        tracing::info!(host = id, %address, "connected to node {id} at {address}, which forwards this client's calls");
+        if !std::mem::replace(&mut self.session.has_started, true) {
+            self.complete(Completion::Listening { address: host.endpoint });
+        }
+    }
+
+    /// Called when the session has expired. Commands that were sent may or may not have been applied, and the client's
+    /// locks are released.
+    fn on_session_expired(&mut self) {
+        let ttl = self.options.session_ttl;
+        self.end_session(&format!(
+            "no node has received anything from it for {ttl:?}, or an operator has released one of its locks"
+        ));
+    }
+
+    /// Gives the session up if the cluster was recovered since it was opened. The recovered log may lack the release of a
+    /// lock, which this client would then renew for ever, or the grant of one (rule N1).
+    pub(super) fn check_recoveries(&mut self, recoveries: u64, lineage: u128) {
+        let known = self.session.recoveries;
+        if recoveries >= known {
+            (self.session.recoveries, self.session.lineage) = (recoveries, lineage);
+        } else if recoveries > 0 && lineage != self.session.lineage {
+            // A new member reports no recoveries until it has a snapshot. This host's indexes have really gone back.
+            let message =
+                "the cluster was restored from an older backup, and its indexes have gone back: connect again";
+            self.fatal = Some(Fatal::new(message.to_owned()));
+        }
+        if recoveries > known && self.session.id != 0 {
+            self.links.host = None;
+            self.end_session("the cluster was recovered or restored");
+        }
+    }
+
+    fn end_session(&mut self, cause: &str) {
+        self.session.id = 0;
+        tracing::warn!("this client's session has expired, and its locks are released: {cause}");
+        // Claims (requests for locks) end with their session, so repeating a command about a claim does no harm. Such
+        // commands stay pending, and are proposed again in the next session.
+        let is_claim = |command: &Command| CommandKind::Coordination.is_kind_of(command.as_bytes());
+        for (_, proposal) in self.proposals.take_where(|it| it.attempts > 0 && !is_claim(&it.command)) {
+            let reason = format!("this client's session has expired, because {cause}");
+            self.fail(proposal.token, Failure::Unknown { reason });
+        }
+        for (_, call) in self.calls.take_where(|call| matches!(call.question, Question::WatchClaim { .. })) {
+            self.complete(Completion::Ended(
+                call.token,
+                CallEnd::Answered { index: self.deliveries.through(), answer: ClaimAnswer::NotHeld },
+            ));
+        }
+    }
+
+    fn handle_outcome(&mut self, number: u64, index: u64, outcome: &[u8]) {
+        let Some(proposal) = self.proposals.take(number, self.now_ns) else { return };
+        self.deliveries.advance(index);
+        let (token, command) = (proposal.token, proposal.command.as_bytes());
+        if ![CommandKind::Coordination, CommandKind::Group].iter().any(|kind| kind.is_kind_of(command)) {
+            let kind = CommandKind::of(command).filter(|kind| !kind.is_for_application());
+            let kind = kind.unwrap_or(CommandKind::Application);
+            return self.deliver_result(token, index, kind, outcome);
+        }
+        match decode_claims(outcome) {
+            Some(answer) => self.complete(Completion::Ended(token, CallEnd::Answered { index, answer })),
+            None => self.fail(token, Failure::AppliedWithoutResult { index }),
+        }
+    }
+
+    /// Passes the result of a call to the application. A client has no log, but uses the same path as a node: so the
+    /// result is wrapped in an [`AppliedCommand`], as its payload.
+    fn deliver_result(&mut self, token: Token, index: u64, kind: CommandKind, outcome: &[u8]) {
+        let command = Command::of(kind, outcome);
+        self.deliveries.push_result(AppliedCommand { index, term: self.leadership.term, command, token: Some(token) });
+    }
+
+    fn handle_call_answer(&mut self, call: PendingCall, index: u64, answer: &[u8]) {
+        let token = call.token;
+        let completion = match call.question {
+            Question::Barrier => Some(Completion::Ended(token, CallEnd::Barrier(index))),
+            Question::Range { .. } => decode_range(answer).map(|result| Completion::Range { token, result }),
+            Question::WatchClaim { .. } | Question::WatchHolders { .. } => {
+                decode_claims(answer).map(|answer| Completion::Ended(token, CallEnd::Answered { index, answer }))
+            }
+            Question::Locks { .. } => LockList::decode(answer).ok().map(|locks| {
+                let now_ns = locks.now_ns;
+                Completion::Locks { token, held: locks.held(), now_ns }
+            }),
+            Question::Query { kind, .. } => return self.deliver_result(token, index, kind, answer),
+        };
+        match completion {
+            Some(completion) => self.complete(completion),
+            None => self.fail(token, Failure::Refused { reason: UNDECODABLE_REASON.to_owned() }),
+        }
+    }
+
+    fn handle_leadership(&mut self, term: u64, leader: NodeId, address: &str, host: &Host) {
+        let leader = Some(leader).filter(|leader| *leader != 0);
+        let newest = Leadership { term, leader, leading_from: None };
+        // A new host may lag behind the last one.
+        if term < self.leadership.term {
+            return;
+        }
+        if newest != self.leadership {
+            self.leadership = newest;
+            self.complete(Completion::Leadership(newest));
+            self.deliveries.set_term(term);
+        }
+        let is_other_node = leader.is_some_and(|leader| leader != host.id) && !address.is_empty();
+        // A client that is connected through a local socket keeps its host.
+        let is_tcp = matches!(host.address, Address::Tcp(_));
+        let target = leader.filter(|_| is_other_node && is_tcp);
+        let target = target.map(|leader| (leader, Address::Tcp(printable(address))));
+        self.hosts.set_leader(target, Instant::now());
+    }
+
+    fn in_flight(&mut self) -> impl Iterator<Item = &mut InFlight> {
+        self.calls.in_flight().chain([&mut self.proposals.in_flight])
+    }
+
+    /// The host has read all that was sent before the heartbeat.
+    fn handle_heartbeat_answer(&mut self, host: &mut Host) {
+        host.is_heartbeat_pending = false;
+        self.in_flight().for_each(InFlight::record_heartbeat_answer);
+    }
+
+    fn handle_status(&mut self, host: &mut Host, answer: &[u8]) {
+        let Ok(status) = Status::decode(answer) else { return };
+        host.lists_locks = Some(status.lists_locks);
+        if !status.lists_locks {
+            for (_, call) in self.calls.take_where(|call| matches!(call.question, Question::Locks { .. })) {
+                self.fail(call.token, locks_unsupported(host.id));
+            }
+        }
+        self.check_application(host, &status);
+        self.check_leader(host, &status);
+        self.refresh_status(host.id, status);
+    }
+
+    /// Looks for another host if this host's application hangs while calls wait for it: it applies no committed entry,
+    /// and answers no query. Heartbeats do not time out then, because the host's driver still answers them. The host
+    /// may even be the leader.
+    fn check_application(&mut self, host: &mut Host, status: &Status) {
+        let (now, applied_index) = (Instant::now(), status.application_applied);
+        let has_work = applied_index < status.commit || self.calls.awaits_query(status.leader != 0);
+        let stuck_at = host.health.stuck_at.filter(|(before, _)| *before == applied_index && has_work);
+        let Some((_, since)) = stuck_at else {
+            (host.health.stuck_at, host.health.is_hung) = (has_work.then_some((applied_index, now)), false);
+            return;
+        };
+        let is_waiting = self.proposals.len() > 0 || !self.calls.is_empty() || self.session.is_following;
+        let is_overdue = now.duration_since(since) >= self.hosts.hang_timeout(host.hang_timeout, now);
+        if is_overdue && is_waiting && !host.health.is_hung {
+            let id = host.id;
+            tracing::warn!(
+                host = id,
+                "the application of node {id} hangs at entry {applied_index}, looking for another node"
+            );
+            host.health.is_hung = true;
+            self.hosts.avoid(id, now);
+        }
+    }
+
+    /// Looks for another host if this one has had no leader for a while: it may be cut off from the majority. If the
+    /// client stayed, its session would expire, and its locks with it.
+    fn check_leader(&self, host: &mut Host, status: &Status) {
+        let (now, timeout) = (Instant::now(), self.options.dialling.silence_timeout);
+        if host.health.note_leader(status.leader != 0, now, timeout) {
+            let id = host.id;
+            tracing::warn!(host = id, "node {id} has had no leader for {timeout:?}, looking for another node");
+        }
+    }
+
+    /// Shows in the status that there is no host. Clears the leader too, because the last host's report may be
+    /// outdated.
+    pub(super) fn set_status_disconnected(&self) {
+        let mut status = self.application.port.status.lock();
+        status.leader = None;
+        status.peers.iter_mut().for_each(|peer| peer.connected = false);
+    }
+
+    fn refresh_status(&mut self, host: NodeId, from: Status) {
+        let peer = |id, address: String| PeerStatus { id, address, connected: id == host, ..PeerStatus::default() };
+        let others = from.peers.into_iter().map(|ListedPeer { id, address, .. }| peer(id, address));
+        let mut peers: Vec<_> = others.chain([peer(host, from.address)]).collect();
+        peers.sort_by_key(|peer| peer.id);
+        let mut status = self.application.port.status.lock();
+        status.id = self.session.id;
+        status.term = from.term;
+        status.leader = Some(from.leader).filter(|leader| *leader != 0);
+        status.difference = from.difference;
+        (status.memory, status.memory_trouble) = (from.memory, from.memory_trouble);
+        status.commit = from.commit;
+        status.applied = from.application_applied;
+        status.first_index = from.first_index;
+        status.last_index = from.last_index;
+        (status.snapshot_index, status.snapshot_bytes) = (from.snapshot_index, from.snapshot_bytes);
+        (status.fsyncs, status.fsync_last_ns, status.fsync_max_ns) =
+            (from.fsyncs, from.fsync_last_ns, from.fsync_max_ns);
+        status.log_bytes = from.log_bytes;
+        status.timestamp_ns = from.timestamp_ns;
+        status.peers = peers;
+    }
+}

@@ -1,0 +1,287 @@
+//! Pending calls that are not proposals. The host, the node that serves this client, forgets them when the connection
+//! ends, so they are sent again to each new host.
+
+use std::collections::{BTreeMap, VecDeque};
+
+use super::in_flight::{InFlight, QUERY_BYTES_MIN, REQUEST_BYTES_MIN};
+use crate::engine::command::CommandKind;
+use crate::engine::send_budget::RequestTimes;
+use crate::messages::client::{request_bytes_max, ClientRead, ClientRequest};
+use crate::port::{ClaimId, Token, WatchUntil};
+
+/// What a call asks of the host: a [`ClientRead`] that owns its data.
+#[derive(Debug)]
+pub enum Question {
+    Barrier,
+    Range { after: u64, max_bytes: u64 },
+    WatchClaim { claim: ClaimId, until: WatchUntil },
+    WatchHolders { name: String, seen: Vec<u64> },
+    Query { kind: CommandKind, is_stale: bool, payload: Vec<u8> },
+    Locks { most: u64, name: String },
+}
+
+impl Question {
+    fn ask(&self) -> ClientRead<'_> {
+        match self {
+            Self::Barrier => ClientRead::Barrier,
+            Self::Range { after, max_bytes } => ClientRead::Range { after: *after, max_bytes: *max_bytes },
+            Self::WatchClaim { claim, until } => ClientRead::WatchClaim { claim: *claim, until: *until },
+            Self::WatchHolders { name, seen } => ClientRead::WatchHolders { name, seen: seen.clone() },
+            Self::Query { kind, is_stale, payload } => ClientRead::Query { kind: *kind, is_stale: *is_stale, payload },
+            Self::Locks { most, name } => ClientRead::Locks { most: *most, name },
+        }
+    }
+
+    fn lane(&self) -> Lane {
+        match self {
+            Self::WatchClaim { .. } | Self::WatchHolders { .. } => Lane::Watch,
+            Self::Barrier | Self::Query { is_stale: false, .. } => Lane::NeedsLeader,
+            Self::Range { .. } | Self::Locks { .. } | Self::Query { is_stale: true, .. } => Lane::NeedsHost,
+        }
+    }
+
+    /// The bytes with which a request of this size counts as in flight. A watch waits at the host, not on the link.
+    fn counted_bytes(&self, request_bytes: usize) -> usize {
+        match self {
+            Self::WatchClaim { .. } | Self::WatchHolders { .. } => 0,
+            Self::Barrier => REQUEST_BYTES_MIN,
+            Self::Range { .. } | Self::Locks { .. } | Self::Query { .. } => request_bytes.max(QUERY_BYTES_MIN),
+        }
+    }
+
+    /// Whether the call waits for an event that other processes cause.
+    pub fn is_watch(&self) -> bool {
+        matches!(self, Self::WatchClaim { .. } | Self::WatchHolders { .. })
+    }
+}
+
+/// Calls of one kind do not wait for those of another: a stale query needs no leader, and a watch may last for ever.
+#[derive(Clone, Copy)]
+enum Lane {
+    Watch,
+    NeedsLeader,
+    NeedsHost,
+}
+
+/// A call without an answer.
+#[derive(Debug)]
+pub struct PendingCall {
+    /// The application's token.
+    pub token: Token,
+    deadline_ns: u64,
+    pub question: Question,
+    /// Whether it was sent on the current connection.
+    pub is_sent: bool,
+    /// The bytes with which it counts as in flight.
+    counted_bytes: usize,
+    times: RequestTimes,
+}
+
+/// The calls of one [`Lane`].
+#[derive(Debug, Default)]
+struct Queue {
+    /// The numbers of the calls that were not sent on this connection.
+    unsent: VecDeque<u64>,
+    in_flight: InFlight,
+}
+
+/// All pending calls, by number.
+#[derive(Debug)]
+pub struct Calls {
+    last_number: u64,
+    pending: BTreeMap<u64, PendingCall>,
+    queues: [Queue; 3],
+    /// Calls that were skipped, because they ask for a list of locks. Older hosts do not support that, so these calls
+    /// are sent only once the host reports that it does.
+    held_back: Vec<u64>,
+    /// No deadline is earlier than this.
+    next_deadline_ns: u64,
+}
+
+impl Default for Calls {
+    fn default() -> Self {
+        Self {
+            last_number: 0,
+            pending: BTreeMap::new(),
+            queues: Default::default(),
+            held_back: Vec::new(),
+            next_deadline_ns: u64::MAX,
+        }
+    }
+}
+
+impl Calls {
+    pub fn push(&mut self, token: Token, question: Question, deadline_ns: u64, now_ns: u64) {
+        self.last_number += 1;
+        self.next_deadline_ns = self.next_deadline_ns.min(deadline_ns);
+        self.queues[question.lane() as usize].unsent.push_back(self.last_number);
+        let times = RequestTimes { made_ns: now_ns, sent_ns: now_ns };
+        let call = PendingCall { token, deadline_ns, question, is_sent: false, counted_bytes: 0, times };
+        self.pending.insert(self.last_number, call);
+    }
+
+    /// Removes and returns a call, because it is answered.
+    pub fn take(&mut self, number: u64, now_ns: u64) -> Option<PendingCall> {
+        let call = self.pending.remove(&number)?;
+        self.queues[call.question.lane() as usize].in_flight.record_answer(call.counted_bytes, call.times, now_ns);
+        Some(call)
+    }
+
+    /// Passes unsent calls to `put`, as far as their budgets allow, and until it returns false. Calls that list the
+    /// holders of locks are held back until the host is known to support them (`lists_locks`). Removes and returns
+    /// calls that are longer than `bytes_max`, with their length.
+    pub fn send(
+        &mut self,
+        now_ns: u64,
+        bytes_max: usize,
+        lists_locks: bool,
+        mut put: impl FnMut(&ClientRequest<'_>) -> bool,
+    ) -> Vec<(usize, PendingCall)> {
+        let mut too_long = Vec::new();
+        if lists_locks {
+            self.queues[Lane::NeedsHost as usize].unsent.extend(self.held_back.drain(..));
+        }
+        for Queue { unsent, in_flight } in &mut self.queues {
+            while let Some(number) = unsent.front().copied().filter(|_| in_flight.has_room(now_ns)) {
+                unsent.pop_front();
+                let Some(call) = self.pending.get_mut(&number) else { continue };
+                if !lists_locks && matches!(call.question, Question::Locks { .. }) {
+                    self.held_back.push(number);
+                    continue;
+                }
+                if in_flight.is_too_late(call.times.made_ns, call.deadline_ns, now_ns) {
+                    continue;
+                }
+                let timeout_ms = match call.deadline_ns {
+                    u64::MAX => u64::MAX,
+                    deadline_ns => deadline_ns.saturating_sub(now_ns).div_ceil(1_000_000),
+                };
+                let request = ClientRequest::Ask { call: number, timeout_ms, ask: call.question.ask() };
+                let bytes = request.size();
+                if bytes > bytes_max {
+                    too_long.extend(self.pending.remove(&number).map(|call| (bytes, call)));
+                    continue;
+                }
+                if !put(&request) {
+                    unsent.push_front(number);
+                    return too_long;
+                }
+                (call.is_sent, call.times.sent_ns) = (true, now_ns);
+                call.counted_bytes = call.question.counted_bytes(bytes);
+                in_flight.record_sent(call.counted_bytes);
+            }
+        }
+        too_long
+    }
+
+    /// Passes the stale queries with numbers above `after` to `put`. A host answers these without a session. Returns
+    /// the number of the last call.
+    pub fn send_stale_queries(&self, after: u64, mut put: impl FnMut(&ClientRequest<'_>)) -> u64 {
+        for (number, call) in self.pending.range(after.saturating_add(1)..) {
+            let request = ClientRequest::Ask { call: *number, timeout_ms: u64::MAX, ask: call.question.ask() };
+            // The host's limit is not known yet. Longer queries wait for the session.
+            if matches!(call.question, Question::Query { is_stale: true, .. }) && request.size() <= request_bytes_max(0)
+            {
+                put(&request);
+            }
+        }
+        self.last_number
+    }
+
+    /// Marks all calls as not sent, because there is a new connection.
+    pub fn mark_all_unsent(&mut self) {
+        self.held_back.clear();
+        self.queues = Default::default();
+        for (number, call) in &mut self.pending {
+            (call.is_sent, call.counted_bytes) = (false, 0);
+            self.queues[call.question.lane() as usize].unsent.push_back(*number);
+        }
+    }
+
+    pub fn in_flight(&mut self) -> impl Iterator<Item = &mut InFlight> {
+        self.queues.iter_mut().map(|queue| &mut queue.in_flight)
+    }
+
+    /// Whether a query was sent that the host's application should answer now.
+    pub fn awaits_query(&self, has_leader: bool) -> bool {
+        let is_due =
+            |question: &Question| matches!(question, Question::Query { is_stale, .. } if *is_stale || has_leader);
+        self.pending.values().any(|call| call.is_sent && is_due(&call.question))
+    }
+
+    /// Removes and returns the calls for which `predicate` is true, with their numbers.
+    pub fn take_where(&mut self, predicate: impl Fn(&PendingCall) -> bool) -> Vec<(u64, PendingCall)> {
+        let numbers: Vec<_> =
+            self.pending.iter().filter(|(_, call)| predicate(call)).map(|(number, _)| *number).collect();
+        let taken: Vec<_> = numbers.into_iter().filter_map(|number| self.pending.remove_entry(&number)).collect();
+        for (_, call) in &taken {
+            self.queues[call.question.lane() as usize].in_flight.record_given_up(call.counted_bytes);
+        }
+        self.queues.iter_mut().for_each(|queue| queue.unsent.retain(|number| self.pending.contains_key(number)));
+        taken
+    }
+
+    /// Removes and returns the calls that have timed out, with their numbers.
+    pub fn take_timed_out(&mut self, now_ns: u64) -> Vec<(u64, PendingCall)> {
+        if now_ns < self.next_deadline_ns {
+            return Vec::new();
+        }
+        let timed_out = self.take_where(|call| call.deadline_ns <= now_ns);
+        self.next_deadline_ns = self.pending.values().map(|call| call.deadline_ns).min().unwrap_or(u64::MAX);
+        timed_out
+    }
+
+    /// When to call [`Self::take_timed_out`] again.
+    pub fn next_deadline_ns(&self) -> u64 {
+        self.next_deadline_ns
+    }
+
+    pub fn is_empty(&self) -> bool {
+        self.pending.is_empty()
+    }
+
+    /// Whether there are calls that a host should answer without waiting for other processes. A closing client waits
+    /// for them.
+    pub fn expects_answers(&self) -> bool {
+        self.pending.values().any(|call| !call.question.is_watch())
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn lock_queries_go_only_to_hosts_that_support_them() {
+        let mut calls = Calls::default();
+        let locks = Question::Locks { most: 5, name: String::new() };
+        for (token, question) in [(1, locks), (2, Question::Barrier)] {
+            calls.push(token, question, u64::MAX, 0);
+        }
+        let mut sent = |lists_locks| {
+            let mut numbers = Vec::new();
+            let too_long = calls.send(0, usize::MAX, lists_locks, |request| match request {
+                ClientRequest::Ask { call, .. } => {
+                    numbers.push(*call);
+                    true
+                }
+                other => panic!("{other:?}"),
+            });
+            assert!(too_long.is_empty());
+            numbers
+        };
+        assert_eq!(sent(false), [2], "an older build treats a lock query as a protocol error");
+        assert_eq!(sent(false), [0; 0]);
+        assert_eq!(sent(true), [1]);
+        assert_eq!(sent(true), [0; 0]);
+        calls.mark_all_unsent();
+        let mut again = 0;
+        assert!(calls
+            .send(0, usize::MAX, true, |_| {
+                again += 1;
+                true
+            })
+            .is_empty());
+        assert_eq!(again, 2);
+    }
+}

@@ -1,0 +1,618 @@
+//! The client's loop. Each round takes calls from the application, sends them to the host (the node that serves this
+//! client), and passes the results on.
+
+use std::future::poll_fn;
+use std::sync::Arc;
+use std::time::Duration;
+
+use tokio::sync::Notify;
+use tokio::time::{sleep_until, timeout, Instant};
+
+use super::answers::locks_unsupported;
+use super::calls::{Calls, PendingCall, Question};
+use super::deliveries::Deliveries;
+use super::hosts::Hosts;
+use super::in_flight::InFlight;
+use super::link::{connection_error_reason, Link, LinkEvent, Links};
+use super::options::{Address, ClientOptions};
+use super::proposals::{PendingProposal, Proposals};
+use crate::engine::command::CommandKind;
+use crate::engine::NodeId;
+use crate::messages::client::{request_bytes_max, ClientRead, ClientRequest};
+use crate::port::{CallEnd, Completion, Failure, Fatal, InboxBatch, Leadership, Port, Proposal, Request, Token};
+use crate::system::clock::now_ns;
+use crate::transport::client::dialer::{ConnectError, HostConnection};
+use crate::transport::LogLimiter;
+
+/// The call number of heartbeats, which ask for the host's status. The application's calls have other numbers.
+pub const HEARTBEAT: u64 = 0;
+
+/// Heartbeats per `silence_timeout`.
+const HEARTBEATS_PER_TIMEOUT: u32 = 3;
+
+/// Only urgent proposals are encoded while at least this many bytes are unsent.
+const UNSENT_BYTES_MAX: usize = 1 << 20;
+
+/// How long a closing client tries to close its session on the host.
+const CLOSE_SESSION_TIMEOUT: Duration = Duration::from_millis(200);
+
+/// A client.
+pub struct Client {
+    pub(super) options: ClientOptions,
+    pub(super) application: ApplicationPort,
+    pub(super) session: SessionState,
+    pub(super) links: Links,
+    pub(super) hosts: Hosts,
+    pub(super) proposals: Proposals,
+    pub(super) calls: Calls,
+    pub(super) deliveries: Deliveries,
+    pub(super) leadership: Leadership,
+    pub(super) failures: DialFailures,
+    /// If the client is closing: the deadline of pending calls.
+    close_deadline_ns: Option<u64>,
+    /// See [`Request::PrepareToClose`].
+    is_close_announced: bool,
+    pub(super) fatal: Option<Fatal>,
+    /// When the current requests of the application, or answers of the host, have arrived.
+    pub(super) now_ns: u64,
+    /// Whether there may be more requests than one round sends.
+    has_more: bool,
+}
+
+/// The client's end of the queues to its application.
+pub(super) struct ApplicationPort {
+    pub port: Port,
+    pub wake: Arc<Notify>,
+    pub inbox: InboxBatch,
+}
+
+/// The session of this client.
+#[derive(Default)]
+pub(super) struct SessionState {
+    /// Its id, or 0 if the client has no session.
+    pub id: u64,
+    /// Whether the host reports each advance of its applied index to this client. See [`Request::Follow`].
+    pub is_following: bool,
+    /// Whether a session was ever open.
+    pub has_started: bool,
+    /// Whether the session outlives the client. See [`Request::KeepSession`].
+    pub outlives_client: bool,
+    /// The highest number of the cluster's recoveries that a host has reported.
+    pub recoveries: u64,
+    /// The lineage of the last host that has reported that number.
+    pub lineage: u128,
+}
+
+/// The state of a client's failed attempts to reach a node.
+#[derive(Default)]
+pub(super) struct DialFailures {
+    /// A node has redirected this client, so the next failure needs no warning.
+    pub is_redirected: bool,
+    /// The number of consecutive nodes that have refused this client because of its options.
+    pub consecutive_refusals: usize,
+    /// Why the last attempt to reach a node has failed.
+    pub last_error: Option<String>,
+    pub log_limiter: LogLimiter,
+}
+
+impl Client {
+    pub fn new(options: ClientOptions, port: Port, wake: Arc<Notify>) -> Self {
+        Self {
+            hosts: Hosts::new(options.addresses.clone(), Instant::now()),
+            options,
+            application: ApplicationPort { port, wake, inbox: InboxBatch::default() },
+            session: SessionState::default(),
+            links: Links::default(),
+            proposals: Proposals::default(),
+            calls: Calls::default(),
+            deliveries: Deliveries::default(),
+            leadership: Leadership::default(),
+            failures: DialFailures::default(),
+            close_deadline_ns: None,
+            is_close_announced: false,
+            fatal: None,
+            now_ns: 0,
+            has_more: false,
+        }
+    }
+
+    /// Runs until the client is closed. Returns the reason if it cannot start, or if its group was removed.
+    pub async fn run(mut self) -> Option<Fatal> {
+        if self.options.addresses.is_empty() {
+            let message = "a client needs the address of at least one node".to_owned();
+            return Some(Fatal { is_misconfigured: true, ..Fatal::new(message) });
+        }
+        loop {
+            self.take_inbox();
+            self.fail_timed_out_calls();
+            self.fail_hopeless_calls();
+            self.check_hosts(Instant::now());
+            self.send();
+            self.deliver();
+            if self.fatal.is_some() || self.is_drained() {
+                break;
+            }
+            match self.wait().await {
+                LinkEvent::Woken => {}
+                LinkEvent::Host(polled) => self.handle_host(polled),
+                LinkEvent::NextHost(polled) => self.handle_next_host(polled),
+                LinkEvent::Dialled(address, dialled) => self.handle_dialled(address, *dialled),
+            }
+        }
+        self.shut_down().await
+    }
+
+    async fn wait(&mut self) -> LinkEvent {
+        let (until, wake, is_reading) = (self.next_timer(), Arc::clone(&self.application.wake), self.is_reading());
+        tokio::select! {
+            biased;
+            event = poll_fn(|context| self.links.poll(is_reading, context)) => event,
+            () = tokio::task::yield_now(), if self.has_more => LinkEvent::Woken,
+            () = wake.notified() => LinkEvent::Woken,
+            () = sleep_until(until) => LinkEvent::Woken,
+        }
+    }
+
+    /// Whether to read from the host: not while the application has too many results to process. The application wakes
+    /// the client once it has caught up.
+    fn is_reading(&self) -> bool {
+        self.application.port.completions.unapplied_bytes() <= self.options.max_unapplied_bytes
+    }
+
+    fn take_inbox(&mut self) {
+        let mut inbox = std::mem::take(&mut self.application.inbox);
+        self.application.port.inbox.take(&mut inbox);
+        self.now_ns = now_ns();
+        for Proposal { token, command, deadline_ns } in inbox.proposals.drain(..) {
+            self.proposals.push(token, command, deadline_ns.unwrap_or(u64::MAX), self.now_ns);
+        }
+        for request in inbox.requests.drain(..) {
+            self.take_request(request);
+        }
+        self.application.inbox = inbox;
+    }
+
+    fn take_request(&mut self, request: Request) {
+        let (token, deadline_ns, question) = match request {
+            // Only a node's application answers clients.
+            Request::ApplicationAnswers(_) => return,
+            Request::ReadBarrier { token, deadline_ns } => (token, deadline_ns, Question::Barrier),
+            Request::ReadApplied { token, after, max_bytes } => (token, None, Question::Range { after, max_bytes }),
+            Request::WatchClaim { token, claim, until } => (token, None, Question::WatchClaim { claim, until }),
+            Request::Locks { token, most, name } => {
+                let host = self.links.host.as_ref().map(|link| &link.host);
+                if let Some(host) = host.filter(|host| host.lists_locks == Some(false)) {
+                    let failure = locks_unsupported(host.id);
+                    return self.fail(token, failure);
+                }
+                (token, None, Question::Locks { most: most as u64, name: name.unwrap_or_default() })
+            }
+            Request::WatchHolders { token, name, seen } => (token, None, Question::WatchHolders { name, seen }),
+            Request::Query { token, kind, is_stale, payload, deadline_ns } => {
+                (token, deadline_ns, Question::Query { kind, is_stale, payload })
+            }
+            Request::Follow => {
+                if !std::mem::replace(&mut self.session.is_following, true) {
+                    if let Some(link) = self.links.host.as_mut().filter(|link| link.host.is_open) {
+                        link.put(&ClientRequest::Follow);
+                    }
+                }
+                return;
+            }
+            Request::Snapshot { token, .. }
+            | Request::Repair { token, .. }
+            | Request::TransferLeader { token, .. }
+            | Request::Change { token, .. } => {
+                let reason = "a client cannot do this: call it on a node, or use `aioraft` on the command line".into();
+                return self.fail(token, Failure::Refused { reason });
+            }
+            Request::Alarm { .. }
+            | Request::Replay(_)
+            | Request::ReportDifference { .. }
+            | Request::ReportMemory { .. }
+            | Request::OfferGroups { .. }
+            | Request::OpenGroup { .. } => return,
+            Request::KeepSession => {
+                self.session.outlives_client = true;
+                return;
+            }
+            Request::PrepareToClose => {
+                self.is_close_announced = true;
+                return;
+            }
+            Request::Client(client) => return client.start(),
+            Request::Close { drain } => {
+                let until = now_ns().saturating_add(u64::try_from(drain.as_nanos()).unwrap_or(u64::MAX));
+                self.close_deadline_ns = Some(self.close_deadline_ns.map_or(until, |earlier| earlier.min(until)));
+                return;
+            }
+            Request::Unguarded(_) => return,
+        };
+        self.calls.push(token, question, deadline_ns.unwrap_or(u64::MAX), self.now_ns);
+    }
+
+    /// Fails calls that have timed out.
+    fn fail_timed_out_calls(&mut self) {
+        let now_ns = self.now_ns;
+        for (number, PendingProposal { token, attempts, is_sent, .. }) in self.proposals.take_timed_out(now_ns) {
+            if let Some(link) = self.links.host.as_mut().filter(|link| link.host.is_open && is_sent) {
+                link.put(&ClientRequest::GiveUp { number });
+            }
+            let failure = match attempts {
+                0 => Failure::TimedOutUnsent { reason: self.obstacle() },
+                _ => Failure::TimedOut,
+            };
+            self.fail(token, failure);
+        }
+        for (number, PendingCall { token, is_sent, .. }) in self.calls.take_timed_out(now_ns) {
+            if let Some(link) = self.links.host.as_mut().filter(|link| link.host.is_open && is_sent) {
+                link.put(&ClientRequest::Cancel { call: number });
+            }
+            let reason = self.obstacle();
+            self.fail(token, Failure::TimedOutUnsent { reason });
+        }
+    }
+
+    /// Fails all calls to a group if its user is about to close, and none of the group's nodes can be reached. When a
+    /// whole cluster closes, they have closed before.
+    fn fail_hopeless_calls(&mut self) {
+        let is_unreachable = self.links.host.is_none() && self.hosts.have_all_failed();
+        if self.is_close_announced && self.options.group.is_some() && is_unreachable {
+            self.fail_all_as_closed();
+        }
+    }
+
+    fn fail_all_as_closed(&mut self) {
+        for (_, PendingProposal { token, attempts, .. }) in self.proposals.take_where(|_| true) {
+            self.fail(token, if attempts == 0 { Failure::ClosedUnsent } else { Failure::Closed });
+        }
+        for (_, PendingCall { token, .. }) in self.calls.take_where(|_| true) {
+            self.fail(token, Failure::ClosedUnsent);
+        }
+    }
+
+    /// Explains why there is no answer, for the error of a call that times out now.
+    fn obstacle(&self) -> String {
+        match (&self.links.host, &self.failures.last_error) {
+            (Some(link), _) if link.host.is_open => format!("node {} did not answer", link.host.id),
+            (_, Some(error)) => format!("no node was reached: {error}"),
+            (Some(link), None) => format!("node {} has opened no session yet: is there a leader?", link.host.id),
+            (None, None) => "no node has been reached yet".to_owned(),
+        }
+    }
+
+    fn set_status_obstacle(&self) {
+        let obstacle = Some(self.obstacle());
+        self.application.port.status.lock().obstacle = obstacle;
+    }
+
+    /// Closes silent connections, sends heartbeats, and dials the next host if one is needed.
+    fn check_hosts(&mut self, now: Instant) {
+        let (timeout, is_reading) = (self.options.dialling.silence_timeout, self.is_reading());
+        let is_silent = |link: &Link| link.host.silence_deadline(timeout).is_some_and(|end| now >= end);
+        if self.links.next_host.as_ref().is_some_and(is_silent) {
+            self.handle_next_host(Err(format!("it did not open a session within {timeout:?}: is there a leader?")));
+        }
+        match &mut self.links.host {
+            Some(link) if !is_reading && link.host.is_open => link.host.unanswered_since = None,
+            Some(link) if is_silent(link) => {
+                let reason = match link.host.is_open {
+                    true => format!("it has sent nothing for {timeout:?}"),
+                    false => format!("it did not open a session within {timeout:?}: is there a leader?"),
+                };
+                self.handle_host(Err(reason));
+            }
+            _ => {}
+        }
+        self.send_heartbeat_if_due(now, is_reading);
+        if self.next_dial_at().is_some_and(|due| now >= due) {
+            self.dial(now);
+        }
+    }
+
+    fn send_heartbeat_if_due(&mut self, now: Instant, is_reading: bool) {
+        let Some(link) = self.links.host.as_mut().filter(|link| link.host.is_open) else { return };
+        let host = &mut link.host;
+        let frees_budget = !host.is_heartbeat_pending
+            && self.calls.in_flight().chain([&mut self.proposals.in_flight]).any(|it| it.needs_heartbeat());
+        if now < host.heartbeat_at() && !frees_budget {
+            return;
+        }
+        if !std::mem::replace(&mut host.is_heartbeat_pending, true) {
+            self.calls.in_flight().chain([&mut self.proposals.in_flight]).for_each(InFlight::record_heartbeat_sent);
+        }
+        host.next_heartbeat = now + self.options.dialling.silence_timeout / HEARTBEATS_PER_TIMEOUT;
+        host.quiet_since = None;
+        if is_reading {
+            host.unanswered_since.get_or_insert(now);
+        }
+        link.put(&ClientRequest::Ask { call: HEARTBEAT, timeout_ms: u64::MAX, ask: ClientRead::Status });
+    }
+
+    /// When to dial the next host, if one is needed.
+    fn next_dial_at(&self) -> Option<Instant> {
+        if self.links.dialling.is_some() || self.links.next_host.is_some() {
+            return None;
+        }
+        match &self.links.host {
+            Some(link) if link.host.needs_replacement() => Some(self.hosts.next_dial_at()),
+            Some(link) if link.host.is_open && self.close_deadline_ns.is_none() => self.hosts.next_leader_dial_at(),
+            Some(_) => None,
+            None => Some(self.hosts.next_dial_at()),
+        }
+    }
+
+    fn dial(&mut self, now: Instant) {
+        let host = self.links.host.as_ref().map(|link| &link.host);
+        let address = match host {
+            Some(host) if !host.needs_replacement() => self.hosts.leader_to_dial(now),
+            host => self.hosts.next_address(host.map(|host| &host.address)),
+        };
+        let Some(address) = address else {
+            // The client needs another host, but knows no other address.
+            self.add_member_addresses(host.map(|host| host.id));
+            self.hosts.record_failure(now);
+            return;
+        };
+        let (dialling, target) = (self.options.dialling.clone(), address.clone());
+        self.links.dialling = Some((address, Box::pin(async move { dialling.dial(&target).await })));
+    }
+
+    /// Adds the addresses of the members that the last host has reported, except for `host`. Adds none if the client
+    /// was given only local sockets.
+    fn add_member_addresses(&mut self, host: Option<NodeId>) {
+        if !self.options.addresses.iter().any(|given| matches!(given, Address::Tcp(_))) {
+            return;
+        }
+        let status = self.application.port.status.lock();
+        let others = status.peers.iter().filter(|peer| Some(peer.id) != host && !peer.address.is_empty());
+        self.hosts.add_addresses(others.map(|peer| Address::Tcp(peer.address.clone())));
+    }
+
+    fn handle_dialled(&mut self, address: Address, dialled: Result<HostConnection, ConnectError>) {
+        let now = Instant::now();
+        let hung_host = self.links.host.as_ref().filter(|link| link.host.health.is_hung).map(|link| link.host.id);
+        match dialled {
+            Ok(reached) if Some(reached.host) == hung_host => {
+                self.handle_dial_failure(&address, "it is the node whose application hangs", now);
+            }
+            Ok(reached) if self.options.group.is_some() && !reached.serves_groups => {
+                let reason = format!("clients of node {} cannot use groups: upgrade it", reached.host);
+                self.handle_dial_failure(&address, &reason, now);
+            }
+            Ok(reached) => {
+                self.hosts.add_addresses([address.clone()]);
+                self.check_recoveries(reached.recoveries, reached.lineage);
+                let mut link = Link::new(reached, address, self.options.dialling.silence_timeout, now);
+                self.request_session(&mut link);
+                self.failures.consecutive_refusals = 0;
+                match &self.links.host {
+                    None => {
+                        self.links.host = Some(link);
+                        self.set_status_obstacle();
+                    }
+                    Some(_) => self.links.next_host = Some(link),
+                }
+            }
+            Err(error) => {
+                self.failures.consecutive_refusals =
+                    if error.is_misconfiguration() { self.failures.consecutive_refusals + 1 } else { 0 };
+                self.handle_dial_failure(&address, &error.to_string(), now);
+                if !self.session.has_started && self.failures.consecutive_refusals >= self.options.addresses.len() {
+                    let message = format!("all nodes have refused this client; {address}: {error}");
+                    self.fatal = Some(Fatal { is_misconfigured: true, ..Fatal::new(message) });
+                }
+            }
+        }
+    }
+
+    /// Requests the client's session, or a new one if it has none.
+    pub(super) fn request_session(&mut self, link: &mut Link) {
+        let ttl_ns = u64::try_from(self.options.session_ttl.as_nanos()).unwrap_or(u64::MAX);
+        (link.host.session, link.host.since) = (self.session.id, Instant::now());
+        link.put(&match self.options.group {
+            None => ClientRequest::Open { session: self.session.id, ttl_ns },
+            Some(group) => ClientRequest::OpenGroup { session: self.session.id, ttl_ns, group },
+        });
+    }
+
+    /// Handles a failed attempt to make a node the host: it was not reached, or it opened no session.
+    fn handle_dial_failure(&mut self, address: &Address, reason: &str, now: Instant) {
+        let needs_host = self.links.host.as_ref().is_none_or(|link| link.host.needs_replacement());
+        let is_round_over = needs_host && self.hosts.record_failure(now);
+        if needs_host {
+            if is_round_over && self.hosts.needs_members() {
+                self.add_member_addresses(None);
+            }
+            self.failures.last_error = Some(format!("{address}: {reason}"));
+            self.set_status_obstacle();
+        }
+        // A redirect needs no warning, unless all addresses have now failed in turn.
+        if std::mem::take(&mut self.failures.is_redirected) && !is_round_over {
+            tracing::debug!(%address, "the node at {address} redirects this client: {reason}");
+        } else if self.failures.log_limiter.may_log((address.to_string(), reason), now) {
+            match needs_host {
+                true => {
+                    tracing::warn!(%address, "cannot reach a node of the cluster at {address}, still trying: {reason}")
+                }
+                false => {
+                    tracing::info!(%address, "cannot reach the leader at {address}, so another node proposes: {reason}")
+                }
+            }
+        }
+    }
+
+    fn handle_host(&mut self, polled: Result<(), String>) {
+        let Some(mut link) = self.links.host.take() else { return };
+        match polled.and_then(|()| self.handle_answers(&mut link)) {
+            Ok(()) => self.links.host = Some(link),
+            Err(reason) => self.handle_host_lost(&link, &reason),
+        }
+    }
+
+    fn handle_next_host(&mut self, polled: Result<(), String>) {
+        let Some(mut link) = self.links.next_host.take() else { return };
+        match polled.and_then(|()| self.handle_answers(&mut link)) {
+            // Calls that the former host has not answered are sent again.
+            Ok(()) if link.host.is_open || self.session.id == 0 => self.links.host = Some(link),
+            Ok(()) => self.links.next_host = Some(link),
+            Err(reason) => self.handle_dial_failure(&link.host.address, &reason, Instant::now()),
+        }
+    }
+
+    fn handle_host_lost(&mut self, link: &Link, reason: &str) {
+        let (now, id, address) = (Instant::now(), link.host.id, &link.host.address);
+        if !link.host.is_open {
+            return self.handle_dial_failure(address, reason, now);
+        }
+        self.hosts.record_host_lost(link.host.since, now);
+        self.failures.last_error = Some(format!("{address}: {reason}"));
+        self.set_status_obstacle();
+        if self.close_deadline_ns.is_none() && self.fatal.is_none() && !std::mem::take(&mut self.failures.is_redirected)
+        {
+            tracing::warn!(host = id, %address, "the connection to node {id} is lost, looking for another one: {reason}");
+        }
+        if self.links.next_host.is_some() {
+            self.links.host = self.links.next_host.take();
+        } else {
+            self.set_status_disconnected();
+        }
+    }
+
+    /// Encodes unsent proposals and calls, and writes them to the host.
+    fn send(&mut self) {
+        self.has_more = false;
+        let Some(link) = self.links.host.as_mut() else { return };
+        let is_free = |link: &Link| link.duplex.unsent_bytes() < UNSENT_BYTES_MAX;
+        let (mut refused, mut too_long) = (Vec::new(), Vec::new());
+        let request_bytes_max = request_bytes_max(link.host.payload_bytes_max);
+        if link.host.is_open {
+            let (floor, now_ns) = (self.proposals.floor(), self.now_ns);
+            // To save a frame, the floor is sent only together with other requests.
+            if link.duplex.unsent_bytes() > 0 {
+                link.put_floor(floor);
+            }
+            while let Some((number, proposal)) = self.proposals.send_next(is_free(link), now_ns) {
+                let (payload, kind) = (proposal.command.body(), CommandKind::of(proposal.command.as_bytes()));
+                let kind = kind.unwrap_or(CommandKind::Application);
+                let bytes = proposal.command.payload().len();
+                if bytes as u64 > link.host.payload_bytes_max {
+                    refused.push((number, bytes));
+                } else {
+                    link.put_floor(floor);
+                    link.put(&ClientRequest::Propose { number, kind, payload });
+                }
+            }
+            let lists_locks = link.host.lists_locks == Some(true);
+            too_long = self.calls.send(now_ns, request_bytes_max, lists_locks, |request| {
+                is_free(link).then(|| link.put(request)).is_some()
+            });
+            let is_awaited = self.proposals.len() > 0 || self.calls.in_flight().any(|it| it.is_awaited());
+            link.host.quiet_since = is_awaited.then(|| link.host.quiet_since.unwrap_or_else(Instant::now));
+        } else if !self.session.has_started && self.options.group.is_none() {
+            // A session needs a majority, and a stale query does not. Once the client has had a session, its queries
+            // wait for it: the host then has caught up with all that this client has seen.
+            let after = link.host.stale_sent_through;
+            link.host.stale_sent_through = self.calls.send_stale_queries(after, |request| link.put(request));
+        }
+        let (id, limit) = (link.host.id, link.host.payload_bytes_max);
+        let (is_cut_short, flushed) = (!is_free(link), link.duplex.flush());
+        // A refused proposal has used the budget until now.
+        self.has_more = is_cut_short && matches!(flushed, Ok(true)) || !refused.is_empty();
+        if let Some(link) = self.links.next_host.as_mut() {
+            // An error is handled when the connection is polled.
+            let _ = link.duplex.flush();
+        }
+        for (number, bytes) in refused {
+            let reason =
+                format!("the command has {bytes} bytes, and node {id} accepts at most {limit} (max_entry_bytes)");
+            self.fail_refused_proposal(number, true, Failure::TooLong { reason });
+        }
+        for (bytes, PendingCall { token, .. }) in too_long {
+            let reason = format!(
+                "the query has {bytes} bytes, and node {id} accepts at most {request_bytes_max}, because of its \
+                 Config.max_entry_bytes: make the query shorter"
+            );
+            self.fail(token, Failure::TooLong { reason });
+        }
+        if let Err(error) = flushed {
+            self.handle_host(Err(connection_error_reason(&error)));
+        }
+    }
+
+    /// Fails a proposal that the host has refused.
+    pub(super) fn fail_refused_proposal(&mut self, number: u64, is_unsent: bool, refused: Failure) {
+        let Some(PendingProposal { token, attempts, .. }) = self.proposals.take(number, self.now_ns) else { return };
+        let failure = match (is_unsent && attempts <= 1, refused) {
+            // The outcome is unknown: this host or an earlier one may have proposed the command already.
+            (false, Failure::Refused { reason } | Failure::TooLong { reason }) => Failure::Unknown { reason },
+            (_, refused) => refused,
+        };
+        self.fail(token, failure);
+    }
+
+    pub(super) fn fail(&mut self, token: Token, failure: Failure) {
+        self.complete(Completion::Ended(token, CallEnd::Failed(failure)));
+    }
+
+    /// Queues a completion for the application, behind all results that are queued already.
+    pub(super) fn complete(&mut self, completion: Completion) {
+        self.deliveries.push_completion(completion);
+    }
+
+    /// Passes all results and completions to the application.
+    fn deliver(&mut self) {
+        let through = self.deliveries.through();
+        let completions = self.deliveries.completions_mut();
+        if completions.is_empty() {
+            return;
+        }
+        {
+            let mut status = self.application.port.status.lock();
+            status.pending_proposals = self.proposals.len() as u64;
+            status.applied = status.applied.max(through);
+            status.commit = status.commit.max(through);
+        }
+        self.application.port.completions.push(completions);
+    }
+
+    /// When the next round is due without an event.
+    fn next_timer(&self) -> Instant {
+        let (now, now_ns) = (Instant::now(), now_ns());
+        let timeout = self.options.dialling.silence_timeout;
+        let deadline_ns = self.proposals.next_deadline_ns().min(self.calls.next_deadline_ns());
+        let deadline_ns = deadline_ns.min(self.close_deadline_ns.unwrap_or(u64::MAX));
+        // Without a deadline, `deadline_ns` is `u64::MAX`. The limit keeps the sum with `now` from overflowing.
+        const WAIT_MAX: Duration = Duration::from_secs(3600);
+        let mut until = now + Duration::from_nanos(deadline_ns.saturating_sub(now_ns)).min(WAIT_MAX);
+        for link in self.links.host.iter().chain(&self.links.next_host) {
+            let heartbeat = Some(link.host.heartbeat_at()).filter(|_| link.host.is_open);
+            until = heartbeat.into_iter().chain(link.host.silence_deadline(timeout)).fold(until, Instant::min);
+        }
+        self.next_dial_at().map_or(until, |due| until.min(due))
+    }
+
+    /// Whether the client is closing, and has all expected answers or no time left.
+    fn is_drained(&self) -> bool {
+        // `close_deadline_ns` is checked first, so that a client that is not closing does not scan its calls.
+        self.close_deadline_ns
+            .is_some_and(|until| now_ns() >= until || !(self.proposals.len() > 0 || self.calls.expects_answers()))
+    }
+
+    async fn shut_down(mut self) -> Option<Fatal> {
+        if self.fatal.is_some() {
+            // The application fails its pending calls with this reason.
+            return self.fatal;
+        }
+        self.fail_all_as_closed();
+        self.deliver();
+        if let Some(mut link) = self.links.host.take().filter(|link| link.host.is_open) {
+            if !self.session.outlives_client {
+                link.put(&ClientRequest::Close);
+            }
+            // If this fails, the session expires.
+            let _ = timeout(CLOSE_SESSION_TIMEOUT, link.disconnect()).await;
+        }
+        None
+    }
+}

@@ -1,0 +1,534 @@
+//! The driver: one thread that passes events to a node, and carries out its outputs.
+//!
+//! One iteration of its loop is a *round*. A [`Port`] is not a TCP port: it has the queues and the shared state between
+//! the driver and the application, for one Raft group. The *first group* is the one that every cluster has.
+
+mod admin;
+mod data_dir;
+mod groups;
+mod round;
+mod status;
+
+use std::hash::Hash;
+use std::ops::ControlFlow;
+use std::panic::{catch_unwind, AssertUnwindSafe};
+use std::rc::Rc;
+use std::sync::Arc;
+use std::time::Duration;
+
+use tokio::sync::Notify;
+use tokio::time::Instant;
+
+use self::admin::AdminCalls;
+use self::data_dir::DataDir;
+use self::groups::GroupPorts;
+use self::status::StatusState;
+use super::captures::Captures;
+use super::clock;
+use super::faults::FaultFilter;
+use super::options::NodeOptions;
+use super::persister::{Persister, PersisterEnd};
+use super::port::{Completion, Exclusion, Fatal, InboxBatch, Port, Request};
+use super::start::{self, ListenGuard, Resumed, StartError, Started};
+use crate::driver::thread::DriverWaker;
+use crate::engine::{Fault, NodeId};
+use crate::ids::LED_GROUPS;
+use crate::messages::client::Reply;
+use crate::messages::NetworkEvent;
+use crate::node::gate::Gate;
+use crate::node::identity::NodeRecord;
+use crate::node::output::ToClient;
+use crate::node::round::{round, Environment as _};
+use crate::node::{ClockReading, Node, Packet, Replica, Routes, APPLY_BATCH_BYTES};
+use crate::port::results::CommandOutcome;
+use crate::storage::disk::LOG_BYTES;
+use crate::storage::snapshot::SnapshotName;
+use crate::storage::StorageError;
+use crate::transport::{self, Events, LogLimiter, Network};
+
+/// How long to wait until the network has written its last messages.
+const NETWORK_STOP_TIMEOUT: Duration = Duration::from_millis(500);
+/// How long to wait until the peers have closed their connections, after this node has announced that it closes.
+const DISCONNECT_TIMEOUT: Duration = Duration::from_millis(200);
+
+/// Why the node stops without being asked to.
+#[derive(Debug, thiserror::Error)]
+enum Stop {
+    #[error(
+        "the log or a snapshot failed, so this node has stopped: {0}. End this process before you start the node again"
+    )]
+    Storage(#[from] StorageError),
+    #[error("this node cannot continue: {0}")]
+    Fault(Fault),
+    #[error("a test has crashed this node on purpose")]
+    Crashed,
+    #[error(transparent)]
+    Ended(#[from] Exclusion),
+    #[error("the consensus engine panicked, so this node stops and leaves its log unchanged; please report this: {0}")]
+    Panic(String),
+}
+
+impl From<Fault> for Stop {
+    fn from(fault: Fault) -> Self {
+        match fault {
+            // A failed read of the log is reported as a disk error, not as a fault of the engine.
+            Fault::Storage(error) => Self::Storage(error),
+            fault => Self::Fault(fault),
+        }
+    }
+}
+
+impl From<Stop> for Fatal {
+    fn from(stop: Stop) -> Self {
+        Self { is_disk_failure: matches!(stop, Stop::Storage(_)), ..Self::new(stop.to_string()) }
+    }
+}
+
+/// Runs one node from its start to its end, on the caller's thread. Returns why it stopped; `None` if it was closed.
+pub async fn run(mut options: NodeOptions, port: Port, wake: Arc<Notify>) -> Option<Fatal> {
+    let started = start::start(&mut options);
+    let id = options.id;
+    let fatal = match started.and_then(|started| Driver::new(options, started, port, wake)) {
+        Ok(driver) => driver.run().await,
+        Err(error) => Some(Fatal { is_misconfigured: error.is_misconfiguration(), ..Fatal::new(error.to_string()) }),
+    };
+    if let Some(Fatal { message, .. }) = &fatal {
+        tracing::error!(node = id, "{message}");
+    }
+    fatal
+}
+
+impl Routes for Network {
+    fn is_connected(&self, peer: NodeId) -> bool {
+        self.is_connected(peer)
+    }
+
+    fn connected_peers(&self) -> Vec<NodeId> {
+        Network::connected_peers(self)
+    }
+
+    fn address_of(&self, peer: NodeId) -> Option<String> {
+        Network::address_of(self, peer)
+    }
+
+    fn last_dialled_address(&self, peer: NodeId) -> Option<String> {
+        Network::last_dialled_address(self, peer)
+    }
+
+    fn dial_error(&self, peer: NodeId) -> Option<String> {
+        Network::dial_error(self, peer)
+    }
+
+    fn listen_address(&self) -> String {
+        self.local_address().to_string()
+    }
+
+    fn client_may_write(&self, connection: u64) -> bool {
+        Network::client_may_write(self, connection)
+    }
+}
+
+struct Driver {
+    id: NodeId,
+    options: NodeOptions,
+    node: Node,
+    /// When the driver started. The node's time is measured from this instant.
+    started_at: Instant,
+    data: DataDir,
+    network: Network,
+    incoming: Incoming,
+    first: FirstPort,
+    /// The ports of the other groups.
+    groups: GroupPorts,
+    wake: Arc<Notify>,
+    reported: StatusState,
+    /// Limits how often the same message is logged.
+    log_limiter: LogLimiter,
+    /// Pending calls of operators' tools.
+    admin_calls: AdminCalls,
+    /// Held while the node runs. An application that uses locks holds it too ([`Port::work_mark`]).
+    _work_mark: Option<Arc<dyn Send + Sync>>,
+}
+
+/// The port of the first group, with the driver's buffers for it.
+struct FirstPort {
+    port: Port,
+    /// The proposals and requests that the application has sent. Kept from round to round, to reuse the memory.
+    inbox: InboxBatch,
+    /// Messages to the application, which gets them at the end of the round.
+    completions: Vec<Completion>,
+}
+
+impl FirstPort {
+    /// Sends the round's completions to the application.
+    fn push(&mut self) {
+        self.port.completions.push(&mut self.completions);
+    }
+}
+
+/// The receiving side of the network: the listening socket, the gate that admits connections, and the connections'
+/// events.
+struct Incoming {
+    listening: Option<ListenGuard>,
+    events: Events,
+    /// Delays or drops received events, if a test simulates faults.
+    fault_filter: Option<FaultFilter>,
+    /// The network events of the current round. Kept from round to round, to reuse the memory.
+    event_buffer: Vec<NetworkEvent>,
+}
+
+impl Driver {
+    fn new(options: NodeOptions, started: Started, port: Port, wake: Arc<Notify>) -> Result<Self, StartError> {
+        let Started {
+            resumed: Resumed { engine, groups, writer, snapshots, members },
+            listener,
+            listening,
+            client_socket,
+            tls,
+            work_mark,
+        } = started;
+        let name = format!("aioraft-log-{}", options.id);
+        let listen_error = |source| StartError::Listen { address: "the node's address".into(), source };
+        let persister =
+            Persister::start(writer, wake.clone(), name, options.dispatch.clone()).map_err(StartError::Thread)?;
+        let events = Events::new(wake.clone());
+        let driver = wake.clone();
+        let gate = Rc::new(Gate::new(members.clone(), move || driver.notify_one(), options.tuning.admin_from));
+        let network_options =
+            transport::NetworkOptions { tls: tls.map(Rc::new), ..transport::NetworkOptions::of_node(&options.tuning) };
+        let mut network =
+            Network::start(listener, options.id, gate, network_options, events.clone(), snapshots.clone())
+                .map_err(listen_error)?;
+        if let Some(socket) = client_socket {
+            network.serve_clients(socket);
+        }
+        for (peer, addresses) in members.borrow().peers_to_dial(&options.members) {
+            network.set_peer(peer, addresses);
+        }
+        let completions = vec![Completion::Listening { address: network.local_address() }];
+        if let Some(faults) = &options.faults {
+            // Clears a request to crash that was meant for an earlier run of this node.
+            faults.take_crash_request(options.id);
+        }
+        let NodeRecord { boot, identity, .. } = members.borrow().record.clone();
+        let settings = options.node_settings();
+        let work_mark = work_mark.map(|mark| Arc::new(mark) as Arc<dyn Send + Sync>);
+        if let Some(mark) = &work_mark {
+            port.work_mark.get_or_init(|| Arc::downgrade(mark));
+        }
+        let captures =
+            Captures::new(options.id, snapshots.clone(), Box::new(DriverWaker(wake.clone())), options.dispatch.clone());
+        let started_at = Instant::now();
+        let mut driver = Self {
+            id: options.id,
+            node: Node::new(
+                settings,
+                Replica::new(engine, port.results.clone(), APPLY_BATCH_BYTES),
+                groups,
+                members,
+                moment(started_at),
+            ),
+            started_at,
+            data: DataDir::new(persister, snapshots, captures),
+            network,
+            incoming: Incoming {
+                listening,
+                events,
+                fault_filter: options.faults.clone().map(|faults| FaultFilter::new(faults, options.id)),
+                event_buffer: Vec::new(),
+            },
+            first: FirstPort { port, inbox: InboxBatch::default(), completions },
+            groups: GroupPorts::default(),
+            wake,
+            reported: StatusState::default(),
+            log_limiter: LogLimiter::default(),
+            admin_calls: AdminCalls::default(),
+            _work_mark: work_mark,
+            options,
+        };
+        driver.publish_status();
+        tracing::info!(node = driver.id, boot, identity = %format!("{identity:032x}"), "node {} started", driver.id);
+        Ok(driver)
+    }
+
+    /// Runs until the application closes the node, or the node must stop. Returns why it had to stop; `None` if it was
+    /// closed.
+    async fn run(mut self) -> Option<Fatal> {
+        let outcome = loop {
+            match catch_unwind(AssertUnwindSafe(|| self.round())) {
+                Ok(Ok(ControlFlow::Continue(()))) => self.wait().await,
+                Ok(Ok(ControlFlow::Break(()))) => break None,
+                Ok(Err(Stop::Ended(ended))) => {
+                    self.answer_all_tools(ended);
+                    self.node.handle_exclusion(ended, &self.network);
+                    break Some(Fatal { exclusion: Some(ended), ..Fatal::new(ended.to_string()) });
+                }
+                Ok(Err(stop)) => break Some(stop.into()),
+                Err(panic) => break Some(self.panic_reason(panic.as_ref()).into()),
+            }
+        };
+        if outcome.is_none() {
+            self.node.close(&self.network);
+        }
+        let clean = outcome.as_ref().is_none_or(|fatal| fatal.exclusion.is_some());
+        self.node.finish(clean);
+        // This fails only if a snapshot cannot be read, which no longer matters: the node ends anyway.
+        let _ = self.run_outputs();
+        self.groups.close_all(outcome.as_ref());
+        self.first.push();
+        self.shut_down(clean).await;
+        outcome
+    }
+
+    /// Returns why the engine panicked. raft-rs panics if it cannot read the log, which is an error of the disk.
+    fn panic_reason(&self, panic: &(dyn std::any::Any + Send)) -> Stop {
+        if let Some(failure) = self.node.take_read_failure() {
+            return failure.into();
+        }
+        let text = panic.downcast_ref::<&str>().map(|text| (*text).to_string());
+        let text = text.or_else(|| panic.downcast_ref::<String>().cloned());
+        Stop::Panic(text.unwrap_or_else(|| "no reason given".into()))
+    }
+
+    async fn wait(&mut self) {
+        let wakes = self.node.sleep();
+        let mut until = self.started_at + wakes.up;
+        let deadline = Duration::from_nanos(wakes.boottime_ns.saturating_sub(clock::boottime_ns()));
+        if let Some(deadline) = Instant::now().checked_add(deadline) {
+            until = until.min(deadline);
+        }
+        if let Some(next_arrival) = self.incoming.fault_filter.as_ref().and_then(FaultFilter::next_due) {
+            until = until.min(next_arrival);
+        }
+        tokio::select! {
+            biased;
+            () = self.wake.notified() => {}
+            // There is more work. First let the network's tasks run.
+            () = tokio::task::yield_now(), if self.node.has_more() => {}
+            () = tokio::time::sleep_until(until) => {}
+        }
+    }
+
+    fn round(&mut self) -> Result<ControlFlow<()>, Stop> {
+        if self.options.faults.as_ref().is_some_and(|faults| faults.take_crash_request(self.id)) {
+            return Err(Stop::Crashed);
+        }
+        round(self)
+    }
+
+    fn send(&mut self, to: NodeId, packet: &Packet) -> bool {
+        self.network.send(to, |batch| match packet {
+            Packet::Raft(group, message) => batch.raft(*group, message),
+            Packet::Forward(group, command) => batch.propose(*group, command),
+            Packet::Reject(group, rejected) => batch.rejected(*group, rejected),
+            Packet::Formation(report) => batch.formation(report),
+            Packet::Durable(group, index) => batch.durable(*group, *index),
+            Packet::Load(load) => batch.durable(LED_GROUPS, *load),
+            Packet::Dropped(group, reason) => batch.dropped(*group, reason),
+        })
+    }
+
+    fn send_to_client(&self, connection: u64, answer: &ToClient) {
+        let answer = match answer {
+            ToClient::Result { group, client, number, applied_by } => {
+                let Some(port) = self.port_of(*group) else { return };
+                return port.results.get(*client, *number, |found| {
+                    let answer = match found {
+                        // An empty outcome means that the application could not encode the result.
+                        Some(CommandOutcome { index, outcome, .. }) if !outcome.is_empty() => {
+                            Reply::Outcome { number: *number, index: *index, outcome }
+                        }
+                        _ => Reply::WithoutResult { number: *number, index: *applied_by },
+                    };
+                    self.network.send_to_client(connection, answer);
+                });
+            }
+            ToClient::Open { session, applied, payload_bytes_max } => {
+                Reply::Open { session: *session, applied: *applied, payload_bytes_max: *payload_bytes_max }
+            }
+            ToClient::Expired => Reply::Expired,
+            ToClient::Outcome { number, index, outcome } => Reply::Outcome { number: *number, index: *index, outcome },
+            ToClient::Refused { number, is_unsent, reason } => {
+                Reply::Refused { number: *number, is_unsent: *is_unsent, reason }
+            }
+            ToClient::Answered { call, index, answer } => Reply::Answered { call: *call, index: *index, answer },
+            ToClient::Failed { call, problem, reason } => Reply::Failed { call: *call, problem: *problem, reason },
+            ToClient::Applied(index) => Reply::Applied(*index),
+            ToClient::Leadership { term, leader } => {
+                let address = if *leader == 0 { String::new() } else { self.address_of(*leader) };
+                let reply = Reply::Leadership { term: *term, leader: *leader, address: &address };
+                return self.network.send_to_client(connection, reply);
+            }
+            ToClient::NoGroup { problem, reason, hosts } => {
+                let addresses = hosts.iter().map(|host| self.address_of(*host));
+                let addresses = addresses.filter(|address| !address.is_empty()).collect::<Vec<_>>().join("\n");
+                let reply = Reply::NoGroup { problem: *problem, reason, addresses: &addresses };
+                return self.network.send_to_client(connection, reply);
+            }
+        };
+        self.network.send_to_client(connection, answer);
+    }
+
+    /// Sets the applied index at which the application must wake this thread, because a client waits for it.
+    fn set_awaited_index(&self) {
+        if self.first.port.cursor.set_awaited(self.node.next_awaited_index(self.node.replica.group)) {
+            self.wake.notify_one();
+        }
+    }
+
+    /// The address at which a member is reached; empty if it is unknown.
+    fn address_of(&self, member: NodeId) -> String {
+        match member == self.id {
+            true => self.node.own_address(&self.network),
+            false => self.node.address_of(member, &self.network),
+        }
+    }
+
+    fn send_snapshot(&mut self, name: &SnapshotName, message: &raft::eraftpb::Message) {
+        let (peer, group, index) = (message.to, name.group, name.index);
+        match self.data.snapshots.open(name) {
+            Ok(file) => {
+                tracing::info!(
+                    node = self.id,
+                    peer,
+                    group,
+                    index,
+                    bytes = name.bytes,
+                    "node {peer} needs compacted entries: sending it the snapshot of entry {index}"
+                );
+                self.network.send_snapshot(peer, group, message, file);
+            }
+            Err(error) => {
+                if self.may_log(("snapshot", error.to_string())) {
+                    tracing::error!(
+                        node = self.id,
+                        peer,
+                        "the snapshot that node {peer} needs cannot be read: {error}"
+                    );
+                }
+                self.node.handle_snapshot_sent(peer, group, false);
+            }
+        }
+    }
+
+    /// Frees disk space when the disk is almost full or the log is much too long. Each engine takes a snapshot, and
+    /// removes its whole log up to that snapshot.
+    fn free_disk_space(&mut self) {
+        self.node.handle_disk_shortage();
+        let free_bytes = self.data.figures.free_bytes;
+        if free_bytes < LOG_BYTES && self.may_log("short of room") {
+            let free_mib = free_bytes >> 20;
+            let remedy = match self.options.takes_snapshots {
+                true => "the node takes a snapshot, and removes the log before it",
+                false => "the log grows until the disk is full, since the state machine has no snapshot()",
+            };
+            tracing::warn!(
+                node = self.id,
+                free_mib,
+                "the disk of the data directory is nearly full, with {free_mib} MiB left: {remedy}; free some space"
+            );
+        }
+    }
+
+    /// Warns of a slow disk. If an fsync takes a large part of the election timeout, a cluster can lose its leader
+    /// (rule P4). An fsync that hangs is reported before it ends. `verb` precedes the duration in the warning: "took",
+    /// or "has been under way for".
+    fn warn_if_disk_is_slow(&mut self, took: Duration, verb: &str) {
+        let slow = took > self.options.tuning.election_timeout / 2;
+        if slow && self.may_log("slow disk") {
+            let fsync_ms = took.as_millis() as u64;
+            let election_timeout_ms = self.options.tuning.election_timeout.as_millis() as u64;
+            tracing::warn!(
+                node = self.id,
+                fsync_ms,
+                election_timeout_ms,
+                "an fsync of the log {verb} {fsync_ms} ms, more than half of the election timeout: the disk is too \
+                 slow or shared"
+            );
+        }
+    }
+
+    fn handle_network_event(&mut self, event: NetworkEvent) {
+        match event {
+            NetworkEvent::ToolRequest { connection, request } => self.handle_admin_request(connection, request),
+            NetworkEvent::ToolDisconnected { connection } => self.admin_calls.forget(connection),
+            event => self.node.handle(event, &self.network),
+        }
+    }
+
+    fn may_log(&mut self, what: impl Hash) -> bool {
+        self.log_limiter.may_log(what, Instant::now())
+    }
+
+    fn take_inbox(&mut self) -> Result<(), Stop> {
+        let mut inbox = std::mem::take(&mut self.first.inbox);
+        self.first.port.inbox.take(&mut inbox);
+        // A request may depend on the applied index that its sender has seen. The index that is read here is at least
+        // that high, because the requests were taken first.
+        self.node.handle_application_applied(self.first.port.cursor.applied());
+        for proposal in inbox.proposals.drain(..) {
+            self.node.handle_proposal(proposal);
+        }
+        for request in inbox.requests.drain(..) {
+            match request {
+                Request::ReportDifference { peer, difference } => {
+                    match difference {
+                        Some(difference) => self.reported.differences.insert(peer, difference),
+                        None => self.reported.differences.remove(&peer),
+                    };
+                    self.reported.is_stale = true;
+                }
+                Request::ReportMemory { memory, trouble } => {
+                    self.network.report_memory(*memory);
+                    self.reported.memory_trouble = trouble;
+                }
+                Request::Client(client) => client.start(),
+                Request::OpenGroup { group, port, takes_snapshots } => self.open_group(group, port, takes_snapshots),
+                request => self.node.handle_request(request, &self.network)?,
+            }
+        }
+        for listing in inbox.listings.drain(..) {
+            let (groups, found) = self.node.list_groups(&listing);
+            self.first.completions.push(Completion::Groups { token: listing.token, groups, found });
+        }
+        self.first.inbox = inbox;
+        Ok(())
+    }
+
+    fn is_application_hung(&self) -> bool {
+        self.options.faults.as_ref().is_some_and(|faults| faults.is_hung(self.id))
+    }
+
+    /// Ends the network and the persist thread within a limited time. After a failure, the limit is shorter and nothing
+    /// more is written.
+    async fn shut_down(mut self, clean: bool) {
+        self.incoming.listening = None;
+        if clean {
+            let _ = tokio::time::timeout(DISCONNECT_TIMEOUT, self.network.disconnect()).await;
+        }
+        self.data.captures.abandon();
+        self.network.shutdown();
+        let _ = tokio::time::timeout(NETWORK_STOP_TIMEOUT, self.network.join()).await;
+        if clean {
+            self.node.write_final_record();
+            let _ = self.run_outputs();
+            self.data.write();
+        }
+        self.data.persister.stop(if clean { PersisterEnd::Clean } else { PersisterEnd::Abandoned });
+        // Another node can open the data directory once the threads have ended. If the disk hangs, this node waits only
+        // until the deadline: the persist thread ends after its fsync, and no call depends on it.
+        let deadline = Instant::now() + if clean { Duration::from_secs(2) } else { NETWORK_STOP_TIMEOUT };
+        while !self.data.have_writers_ended() && Instant::now() < deadline {
+            let _ = tokio::time::timeout(Duration::from_millis(5), self.wake.notified()).await;
+        }
+        let removed = async { while self.data.removals.join_next().await.is_some() {} };
+        let _ = tokio::time::timeout_at(deadline, removed).await;
+    }
+}
+
+fn moment(begun: Instant) -> ClockReading {
+    ClockReading { uptime: begun.elapsed(), clock: clock::now() }
+}
+
+#[cfg(test)]
+mod tests;

@@ -1,0 +1,161 @@
+//! The steps of a node's round (one pass of its main loop), on the real disk, network and ports. A port holds the
+//! queues between the driver and the application of one Raft group.
+
+use prost::Message as _;
+use tokio::time::Instant;
+
+use super::{moment, Driver, Stop};
+use crate::driver::captures;
+use crate::engine::{GroupId, SnapshotMarker};
+use crate::messages::client::Reply;
+use crate::messages::{Refusal, RefusalCode};
+use crate::node::round::Environment;
+use crate::node::{ClockReading, Node, Output, Routes};
+use crate::port::Completion;
+
+impl Environment for Driver {
+    type Stop = Stop;
+
+    fn node(&mut self) -> &mut Node {
+        &mut self.node
+    }
+
+    fn with_routes<T>(&mut self, f: impl FnOnce(&mut Node, &dyn Routes) -> T) -> T {
+        f(&mut self.node, &self.network)
+    }
+
+    fn now(&self) -> ClockReading {
+        moment(self.started_at)
+    }
+
+    fn pass_disk_results(&mut self) -> Result<(), Stop> {
+        let report = self.data.persister.take_report();
+        let is_low_on_space = report.figures.compaction_requests > self.data.figures.compaction_requests;
+        self.data.figures = report.figures;
+        if is_low_on_space {
+            self.free_disk_space();
+        }
+        self.reported.measured.fsync = report.fsyncs;
+        if let Some(failure) = report.failure {
+            return Err(failure.into());
+        }
+        let (has_readies, has_record) = (!report.durable.groups.is_empty(), report.durable.node_record.is_some());
+        self.node.handle_durable(report.durable);
+        if has_readies {
+            self.node.handle_durable_batch(self.data.figures.durable_batch);
+        }
+        if has_record {
+            self.network.notify_record_durable();
+        }
+        if has_readies {
+            self.warn_if_disk_is_slow(self.data.figures.last_fsync, "took");
+        }
+        for captures::CaptureOutcome { group, index, result } in self.data.captures.take_outcomes() {
+            self.node.handle_captured(group, index, result.map(|file| *file.name()));
+        }
+        Ok(())
+    }
+
+    fn pass_network_events(&mut self) {
+        let mut occurred = std::mem::take(&mut self.incoming.event_buffer);
+        self.incoming.events.take(&mut occurred);
+        if let Some(arrivals) = &mut self.incoming.fault_filter {
+            arrivals.apply(&mut occurred, Instant::now());
+        }
+        for event in occurred.drain(..) {
+            self.handle_network_event(event);
+        }
+        self.incoming.event_buffer = occurred;
+    }
+
+    fn pass_calls(&mut self) -> Result<(), Stop> {
+        // `woken_groups` has the groups whose ports need attention. Take this set before the node's main inbox. The
+        // request that opens the port of such a group is then in that inbox, or has been handled already. In the other
+        // order, the group's port could still be unknown, and its calls would be skipped.
+        let woken = std::mem::take(&mut *self.first.port.woken_groups.lock());
+        self.take_inbox()?;
+        self.take_group_inboxes(woken)
+    }
+
+    fn on_tick(&mut self) {
+        self.warn_if_disk_is_slow(self.data.persister.busy_for(), "has been under way for");
+    }
+
+    fn run_outputs(&mut self) -> Result<(), Stop> {
+        while let Some(output) = self.node.next_output() {
+            match output {
+                Output::Send { to, packet } => {
+                    if !self.send(to, &packet) {
+                        self.node.handle_unsent(to, &packet);
+                    }
+                }
+                Output::Write(task) => self.data.tasks.push(task),
+                Output::Deliver(group, completion) => self.deliver(group, completion),
+                Output::SendToClient { connection, answer } => self.send_to_client(connection, &answer),
+                Output::AnswerStatus { group, connection, call } => {
+                    let status = self.status_for_clients(group);
+                    let (index, status) = (status.application_applied, status.encode_to_vec());
+                    self.network.send_to_client(connection, Reply::Answered { call, index, answer: &status });
+                }
+                Output::RefuseClient { connection, reason } => {
+                    self.network.refuse_client(connection, Refusal::new(RefusalCode::Busy, reason));
+                }
+                Output::RedirectClients => self.network.redirect_clients(),
+                Output::LimitReached(limit) => self.network.limits().record_refusal(limit),
+                Output::AnswerTool(token, end) => self.answer_tool(token, end),
+                Output::SendSnapshot { name, message } => self.send_snapshot(&name, &message),
+                Output::Capture { group, marker: SnapshotMarker { index, term, meta } } => {
+                    let capture = self.data.captures.begin(group, index, term, meta.encode());
+                    self.deliver(group, Completion::Capture(capture));
+                }
+                Output::Restore(name) => {
+                    let file = self.data.snapshots.open(&name)?;
+                    self.deliver(name.group, Completion::Restore { file });
+                }
+                Output::CloseGroup { group, reason } => {
+                    self.groups.close(group, reason);
+                    self.end_backups_of(group);
+                }
+                Output::RemoveSnapshots { keep } => self.data.remove_snapshots(self.id, keep),
+                Output::LearnAddress { peer, source, address } => self.network.learn_address(peer, source, &address),
+                Output::StopDialling(peer) => self.network.stop_dialling(peer),
+                Output::ClearGuesses => self.network.clear_guesses(),
+                Output::Disconnect(peer) => self.network.remove_peer(peer),
+                Output::MembersChanged => self.reported.is_stale = true,
+                Output::LogAutoChanges(changes) => {
+                    tracing::debug!(node = self.id, ?changes, "this node changes the members by itself");
+                }
+            }
+        }
+        Ok(())
+    }
+
+    fn write_batch(&mut self) {
+        self.data.write();
+    }
+
+    fn send_packets(&mut self) {
+        self.network.flush();
+    }
+
+    fn unapplied_bytes(&self, group: GroupId) -> Option<usize> {
+        self.port_of(group).filter(|_| !self.is_application_hung()).map(|port| port.completions.unapplied_bytes())
+    }
+
+    fn unapplied_bytes_of_groups(&self) -> usize {
+        self.first.port.completions.unapplied_bytes_of_groups()
+    }
+
+    fn on_entries_delivered(&mut self, group: GroupId, has_withheld: bool) {
+        self.update_group_port(group, has_withheld);
+    }
+
+    fn send_completions(&mut self, has_ticked: bool) {
+        self.set_awaited_index();
+        self.update_status(has_ticked);
+        if !self.is_application_hung() {
+            self.first.push();
+            self.groups.push();
+        }
+    }
+}

@@ -1,0 +1,242 @@
+//! The status and metrics of a node.
+
+use std::collections::BTreeMap;
+
+use super::groups::GroupPort;
+use super::Driver;
+use crate::engine::{EngineStatus, GroupId, NodeId};
+use crate::node::{Replica, Tuning};
+use crate::port::measures::Limit;
+use crate::port::{NodeMetrics, PeerStatus, Status};
+
+/// What the driver adds to the status, and what it remembers of the last published status.
+#[derive(Default)]
+pub(super) struct StatusState {
+    pub measured: NodeMetrics,
+    /// Peers whose replicated state differs from this node's, with a description.
+    pub differences: BTreeMap<NodeId, String>,
+    /// Which voters are short of memory, as the application has reported it.
+    pub memory_trouble: Option<String>,
+    /// Whether this node was the leader or a candidate at the last update.
+    pub is_active: bool,
+    pub uncommitted_refusals: u64,
+    /// Whether, at the last update, no other node had ever been able to connect to this one.
+    pub is_out_of_reach: bool,
+    /// The version of the membership in the published status. The driver compares it in every round of its loop: a read
+    /// barrier may include a change of the members that is applied but not durable yet, and the barrier's caller must
+    /// find that change in the status.
+    pub members: u64,
+    /// The number of ticks when the status was published.
+    pub ticks: u64,
+    /// Whether the status may have changed since it was published, apart from its *numbers*: indexes and counters.
+    pub is_stale: bool,
+    /// The number of rounds in which more than the numbers may have changed. The list of peers in another group's
+    /// status is rebuilt only when this count or the group's members change.
+    pub changes: u64,
+}
+
+/// The inputs of a group's last status, to detect whether that is outdated. Not used for the first group, the cluster's
+/// own log.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(super) struct GroupStatusVersion {
+    /// [`StatusState::changes`].
+    changes: u64,
+    /// The version of the group's members.
+    members: u64,
+    /// The leader and the term.
+    leader: (Option<NodeId>, u64),
+    /// The number of ticks.
+    ticks: u64,
+}
+
+impl Driver {
+    /// Updates the status if it may have changed.
+    pub(super) fn update_status(&mut self, has_ticked: bool) {
+        let ticks = self.node.ticks() - self.reported.ticks;
+        // The reason why a peer is not connected can change without an event. So the whole status is also renewed after
+        // some ticks.
+        let has_membership_changed = self.reported.members != self.node.replica.engine.membership().version;
+        let is_old = self.node.take_status_changed() || self.reported.is_stale || has_membership_changed;
+        self.reported.changes += u64::from(is_old);
+        if is_old || ticks >= u64::from(Tuning::HEARTBEAT_TICKS) {
+            self.publish_status();
+        } else if has_ticked || !self.first.completions.is_empty() {
+            self.refresh_status();
+        }
+    }
+
+    /// Writes the whole status.
+    pub(super) fn publish_status(&mut self) {
+        self.node.take_status_changed();
+        (self.reported.is_stale, self.reported.ticks) = (false, self.node.ticks());
+        let out_of_reach = self.out_of_reach();
+        let engine = self.node.replica.engine.status();
+        self.update_metrics(&engine);
+        let members = self.node.members.borrow();
+        self.reported.members = self.node.replica.engine.membership().version;
+        let mut status = Status {
+            identity: members.record.identity,
+            boot: members.record.boot,
+            address: members.advertise.clone(),
+            out_of_reach,
+            certificates_expire_s: self.network.certificates_expire_s(),
+            certificates_trouble: self.network.certificates_trouble(),
+            groups: Some(self.node.group_counts()),
+            ..self.members_status(&self.node.replica, &engine)
+        };
+        self.fill_status(&mut status, &engine);
+        *self.first.port.status.lock() = status;
+    }
+
+    /// Returns a status with the members of a group.
+    fn members_status(&self, replica: &Replica, engine: &EngineStatus) -> Status {
+        let membership = self.node.replica.engine.membership();
+        let conf = replica.engine.conf_state();
+        let votes = |id: &NodeId| conf.voters.contains(id) || conf.voters_outgoing.contains(id);
+        let metadata =
+            |id: &NodeId| membership.members.get(id).map(|member| member.metadata.clone()).unwrap_or_default();
+        let peers = engine.peers.iter().map(|(id, _)| PeerStatus {
+            id: *id,
+            address: self.node.address_of(*id, &self.network),
+            level: self.node.members.borrow().record.levels.of(*id).unwrap_or(0),
+            votes: votes(id),
+            metadata: metadata(id),
+            connected: self.network.is_connected(*id),
+            trouble: self.node.why_not_connected(*id, &self.network),
+            ..PeerStatus::default()
+        });
+        Status {
+            id: self.id,
+            incarnation: membership.incarnation,
+            votes: votes(&self.id),
+            metadata: metadata(&self.id),
+            peers: peers.collect(),
+            ..Status::default()
+        }
+    }
+
+    /// Updates the status of a group other than the first one.
+    pub(super) fn update_group_status(&self, group: GroupId, GroupPort { port, status_version, .. }: &GroupPort) {
+        let Some(replica) = self.node.group(group) else { return };
+        let newest = GroupStatusVersion {
+            changes: self.reported.changes,
+            members: replica.engine.membership().version,
+            leader: replica.engine.leader(),
+            ticks: self.node.ticks(),
+        };
+        let before = status_version.replace(Some(newest));
+        // To save work with many groups, an otherwise unchanged status is updated only once per tick. But an idle group
+        // rests (rule G3) and gets no more ticks, so its status is updated now.
+        if before == Some(newest) && self.node.is_group_awake(group) {
+            return;
+        }
+        let engine = replica.engine.status();
+        let mut status = port.status.lock();
+        if before.is_none_or(|before| (before.changes, before.members) != (newest.changes, newest.members)) {
+            let Status { boot, identity, address, .. } = std::mem::take(&mut *status);
+            *status = Status { boot, identity, address, ..self.members_status(replica, &engine) };
+        }
+        self.fill_status(&mut status, &engine);
+    }
+
+    /// Returns why no other node can connect to this one; `None` if a node has connected, or if this node does not
+    /// know. Logs when the answer changes.
+    fn out_of_reach(&mut self) -> Option<String> {
+        let is_out_of_reach = self.network.is_unreachable();
+        let has_changed = std::mem::replace(&mut self.reported.is_out_of_reach, is_out_of_reach) != is_out_of_reach;
+        if !is_out_of_reach {
+            if has_changed && !self.network.connected_peers().is_empty() {
+                tracing::info!(node = self.id, "the other nodes can connect to this one now");
+            }
+            return None;
+        }
+        let (local_address, advertised) = (self.network.local_address(), self.node.own_address(&self.network));
+        let loopback_note =
+            if local_address.ip().is_loopback() { ", which only its own machine can reach" } else { "" };
+        let reason = format!(
+            "no other node has ever been able to connect to this one: it listens at {local_address}{loopback_note}, \
+             and advertises {advertised}; correct listen= or advertise=, publish the port, or open the firewall"
+        );
+        if has_changed {
+            tracing::warn!(node = self.id, "{reason}");
+        }
+        Some(reason)
+    }
+
+    /// Updates only the numbers. This happens many times a second, so it copies no addresses or metadata.
+    fn refresh_status(&mut self) {
+        let engine = self.node.replica.engine.status();
+        self.update_metrics(&engine);
+        let mut status = self.first.port.status.lock();
+        status.groups = Some(self.node.group_counts());
+        self.fill_status(&mut status, &engine);
+    }
+
+    /// Updates the metrics that are copied from the engine, the node and the network.
+    fn update_metrics(&mut self, engine: &EngineStatus) {
+        let is_active = engine.role != "follower";
+        // Each change from follower to another role counts as an election. That includes a change to leader: the only
+        // voter of a cluster becomes the leader at once, and is never seen as a candidate.
+        if !std::mem::replace(&mut self.reported.is_active, is_active) && is_active {
+            self.reported.measured.elections += 1;
+            tracing::info!(node = self.id, term = engine.term, "node {} starts an election", self.id);
+        }
+        self.reported.measured.snapshots = self.node.replica.snapshots;
+        self.reported.measured.client_sessions = engine.clients as u64;
+        (self.reported.measured.clients, self.reported.measured.client_calls, self.reported.measured.for_clients) =
+            self.node.client_metrics();
+        self.reported.measured.refusals = self.network.limits().refusals();
+        self.reported.measured.refusals[Limit::Keys as usize] = engine.key_refusals;
+        let Some(count) = self.reported.measured.refusals.get_mut(Limit::MaxUncommittedBytes as usize) else { return };
+        *count = engine.uncommitted_refusals;
+        if std::mem::replace(&mut self.reported.uncommitted_refusals, *count) < *count && self.may_log("uncommitted") {
+            let (limit, max_bytes) = ("max_uncommitted_bytes", self.options.tuning.max_uncommitted_bytes);
+            tracing::warn!(
+                node = self.id,
+                limit,
+                "this leader accepts no more commands until a majority has caught up: {max_bytes} bytes are not \
+                 committed (Config.max_uncommitted_bytes)"
+            );
+        }
+    }
+
+    /// Copies the role, the leader, the indexes, the counters and the peers' progress into `status`.
+    fn fill_status(&self, status: &mut Status, engine: &EngineStatus) {
+        status.role = match engine.role {
+            _ if !self.node.members.borrow().formation.is_formed() => "forming",
+            "follower" if !status.votes => "learner",
+            role => role,
+        };
+        status.term = engine.term;
+        status.leader = engine.leader;
+        status.commit = engine.commit;
+        status.applied = engine.applied;
+        status.first_index = engine.first_index;
+        status.last_index = engine.last_index;
+        status.snapshot_index = engine.snapshot_index;
+        status.snapshot_bytes = engine.snapshot_bytes;
+        status.timestamp_ns = engine.timestamp_ns;
+        status.pending_proposals = engine.pending_proposals;
+        status.reproposals = engine.reproposals;
+        status.duplicates_skipped = engine.duplicates_skipped;
+        status.fsyncs = self.data.figures.fsyncs;
+        status.fsync_last_ns = self.data.figures.last_fsync.as_nanos() as u64;
+        status.fsync_max_ns = self.data.figures.max_fsync.as_nanos() as u64;
+        status.log_bytes = self.data.figures.bytes;
+        status.measured = self.reported.measured;
+        let differences = status.peers.iter().filter_map(|peer| self.reported.differences.get(&peer.id));
+        let differences = differences.map(String::as_str).collect::<Vec<_>>();
+        status.difference = (!differences.is_empty()).then(|| differences.join("; "));
+        // Only the node's own status counts groups. That of a group would be outdated while the group rests.
+        if status.groups.is_some() {
+            status.memory = self.network.memory();
+            status.memory_trouble.clone_from(&self.reported.memory_trouble);
+        }
+        for peer in &mut status.peers {
+            peer.traffic = self.network.traffic(peer.id);
+            let progress = engine.peers.iter().find(|(id, _)| *id == peer.id).and_then(|(_, progress)| *progress);
+            peer.matched = progress.map(|progress| progress.matched);
+            peer.state = progress.map(|progress| progress.state);
+        }
+    }
+}

@@ -1,0 +1,224 @@
+//! `aioraft restore`: starts a new cluster with the state in a backup (rules M1, M4).
+//!
+//! For each group, the directory gets one snapshot, with the application's state from the backup and a new state of the
+//! engine, and an empty log after it ([`initial_state`]). The new cluster has one founder (initial member), whose data
+//! directory has a new random identity. The founders' identities identify a cluster, so the new cluster refuses nodes
+//! of the former one. It also does not know the sessions of the former cluster's clients.
+
+mod groups;
+mod initial_state;
+
+use std::fs;
+use std::io;
+use std::path::{Path, PathBuf};
+
+use self::initial_state::RestoreParams;
+use super::clock;
+use crate::engine::formation::FormationStage;
+use crate::engine::snapshot::MetaError;
+use crate::engine::{NodeId, FIRST_GROUP};
+use crate::node::identity::{NodeRecord, RecordError, StartNonces};
+use crate::storage::file_error;
+use crate::storage::snapshot::backup::{self, Backup, BackupError};
+use crate::storage::{self, StorageError, WriteBatch};
+use crate::system::nonces;
+
+/// A directory that new file systems contain.
+pub(super) const LOST_AND_FOUND: &str = "lost+found";
+
+/// Why nothing was restored. Files that were written are removed, if possible.
+#[derive(Debug, thiserror::Error)]
+pub enum RestoreError {
+    /// The directory is not empty.
+    #[error(
+        "{} holds {found} already, and a backup is restored into an empty or a new directory: name another one, or \
+         move its contents away", dir.display()
+    )]
+    NotEmpty {
+        /// The directory.
+        dir: PathBuf,
+        /// The name of one entry in it.
+        found: String,
+    },
+    /// The file cannot be read, or is not a backup.
+    #[error(transparent)]
+    Backup(#[from] BackupError),
+    /// The engine's state in the backup cannot be read.
+    #[error("{}: {source}", file.display())]
+    Meta {
+        /// The backup.
+        file: PathBuf,
+        /// The error.
+        source: MetaError,
+    },
+    /// The directory cannot be written.
+    #[error(transparent)]
+    Storage(#[from] StorageError),
+    /// The operating system provides no random numbers.
+    #[error("the system's random number generator failed: {0}")]
+    Random(getrandom::Error),
+    /// The clock of this machine is wrong.
+    #[error(
+        "the clock of this machine is wrong ({0} seconds since 1970): set it first, because the first index of \
+         the restored log is derived from the date"
+    )]
+    Clock(u64),
+    /// The backup's index or term is higher than any cluster can reach.
+    #[error("{}: its index {index} or term {term} is impossibly high: it is not a backup", file.display())]
+    InvalidPosition {
+        /// The backup.
+        file: PathBuf,
+        /// The backup's index.
+        index: u64,
+        /// The backup's term.
+        term: u64,
+    },
+    /// The backup has groups that are not in the cluster's table of groups, which is also in the backup.
+    #[error("{}: it has groups that its cluster did not have: take another backup", file.display())]
+    Groups {
+        /// The backup.
+        file: PathBuf,
+    },
+}
+
+impl RestoreError {
+    /// Whether the error concerns the directory, so that another one may help.
+    pub fn is_directory_error(&self) -> bool {
+        matches!(self, Self::NotEmpty { .. } | Self::Storage(_))
+    }
+}
+
+/// The founder of the new cluster.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub struct Founder {
+    /// The node's id.
+    pub id: NodeId,
+    /// The cluster's name.
+    pub cluster: String,
+}
+
+/// What was restored.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub struct Restored {
+    /// The index of the backup.
+    pub index: u64,
+    /// The log of the new cluster begins after this index.
+    pub begin: u64,
+    /// The members of the former cluster.
+    pub former: Vec<NodeId>,
+    /// How many Raft groups there are besides the first group (the one that every cluster has).
+    pub groups: usize,
+    /// Kind and name of the groups that the backup lacks. The new cluster does not have them.
+    pub groups_without_copy: Vec<(String, String)>,
+}
+
+/// Makes `dir` the data directory of the only member of a new cluster, with the state in `file`. `dir` must be empty or
+/// not exist.
+///
+/// # Errors
+/// The backup cannot be restored. Files that were written are removed, if possible.
+pub fn restore(file: &Path, dir: &Path, founder: &Founder) -> Result<Restored, RestoreError> {
+    let backup = backup::open(file)?;
+    let dir_existed = check_empty(dir)?;
+    let nonces = nonces::draw().map_err(RestoreError::Random)?;
+    write(file, &backup, dir, founder, &nonces, clock::wall_ns()).inspect_err(|error| {
+        // Another process may have begun to use the directory after the check above. Its files must stay.
+        let is_used_by_another_process =
+            matches!(error, RestoreError::NotEmpty { .. } | RestoreError::Storage(StorageError::Locked { .. }));
+        if !is_used_by_another_process {
+            clear(dir, dir_existed);
+        }
+    })
+}
+
+/// Makes all checks of `file` that [`restore`] makes, and writes nothing. Returns what would be restored.
+///
+/// # Errors
+/// The backup could not be restored.
+pub fn check(file: &Path) -> Result<Restored, RestoreError> {
+    let backup = backup::open(file)?;
+    let params = RestoreParams::new(file, backup.first.as_ref(), 1, 1, clock::wall_ns());
+    let first = params.plan_group(backup.first.as_ref(), FIRST_GROUP)?;
+    let (_, groups_without_copy) = groups::table(file, &backup, &first.groups, params.id)?;
+    let mut groups = 0;
+    while let Some(opened) = backup.open_group(groups) {
+        let opened = opened?;
+        params.plan_group(opened.as_ref(), opened.name().group)?;
+        groups += 1;
+    }
+    let (index, former) = (backup.first.head().index, first.former.members.into_keys().collect());
+    Ok(Restored { index, begin: first.new.begin, former, groups, groups_without_copy })
+}
+
+/// Returns whether the directory exists. Fails if it is not empty.
+fn check_empty(dir: &Path) -> Result<bool, RestoreError> {
+    let entries = match fs::read_dir(dir) {
+        Err(error) if error.kind() == io::ErrorKind::NotFound && !has_dotdot_after_missing_folder(dir) => {
+            return Ok(false)
+        }
+        entries => entries.map_err(|error| file_error::io(dir, "list", error))?,
+    };
+    for entry in entries {
+        let found = entry.map_err(|error| file_error::io(dir, "list", error))?.file_name();
+        if found != LOST_AND_FOUND {
+            return Err(RestoreError::NotEmpty { dir: dir.to_path_buf(), found: found.to_string_lossy().into_owned() });
+        }
+    }
+    Ok(true)
+}
+
+/// Whether a path has `..` after a folder that does not exist. Once that folder is created, the path may lead to a
+/// directory in use.
+fn has_dotdot_after_missing_folder(dir: &Path) -> bool {
+    dir.ancestors().any(|part| part.ends_with("..") && !part.exists())
+}
+
+/// Removes what was written before a failure. If files cannot be removed, the next attempt names them and refuses the
+/// directory.
+fn clear(dir: &Path, dir_existed: bool) {
+    if !dir_existed {
+        let _ = fs::remove_dir_all(dir);
+        return;
+    }
+    for entry in fs::read_dir(dir).into_iter().flatten().flatten() {
+        if entry.file_name() != LOST_AND_FOUND {
+            let path = entry.path();
+            let _ = if path.is_dir() { fs::remove_dir_all(path) } else { fs::remove_file(path) };
+        }
+    }
+}
+
+fn write(
+    file: &Path,
+    backup: &Backup,
+    dir: &Path,
+    founder: &Founder,
+    nonces: &StartNonces,
+    wall_ns: u64,
+) -> Result<Restored, RestoreError> {
+    let params = RestoreParams::new(file, backup.first.as_ref(), founder.id, nonces.identity, wall_ns);
+    let mut first = params.plan_group(backup.first.as_ref(), FIRST_GROUP)?;
+    let former = first.former.members.into_keys().collect();
+    let (table, groups_without_copy) = groups::table(file, backup, &first.groups, founder.id)?;
+    first.new.meta.groups = table;
+    first.new.meta.groups.former = first.groups.former.after_restore(wall_ns, params.token);
+    let begin = first.new.begin;
+    let mut opened = storage::disk::open(dir)?;
+    if !opened.groups.is_empty() || !opened.node_records.is_empty() {
+        return Err(RestoreError::NotEmpty { dir: dir.to_path_buf(), found: "the data of a node".into() });
+    }
+    let mut groups = groups::write(&params, backup, opened.snapshots.as_ref())?;
+    let groups_restored = groups.len();
+    groups.push(first.new.write(&backup.first, opened.snapshots.as_ref())?);
+    let record = NodeRecord::for_this_start(None, founder.id, &founder.cluster, nonces, 0);
+    // Only a stored record can be invalid, and this one is new.
+    let record = record.map_err(|source: RecordError| StorageError::damaged(dir, source.to_string()))?;
+    let record = NodeRecord { stage: FormationStage::Formed([(founder.id, nonces.identity)].into()), ..record };
+    // Until this write, a node would treat the directory as empty.
+    opened.writer.write(WriteBatch { groups, node_records: vec![record.as_stored()], sync: true })?;
+    let index = backup.first.head().index;
+    Ok(Restored { index, begin, former, groups: groups_restored, groups_without_copy })
+}
+
+#[cfg(test)]
+mod tests;

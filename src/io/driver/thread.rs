@@ -1,0 +1,134 @@
+//! Starts the thread of a node or of a client. The thread runs the *driver*, the loop of that node or client. The
+//! application talks to the driver through the queues of a [`Port`].
+
+use std::future::Future;
+use std::panic::{catch_unwind, AssertUnwindSafe};
+use std::sync::Arc;
+use std::thread::JoinHandle;
+
+use parking_lot::Mutex;
+use tokio::sync::Notify;
+use tokio::task::LocalSet;
+
+use crate::port::{Completion, Completions, Cursor, Fatal, Inbox, Port, Status, UnstartedClient, Wake};
+
+/// A node or a client that is starting.
+pub struct Spawned {
+    /// The queues to and from its driver.
+    pub port: Port,
+    /// The driver's thread. It ends after [`Completion::Stopped`]. `None` for a client that runs on another driver's
+    /// thread.
+    pub thread: Option<JoinHandle<()>>,
+}
+
+/// The thread could not be started.
+#[derive(Debug, thiserror::Error)]
+#[error("the node's thread cannot be started: {0}")]
+pub struct SpawnError(#[from] pub std::io::Error);
+
+/// Wakes the driver's loop.
+pub(crate) struct DriverWaker(pub(crate) Arc<Notify>);
+
+impl Wake for DriverWaker {
+    fn wake(&self) {
+        self.0.notify_one();
+    }
+}
+
+/// The parameters of [`spawn`].
+pub struct SpawnOptions {
+    /// `"node"` or `"client"`, for error messages.
+    pub what: &'static str,
+    /// The thread's name.
+    pub name: String,
+    /// The receiver of the thread's log events.
+    pub dispatch: tracing::Dispatch,
+    /// The index up to which the application has applied the log.
+    pub applied: u64,
+    /// The initial status.
+    pub status: Status,
+    /// Wakes the application.
+    pub application: Box<dyn Wake>,
+}
+
+/// Runs the future that `run` returns on a new thread. That future is the driver, and is notified when its inbox is no
+/// longer empty. A driver that stops by itself returns the reason, which the application gets in
+/// [`Completion::Stopped`]. The application gets a reason after a panic, too.
+///
+/// # Errors
+/// The operating system cannot start a thread.
+pub fn spawn<F, R>(start: SpawnOptions, run: R) -> Result<Spawned, SpawnError>
+where
+    F: Future<Output = Option<Fatal>>,
+    R: FnOnce(Port, Arc<Notify>) -> F + Send + 'static,
+{
+    let SpawnOptions { what, name, dispatch, applied, status, application } = start;
+    let (port, wake) = new_port(applied, status, application);
+    let driver_port = port.clone();
+    let thread = std::thread::Builder::new().name(name).spawn(move || {
+        let _logging = tracing::dispatcher::set_default(&dispatch);
+        let completions = driver_port.completions.clone();
+        let fatal = catch_unwind(AssertUnwindSafe(|| block_on(what, || run(driver_port, wake)))).unwrap_or_else(|_| {
+            Some(Fatal::new(format!("the {what}'s thread panicked, so this {what} stops; please report this")))
+        });
+        completions.push(&mut vec![Completion::Stopped { fatal }]);
+    })?;
+    Ok(Spawned { port, thread: Some(thread) })
+}
+
+/// As [`spawn`], but on the thread of another driver. The caller must send the [`UnstartedClient`] to that driver.
+pub fn create_unstarted<F, R>(status: Status, application: Box<dyn Wake>, run: R) -> (Port, UnstartedClient)
+where
+    F: Future<Output = Option<Fatal>> + 'static,
+    R: FnOnce(Port, Arc<Notify>) -> F + Send + 'static,
+{
+    let (port, wake) = new_port(0, status, application);
+    let driver_port = port.clone();
+    let start = move || {
+        let fatal = Some(Fatal::new("this client shares the thread of a node or client that has stopped".to_owned()));
+        let stopped = StopGuard { completions: driver_port.completions.clone(), fatal };
+        tokio::task::spawn_local(async move {
+            let mut stopped = stopped;
+            let ended = tokio::task::spawn_local(run(driver_port, wake)).await;
+            stopped.fatal = ended.unwrap_or_else(|_| Some(Fatal::new("it panicked; please report this".to_owned())));
+        });
+    };
+    (port, UnstartedClient(Box::new(start)))
+}
+
+/// Sends [`Completion::Stopped`] when it is dropped, which also happens when the thread ends.
+struct StopGuard {
+    completions: Arc<Completions>,
+    fatal: Option<Fatal>,
+}
+
+impl Drop for StopGuard {
+    fn drop(&mut self) {
+        self.completions.push(&mut vec![Completion::Stopped { fatal: self.fatal.take() }]);
+    }
+}
+
+fn new_port(applied: u64, status: Status, application: Box<dyn Wake>) -> (Port, Arc<Notify>) {
+    let wake = Arc::new(Notify::new());
+    let port = Port {
+        inbox: Arc::new(Inbox::new(Box::new(DriverWaker(wake.clone())))),
+        completions: Arc::new(Completions::new(application)),
+        cursor: Arc::new(Cursor::at(applied)),
+        results: Arc::default(),
+        status: Arc::new(Mutex::new(status)),
+        woken_groups: Arc::default(),
+        work_mark: Arc::default(),
+    };
+    (port, wake)
+}
+
+fn block_on<F: Future<Output = Option<Fatal>>>(what: &str, run: impl FnOnce() -> F) -> Option<Fatal> {
+    let runtime = match tokio::runtime::Builder::new_current_thread().enable_all().build() {
+        Ok(runtime) => runtime,
+        Err(error) => return Some(Fatal::new(format!("the {what}'s runtime cannot be started: {error}"))),
+    };
+    let fatal = LocalSet::new().block_on(&runtime, run());
+    // Does not wait for blocking tasks: a name lookup can hang.
+    runtime.shutdown_background();
+    fatal
+}

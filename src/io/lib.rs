@@ -1,0 +1,23 @@
+//! Runs the nodes and clients of [`aioraft_core`] on real clocks, sockets and disks.
+//!
+//! | module | what it is |
+//! |---|---|
+//! | [`driver`] | runs a node: a tokio thread, and the thread that writes the log |
+//! | [`client`] | the driver of a client, which is a process without a replica |
+//! | [`storage`] | the log and the snapshot files |
+//! | [`transport`] | TCP and TLS |
+//! | [`system`] | clocks, random numbers, and other processes |
+//! | `test_log` | collects log events for tests |
+
+#[cfg(not(any(target_os = "linux", target_os = "android", target_vendor = "apple")))]
+compile_error!("aioraft runs only on Linux and macOS: it needs a clock that advances during sleep and is not slewed");
+
+use aioraft_core::{engine, ids, log_limiter, messages, mutants, node, port};
+
+pub mod client;
+pub mod driver;
+pub mod storage;
+pub mod system;
+#[cfg(test)]
+mod test_log;
+pub mod transport;

@@ -1,0 +1,103 @@
+//! The path of a backup, and the temporary file beside it.
+
+use std::fs::{self, File, OpenOptions};
+use std::io::{self, Read};
+use std::os::unix::fs::{MetadataExt as _, OpenOptionsExt as _};
+use std::path::{Path, PathBuf};
+
+use fs2::FileExt;
+
+use super::BackupError;
+use crate::storage::file_error;
+use crate::storage::snapshot::format::MAGIC;
+
+/// Checks that a backup can be written to this path: its directory must exist, and an existing file at the path must be
+/// a backup.
+///
+/// # Errors
+/// No backup can be written there.
+pub fn check_backup_path(file: &Path) -> Result<(), BackupError> {
+    let mut first_bytes = Vec::new();
+    match fs::metadata(file) {
+        Ok(metadata) if metadata.is_dir() => {
+            return Err(BackupError::new(file, "it is a directory: name a file in it"));
+        }
+        Ok(metadata) if !metadata.is_file() => {
+            return Err(BackupError::new(file, "it is not a regular file: name another path"))
+        }
+        Ok(_) => {
+            let opened = File::open(file).map_err(|error| file_error::io(file, "open", error))?;
+            let read = opened.take(MAGIC.len() as u64).read_to_end(&mut first_bytes);
+            read.map_err(|error| file_error::io(file, "read", error))?;
+        }
+        Err(error) if error.kind() == io::ErrorKind::NotFound => {}
+        Err(error) => return Err(file_error::io(file, "look at", error).into()),
+    }
+    // An incomplete backup, even an empty one, may be replaced.
+    if !MAGIC.starts_with(&first_bytes) {
+        return Err(BackupError::new(
+            file,
+            "it holds something other than a backup, so it is not overwritten: name another file",
+        ));
+    }
+    let folder = parent_dir(file);
+    match folder.is_dir() {
+        true => Ok(()),
+        false => Err(BackupError::new(folder, "there is no such directory: make it first")),
+    }
+}
+
+/// The path of a backup.
+pub(super) struct BackupPath(PathBuf);
+
+impl BackupPath {
+    /// Resolves the path. If it is a symbolic link, the backup will replace the link's target.
+    pub fn new(file: &Path) -> Self {
+        Self(file.canonicalize().unwrap_or_else(|_| file.to_path_buf()))
+    }
+
+    /// The path of the temporary file.
+    pub fn temporary_path(&self) -> PathBuf {
+        let mut part = self.0.clone().into_os_string();
+        part.push(".part");
+        part.into()
+    }
+
+    /// Creates the temporary file. It is locked, so that only one backup at a time writes it.
+    pub fn create(&self) -> io::Result<File> {
+        let part = self.temporary_path();
+        // Only the owner may read the file: it contains all data of the cluster.
+        let mut options = OpenOptions::new();
+        let file = options.read(true).write(true).create(true).truncate(false).mode(0o600).open(&part)?;
+        let locked = FileExt::try_lock_exclusive(&file);
+        // On file systems without locks, the backup continues without one.
+        let is_contention = |error: &io::Error| error.raw_os_error() == fs2::lock_contended_error().raw_os_error();
+        if locked.is_err_and(|error| is_contention(&error)) {
+            return Err(io::Error::other("another backup is being written there"));
+        }
+        // Another backup may have renamed this file just before it was locked. It is then complete, and must not be
+        // overwritten.
+        let (ours, at_path) = (file.metadata()?, fs::metadata(&part)?);
+        if (ours.dev(), ours.ino()) != (at_path.dev(), at_path.ino()) {
+            return Err(io::Error::other("another backup was written there just now"));
+        }
+        file.set_len(0)?;
+        Ok(file)
+    }
+
+    /// Replaces the previous backup with the temporary file, durably.
+    pub fn publish(&self) -> io::Result<()> {
+        // The backup gets the permissions of the one that it replaces.
+        if let Ok(previous) = fs::metadata(&self.0) {
+            fs::set_permissions(self.temporary_path(), previous.permissions())?;
+        }
+        // The directory is opened before the rename: if that fails, the previous backup stays.
+        let folder = File::open(parent_dir(&self.0))?;
+        fs::rename(self.temporary_path(), &self.0)?;
+        folder.sync_all()
+    }
+}
+
+fn parent_dir(file: &Path) -> &Path {
+    file.parent().filter(|folder| *folder != Path::new("")).unwrap_or(Path::new("."))
+}

@@ -1,0 +1,108 @@
+//! Opens a backup, and checks it.
+
+use std::fs::File;
+use std::path::{Path, PathBuf};
+use std::sync::Arc;
+
+use super::contents::{read_exact, BackupContents, MissingGroups};
+use super::section::Section;
+use super::BackupError;
+use crate::ids::GroupId;
+use crate::storage::file_error;
+use crate::storage::snapshot::complete_file::CompleteFile;
+use crate::storage::snapshot::folder::Blob;
+use crate::storage::snapshot::format::{self, HEAD_LEN};
+use crate::storage::snapshot::piece_reader::PieceReader;
+use crate::storage::snapshot::{SnapshotFile, SnapshotName};
+use crate::storage::StorageError;
+
+/// An open backup, whose snapshot files were all checked.
+#[derive(Debug)]
+pub struct Backup {
+    /// The snapshot of the first group: the Raft group of which every node has a replica.
+    pub first: Arc<dyn SnapshotFile>,
+    /// The groups that the backup lists as missing. Empty if the backup is just the first group's snapshot file.
+    pub missing: MissingGroups,
+    groups: Vec<(SnapshotName, Section)>,
+    path: PathBuf,
+}
+
+impl Backup {
+    /// The other groups, in the order of their snapshot files.
+    pub fn groups(&self) -> impl Iterator<Item = GroupId> + '_ {
+        self.groups.iter().map(|(name, _)| name.group)
+    }
+
+    /// Opens the snapshot of the group at this position in [`Self::groups`]; `None` after the last one.
+    ///
+    /// # Errors
+    /// The file has changed, or cannot be read.
+    pub fn open_group(&self, position: usize) -> Option<Result<Arc<dyn SnapshotFile>, BackupError>> {
+        let (name, section) = self.groups.get(position)?;
+        let file = CompleteFile::open(Arc::new(section.clone()), self.path.clone(), *name);
+        Some(file.map(|file| Arc::new(file) as Arc<dyn SnapshotFile>).map_err(BackupError::from))
+    }
+}
+
+/// Opens a backup, and checks the whole file.
+///
+/// # Errors
+/// The file cannot be read, is not a backup, or is damaged.
+pub fn open(path: &Path) -> Result<Backup, BackupError> {
+    let blob: Arc<dyn Blob> = Arc::new(File::open(path).map_err(|error| file_error::io(path, "open", error))?);
+    let read_error = |error| file_error::io(path, "read", error);
+    let whole_file = Section { file: blob.clone(), start: 0, bytes: u64::MAX, original_head: Vec::new() };
+    let Some(head) = head_with_groups(blob.as_ref()).map_err(read_error)? else {
+        let first = open_section(path, whole_file)?;
+        return Ok(Backup { first, missing: MissingGroups::default(), groups: Vec::new(), path: path.to_path_buf() });
+    };
+    let contents = BackupContents::read_end(blob.as_ref()).map_err(read_error)?;
+    let damaged = |detail: &str| BackupError::from(StorageError::damaged(path, detail));
+    let contents = contents.ok_or_else(|| damaged("its end is missing or damaged"))?;
+    let BackupContents { format, files, removed, without_copy, .. } = contents;
+    let (mut first, mut groups, mut start) = (None, Vec::new(), 0_u64);
+    for name in files {
+        let original_head = if first.is_none() { format::with_version(&head, format).to_vec() } else { Vec::new() };
+        let section = Section { file: blob.clone(), start, bytes: name.bytes, original_head };
+        let file = open_section(path, section.clone())?;
+        if *file.name() != name {
+            return Err(damaged(&format!("the snapshot of group {} in it is not the listed one", name.group)));
+        }
+        start = start.saturating_add(name.bytes);
+        match first {
+            None => first = Some(file),
+            Some(_) => groups.push((name, section)),
+        }
+    }
+    let first = first.ok_or_else(|| damaged("it is empty"))?;
+    Ok(Backup { first, missing: MissingGroups { removed, without_copy }, groups, path: path.to_path_buf() })
+}
+
+/// Returns the name of a backup's cluster, without reading the rest. `None` if the file has none, or cannot be read.
+pub fn cluster_of(path: &Path) -> Option<String> {
+    let file = File::open(path).ok()?;
+    head_with_groups(&file).ok()??;
+    Some(BackupContents::read_end(&file).ok()??.cluster).filter(|name| !name.is_empty())
+}
+
+/// Returns the file's head if it is that of a backup with groups.
+fn head_with_groups(file: &dyn Blob) -> std::io::Result<Option<[u8; HEAD_LEN]>> {
+    let mut head = [0; HEAD_LEN];
+    if file.len()? < HEAD_LEN as u64 {
+        return Ok(None);
+    }
+    read_exact(file, &mut head, 0)?;
+    Ok(Some(head).filter(|head| format::with_version(head, format::BACKUP_VERSION) == *head))
+}
+
+/// Opens a snapshot file in the backup, and checks all of it.
+fn open_section(path: &Path, section: Section) -> Result<Arc<dyn SnapshotFile>, BackupError> {
+    let mut reader = PieceReader::default();
+    while reader.next(&section).map_err(|error| error.into_storage_error(path))?.is_some() {}
+    match (reader.parser.name(), reader.parser.head()) {
+        (Some(name), Some(head)) => {
+            Ok(Arc::new(CompleteFile::new(Arc::new(section), path.to_path_buf(), name, head.clone())))
+        }
+        _ => Err(StorageError::damaged(path, "it is incomplete").into()),
+    }
+}

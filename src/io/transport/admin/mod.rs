@@ -1,0 +1,13 @@
+//! The protocol between operators' tools and nodes. Its messages are in [`crate::messages::admin`].
+//!
+//! | module | what it is |
+//! |---|---|
+//! | [`client`], `group_list` | the tool's side |
+//! | [`download`], `group_downloads` | how a tool downloads a backup, and the groups in it |
+//! | `service` | the node's side |
+
+pub mod client;
+pub mod download;
+mod group_downloads;
+mod group_list;
+pub(super) mod service;

@@ -1,0 +1,187 @@
+//! Connects a client to a node.
+
+use std::future::Future;
+use std::io;
+use std::net::{Ipv4Addr, SocketAddr};
+use std::time::Duration;
+
+use tokio::net::{TcpStream, UnixStream};
+use tokio::time::timeout;
+
+use crate::engine::membership::RECOVERY_SHIFT;
+use crate::engine::{epoch, NodeId};
+use crate::messages::handshake::RefusalCode;
+use crate::messages::wire::FrameKind;
+use crate::messages::Address;
+use crate::system::inherited;
+use crate::transport::client::duplex::{ClientStream, Duplex};
+use crate::transport::client::handshake::{handshake_with_host, ClientHandshakeError};
+use crate::transport::common::sockets::{configure, connect};
+use crate::transport::tls::certificate;
+use crate::transport::tls::secure::{self, TlsHandshakeError};
+use crate::transport::tls::stream;
+use crate::transport::tls::{TlsError, TlsFiles};
+
+/// Settings of a client's connections.
+#[derive(Clone, Debug)]
+pub struct ClientDialer {
+    /// The cluster's name. A node of another cluster refuses the client.
+    pub cluster: String,
+    /// The timeout of a name lookup, and of connecting to an address.
+    pub connect_timeout: Duration,
+    /// The timeout of the handshake.
+    pub handshake_timeout: Duration,
+    /// A connection is closed if the node has sent nothing, or its machine has acknowledged nothing, for this long.
+    pub silence_timeout: Duration,
+    /// The certificate files for TCP connections. They are read again for each connection.
+    pub tls: Option<TlsFiles>,
+    /// Whether a node on this machine may close the client's session when the client's process has exited (rule L3).
+    pub sends_process_mark: bool,
+}
+
+/// A connection to a node.
+pub struct HostConnection {
+    /// The node.
+    pub host: NodeId,
+    /// The node's socket address; a placeholder for a Unix socket.
+    pub endpoint: SocketAddr,
+    /// Whether the node lets clients use other Raft groups besides the cluster's own (the first group).
+    pub serves_groups: bool,
+    /// How often the node's cluster was recovered.
+    pub recoveries: u64,
+    /// Identifies the node's cluster. A restored cluster has a new one.
+    pub lineage: u128,
+    /// Half of the node's election timeout, within bounds; zero if it has reported none.
+    pub keepalive_interval: Duration,
+    /// The connection.
+    pub duplex: Duplex,
+}
+
+/// Why a client could not connect.
+#[derive(Debug, thiserror::Error)]
+pub enum ConnectError {
+    /// The connection failed.
+    #[error("{0}")]
+    Io(#[from] io::Error),
+    /// A step took too long.
+    #[error("{0} took longer than {1:?}")]
+    TimedOut(&'static str, Duration),
+    /// The handshake failed.
+    #[error("{0}")]
+    Handshake(#[from] ClientHandshakeError),
+    /// This side's certificate files cannot be used.
+    #[error("{0}")]
+    Tls(#[from] TlsError),
+}
+
+impl ConnectError {
+    /// Whether the error probably comes from a wrong configuration of the client.
+    pub fn is_misconfiguration(&self) -> bool {
+        use ClientHandshakeError::{ByThem, ByUs};
+        if matches!(self, Self::Tls(_)) {
+            return true;
+        }
+        let Self::Handshake(ByThem(refusal) | ByUs(refusal)) = self else { return false };
+        matches!(
+            refusal.code,
+            RefusalCode::Cluster | RefusalCode::Version | RefusalCode::Role | RefusalCode::Certificate
+        )
+    }
+}
+
+impl ClientDialer {
+    /// Settings for the cluster of this name, with default timeouts.
+    pub fn new(cluster: String, tls: Option<TlsFiles>) -> Self {
+        Self {
+            cluster,
+            tls,
+            sends_process_mark: false,
+            connect_timeout: Duration::from_secs(2),
+            handshake_timeout: Duration::from_secs(2),
+            silence_timeout: Duration::from_secs(5),
+        }
+    }
+
+    /// Connects to the node at `address` and completes the handshake.
+    ///
+    /// # Errors
+    /// The connection or the handshake failed.
+    pub async fn dial(&self, address: &Address) -> Result<HostConnection, ConnectError> {
+        let name = match address {
+            Address::Unix(path) => {
+                let stream = with_timeout("connecting", self.connect_timeout, UnixStream::connect(path)).await?;
+                inherited::mark(&stream);
+                return self.handshake(stream, (Ipv4Addr::UNSPECIFIED, 0).into()).await;
+            }
+            Address::Tcp(name) => name,
+        };
+        let endpoints = with_timeout("looking it up", self.connect_timeout, tokio::net::lookup_host(name)).await?;
+        let mut last_error = ConnectError::Io(io::Error::new(io::ErrorKind::NotFound, "the name has no address"));
+        for endpoint in endpoints {
+            let reached = async {
+                let stream = with_timeout("connecting", self.connect_timeout, connect(endpoint)).await?;
+                configure(&stream, self.silence_timeout)?;
+                match &self.tls {
+                    Some(files) => self.handshake(self.encrypt(stream, files, name).await?, endpoint).await,
+                    None => self.handshake(stream, endpoint).await,
+                }
+            };
+            match reached.await {
+                Ok(reached) => return Ok(reached),
+                // Keep the earlier error: a misconfiguration says more than a failure at another IP address.
+                Err(_) if last_error.is_misconfiguration() => {}
+                Err(error) => last_error = error,
+            }
+        }
+        Err(last_error)
+    }
+
+    async fn encrypt(
+        &self,
+        stream: TcpStream,
+        files: &TlsFiles,
+        address: &str,
+    ) -> Result<stream::MaybeTlsStream, ConnectError> {
+        let files = files.clone();
+        let config = tokio::task::spawn_blocking(move || files.client()).await.map_err(io::Error::other)??;
+        let name = certificate::server_name_of(address).map_err(ClientHandshakeError::ByUs)?;
+        let stream = timeout(self.handshake_timeout, secure::dial_with(config, stream, name))
+            .await
+            .map_err(|_| ConnectError::TimedOut("the TLS handshake", self.handshake_timeout))?
+            .map_err(|error| match error {
+                TlsHandshakeError::ByUs(refusal) => ClientHandshakeError::ByUs(refusal).into(),
+                TlsHandshakeError::ByThem(refusal) => ClientHandshakeError::ByThem(refusal).into(),
+                TlsHandshakeError::Io(error) => ConnectError::Io(error),
+            })?;
+        certificate::check_node(stream.certificate(), address).map_err(ClientHandshakeError::ByUs)?;
+        Ok(stream)
+    }
+
+    async fn handshake(
+        &self,
+        mut stream: impl ClientStream + 'static,
+        endpoint: SocketAddr,
+    ) -> Result<HostConnection, ConnectError> {
+        let handshake = handshake_with_host(&mut stream, &self.cluster, self.sends_process_mark);
+        let (hello, version) = with_timeout("the handshake", self.handshake_timeout, handshake).await?;
+        let (host, serves_groups) = (hello.from, hello.serves_groups);
+        Ok(HostConnection {
+            host,
+            endpoint,
+            serves_groups,
+            lineage: hello.lineage,
+            // A node that has just started may not have applied its recovery yet. Its term shows that at once.
+            recoveries: (hello.incarnation >> RECOVERY_SHIFT).max(epoch::of_term(hello.durable_state.term)),
+            keepalive_interval: Duration::from_millis(hello.keepalive_interval_ms.into()),
+            duplex: Duplex::new(stream, version, FrameKind::ClientRequest),
+        })
+    }
+}
+
+async fn with_timeout<T, E: Into<ConnectError>>(
+    step: &'static str,
+    limit: Duration,
+    work: impl Future<Output = Result<T, E>>,
+) -> Result<T, ConnectError> {
+    timeout(limit, work).await.map_err(|_| ConnectError::TimedOut(step, limit))?.map_err(E::into)
+}

@@ -1,0 +1,103 @@
+//! The handshake of clients: the client's side over any stream, and the node's side of a Unix socket. For TCP, the
+//! node's side is `transport/handshake/io.rs`, as for peers and operators' tools.
+
+use std::io;
+
+use crate::messages::handshake::{
+    decode_answer, decode_offer, decode_refusal, encode_confirm, encode_offer, encode_refusal, Gate, HandshakeOffer,
+    Hello, Refusal, Role,
+};
+use crate::messages::wire::{FrameKind, WireError};
+use crate::transport::client::duplex::ClientStream;
+use crate::transport::common::process::OwnMark;
+use crate::transport::framing::frames::{read_handshake, FrameError};
+use crate::transport::handshake::io::{check_tool, Handshake};
+use crate::transport::tls::certificate::Rights;
+use crate::transport::tls::stream::send;
+
+/// Why the handshake of a client failed.
+#[derive(Debug, thiserror::Error)]
+pub enum ClientHandshakeError {
+    /// The connection broke.
+    #[error("the connection broke during the handshake: {0}")]
+    Io(#[from] io::Error),
+    /// The other side does not follow this version's protocol.
+    #[error("the answer does not follow the protocol of this version of aioraft: {0}")]
+    Wire(#[from] WireError),
+    /// This side refused the other.
+    #[error("{0}")]
+    ByUs(Refusal),
+    /// The other side refused this one.
+    #[error("{0}")]
+    ByThem(Refusal),
+}
+
+impl From<FrameError> for ClientHandshakeError {
+    fn from(error: FrameError) -> Self {
+        match error {
+            FrameError::Io(error) => Self::Io(error),
+            FrameError::Wire(error) => Self::Wire(error),
+        }
+    }
+}
+
+/// The client's side. Returns the node's Hello, and the protocol version of the connection.
+///
+/// # Errors
+/// The handshake failed.
+pub async fn handshake_with_host(
+    stream: &mut impl ClientStream,
+    cluster: &str,
+    sends_mark: bool,
+) -> Result<(Hello, u8), ClientHandshakeError> {
+    let own = sends_mark.then(OwnMark::new).flatten();
+    let ours = Hello { process: own.as_ref().map(|own| own.mark), ..Hello::for_non_node(cluster, Role::Client) };
+    send(stream, &encode_offer(FrameKind::Hello, &HandshakeOffer::new(ours))?).await?;
+    let (kind, body) = read_handshake(stream).await?;
+    let offer = decode_answer(kind, &body)?.map_err(ClientHandshakeError::ByThem)?;
+    let version = offer.common_version().map_err(ClientHandshakeError::ByUs)?;
+    if offer.hello.role != Role::Client {
+        let reason = "the node's version of aioraft does not support clients: upgrade the node";
+        return Err(ClientHandshakeError::ByUs(Refusal::new(crate::messages::RefusalCode::Role, reason)));
+    }
+    send(stream, &encode_confirm()).await?;
+    Ok((offer.hello, version))
+}
+
+/// The node's side, for a client on its Unix socket.
+///
+/// # Errors
+/// The handshake failed. If the node has refused the client's Hello, the client was sent the reason.
+pub(in crate::transport) async fn handshake_with_local_client(
+    stream: &mut impl ClientStream,
+    gate: &dyn Gate,
+) -> Result<Handshake, ClientHandshakeError> {
+    let (kind, body) = read_handshake(stream).await?;
+    if kind != FrameKind::Hello {
+        return Err(WireError::Unexpected(kind).into());
+    }
+    let offer = decode_offer(kind, &body)?;
+    let ours = Hello { role: Role::Client, ..gate.hello(0) };
+    let checked = match offer.hello.role {
+        Role::Client => check_tool(&ours, &offer, true, gate),
+        other => {
+            let reason = format!("this socket is for clients, not for {other:?}");
+            Err(Refusal::new(crate::messages::RefusalCode::Role, reason))
+        }
+    };
+    let version = match checked {
+        Ok(version) => version,
+        Err(refusal) => {
+            // This may fail: the connection ends in any case.
+            let _ = send(stream, &encode_refusal(&refusal)).await;
+            return Err(ClientHandshakeError::ByUs(refusal));
+        }
+    };
+    let handshake = Handshake::new(offer.hello, version, Rights::CLIENT);
+    send(stream, &encode_offer(FrameKind::Welcome, &HandshakeOffer::new(ours))?).await?;
+    match read_handshake(stream).await? {
+        (FrameKind::Confirm, _) => Ok(handshake),
+        (FrameKind::Refuse, body) => Err(ClientHandshakeError::ByThem(decode_refusal(&body)?)),
+        (other, _) => Err(WireError::Unexpected(other).into()),
+    }
+}

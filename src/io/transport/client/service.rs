@@ -1,0 +1,495 @@
+//! Serves clients. Each has its own connection. All requests that a client sends at once are one event for the driver,
+//! the loop that runs the node. The driver's answers are written at the end of each round (iteration) of that loop.
+
+use std::cell::{Cell, RefCell};
+use std::collections::BTreeMap;
+use std::future::poll_fn;
+use std::io;
+use std::net::{IpAddr, SocketAddr};
+use std::rc::Rc;
+
+use tokio::sync::Notify;
+use tokio::time::{sleep_until, timeout, Instant};
+
+use crate::messages::client::FRAME_BYTES_SOFT_MAX;
+use crate::messages::client::{
+    read_requests, ClientRead, ClientRequest, ReadFailure, Reply, Requests, ANSWERS_BYTES_MAX, REQUEST_WEIGHT,
+};
+use crate::messages::handshake::{Refusal, RefusalCode};
+use crate::messages::wire::{FrameKind, WireError};
+use crate::messages::NetworkEvent;
+use crate::port::measures::Limit;
+use crate::transport::client::duplex::{ClientStream, Duplex};
+use crate::transport::common::process::LocalProcess;
+use crate::transport::common::sockets::configure;
+use crate::transport::handshake::io::Handshake;
+use crate::transport::peer::peers::Peers;
+
+/// The node stops reading from a client while that client's unanswered stale queries have this many bytes. A client
+/// sends each command of an object in such a query first, before the node knows whether it has memory for it. Other
+/// queries do not count: they wait for a leader, and would hold up the renewals behind them.
+const QUERY_BYTES_MAX: usize = 4 << 20;
+
+/// The clients that are connected.
+#[derive(Default)]
+pub(in crate::transport) struct ServedClients {
+    /// The number of the last connection.
+    last_connection_number: Cell<u64>,
+    connected: RefCell<BTreeMap<u64, Rc<ServedClient>>>,
+    /// Clients with answers to write at the end of this round.
+    unflushed: RefCell<Vec<Rc<ServedClient>>>,
+    /// Notified when a client has disconnected.
+    disconnected: Notify,
+    /// Whether all clients were asked to connect to other nodes, and new ones are refused.
+    is_redirecting: Cell<bool>,
+}
+
+/// One client's connection.
+struct ServedClient {
+    number: u64,
+    /// `None` for a client on the Unix socket.
+    source: Option<IpAddr>,
+    /// The client's address or process, for logs and operators.
+    address: String,
+    /// Whether the client's certificate allows it to change anything.
+    may_write: bool,
+    /// The client's process, if it runs on this machine.
+    process: Option<LocalProcess>,
+    duplex: RefCell<Duplex>,
+    /// Notified when the stream has not taken all answers of a round.
+    has_backlog: Notify,
+    pending_proposals: Cell<usize>,
+    pending_calls: RefCell<PendingCalls>,
+    /// Notified when a request was answered.
+    answered: Notify,
+    /// When data last arrived.
+    received_at: Cell<Instant>,
+    /// Whether the node is reading from the client. The client's silence timeout can only expire while it is.
+    is_reading: Cell<bool>,
+    /// Why the connection must end, once that is decided.
+    end_reason: RefCell<Option<ClientEnd>>,
+    ended: Notify,
+}
+
+/// A client's calls that have no answer yet.
+#[derive(Default)]
+struct PendingCalls {
+    /// The bytes that each call counts towards [`QUERY_BYTES_MAX`], by its number.
+    bytes_by_call: BTreeMap<u64, usize>,
+    bytes: usize,
+}
+
+impl PendingCalls {
+    fn insert(&mut self, call: u64, ask: &ClientRead<'_>) {
+        let bytes = match ask {
+            ClientRead::Query { is_stale: true, payload, .. } => payload.len(),
+            _ => 0,
+        };
+        self.bytes = self.bytes + bytes - self.bytes_by_call.insert(call, bytes).unwrap_or(0);
+    }
+
+    /// Returns whether the call was pending.
+    fn remove(&mut self, call: u64) -> bool {
+        self.bytes_by_call.remove(&call).inspect(|bytes| self.bytes -= bytes).is_some()
+    }
+}
+
+/// Why a client's connection ends.
+#[derive(Clone, Debug)]
+enum ClientEnd {
+    /// The connection broke, or the client is silent.
+    Closed(String),
+    /// The node refuses the client, and sends the reason.
+    Refused(Refusal),
+    /// This node closes. The client was asked to connect to another node, and will disconnect.
+    NodeClosing,
+}
+
+impl From<io::Error> for ClientEnd {
+    fn from(error: io::Error) -> Self {
+        Self::Closed(format!("the connection broke: {error}"))
+    }
+}
+
+impl From<WireError> for ClientEnd {
+    fn from(error: WireError) -> Self {
+        Self::Refused(Refusal::new(RefusalCode::Malformed, error.to_string()))
+    }
+}
+
+/// Handles a connection whose handshake identifies a client.
+pub(in crate::transport) fn admit(
+    peers: &Rc<Peers>,
+    handshake: Handshake,
+    stream: crate::transport::tls::stream::MaybeTlsStream,
+    from: SocketAddr,
+) {
+    // A socket that cannot be configured is closed already.
+    if configure(stream.socket(), peers.options.silence_timeout).is_ok() {
+        let source = from.ip().to_canonical();
+        serve(peers, &handshake, stream, Some(source), from.to_string());
+    }
+}
+
+/// Serves a client after its handshake. `source` and `address` are those of [`ServedClient`].
+pub(in crate::transport) fn serve(
+    peers: &Rc<Peers>,
+    handshake: &Handshake,
+    stream: impl ClientStream + 'static,
+    source: Option<IpAddr>,
+    address: String,
+) {
+    if peers.is_closing() {
+        return;
+    }
+    let number = peers.services.clients.last_connection_number.get() + 1;
+    peers.services.clients.last_connection_number.set(number);
+    let client = Rc::new(ServedClient {
+        number,
+        source,
+        address,
+        may_write: handshake.rights.write,
+        process: handshake.process,
+        duplex: RefCell::new(Duplex::new(stream, handshake.version, FrameKind::ClientAnswer)),
+        has_backlog: Notify::new(),
+        pending_proposals: Cell::new(0),
+        pending_calls: RefCell::default(),
+        answered: Notify::new(),
+        received_at: Cell::new(Instant::now()),
+        is_reading: Cell::new(true),
+        end_reason: RefCell::new(peers.services.clients.refusal(peers, source).map(ClientEnd::Refused)),
+        ended: Notify::new(),
+    });
+    match &*client.end_reason.borrow() {
+        Some(ClientEnd::Refused(refusal)) => peers.log_client_refusal(source, refusal),
+        _ => {
+            tracing::debug!(node = peers.me, client = number, "a client is connected");
+            peers.services.clients.connected.borrow_mut().insert(number, Rc::clone(&client));
+        }
+    }
+    peers.tasks.spawn(client.run(Rc::clone(peers)));
+}
+
+impl ServedClients {
+    pub fn may_write(&self, connection: u64) -> bool {
+        self.connected.borrow().get(&connection).is_some_and(|client| client.may_write)
+    }
+
+    pub fn address(&self, connection: u64) -> String {
+        self.connected.borrow().get(&connection).map(|client| client.address.clone()).unwrap_or_default()
+    }
+
+    /// The reason to refuse a new client, if there is one.
+    fn refusal(&self, peers: &Peers, source: Option<IpAddr>) -> Option<Refusal> {
+        let (options, connected) = (&peers.options, self.connected.borrow());
+        let (total_max, per_address_max) = (options.client_connections_max, options.client_connections_per_address_max);
+        let reason = if self.is_redirecting.get() {
+            "this node closes: connect to another one".to_owned()
+        } else if connected.len() >= total_max {
+            peers.limits.record_refusal(Limit::MaxClients);
+            format!("this node serves {total_max} clients already (Config.max_clients): connect to another one")
+        } else if connected.values().filter(|other| other.source == source).count() >= per_address_max {
+            peers.limits.record_refusal(Limit::MaxClientsPerAddress);
+            format!(
+                "this node serves {per_address_max} clients of this address already \
+                 (Config.max_clients_per_address): let some of them share a connection, or connect to another node"
+            )
+        } else {
+            return None;
+        };
+        Some(Refusal::new(RefusalCode::Busy, reason))
+    }
+
+    /// Adds an answer to this round's frames for a client. Does nothing if the client has disconnected. An answer that
+    /// is too large for a frame is replaced with an error.
+    pub fn add_answer(&self, connection: u64, answer: Reply<'_>) {
+        let connected = self.connected.borrow();
+        let Some(client) = connected.get(&connection) else { return };
+        if !client.count_answer(&answer) {
+            return;
+        }
+        let limit = ANSWERS_BYTES_MAX - FRAME_BYTES_SOFT_MAX;
+        let is_behind = client.duplex.borrow().unsent_bytes() > ANSWERS_BYTES_MAX;
+        let is_first = match answer {
+            Reply::Answered { call, .. } if is_behind => {
+                let reason = "too many answers are unread: request less at once";
+                client.put(Reply::Failed { call, problem: ReadFailure::Refused, reason })
+            }
+            answer if answer.size() <= limit => client.put(answer),
+            Reply::Outcome { number, index, .. } => client.put(Reply::WithoutResult { number, index }),
+            Reply::Answered { call, .. } => {
+                let reason = format!("the answer has {} bytes, and the limit is {limit}: request less", answer.size());
+                client.put(Reply::Failed { call, problem: ReadFailure::Refused, reason: &reason })
+            }
+            // Error messages and addresses always fit.
+            _ => return,
+        };
+        if is_first {
+            self.unflushed.borrow_mut().push(Rc::clone(client));
+        }
+    }
+
+    pub fn flush(&self, peers: &Peers) {
+        for client in self.unflushed.borrow_mut().drain(..) {
+            client.flush(peers);
+        }
+    }
+
+    pub fn refuse(&self, connection: u64, refusal: Refusal) {
+        if let Some(client) = self.connected.borrow().get(&connection) {
+            client.end(ClientEnd::Refused(refusal));
+        }
+    }
+
+    /// Asks all clients to connect to other nodes. New ones are refused.
+    pub fn redirect(&self, peers: &Peers) {
+        if self.is_redirecting.replace(true) {
+            return;
+        }
+        let numbers: Vec<_> = self.connected.borrow().keys().copied().collect();
+        for number in numbers {
+            self.add_answer(number, Reply::HostClosing);
+        }
+        self.flush(peers);
+    }
+
+    /// Asks all clients to connect to other nodes, and waits until they have disconnected. Further requests are not
+    /// read.
+    pub async fn disconnect(&self, peers: &Peers) {
+        self.redirect(peers);
+        for client in self.connected.borrow().values() {
+            client.end(ClientEnd::NodeClosing);
+        }
+        while !self.connected.borrow().is_empty() {
+            // No other task runs between the check and the wait: all run on this thread.
+            self.disconnected.notified().await;
+        }
+    }
+
+    /// Writes as much as the streams accept, and drops the connections. They close when their tasks have ended.
+    pub fn stop(&self, peers: &Peers) {
+        self.flush(peers);
+        self.connected.borrow_mut().clear();
+    }
+
+    fn remove(&self, number: u64) -> bool {
+        let removed = self.connected.borrow_mut().remove(&number);
+        self.disconnected.notify_one();
+        removed.is_some()
+    }
+}
+
+impl ServedClient {
+    /// Records that the answered request is no longer pending. Returns `false` if the client has cancelled the call.
+    fn count_answer(&self, answer: &Reply<'_>) -> bool {
+        let is_awaited = match answer {
+            Reply::Outcome { .. } | Reply::WithoutResult { .. } | Reply::Refused { .. } => {
+                self.pending_proposals.set(self.pending_proposals.get().saturating_sub(1));
+                true
+            }
+            Reply::Answered { call, .. } | Reply::Failed { call, .. } => self.pending_calls.borrow_mut().remove(*call),
+            // Proposals of an expired session are never answered.
+            Reply::Expired => {
+                self.pending_proposals.set(0);
+                true
+            }
+            _ => return true,
+        };
+        self.answered.notify_one();
+        is_awaited
+    }
+
+    fn put(&self, answer: Reply<'_>) -> bool {
+        self.duplex.borrow_mut().put(|buffer| answer.put(buffer))
+    }
+
+    fn flush(&self, peers: &Peers) {
+        let backlog_bytes_max = peers.options.client_backlog_bytes_max;
+        let mut duplex = self.duplex.borrow_mut();
+        // One long answer must not disconnect a client that keeps reading. So only bytes from earlier rounds count.
+        let backlog_bytes = duplex.backlog_bytes();
+        let (flushed, unsent) = (duplex.flush(), duplex.unsent_bytes());
+        drop(duplex);
+        match flushed {
+            Ok(true) => {}
+            Ok(false) if backlog_bytes > backlog_bytes_max => {
+                peers.limits.record_refusal(Limit::ClientBacklogBytes);
+                let reason = format!(
+                    "it did not read its answers: {unsent} bytes are unsent, and the limit is {backlog_bytes_max} \
+                     (client_backlog_bytes)"
+                );
+                if peers.may_log_unauthenticated((self.source, "slow reader")) {
+                    let limit = "client_backlog_bytes";
+                    tracing::warn!(node = peers.me, client = self.number, limit, "cut off a client: {reason}");
+                }
+                self.end(ClientEnd::Closed(reason));
+            }
+            Ok(false) => self.has_backlog.notify_one(),
+            Err(error) => self.end(error.into()),
+        }
+    }
+
+    fn end(&self, end: ClientEnd) {
+        self.end_reason.borrow_mut().get_or_insert(end);
+        self.ended.notify_one();
+    }
+
+    async fn run(self: Rc<Self>, peers: Rc<Peers>) {
+        let end = tokio::select! {
+            biased;
+            end = self.wait_for_end() => end,
+            end = self.read(&peers) => end,
+            end = self.write() => end,
+            end = self.watch_silence(&peers) => end,
+        };
+        let reason = match &end {
+            ClientEnd::Closed(reason) => reason.clone(),
+            ClientEnd::Refused(refusal) => refusal.reason.clone(),
+            ClientEnd::NodeClosing => "this node closes".to_owned(),
+        };
+        let was_served = !matches!(end, ClientEnd::NodeClosing) && peers.services.clients.remove(self.number);
+        if was_served {
+            tracing::debug!(node = peers.me, client = self.number, %reason, "a client has disconnected");
+            peers.events.push(NetworkEvent::ClientDisconnected { connection: self.number }, 0);
+            if let Some(process) = self.process {
+                peers.report_exit(process, NetworkEvent::ClientExited { connection: self.number });
+            }
+        }
+        if let ClientEnd::Refused(refusal) = &end {
+            if was_served {
+                peers.log_client_refusal(self.source, refusal);
+            }
+            self.duplex.borrow_mut().refuse(refusal);
+        }
+        if !matches!(end, ClientEnd::Closed(_)) {
+            // A client that does not read the frames in time does not get the reason.
+            let _ = timeout(peers.options.handshake_timeout, self.send_last_frames()).await;
+        }
+        if matches!(end, ClientEnd::NodeClosing) {
+            peers.services.clients.remove(self.number);
+        }
+    }
+
+    async fn wait_for_end(&self) -> ClientEnd {
+        loop {
+            if let Some(end) = self.end_reason.borrow().clone() {
+                return end;
+            }
+            self.ended.notified().await;
+        }
+    }
+
+    async fn send_last_frames(&self) -> io::Result<()> {
+        poll_fn(|context| self.duplex.borrow_mut().poll_write(context)).await?;
+        poll_fn(|context| self.duplex.borrow_mut().poll_linger(context)).await
+    }
+
+    async fn write(&self) -> ClientEnd {
+        loop {
+            self.has_backlog.notified().await;
+            loop {
+                // A blocked stream keeps only the last waker, and `flush` replaces that with a no-op waker. So this
+                // task must poll again after each `flush`.
+                tokio::select! {
+                    biased;
+                    written = poll_fn(|context| self.duplex.borrow_mut().poll_write(context)) => match written {
+                        Ok(()) => break,
+                        Err(error) => return error.into(),
+                    },
+                    () = self.has_backlog.notified() => {}
+                }
+            }
+        }
+    }
+
+    /// Returns when nothing has arrived for too long.
+    async fn watch_silence(&self, peers: &Peers) -> ClientEnd {
+        let limit = peers.options.client_silence_timeout;
+        while self.received_at.get().elapsed() < limit {
+            sleep_until(self.received_at.get() + limit).await;
+            if !self.is_reading.get() {
+                self.received_at.set(Instant::now());
+            }
+        }
+        peers.limits.record_refusal(Limit::ClientSilence);
+        ClientEnd::Closed(format!("it has sent nothing for {limit:?} (client_silence)"))
+    }
+
+    async fn read(&self, peers: &Peers) -> ClientEnd {
+        loop {
+            self.is_reading.set(false);
+            self.wait_for_capacity(peers).await;
+            self.received_at.set(Instant::now());
+            self.is_reading.set(true);
+            match poll_fn(|context| self.duplex.borrow_mut().poll_read(context)).await {
+                Ok(0) => return ClientEnd::Closed("it closed the connection".into()),
+                Ok(_) => {}
+                Err(error) => return error.into(),
+            }
+            if let Err(end) = self.handle_frames(peers) {
+                return end;
+            }
+            // Lets the driver run before the next read.
+            tokio::task::yield_now().await;
+        }
+    }
+
+    /// Waits while this client has too many or too long pending requests, or the driver has too much unread data.
+    async fn wait_for_capacity(&self, peers: &Peers) {
+        let is_full = || {
+            self.pending_proposals.get() + self.pending_calls.borrow().bytes_by_call.len()
+                >= peers.options.client_in_flight_max.max(1)
+        };
+        if is_full() {
+            peers.limits.record_refusal(Limit::ClientCalls);
+        }
+        while is_full() || self.pending_calls.borrow().bytes >= QUERY_BYTES_MAX {
+            self.answered.notified().await;
+        }
+        peers.events.wait_for_capacity(peers.options.unread_bytes_max).await;
+    }
+
+    fn handle_frames(&self, peers: &Peers) -> Result<(), ClientEnd> {
+        let limit = peers.options.client_frame_bytes_max;
+        let record_limit = |error: &WireError| {
+            if error.is_too_large() {
+                peers.limits.record_refusal(Limit::FrameBytes);
+            }
+        };
+        let mut requests = Requests::default();
+        let mut duplex = self.duplex.borrow_mut();
+        while let Some((header, body)) = duplex.next_frame(limit).inspect_err(record_limit)? {
+            match header.kind {
+                FrameKind::ClientRequest => self.check(body, limit).inspect_err(record_limit)?,
+                FrameKind::Goodbye | FrameKind::Refuse => {
+                    return Err(ClientEnd::Closed("it has closed the connection".into()))
+                }
+                other => return Err(WireError::Unexpected(other).into()),
+            }
+            requests.append(body);
+        }
+        if !requests.is_empty() {
+            let bytes = requests.len();
+            peers.events.push(NetworkEvent::ClientRequests { connection: self.number, requests }, bytes);
+        }
+        Ok(())
+    }
+
+    /// Checks received requests, and counts those that need an answer.
+    fn check(&self, body: &[u8], weight_max: usize) -> Result<(), WireError> {
+        let (mut pending_calls, mut weight) = (self.pending_calls.borrow_mut(), body.len());
+        for request in read_requests(body) {
+            weight += REQUEST_WEIGHT;
+            if weight > weight_max {
+                return Err(WireError::TooHeavy { limit: weight_max });
+            }
+            match request? {
+                ClientRequest::Propose { .. } => self.pending_proposals.set(self.pending_proposals.get() + 1),
+                ClientRequest::Ask { call, ask, .. } => pending_calls.insert(call, &ask),
+                ClientRequest::Cancel { call } => drop(pending_calls.remove(call)),
+                _ => {}
+            }
+        }
+        Ok(())
+    }
+}

@@ -1,0 +1,47 @@
+//! Data that a connection has received, frame by frame.
+
+use crate::messages::wire::{Header, WireError, HEADER_LEN};
+
+/// The memory of larger buffers is freed once they are empty.
+const RETAINED_CAPACITY_MAX: usize = 1 << 20;
+
+/// Received data, and where the first unhandled frame begins.
+#[derive(Default)]
+pub(in crate::transport) struct ReadBuffer {
+    pub bytes: Vec<u8>,
+    start: usize,
+}
+
+impl ReadBuffer {
+    /// Makes room for a read of about `read_bytes` bytes. The buffer grows with the data that has arrived, not with the
+    /// length that a frame's header announces.
+    pub fn make_room(&mut self, read_bytes: usize) {
+        if self.start >= self.bytes.len() {
+            self.bytes.clear();
+            free_if_large(&mut self.bytes);
+        } else if self.start > 0 {
+            self.bytes.drain(..self.start);
+        }
+        self.start = 0;
+        if self.bytes.capacity() - self.bytes.len() < read_bytes / 2 {
+            self.bytes.reserve_exact(self.bytes.len().max(read_bytes));
+        }
+    }
+
+    /// The next whole frame: its header and its body.
+    pub fn next_frame(&mut self, version: u8, body_bytes_max: usize) -> Result<Option<(Header, &[u8])>, WireError> {
+        let rest = self.bytes.get(self.start..).unwrap_or(&[]);
+        let Some(header) = Header::decode_after_handshake(rest, version, body_bytes_max)? else { return Ok(None) };
+        let frame_len = HEADER_LEN + header.body_len;
+        let Some(body) = rest.get(HEADER_LEN..frame_len) else { return Ok(None) };
+        self.start += frame_len;
+        Ok(Some((header, body)))
+    }
+}
+
+/// Frees the memory of an empty buffer that was unusually large.
+pub(in crate::transport) fn free_if_large(buffer: &mut Vec<u8>) {
+    if buffer.capacity() > RETAINED_CAPACITY_MAX {
+        *buffer = Vec::new();
+    }
+}

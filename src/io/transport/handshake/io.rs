@@ -1,0 +1,343 @@
+//! Runs the handshake on a socket, for both sides.
+
+use std::io;
+use std::net::IpAddr;
+use std::time::Duration;
+
+use tokio::io::{AsyncReadExt, AsyncWriteExt};
+use tokio::net::TcpStream;
+
+use crate::engine::NodeId;
+use crate::messages::handshake::{
+    check_non_node_hello, check_peer_hello, decode_answer, decode_offer, decode_refusal, encode_confirm, encode_offer,
+    encode_refusal, Gate, HandshakeOffer, Hello, Refusal, RefusalCode, Role,
+};
+use crate::messages::wire::{FrameKind, WireError, HEADER_LEN};
+use crate::transport::common::process::{LocalProcess, OwnMark};
+use crate::transport::framing::frames::{read_handshake, FrameError};
+use crate::transport::peer::peers::Peers;
+use crate::transport::tls::certificate::{check_name, Rights};
+use crate::transport::tls::secure::{self, TlsHandshakeError};
+use crate::transport::tls::stream::{send, MaybeTlsStream};
+
+/// How long a refused dialer has to read the reason before the connection is closed.
+const LINGER_TIMEOUT: Duration = Duration::from_millis(500);
+
+/// The result of a successful handshake.
+#[derive(Debug)]
+pub(in crate::transport) struct Handshake {
+    /// The other side's Hello.
+    pub hello: Hello,
+    /// The protocol version of the connection.
+    pub version: u8,
+    /// The rights that the other side's certificate gives.
+    pub rights: Rights,
+    /// The other side's process, if it runs on this machine.
+    pub process: Option<LocalProcess>,
+}
+
+impl Handshake {
+    /// Looks for the other side's process on this machine. The other side keeps a file open by which its process can be
+    /// found in `/proc` ([`OwnMark`]). Call this before answering `hello`: after the answer, it closes that file.
+    pub fn new(hello: Hello, version: u8, rights: Rights) -> Self {
+        Self { process: hello.process.and_then(LocalProcess::find), hello, version, rights }
+    }
+}
+
+/// Why a handshake failed.
+#[derive(Debug, thiserror::Error)]
+pub(in crate::transport) enum HandshakeError {
+    #[error("the connection broke during the handshake: {0}")]
+    Io(#[from] io::Error),
+    #[error("{0}")]
+    Wire(#[from] WireError),
+    #[error("this node refused node {peer}: {refusal}")]
+    ByUs { peer: NodeId, refusal: Refusal },
+    #[error("node {peer} refused this node: {refusal}")]
+    ByThem { peer: NodeId, refusal: Refusal },
+    #[error("a tool or new node was refused: {0}")]
+    Tool(Refusal),
+    #[error("a client was refused: {0}")]
+    Client(Refusal),
+    /// TLS failed with a dialer that has not identified itself.
+    #[error("{0}")]
+    Tls(#[from] TlsHandshakeError),
+    #[error("it speaks TLS, and this node does not: start this node with tls=, too")]
+    Encrypted,
+}
+
+impl From<FrameError> for HandshakeError {
+    fn from(error: FrameError) -> Self {
+        match error {
+            FrameError::Io(error) => Self::Io(error),
+            FrameError::Wire(error) => Self::Wire(error),
+        }
+    }
+}
+
+/// The dialer's side of the handshake, for a connection to `peer` at `address` in this role.
+pub(in crate::transport) async fn dial(
+    peers: &Peers,
+    socket: TcpStream,
+    peer: NodeId,
+    role: Role,
+    address: &str,
+) -> Result<(Handshake, MaybeTlsStream), HandshakeError> {
+    let failed = |error| match error {
+        TlsHandshakeError::ByUs(refusal) => HandshakeError::ByUs { peer, refusal },
+        TlsHandshakeError::ByThem(refusal) => HandshakeError::ByThem { peer, refusal },
+        TlsHandshakeError::Io(error) => HandshakeError::Io(error),
+    };
+    let mut stream = match &peers.options.tls {
+        Some(tls) => secure::dial(peers, tls, socket, address).await.map_err(failed)?,
+        None => MaybeTlsStream::Plain(socket),
+    };
+    match dial_on_stream(&mut stream, peers, peer, role).await {
+        Ok(handshake) => Ok((handshake, stream)),
+        // The other side may refuse a certificate after this side has completed the TLS handshake.
+        Err(HandshakeError::Io(error)) => Err(failed(error.into())),
+        Err(error) => {
+            if let HandshakeError::ByUs { refusal, .. } = &error {
+                send_refusal(&mut stream, refusal).await;
+            }
+            Err(error)
+        }
+    }
+}
+
+async fn dial_on_stream(
+    stream: &mut MaybeTlsStream,
+    peers: &Peers,
+    peer: NodeId,
+    role: Role,
+) -> Result<Handshake, HandshakeError> {
+    let refused = |refusal| HandshakeError::ByUs { peer, refusal };
+    let rights = secure::rights(peers, stream).map_err(refused)?;
+    // A certificate that is only for clients or tools must not answer as a node.
+    rights.check(Role::Peer, &format!("the certificate of node {peer}")).map_err(refused)?;
+    let own_process = create_own_mark(peers, role);
+    let (keepalive_interval_ms, process) =
+        (peers.options.keepalive_interval_ms(), own_process.as_ref().map(|own| own.mark));
+    let ours = Hello { role, keepalive_interval_ms, process, ..peers.gate.hello(peer) };
+    send(stream, &encode_offer(FrameKind::Hello, &HandshakeOffer::new(ours.clone()))?).await?;
+    let (kind, body) = read_handshake(stream).await?;
+    let offer = decode_answer(kind, &body)?.map_err(|refusal| HandshakeError::ByThem { peer, refusal })?;
+    check_dialled_id(peer, &offer.hello).map_err(refused)?;
+    let version = check_node(&ours, &offer, peers).await.map_err(refused)?;
+    let handshake = Handshake::new(offer.hello, version, rights);
+    send(stream, &encode_confirm()).await?;
+    Ok(handshake)
+}
+
+/// The mark by which the other side can identify this process during one handshake (rule L3). Only peers need it.
+fn create_own_mark(peers: &Peers, role: Role) -> Option<OwnMark> {
+    (peers.options.sends_process_mark && role == Role::Peer).then(OwnMark::new).flatten()
+}
+
+/// The acceptor's side of the handshake.
+pub(in crate::transport) async fn accept(
+    peers: &Peers,
+    mut socket: TcpStream,
+) -> Result<(Handshake, MaybeTlsStream), HandshakeError> {
+    let mut prefix = [0; HEADER_LEN];
+    socket.read_exact(&mut prefix).await?;
+    let mut stream = match &peers.options.tls {
+        Some(tls) if secure::is_tls(&prefix) => {
+            let mut stream = secure::accept(peers, tls, socket, &prefix).await?;
+            stream.read_exact(&mut prefix).await.map_err(TlsHandshakeError::from)?;
+            stream
+        }
+        None if secure::is_tls(&prefix) => {
+            socket.write_all(&secure::NO_TLS_ALERT).await?;
+            linger(&mut MaybeTlsStream::Plain(socket)).await;
+            return Err(HandshakeError::Encrypted);
+        }
+        _ => MaybeTlsStream::Plain(socket),
+    };
+    let handshake = accept_on_stream(&mut stream, &prefix, peers).await?;
+    Ok((handshake, stream))
+}
+
+async fn accept_on_stream(
+    stream: &mut MaybeTlsStream,
+    prefix: &[u8],
+    peers: &Peers,
+) -> Result<Handshake, HandshakeError> {
+    let gate = &*peers.gate;
+    let offer = match read_hello(stream, prefix).await {
+        Err(HandshakeError::Wire(error)) => {
+            send_refusal(stream, &Refusal::new(RefusalCode::Malformed, error.to_string())).await;
+            return Err(error.into());
+        }
+        offer => offer?,
+    };
+    let (from, role) = (offer.hello.from, offer.hello.role);
+    let is_local = is_same_machine(stream.socket().peer_addr()?.ip(), stream.socket().local_addr()?.ip());
+    let refused = |refusal| match role {
+        Role::Client => HandshakeError::Client(refusal),
+        role if role.is_non_node() => HandshakeError::Tool(refusal),
+        _ => HandshakeError::ByUs { peer: from, refusal },
+    };
+    let keepalive_interval_ms = peers.options.keepalive_interval_ms();
+    let ours = || Hello { role, keepalive_interval_ms, ..gate.hello(from) };
+    let check = async {
+        // The gate, which decides whether a peer may connect, also stores data about the peer. It must not do so for a
+        // dialer that merely claims to be a node, so the certificate is checked first.
+        let rights = check_certificate(stream, &offer.hello, peers)?;
+        let version = match role.is_non_node() {
+            true => check_tool(&ours(), &offer, is_local, gate)?,
+            false => check_node(&ours(), &offer, peers).await?,
+        };
+        Ok((version, rights))
+    };
+    let (version, rights) = match check.await {
+        Ok(checked) => checked,
+        Err(refusal) => {
+            send_refusal(stream, &refusal).await;
+            return Err(refused(refusal));
+        }
+    };
+    let (handshake, own_process) = (Handshake::new(offer.hello, version, rights), create_own_mark(peers, role));
+    let welcome = Hello { process: own_process.as_ref().map(|own| own.mark), ..ours() };
+    send(stream, &encode_offer(FrameKind::Welcome, &HandshakeOffer::new(welcome))?).await?;
+    match read_handshake(stream).await? {
+        (FrameKind::Confirm, _) => {}
+        (FrameKind::Refuse, body) if role.is_non_node() => return Err(refused(decode_refusal(&body)?)),
+        (FrameKind::Refuse, body) => {
+            return Err(HandshakeError::ByThem { peer: from, refusal: decode_refusal(&body)? })
+        }
+        (other, _) => return Err(WireError::Unexpected(other).into()),
+    }
+    // Checked again, because the peer may have been removed during the handshake.
+    let admitted = match role.is_non_node() {
+        true => gate.admit_non_node(&handshake.hello, is_local),
+        false => gate.admit(&handshake.hello),
+    };
+    if let Err(refusal) = admitted {
+        send_refusal(stream, &refusal).await;
+        return Err(refused(refusal));
+    }
+    Ok(handshake)
+}
+
+/// Checks the dialer's certificate against its Hello. The certificate must allow the dialer's role. A node's
+/// certificate must also be for one of the host names at which this node dials that node. If this node knows no address
+/// of the dialer (a new node, or not a member), the certificate must be for the host name that the dialer advertises.
+fn check_certificate(stream: &MaybeTlsStream, hello: &Hello, peers: &Peers) -> Result<Rights, Refusal> {
+    let rights = secure::rights(peers, stream)?;
+    let owner = match hello.role {
+        Role::Peer | Role::Snapshot => format!("the certificate of node {}", hello.from),
+        Role::Join => "the certificate of the joining node".to_owned(),
+        Role::Admin => "the certificate of the operator's tool".to_owned(),
+        Role::Client => "the client's certificate".to_owned(),
+    };
+    rights.check(hello.role, &owner).map_err(|refusal| match stream.certificate() {
+        Some(_) => refusal,
+        None => {
+            let reason =
+                format!("at node {}, only clients may connect without a certificate: give cert= and key=", peers.me);
+            Refusal::new(RefusalCode::Certificate, reason)
+        }
+    })?;
+    if let (Role::Peer | Role::Snapshot, Some(certificate)) = (hello.role, stream.certificate()) {
+        let addresses = peers.addresses(hello.from);
+        let mut checked = addresses.known().map(|address| check_name(certificate, address, &owner));
+        match checked.next() {
+            None => check_name(certificate, &hello.advertise, &owner)?,
+            Some(Ok(())) => {}
+            // The node may have moved, so the first known address may be outdated.
+            Some(refused) if !checked.any(|other| other.is_ok()) => refused?,
+            Some(_) => {}
+        }
+    }
+    Ok(rights)
+}
+
+/// Whether the other side is on this machine: its address is a loopback address, or the very address that it dialled.
+/// The kernel drops packets from outside that claim an address of this machine.
+fn is_same_machine(theirs: IpAddr, dialled: IpAddr) -> bool {
+    let theirs = theirs.to_canonical();
+    theirs.is_loopback() || theirs == dialled.to_canonical()
+}
+
+fn check_dialled_id(peer: NodeId, theirs: &Hello) -> Result<(), Refusal> {
+    if theirs.from == peer {
+        return Ok(());
+    }
+    let reason = format!("node {} answered where node {peer} was dialled: correct the list of members", theirs.from);
+    Err(Refusal::new(RefusalCode::WrongNode, reason))
+}
+
+async fn check_node(ours: &Hello, theirs: &HandshakeOffer, peers: &Peers) -> Result<u8, Refusal> {
+    let gate = &peers.gate;
+    let version = theirs.common_version()?;
+    check_peer_hello(ours, &theirs.hello)?;
+    gate.admit(&theirs.hello)?;
+    // No record can become durable between the check and the wait, because both run on this thread.
+    while !gate.has_recorded(&theirs.hello) {
+        peers.record_durable.notified().await;
+    }
+    // Checked again, because the peer may have restarted and connected anew meanwhile.
+    gate.admit(&theirs.hello)?;
+    Ok(version)
+}
+
+pub(in crate::transport) fn check_tool(
+    ours: &Hello,
+    theirs: &HandshakeOffer,
+    is_local: bool,
+    gate: &dyn Gate,
+) -> Result<u8, Refusal> {
+    let version = theirs.common_version()?;
+    check_non_node_hello(ours.from, &theirs.hello)?;
+    gate.admit_non_node(&theirs.hello, is_local)?;
+    Ok(version)
+}
+
+async fn read_hello(stream: &mut MaybeTlsStream, prefix: &[u8]) -> Result<HandshakeOffer, HandshakeError> {
+    match read_handshake(&mut prefix.chain(stream)).await? {
+        (FrameKind::Hello, body) => Ok(decode_offer(FrameKind::Hello, &body)?),
+        // The dialer refuses this node.
+        (FrameKind::Refuse, body) => Err(TlsHandshakeError::ByThem(decode_refusal(&body)?).into()),
+        (other, _) => Err(WireError::Unexpected(other).into()),
+    }
+}
+
+/// Sends a refusal, and waits until the other side has read it.
+pub(in crate::transport) async fn send_refusal(stream: &mut MaybeTlsStream, refusal: &Refusal) {
+    // If the other side does not read, the connection is closed without the reason.
+    let sent = tokio::time::timeout(LINGER_TIMEOUT, send(stream, &encode_refusal(refusal))).await;
+    if matches!(sent, Ok(Ok(()))) {
+        linger(stream).await;
+    }
+}
+
+/// Waits until the other side has closed. If there is unread input, closing first would reset the connection, and the
+/// other side might lose the last frame.
+pub(in crate::transport) async fn linger(stream: &mut MaybeTlsStream) {
+    let until_closed = async {
+        stream.shutdown().await?;
+        let mut ignored = [0; 1024];
+        while stream.read(&mut ignored).await? > 0 {}
+        io::Result::Ok(())
+    };
+    // The time is limited, because the other side may never close.
+    let _ = tokio::time::timeout(LINGER_TIMEOUT, until_closed).await;
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn this_machine_is_loopback_or_the_address_that_was_dialled() {
+        let is_same = |theirs: &str, dialled: &str| is_same_machine(theirs.parse().unwrap(), dialled.parse().unwrap());
+        assert!(is_same("127.0.0.1", "127.0.0.1") && is_same("127.3.2.1", "127.0.0.1") && is_same("::1", "::1"));
+        assert!(is_same("::ffff:127.0.0.1", "::ffff:127.0.0.1"));
+        assert!(
+            is_same("10.0.0.7", "10.0.0.7") && is_same("::ffff:10.0.0.7", "10.0.0.7") && is_same("fd00::7", "fd00::7")
+        );
+        assert!(!is_same("10.0.0.8", "10.0.0.7") && !is_same("::ffff:10.0.0.8", "::ffff:10.0.0.7"));
+        assert!(!is_same("10.0.0.8", "127.0.0.1") && !is_same("fd00::8", "fd00::7") && !is_same("0.0.0.0", "10.0.0.7"));
+    }
+}

@@ -1,0 +1,393 @@
+//! `AdminClient`: an operator's requests to a node.
+
+use std::collections::BTreeMap;
+use std::path::PathBuf;
+use std::sync::atomic::{AtomicBool, Ordering};
+use std::sync::mpsc::{sync_channel, RecvTimeoutError};
+use std::sync::Arc;
+use std::time::Duration;
+
+use pyo3::exceptions::{PyOSError, PyValueError};
+use pyo3::import_exception;
+use pyo3::prelude::*;
+use pyo3::types::PyDict;
+
+use super::changes::{self, ChangeRow};
+use super::dicts::AsDict;
+use super::errors::RaftError;
+use super::group_rows::{self, GroupRow};
+use super::locks::{self, LockRow};
+use super::settings::{duration, tls_files};
+use crate::engine::formation::Identity;
+use crate::engine::membership::{encode_changes, Metadata};
+use crate::engine::NodeId;
+use crate::hints::AnyDict;
+use crate::messages::admin::clients::{ClientConnection, ClientList, ListedClient};
+use crate::messages::admin::groups::{Filter, GroupOperation, InGroup, ListGroups};
+use crate::messages::admin::{
+    self as messages, AdminOperation, Answer, Changed, Join, Joined, ListLocks, Member, MemberList, Problem,
+    ProblemKind, Release, Repair, Status,
+};
+use crate::storage::snapshot::backup::BackupSummary;
+use crate::transport::admin::client::{CallError, ToolCall};
+use crate::transport::admin::download::{DownloadError, Downloaded, Scope};
+use crate::transport::tls::TlsFiles;
+
+import_exception!(aioraft._admin, AdminError);
+
+/// A client, as `AdminClient.clients` returns it.
+type ClientRow = (NodeId, u64, Option<(String, u64, u64)>);
+
+/// The kind and the name of a group.
+type GroupName = (String, String);
+
+/// A backup, as `AdminClient.backup` returns it.
+type BackupRow = (u64, u64, u32, usize, Vec<GroupName>);
+
+/// How often a waiting call checks for signals.
+const SIGNAL_CHECK_INTERVAL: Duration = Duration::from_millis(50);
+
+/// Sends an operator's requests to the node at `address` ("host:port"), in the cluster with the name `cluster`. Each
+/// request has its own connection. `tls` is an `aioraft.TLS`, for nodes with TLS. Private: the command `aioraft` uses
+/// this.
+///
+/// Its methods release the GIL and block for little more than `timeout` seconds. They raise
+/// `aioraft._admin.AdminError`, or the exception of a signal handler: Ctrl-C ends a call within a moment, but the node
+/// completes a request that it has begun. May be used from any thread.
+#[pyclass(frozen, module = "aioraft._core")]
+pub struct AdminClient {
+    address: String,
+    cluster: String,
+    tls: Option<TlsFiles>,
+    /// Whether `give_up` was called: pending and later calls fail.
+    is_cancelled: Arc<AtomicBool>,
+}
+
+#[pymethods]
+impl AdminClient {
+    #[new]
+    #[pyo3(signature = (address: "str", *, cluster: "str", tls=None))]
+    fn new(address: String, cluster: String, tls: Option<&Bound<'_, PyAny>>) -> PyResult<Self> {
+        Ok(Self { address, cluster, tls: tls.map(tls_files).transpose()?, is_cancelled: Arc::default() })
+    }
+
+    /// End the pending calls of all threads within a moment. Each raises `AdminError`.
+    fn give_up(&self) {
+        self.is_cancelled.store(true, Ordering::Relaxed);
+    }
+
+    /// Return the node's status under the names of `aioraft.Status`' fields, and "cluster", "address", "version" and
+    /// "trouble".
+    #[pyo3(signature = (timeout: "float"))]
+    fn status<'py>(&self, py: Python<'py>, timeout: f64) -> PyResult<AnyDict<'py>> {
+        match self.call(py, AdminOperation::Status(()), timeout)? {
+            Answer::Status(status) => Ok(AnyDict(status_to_dict(py, *status)?)),
+            _ => Err(wrong_answer_error()),
+        }
+    }
+
+    /// Return the cluster's members as the node knows them, under "leader", "incarnation" and "members".
+    #[pyo3(signature = (timeout: "float"))]
+    fn members<'py>(&self, py: Python<'py>, timeout: f64) -> PyResult<AnyDict<'py>> {
+        match self.call(py, AdminOperation::Members(()), timeout)? {
+            Answer::Members(members) => Ok(AnyDict(members_to_dict(py, members)?)),
+            _ => Err(wrong_answer_error()),
+        }
+    }
+
+    /// Make the node take a snapshot. Return the snapshot's index once it is durable. In all methods, `group` is a
+    /// group's kind and name; None means the cluster's own log.
+    #[pyo3(signature = (timeout: "float", group: "tuple[str, str] | None" = None))]
+    fn snapshot(&self, py: Python<'_>, timeout: f64, group: Option<GroupName>) -> PyResult<u64> {
+        match self.call(py, request_for_group(group, GroupOperation::Snapshot(())), timeout)? {
+            Answer::Snapshot(index) => Ok(index),
+            _ => Err(wrong_answer_error()),
+        }
+    }
+
+    /// Make the member `node` replace its state by that of `source`. Return the index of that state once it is durable.
+    #[pyo3(signature = (node: "int", source: "int", timeout: "float", group: "tuple[str, str] | None" = None))]
+    fn repair(&self, py: Python<'_>, node: u64, source: u64, timeout: f64, group: Option<GroupName>) -> PyResult<u64> {
+        match self.call(py, request_for_group(group, GroupOperation::Repair(Repair { node, source })), timeout)? {
+            Answer::Snapshot(index) => Ok(index),
+            _ => Err(wrong_answer_error()),
+        }
+    }
+
+    /// Write a backup to `file`. It contains everything that was committed before this call or, with `stale`, only what
+    /// nodes have applied. Without `groups`, it contains only the cluster's own state and that of `group`. Once the
+    /// backup is complete and durable, return its index, size, CRC-32, number of groups, and the kind and name of each
+    /// group that it lacks. `timeout` applies separately to taking each snapshot, and to transferring each piece of it.
+    #[pyo3(signature = (
+        file: "str", stale: "bool", groups: "bool", timeout: "float", group: "tuple[str, str] | None" = None
+    ))]
+    fn backup(
+        &self,
+        py: Python<'_>,
+        file: PathBuf,
+        stale: bool,
+        groups: bool,
+        timeout: f64,
+        group: Option<GroupName>,
+    ) -> PyResult<BackupRow> {
+        let scope = match (groups, stale, group) {
+            (true, true, _) => Scope::Stale,
+            (true, false, _) => Scope::All,
+            (false, _, Some((kind, name))) => Scope::Group(kind, name),
+            (false, _, None) => Scope::FirstGroup,
+        };
+        let call = self.prepare_call(AdminOperation::Backup(stale), timeout)?;
+        let downloaded = self.run_on_thread(py, move |cancelled| match call.download(&file, scope, cancelled) {
+            Err(DownloadError::Call(error)) => Err(error),
+            downloaded => Ok(downloaded),
+        })?;
+        let Downloaded { index, written: BackupSummary { bytes, checksum }, groups, groups_without_copy } =
+            downloaded.map_err(|error| PyOSError::new_err(error.to_string()))?;
+        Ok((index, bytes, checksum, groups, groups_without_copy))
+    }
+
+    /// Transfer leadership from this node to node `to`, or to the member with the most complete log. Return the new
+    /// leader.
+    #[pyo3(signature = (to: "int | None", timeout: "float", group: "tuple[str, str] | None" = None))]
+    fn transfer_leader(
+        &self,
+        py: Python<'_>,
+        to: Option<NodeId>,
+        timeout: f64,
+        group: Option<GroupName>,
+    ) -> PyResult<NodeId> {
+        match self.call(py, request_for_group(group, GroupOperation::TransferLeader(to.unwrap_or(0))), timeout)? {
+            Answer::LeaderTransferred(leader) => Ok(leader),
+            _ => Err(wrong_answer_error()),
+        }
+    }
+
+    /// Return at most `most` holders of locks as `Core.locks` does, and whether there may be more. If `name` is not
+    /// empty, return only the holders of that lock.
+    #[pyo3(signature = (most: "int", name: "str", timeout: "float", group: "tuple[str, str] | None" = None))]
+    fn locks(
+        &self,
+        py: Python<'_>,
+        most: u64,
+        name: String,
+        timeout: f64,
+        group: Option<GroupName>,
+    ) -> PyResult<(Vec<LockRow>, bool)> {
+        match self.call(py, request_for_group(group, GroupOperation::Locks(ListLocks { most, name })), timeout)? {
+            Answer::Locks(locks) => {
+                let (now_ns, is_cut) = (locks.now_ns, locks.is_cut);
+                Ok((locks::rows(locks.held(), now_ns), is_cut))
+            }
+            _ => Err(wrong_answer_error()),
+        }
+    }
+
+    /// Return all groups of this kind whose names contain `name`; empty strings match all. Each group is (id, kind,
+    /// name, ids of the members, this node's replica or None). The replica is (id of the leader or None, bytes of its
+    /// log, bytes of its snapshot, recent rate of applied commands per second, whether its state machine has failed on
+    /// this node).
+    #[pyo3(signature = (kind: "str", name: "str", timeout: "float"))]
+    fn groups(&self, py: Python<'_>, kind: String, name: String, timeout: f64) -> PyResult<Vec<GroupRow>> {
+        let call = self.prepare_call(AdminOperation::Groups(ListGroups::default()), timeout)?;
+        let filter = Filter { kind, name };
+        self.run_on_thread(py, move |cancelled| call.list_groups(&filter, cancelled)).map(group_rows::rows)
+    }
+
+    /// Return the cluster's clients, and whether there are more. Each client is (session id, nanoseconds since a node
+    /// last reported it as connected, its connection to this node or None). The connection is (address, nanoseconds
+    /// since it connected, nanoseconds since its last call).
+    #[pyo3(signature = (timeout: "float"))]
+    fn clients(&self, py: Python<'_>, timeout: f64) -> PyResult<(Vec<ClientRow>, bool)> {
+        match self.call(py, AdminOperation::Clients(()), timeout)? {
+            Answer::Clients(ClientList { clients, is_cut }) => {
+                let row = |ListedClient { session, silent_ns, connection }| {
+                    let connection = connection
+                        .map(|ClientConnection { address, connected_ns, idle_ns }| (address, connected_ns, idle_ns));
+                    (session, silent_ns, connection)
+                };
+                Ok((clients.into_iter().map(row).collect(), is_cut))
+            }
+            _ => Err(wrong_answer_error()),
+        }
+    }
+
+    /// Take the lock `name` from the holder with the fencing token `token`. A client can only lose all its locks at
+    /// once: if it has others, this fails unless `with_others` is set.
+    #[pyo3(signature = (
+        name: "str", token: "int", with_others: "bool", timeout: "float", group: "tuple[str, str] | None" = None
+    ))]
+    fn release(
+        &self,
+        py: Python<'_>,
+        name: String,
+        token: u64,
+        with_others: bool,
+        timeout: f64,
+        group: Option<GroupName>,
+    ) -> PyResult<()> {
+        match self.call(
+            py,
+            request_for_group(group, GroupOperation::Release(Release { name, token, with_others })),
+            timeout,
+        )? {
+            Answer::Released(()) => Ok(()),
+            _ => Err(wrong_answer_error()),
+        }
+    }
+
+    /// Ask the cluster to admit the node with this name, whose new data directory has this identity (a random number).
+    /// Return the node's id, and the addresses of the members by id. Repeated requests return the same id.
+    #[pyo3(signature = (name: "str", identity: "int", address: "str", metadata: "dict[str, str]", timeout: "float"))]
+    fn join(
+        &self,
+        py: Python<'_>,
+        name: String,
+        identity: Identity,
+        address: String,
+        metadata: Metadata,
+        timeout: f64,
+    ) -> PyResult<(NodeId, BTreeMap<NodeId, String>)> {
+        let join = Join { name, identity: identity.to_be_bytes().to_vec(), address, metadata };
+        match self.call(py, AdminOperation::Join(join), timeout)? {
+            Answer::Joined(Joined { id, members }) => Ok((id, members)),
+            _ => Err(wrong_answer_error()),
+        }
+    }
+
+    /// Change the members, all of `changes` at once. Return the index of the change and the ids of the changed members,
+    /// in order. `changes` and `force` are as for `Core.change_members`.
+    #[pyo3(signature = (
+        changes: "list[tuple[str, int, str, dict[str, str] | None]]", timeout: "float", force: "bool" = false
+    ))]
+    fn change(
+        &self,
+        py: Python<'_>,
+        changes: Vec<ChangeRow>,
+        timeout: f64,
+        force: bool,
+    ) -> PyResult<(u64, Vec<NodeId>)> {
+        let changes = changes::from_rows(changes)?;
+        let encoded = encode_changes(&changes, !force);
+        match self.call(py, AdminOperation::Change(messages::MemberChanges { encoded }), timeout)? {
+            Answer::Changed(Changed { index, ids }) => Ok((index, ids)),
+            _ => Err(wrong_answer_error()),
+        }
+    }
+}
+
+impl AdminClient {
+    fn call(&self, py: Python<'_>, ask: AdminOperation, timeout: f64) -> PyResult<Answer> {
+        let call = self.prepare_call(ask, timeout)?;
+        self.run_on_thread(py, move |cancelled| call.run(cancelled))
+    }
+
+    fn prepare_call(&self, ask: AdminOperation, timeout: f64) -> PyResult<ToolCall> {
+        let timeout = duration(timeout).filter(|timeout| !timeout.is_zero()).ok_or_else(|| {
+            PyValueError::new_err(format!("timeout = {timeout}: it must be a number of seconds above 0"))
+        })?;
+        // A longer timeout could overflow the clock.
+        let timeout = timeout.min(std::time::Duration::from_secs(u32::MAX.into()));
+        let (address, cluster, tls) = (self.address.clone(), self.cluster.clone(), self.tls.clone());
+        Ok(ToolCall { address, cluster, ask, timeout, tls })
+    }
+
+    /// Waits for `work`, which runs on a thread of its own, because a name lookup and a connect cannot be interrupted.
+    /// If the call is cancelled, that thread ends by itself later.
+    fn run_on_thread<T: Send + 'static>(
+        &self,
+        py: Python<'_>,
+        work: impl FnOnce(&AtomicBool) -> Result<T, CallError> + Send + 'static,
+    ) -> PyResult<T> {
+        let cancelled = Arc::clone(&self.is_cancelled);
+        let (sender, mut receiver) = sync_channel(1);
+        let thread = std::thread::Builder::new().name("aioraft-admin".into()).spawn(move || {
+            // This fails if the call was cancelled.
+            let _ = sender.send(work(&cancelled));
+        });
+        thread.map_err(|error| PyOSError::new_err(format!("cannot start a thread for the request: {error}")))?;
+        loop {
+            let waiting = &mut receiver;
+            match py.detach(move || waiting.recv_timeout(SIGNAL_CHECK_INTERVAL)) {
+                Ok(Ok(answer)) => return Ok(answer),
+                Ok(Err(error)) => return Err(to_exception(error)),
+                Err(RecvTimeoutError::Timeout) if self.is_cancelled.load(Ordering::Relaxed) => {
+                    return Err(AdminError::new_err(("the call was given up", "lost")));
+                }
+                Err(RecvTimeoutError::Timeout) => py.check_signals().inspect_err(|_| self.give_up())?,
+                Err(RecvTimeoutError::Disconnected) => {
+                    return Err(RaftError::new_err("the thread that sent the request panicked: please report this"));
+                }
+            }
+        }
+    }
+}
+
+/// Addresses `ask` to `group`, or to the first group (the cluster's own log) if that is `None`.
+fn request_for_group(group: Option<GroupName>, ask: GroupOperation) -> AdminOperation {
+    match (group, ask) {
+        (Some((kind, name)), ask) => AdminOperation::InGroup(InGroup { kind, name, ask: Some(ask) }),
+        (None, GroupOperation::Locks(wanted)) => AdminOperation::Locks(wanted),
+        (None, GroupOperation::Release(release)) => AdminOperation::Release(release),
+        (None, GroupOperation::TransferLeader(to)) => AdminOperation::TransferLeader(to),
+        (None, GroupOperation::Snapshot(())) => AdminOperation::Snapshot(()),
+        (None, GroupOperation::Repair(repair)) => AdminOperation::Repair(repair),
+    }
+}
+
+fn wrong_answer_error() -> PyErr {
+    AdminError::new_err((
+        "the node's answer does not match the request, which may have been carried out: check that before you repeat \
+         it",
+        "unknown",
+    ))
+}
+
+fn to_exception(error: CallError) -> PyErr {
+    let message = error.to_string();
+    match error {
+        CallError::Unreachable(_) => AdminError::new_err((message, "unreachable")),
+        CallError::Refused(_) => AdminError::new_err((message, "turned-away")),
+        CallError::Lost(_) => AdminError::new_err((message, "lost")),
+        CallError::Problem(problem) => {
+            let kind = match problem.kind() {
+                ProblemKind::Unknown => "unknown",
+                ProblemKind::Refused => "refused",
+                ProblemKind::NotLeader => "not-leader",
+                ProblemKind::TimedOut => "timed-out",
+                ProblemKind::Closed => "closed",
+                ProblemKind::Unsupported => "unsupported",
+                ProblemKind::Forming => "forming",
+            };
+            let Problem { leader, leader_address, .. } = problem;
+            AdminError::new_err((message, kind, optional_id(leader), optional_id(leader).map(|_| leader_address)))
+        }
+    }
+}
+
+/// The id, or `None` for 0.
+fn optional_id(id: NodeId) -> Option<NodeId> {
+    Some(id).filter(|id| *id != 0)
+}
+
+/// The status as a dict, with the names of its fields as keys.
+fn status_to_dict(py: Python<'_>, status: Status) -> PyResult<Bound<'_, PyDict>> {
+    let leader = optional_id(status.leader);
+    let dict = AsDict(status).into_pyobject(py)?;
+    dict.set_item("leader", leader)?;
+    dict.del_item("lists_locks")?; // only clients need this field
+    Ok(dict)
+}
+
+fn members_to_dict(py: Python<'_>, members: MemberList) -> PyResult<Bound<'_, PyDict>> {
+    let to_dict = |member: Member| {
+        let identity: String = member.identity.iter().map(|byte| format!("{byte:02x}")).collect();
+        let dict = AsDict(member).into_pyobject(py)?;
+        dict.set_item("identity", Some(identity).filter(|identity| !identity.is_empty()))?;
+        Ok(dict)
+    };
+    let dict = PyDict::new(py);
+    dict.set_item("leader", optional_id(members.leader))?;
+    dict.set_item("incarnation", members.incarnation)?;
+    dict.set_item("members", members.members.into_iter().map(to_dict).collect::<PyResult<Vec<_>>>()?)?;
+    Ok(dict)
+}

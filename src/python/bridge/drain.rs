@@ -1,0 +1,705 @@
+//! Handles completions on the event loop's thread: applies entries and resolves futures. Completions are the messages
+//! of the driver, the node's main loop on another thread. They arrive through the queues of a `Port`.
+//!
+//! Each call of [`run`] is a slice. It ends after about [`SLICE`], so that the loop's other tasks run in between. The
+//! loop calls [`run`] when the waker is set, which usually means that a file descriptor is readable. If completions are
+//! left, the waker stays set.
+
+use std::sync::atomic::Ordering;
+use std::sync::Arc;
+use std::time::{Duration, Instant};
+
+use pyo3::prelude::*;
+use pyo3::types::PyList;
+use pyo3::IntoPyObjectExt;
+
+use super::call_stats::CallOutcome;
+use super::calls::{Call, Waiter};
+use super::claims;
+use super::core::Core;
+use super::entry::Entry;
+use super::errors::{self, Compacted};
+use super::futures::Futures;
+use super::group_rows;
+use super::lifecycle::Phase;
+use super::locks;
+use super::machine::{self, ApplyFailed, ApplyOutcome};
+use super::state::{Backlog, CursorResult, CursorWaiter, UnappliedEntries};
+use super::task_future::{Resolver, TaskFuture};
+use crate::engine::epoch;
+use crate::port::capture::Capture;
+use crate::port::{
+    ApplicationAnswer, AppliedCommand, CallEnd, ClaimAnswer, Completion, Failure, Port, ReplayRequest, Request, Token,
+    URGENT_TOKEN,
+};
+use crate::storage::snapshot::SnapshotFile;
+use crate::system::clock::now_ns;
+
+/// How long a slice may block the loop. A single call of `apply` may take longer.
+pub(super) const SLICE: Duration = Duration::from_micros(500);
+
+/// A slice reads the clock once in this many steps.
+const STEPS_PER_CLOCK_READ: u32 = 4;
+
+/// The maximum number of calls of `Core.wait_room` that one slice resolves. They wait until more proposals may be
+/// pending.
+const ROOM_WAITERS_PER_SLICE: usize = 256;
+
+/// The maximum number of calls that one slice resolves because their index is applied. Thousands can wait for the same
+/// entry.
+const CURSOR_WAITERS_PER_SLICE: usize = 128;
+
+/// The maximum number of answers about locks in one slice. After an outage thousands can come at once. The time limit
+/// is not enough for them: a task needs thirty times as long to handle an answer as the slice needs to deliver it.
+const ANSWERS_PER_SLICE: u32 = 64;
+
+/// The maximum number of log records that one slice passes to Python's `logging`.
+const RECORDS_PER_SLICE: usize = 64;
+
+struct Slice {
+    started: Instant,
+    /// `started` on the driver's clock.
+    started_ns: u64,
+    /// The driver's clock at the last `read_clock`.
+    now_ns: u64,
+    steps: u32,
+    is_over: bool,
+}
+
+impl Slice {
+    fn new() -> Self {
+        let started_ns = now_ns();
+        Self { started: Instant::now(), started_ns, now_ns: started_ns, steps: 0, is_over: false }
+    }
+
+    fn step(&mut self) {
+        self.steps += 1;
+        if self.steps % STEPS_PER_CLOCK_READ == 0 {
+            self.read_clock();
+        }
+    }
+
+    fn read_clock(&mut self) {
+        let elapsed = self.started.elapsed();
+        self.now_ns = self.started_ns + nanoseconds(elapsed);
+        self.is_over |= elapsed >= SLICE;
+    }
+}
+
+fn nanoseconds(duration: Duration) -> u64 {
+    u64::try_from(duration.as_nanos()).unwrap_or(u64::MAX)
+}
+
+/// Handles one slice of the driver's completions. Returns only errors that the event loop must raise, such as
+/// KeyboardInterrupt.
+pub fn run(this: &Bound<'_, Core>) -> PyResult<()> {
+    let core = this.get();
+    let Some(port) = core.port.get() else { return Ok(()) };
+    // A drain is already running if `apply` runs another event loop, which then calls this function. The outer call
+    // handles the completions.
+    if core.callbacks.is_draining.swap(true, Ordering::Relaxed) {
+        return Ok(());
+    }
+    let done = Drain {
+        core,
+        port,
+        slice: Slice::new(),
+        resolved_count: 0,
+        resolver: Resolver::default(),
+        lock_answers: 0,
+        client_answers: Vec::new(),
+        loop_error: None,
+    }
+    .run(this);
+    core.callbacks.is_draining.store(false, Ordering::Relaxed);
+    done
+}
+
+struct Drain<'a> {
+    core: &'a Core,
+    port: &'a Port,
+    slice: Slice,
+    /// The number of proposals and of `Core.wait_room` calls that this slice has ended. Their tasks may propose next.
+    resolved_count: usize,
+    resolver: Resolver,
+    lock_answers: u32,
+    /// Results and answers for this node's clients.
+    client_answers: Vec<ApplicationAnswer>,
+    /// An exception that the event loop must raise.
+    loop_error: Option<PyErr>,
+}
+
+impl Drain<'_> {
+    fn run(mut self, this: &Bound<'_, Core>) -> PyResult<()> {
+        let py = this.py();
+        self.handle_urgent(py);
+        let mut backlog = std::mem::take(&mut self.core.state.lock().backlog);
+        if backlog.is_empty() {
+            self.port.completions.take(&mut backlog.completions);
+        }
+        let handled = self.handle(this, &mut backlog);
+        let loop_error = match handled {
+            Ok(()) => self.loop_error.take().map_or(Ok(()), Err),
+            Err(failed) => self.core.stop(py, &mut backlog, failed),
+        };
+        if !self.client_answers.is_empty() {
+            self.port.inbox.request(Request::ApplicationAnswers(std::mem::take(&mut self.client_answers)));
+        } else if self.port.cursor.is_awaited() {
+            self.port.inbox.wake_driver();
+        }
+        let has_more_waiters = self.finish(py);
+        let must_flush = self.core.state.lock().outbox.after_drain(self.resolved_count > 1);
+        if must_flush {
+            self.core.schedule_flush(this);
+        }
+        self.rearm(this, backlog, has_more_waiters)?;
+        let elapsed_ns = nanoseconds(self.slice.started.elapsed());
+        self.core.state.lock().stats.record_drain(elapsed_ns);
+        loop_error
+    }
+
+    /// Leaves the waker set if there is more to do. Otherwise clears the waker, and then checks the queues once more.
+    fn rearm(&self, this: &Bound<'_, Core>, mut backlog: Backlog, has_more_waiters: bool) -> PyResult<()> {
+        let waker = &self.core.waker;
+        let mut has_more = has_more_waiters || !backlog.is_empty();
+        if !has_more {
+            self.port.completions.take(&mut backlog.completions);
+            has_more = !backlog.is_empty();
+        }
+        let mut rearmed = Ok(());
+        if !has_more {
+            // This order loses no wake-up: a completion or log record that arrives after the acknowledgements sets the
+            // waker again.
+            waker.clear();
+            self.port.completions.acknowledge_wake();
+            self.core.logs.queue.acknowledge();
+            self.port.completions.take(&mut backlog.completions);
+            let has_room =
+                self.core.state.lock().capture_room_waiters.iter().any(|(capture, _)| capture.get().inner.has_room());
+            if !backlog.is_empty() || !self.core.logs.queue.is_empty() || has_room {
+                waker.wake();
+            }
+        } else if waker.fd().is_none() {
+            waker.wake();
+        } else if !waker.is_level_triggered() {
+            rearmed = self.core.call_drain(this, self.core.futures.event_loop(this.py()), "call_soon");
+        }
+        // Keep the backlog even after an error: if its entries were lost, later ones would be applied after a gap.
+        self.core.state.lock().backlog = backlog;
+        rearmed
+    }
+
+    fn handle(&mut self, this: &Bound<'_, Core>, backlog: &mut Backlog) -> Result<(), ApplyFailed> {
+        let (py, replay) = (this.py(), &self.core.machine.replay);
+        loop {
+            if !backlog.held.is_empty() && !replay.is_pending() {
+                backlog.completions.extend(backlog.held.drain(..));
+            }
+            if self.slice.is_over {
+                return Ok(());
+            }
+            if let Some(batch) = &mut backlog.batch {
+                if batch.entries.as_slice().iter().any(AppliedCommand::may_change_state) {
+                    replay.report_change(py)?;
+                }
+                self.apply(py, batch)?;
+                if batch.entries.len() == 0 {
+                    let (through, bytes) = (batch.through, batch.bytes);
+                    backlog.batch = None;
+                    if !self.core.has_stopped_applying() {
+                        // In the slice that has applied the entry: no call that waits for it has ended yet.
+                        replay.verify(py, through)?;
+                    }
+                    self.port.cursor.set_applied(through);
+                    self.release_bytes(bytes);
+                }
+                continue;
+            }
+            let Some(completion) = backlog.completions.pop_front() else { return Ok(()) };
+            self.slice.step();
+            if !matches!(completion, Completion::Apply { .. }) {
+                // Tasks must resume in the order in which their calls have ended. A `Resolver` resumes its tasks
+                // together, so later proposals need a new one: otherwise they would overtake this completion.
+                self.resolver = Resolver::default();
+            }
+            match completion {
+                Completion::Apply { entries, through, bytes } => {
+                    if !self.core.has_stopped_applying() {
+                        backlog.batch = Some(UnappliedEntries { entries: entries.into_iter(), through, bytes });
+                    }
+                }
+                Completion::Ended(token, CallEnd::Failed(failure)) => self.fail(py, token, failure),
+                Completion::Ended(token, CallEnd::Barrier(index)) => self.handle_read_index(py, token, index),
+                Completion::Ended(token, CallEnd::Answered { index, answer }) => {
+                    self.handle_claim_answer(py, token, index, answer);
+                    self.lock_answers += 1;
+                    self.slice.is_over |= self.lock_answers == ANSWERS_PER_SLICE;
+                }
+                Completion::Range { token, result } => self.handle_range(py, token, result),
+                Completion::Leadership(newest) => {
+                    let applied = self.port.cursor.applied();
+                    let before = self.core.qualify(1);
+                    let has_changed = self.core.state.lock().leadership.set(newest, applied);
+                    if self.core.qualify(1) != before {
+                        self.wake_index_waiters(py);
+                    }
+                    if has_changed {
+                        self.core.resolve_leadership_waiters(py);
+                    }
+                }
+                Completion::Listening { address } => {
+                    let start_waiter = self.core.state.lock().lifecycle.start_waiter.take();
+                    if let Some(future) = start_waiter {
+                        self.core.futures.resolve(py, future.bind(py), address.to_string());
+                    }
+                }
+                Completion::Replay(record) => replay.begin(py, *record)?,
+                query @ Completion::Query { .. } if replay.is_pending() => backlog.held.push(query),
+                Completion::Query { token, kind, payload } => {
+                    let apply_guard = self.core.enter_apply();
+                    let outcome = self.core.machine.query(py, kind, &payload)?;
+                    drop(apply_guard);
+                    self.client_answers.push(ApplicationAnswer {
+                        token,
+                        index: self.port.cursor.applied(),
+                        answer: Some(outcome),
+                    });
+                    self.slice.read_clock();
+                }
+                Completion::Capture(capture) => self.capture(this, capture)?,
+                Completion::Restore { file } => self.restore(py, file)?,
+                Completion::Ended(token, CallEnd::Snapshot(index)) => {
+                    self.end_call(py, token, self.core.qualify(index))
+                }
+                Completion::Ended(token, CallEnd::Transferred(leader)) => self.end_call(py, token, leader),
+                Completion::Ended(token, CallEnd::Changed { index, ids }) => {
+                    self.end_call(py, token, (self.core.qualify(index), ids))
+                }
+                Completion::Locks { token, held, now_ns } => self.end_call(py, token, locks::rows(held, now_ns)),
+                Completion::Groups { token, groups, found } => {
+                    self.end_call(py, token, (group_rows::rows(groups), found));
+                }
+                Completion::GroupAdded { group, kind, name, is_here, is_leaving } => {
+                    self.core.groups.report_change(py, (group, Some(kind), Some(name), is_here, is_leaving));
+                    self.slice.read_clock();
+                }
+                Completion::GroupRemoved { group } => {
+                    self.core.groups.report_change(py, (group, None, None, false, false))
+                }
+                Completion::Stopped { fatal } => self.core.handle_stopped(py, fatal),
+            }
+        }
+    }
+
+    /// The epoch has changed, and with it the meaning of the indexes that `Core.wait_applied` waits for.
+    fn wake_index_waiters(&self, py: Python<'_>) {
+        let is_index_waiter =
+            |index, waiter: &CursorWaiter| index < u64::MAX && matches!(waiter.result, CursorResult::Nothing);
+        let waiting = self.core.state.lock().cursor_waiters.take_where(is_index_waiter);
+        self.core.futures.resolve_all(py, waiting.into_iter().map(|waiter| waiter.future));
+    }
+
+    /// Resolves the call of `token`.
+    fn end_call<'py>(&self, py: Python<'py>, token: Token, result: impl IntoPyObject<'py>) {
+        let waiter = self.core.state.lock().calls.take(token);
+        if let Some(waiter) = waiter {
+            self.core.resolve(py, waiter, result.into_bound_py_any(py));
+        }
+    }
+
+    fn apply(&mut self, py: Python<'_>, batch: &mut UnappliedEntries) -> Result<(), ApplyFailed> {
+        while !self.slice.is_over && batch.entries.len() > 0 {
+            // Checked for each entry, because `apply` may have closed the node.
+            if self.core.has_stopped_applying() {
+                batch.entries = Vec::new().into_iter();
+                batch.through = self.port.cursor.applied();
+            } else if self.core.machine.is_batch {
+                self.apply_next_batch(py, batch)?;
+            } else {
+                self.apply_one(py, batch)?;
+            }
+        }
+        Ok(())
+    }
+
+    fn apply_one(&mut self, py: Python<'_>, batch: &mut UnappliedEntries) -> Result<(), ApplyFailed> {
+        // The entry stays in the batch until it is applied: one that fails must not count as applied.
+        let Some(applied) = batch.entries.as_slice().first() else { return Ok(()) };
+        let apply_guard = self.core.enter_apply();
+        let outcome = self.core.machine.apply(py, applied)?;
+        drop(apply_guard);
+        // Each call of `apply` may take long, so read the clock after each.
+        self.slice.read_clock();
+        let Some(applied) = batch.entries.next() else { return Ok(()) };
+        self.port.cursor.set_applied(applied.index);
+        self.resolve_proposal(py, &applied, outcome);
+        Ok(())
+    }
+
+    fn apply_next_batch(&mut self, py: Python<'_>, batch: &mut UnappliedEntries) -> Result<(), ApplyFailed> {
+        let rest = batch.entries.as_slice();
+        let most = self.core.machine.replay.batch_len(rest.first().map_or(0, |applied| applied.index));
+        let part = &rest[..rest.len().min(most)];
+        let apply_guard = self.core.enter_apply();
+        let outcomes = self.core.machine.apply_batch(py, part)?;
+        drop(apply_guard);
+        self.slice.read_clock();
+        for outcome in outcomes {
+            let Some(applied) = batch.entries.next() else { break };
+            self.port.cursor.set_applied(applied.index);
+            self.resolve_proposal(py, &applied, outcome);
+        }
+        Ok(())
+    }
+
+    /// Resolves the proposal's future with `outcome`, if this node proposed the entry. Logs an exception that no caller
+    /// receives.
+    fn resolve_proposal(&mut self, py: Python<'_>, applied: &AppliedCommand, outcome: ApplyOutcome<'_>) {
+        let (index, token) = (applied.index, applied.token);
+        self.core.machine.replay.add(py, index, &outcome, self.core.machine.is_batch);
+        if let Some(client) = applied.command.client_header() {
+            // Every node keeps a client's result, because the client may ask any of them for it again.
+            if let (Err(error), None) = (&outcome, token) {
+                self.core.log_apply_error(py, index, error);
+            }
+            // Encoding fails only if memory is exhausted, or a signal handler raises. If it fails twice, the client
+            // gets an empty answer, which means that its result is lost.
+            let encoded = self.core.machine.encode(py, &outcome).or_else(|error| {
+                self.report_error(py, error);
+                self.core.machine.encode(py, &outcome)
+            });
+            self.port.results.insert(client, index, encoded.unwrap_or_default());
+            self.client_answers.extend(token.map(|token| ApplicationAnswer { token, index, answer: None }));
+            return;
+        }
+        let call_outcome = if outcome.is_ok() { CallOutcome::Done } else { CallOutcome::Raised };
+        let waiter = token.and_then(|token| self.core.state.lock().end_waiter(token, call_outcome, self.slice.now_ns));
+        if let Err(error) = &outcome {
+            if waiter.as_ref().is_none_or(|waiter| self.core.is_cancelled(py, waiter)) {
+                self.core.log_apply_error(py, index, error);
+            }
+        }
+        let Some(waiter) = waiter else { return };
+        self.resolved_count += 1;
+        match (waiter.future().and_then(|future| future.bind(py).cast_exact::<TaskFuture>().ok()), outcome) {
+            (Some(future), Ok(result)) => {
+                if let Err(error) = self.resolver.resolve(future, result) {
+                    self.report_error(py, error);
+                }
+            }
+            (_, outcome) => {
+                self.resolver = Resolver::default();
+                self.core.resolve(
+                    py,
+                    waiter,
+                    outcome.map_err(|error| machine::apply_error(py, epoch::qualify(index, applied.term), error)),
+                );
+            }
+        }
+    }
+
+    /// Reports an error that no call has caused. KeyboardInterrupt and SystemExit end the slice, and the event loop
+    /// raises them. Any other error goes to `sys.unraisablehook`.
+    fn report_error(&mut self, py: Python<'_>, error: PyErr) {
+        match errors::stops_event_loop(py, &error) {
+            true => (self.loop_error, self.slice.is_over) = (Some(error), true),
+            false => error.write_unraisable(py, None),
+        }
+    }
+
+    /// Takes a snapshot before the state machine applies another entry (rules C2, C3).
+    fn capture(&mut self, this: &Bound<'_, Core>, capture: Arc<dyn Capture>) -> Result<(), ApplyFailed> {
+        if self.core.has_stopped_applying() {
+            return Ok(());
+        }
+        self.core.machine.replay.on_capture(this.py(), capture.index())?;
+        capture.set_extra_meta(self.port.results.encode_for_snapshot());
+        let apply_guard = self.core.enter_apply();
+        let taken = self.core.machine.capture(this, capture);
+        drop(apply_guard);
+        if let Err(error) = taken {
+            self.loop_error = Some(error);
+            self.slice.is_over = true;
+        }
+        self.slice.read_clock();
+        Ok(())
+    }
+
+    fn restore(&mut self, py: Python<'_>, file: Arc<dyn SnapshotFile>) -> Result<(), ApplyFailed> {
+        if self.core.has_stopped_applying() {
+            return Ok(());
+        }
+        let index = file.head().index;
+        let apply_guard = self.core.enter_apply();
+        self.core.machine.restore(py, file.clone())?;
+        drop(apply_guard);
+        self.port.results.restore(&file.head().meta);
+        self.port.cursor.set_applied(index);
+        self.slice.read_clock();
+        self.core.machine.replay.on_restore(py, index)
+    }
+
+    /// Reports that entries of this size are applied. Wakes the driver if it can now deliver more entries.
+    fn release_bytes(&self, bytes: usize) {
+        let left = self.port.completions.mark_applied(bytes);
+        let has_room_again = self.core.settings.tuning.has_room_again(left + bytes, left);
+        if has_room_again || left == 0 && self.port.completions.has_withheld() {
+            self.port.inbox.wake_driver();
+        }
+    }
+
+    fn fail(&self, py: Python<'_>, token: Token, failure: Failure) {
+        if matches!(failure, Failure::Snapshot { .. }) && self.core.has_stopped_applying() {
+            return; // `Core::fail_all` fails this call with the real reason: the node has ended
+        }
+        let waiter = self.core.state.lock().end_waiter(token, CallOutcome::of_failure(&failure), self.slice.now_ns);
+        let Some(waiter) = waiter else { return };
+        let failure = match failure {
+            Failure::AppliedWithoutResult { index } => {
+                Failure::AppliedWithoutResult { index: self.core.qualify(index) }
+            }
+            failure => failure,
+        };
+        let error = match &waiter {
+            Waiter::Item { .. } | Waiter::Call(_, Call::Proposal(_) | Call::ClaimAnswer) => {
+                errors::of_proposal(failure)
+            }
+            Waiter::Call(_, Call::Barrier(..) | Call::Read | Call::Query(_)) => errors::of_read(failure),
+            Waiter::Call(_, Call::Snapshot) => errors::of_snapshot(failure),
+            Waiter::Call(_, Call::Transfer) => errors::of_transfer(failure),
+            Waiter::Call(_, Call::Change) => errors::of_change(failure),
+        };
+        self.core.resolve(py, waiter, Err(error));
+    }
+
+    /// Resolves a read barrier with its read `index`, or lets it wait until the application has applied that index.
+    fn handle_read_index(&self, py: Python<'_>, token: Token, index: u64) {
+        let is_reached = self.port.cursor.applied() >= index;
+        let waiter = self.core.state.lock().calls.take(token);
+        let Some(Waiter::Call(future, Call::Barrier(deadline_ns, begun_ns))) = waiter else { return };
+        let mut state = self.core.state.lock();
+        if !is_reached {
+            let waiter = CursorWaiter { future, result: CursorResult::Barrier(index, begun_ns) };
+            return state.cursor_waiters.insert(index, deadline_ns, waiter);
+        }
+        state.stats.record_read(begun_ns, CallOutcome::Done, self.slice.now_ns);
+        drop(state);
+        self.core.futures.resolve(py, future.bind(py), self.core.qualify(index));
+    }
+
+    /// Handles the completions of calls whose token has `URGENT_TOKEN`, before other completions can delay them.
+    fn handle_urgent(&self, py: Python<'_>) {
+        while let Some(completion) = self.port.completions.pop_urgent() {
+            match completion {
+                Completion::Ended(token, CallEnd::Answered { index, answer }) => {
+                    self.handle_claim_answer(py, token, index, answer)
+                }
+                Completion::Ended(token, CallEnd::Failed(failure)) => self.fail(py, token, failure),
+                _ => (),
+            }
+        }
+    }
+
+    /// Resolves a call about locks, timers or groups. Unless the call is urgent, it first waits until the application
+    /// has applied `index`.
+    fn handle_claim_answer(&self, py: Python<'_>, token: Token, index: u64, answer: ClaimAnswer) {
+        let is_reached = token & URGENT_TOKEN != 0 || self.port.cursor.applied() >= index;
+        let mut state = self.core.state.lock();
+        let Some(waiter) = state.calls.take(token) else { return };
+        match waiter {
+            Waiter::Call(future, Call::ClaimAnswer) if !is_reached => {
+                let waiter = CursorWaiter { future, result: CursorResult::ClaimAnswer(answer) };
+                state.cursor_waiters.insert(index, None, waiter);
+            }
+            waiter => {
+                drop(state);
+                self.core.resolve(py, waiter, claims::to_python(py, answer));
+            }
+        }
+    }
+
+    /// Resolves a call of `Core.read_applied`. An `Err` has the index after which the compacted log begins.
+    fn handle_range(&self, py: Python<'_>, token: Token, result: Result<(Vec<AppliedCommand>, u64), u64>) {
+        let waiter = self.core.state.lock().calls.take(token);
+        let Some(waiter) = waiter else { return };
+        let answer = match result {
+            Ok((entries, through)) => {
+                let entries: Vec<_> = entries.iter().map(|applied| Entry::from_applied(py, applied)).collect();
+                PyList::new(py, entries).and_then(|list| (list, through).into_pyobject(py)).map(Bound::into_any)
+            }
+            Err(begin) => Err(Compacted::new_err((
+                format!("the log now begins after {begin}, or has lost that position: read the state machine, then call commits(after={begin})"),
+                begin,
+            ))),
+        };
+        self.core.resolve(py, waiter, answer);
+    }
+
+    /// Resolves the calls that this slice has made ready. Returns whether some are left for the next slice.
+    fn finish(&mut self, py: Python<'_>) -> bool {
+        let applied = self.port.cursor.applied();
+        let has_changed = self.core.state.lock().leadership.refresh(applied);
+        if has_changed {
+            self.core.resolve_leadership_waiters(py);
+        }
+        let has_more = self.resolve_cursor_waiters(py, applied);
+        self.core.resume_captures(py);
+        let has_more = self.resolve_room_waiters(py) || has_more;
+        self.core.logs.refresh_levels(py);
+        self.core.logs.emit(py, RECORDS_PER_SLICE);
+        has_more || !self.core.logs.queue.is_empty()
+    }
+
+    /// Resolves calls that wait for the applied index. Returns whether some are left for the next slice.
+    fn resolve_cursor_waiters(&self, py: Python<'_>, applied: u64) -> bool {
+        for woken in 0.. {
+            if woken == CURSOR_WAITERS_PER_SLICE {
+                return true;
+            }
+            let reached = {
+                let mut state = self.core.state.lock();
+                let reached = state.cursor_waiters.pop_reached(applied);
+                if let Some(CursorWaiter { result: CursorResult::Barrier(_, begun_ns), .. }) = reached {
+                    state.stats.record_read(begun_ns, CallOutcome::Done, self.slice.now_ns);
+                }
+                reached
+            };
+            let Some(CursorWaiter { future, result }) = reached else { break };
+            let result = match result {
+                CursorResult::Barrier(index, _) => self.core.qualify(index).into_bound_py_any(py),
+                CursorResult::Nothing => Ok(py.None().into_bound(py)),
+                CursorResult::ClaimAnswer(answer) => claims::to_python(py, answer),
+            };
+            self.core.futures.end(py, future.bind(py), result);
+        }
+        let expired = {
+            let mut state = self.core.state.lock();
+            let expired = state.cursor_waiters.take_expired(now_ns);
+            state.stats.unanswered += expired.len() as u64; // only barriers have a deadline
+            expired
+        };
+        for waiter in expired {
+            let reason = "this node has not applied everything up to the read index";
+            let error = errors::of_read(Failure::TimedOutUnsent { reason: reason.into() });
+            self.core.futures.fail(py, waiter.future.bind(py), error);
+        }
+        false
+    }
+
+    /// Resolves as many calls of `Core.wait_room` as there is room for proposals, in order. If the node is closing,
+    /// fails them all. Returns whether another slice is needed.
+    fn resolve_room_waiters(&mut self, py: Python<'_>) -> bool {
+        let mut state = self.core.state.lock();
+        if state.room_waiters.is_empty() {
+            return false;
+        }
+        if state.lifecycle.phase != Phase::Running {
+            let refused = std::mem::take(&mut state.room_waiters);
+            drop(state);
+            self.resolved_count += refused.len();
+            for future in refused {
+                self.core.futures.fail(py, future.bind(py), errors::closed_error(Some(false)));
+            }
+            return false;
+        }
+        let settings = &self.core.settings;
+        let room = state.calls.room_left(settings.max_pending_proposals, settings.max_pending_bytes);
+        let admitted: Vec<_> =
+            (0..room.min(ROOM_WAITERS_PER_SLICE)).map_while(|_| state.room_waiters.pop_front()).collect();
+        // A task whose call is resolved here might not propose, and then its room stays free. The next slice runs after
+        // these tasks, and gives that room to other calls.
+        let has_more = !state.room_waiters.is_empty() && room > 0;
+        drop(state);
+        self.resolved_count += admitted.len();
+        self.core.futures.resolve_all(py, admitted);
+        has_more
+    }
+}
+
+impl Core {
+    /// Logs that `apply` raised for an entry whose result no caller on this node receives.
+    fn log_apply_error(&self, py: Python<'_>, index: u64, error: &PyErr) {
+        let message = "apply raised for the entry at index %d; the entry counts as applied";
+        self.logs.loggers.error(py, "apply", (message, index), ("index", index), Some(error));
+    }
+
+    fn is_cancelled(&self, py: Python<'_>, waiter: &Waiter) -> bool {
+        if let Waiter::Item { list, .. } = waiter {
+            let future = self.state.lock().calls.lists.get_mut(*list).map(|list| list.future.clone_ref(py));
+            return future.is_none_or(|future| Futures::is_done(py, &future));
+        }
+        waiter.future().is_none_or(|future| Futures::is_done(py, future))
+    }
+
+    /// Resolves the call of `waiter`.
+    pub(super) fn resolve(&self, py: Python<'_>, waiter: Waiter, outcome: PyResult<Bound<'_, PyAny>>) {
+        match waiter {
+            Waiter::Item { list: token, position, .. } => {
+                let result = outcome.map_or_else(|error| error.into_value(py).into_any(), Bound::unbind);
+                let mut state = self.state.lock();
+                let Some(list) = state.calls.lists.get_mut(token) else {
+                    drop(state);
+                    return;
+                };
+                list.results[position] = Some(result);
+                list.remaining -= 1;
+                if list.remaining > 0 {
+                    return;
+                }
+                let list = state.calls.lists.remove(token);
+                drop(state);
+                if let Some(list) = list {
+                    self.futures.resolve(py, list.future.bind(py), list.results);
+                }
+            }
+            Waiter::Call(future, _) => self.futures.end(py, future.bind(py), outcome),
+        }
+    }
+
+    /// Resolves calls that wait for a change of the leadership.
+    pub(super) fn resolve_leadership_waiters(&self, py: Python<'_>) {
+        let waiting = self.state.lock().leadership_waiters.take_all();
+        self.futures.resolve_all(py, waiting.into_iter().map(|waiter| waiter.future));
+    }
+
+    /// Resolves the calls of `Core.wait_capture_room` whose snapshot has room again.
+    pub(super) fn resume_captures(&self, py: Python<'_>) {
+        let mut state = self.state.lock();
+        if state.capture_room_waiters.is_empty() {
+            return;
+        }
+        let waiting = std::mem::take(&mut state.capture_room_waiters);
+        let (ready, rest): (Vec<_>, Vec<_>) =
+            waiting.into_iter().partition(|(capture, _)| capture.get().inner.has_room());
+        state.capture_room_waiters = rest;
+        drop(state);
+        self.futures.resolve_all(py, ready.into_iter().map(|(_, future)| future));
+    }
+
+    /// Stops the node after its state machine has failed: every call fails, and the driver is asked to end.
+    fn stop(&self, py: Python<'_>, backlog: &mut Backlog, failed: ApplyFailed) -> PyResult<()> {
+        let cause = failed.cause;
+        // `run` returns KeyboardInterrupt and SystemExit to the event loop, which raises them as from any other
+        // callback.
+        let loop_error = cause.as_ref().filter(|it| errors::stops_event_loop(py, it)).map(|it| it.clone_ref(py));
+        backlog.batch = None;
+        if let (Some(stop), Some(port)) = (failed.stop, self.port.get()) {
+            port.inbox.request(Request::Replay(ReplayRequest::Stopped(*stop)));
+        }
+        self.fail(py, failed.message, cause);
+        loop_error.map_or(Ok(()), Err)
+    }
+
+    /// Whether committed entries are no longer applied, because the node has failed or the `drain` timeout of `close`
+    /// has passed.
+    fn has_stopped_applying(&self) -> bool {
+        let state = self.state.lock();
+        match state.lifecycle.phase {
+            Phase::New | Phase::Running => false,
+            Phase::Closing | Phase::Stopped => {
+                state.lifecycle.failure.is_some()
+                    || state.lifecycle.drain_until.is_some_and(|until| Instant::now() >= until)
+            }
+        }
+    }
+}

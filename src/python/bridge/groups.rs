@@ -1,0 +1,296 @@
+//! `Groups`: all Raft groups of a node except the first group, which is the cluster's own. Each group has its own
+//! `Core`, the Python object that takes its calls and handles its completions (committed entries and results of calls).
+//! The event loop calls only the node's `Core`, which then lets the groups' `Core`s handle their completions.
+
+use std::collections::{BTreeMap, BTreeSet};
+use std::ops::Bound::{Excluded, Unbounded};
+use std::sync::atomic::{AtomicU64, Ordering};
+use std::sync::{Arc, OnceLock};
+use std::time::Instant;
+
+use parking_lot::Mutex;
+use pyo3::exceptions::PyValueError;
+use pyo3::prelude::*;
+use pyo3::PyTraverseError;
+
+use super::calls::Call;
+use super::core::Core;
+use super::drain::{self, SLICE};
+use super::group_rows::GroupRow;
+use super::lifecycle::Phase;
+use super::loop_waker::LoopWakerHandle;
+use crate::engine::command::{Command, CommandKind};
+use crate::engine::group_table::{check_kind_and_name, TableAction};
+use crate::hints::FutureOf;
+use crate::ids::GroupId;
+use crate::messages::admin::groups::Filter;
+use crate::port::{GroupListing, GroupOrder, Request};
+
+/// A group's id, kind and name, whether this node has a replica, and whether that replica is moving away. Kind and name
+/// are `None` for a removed group.
+type ChangeRow = (GroupId, Option<String>, Option<String>, bool, bool);
+
+/// The groups that have completions to handle, by the numbers of their `Core`s ([`next_number`]).
+pub type WokenGroups = Mutex<BTreeSet<u64>>;
+
+/// The `Core`s of a node's groups.
+#[derive(Default)]
+pub struct GroupCores {
+    woken: Arc<WokenGroups>,
+    cores: Mutex<BTreeMap<u64, Py<Core>>>,
+    /// The number of the `Core` that was served last. The next number is served first, so that a busy group delays no
+    /// other for long.
+    last_served: AtomicU64,
+    /// The callback of `Groups.follow`, for created and removed groups.
+    on_change: OnceLock<Py<PyAny>>,
+    /// The changes that occurred before `on_change` was set.
+    buffered_changes: Mutex<Vec<ChangeRow>>,
+}
+
+impl GroupCores {
+    /// Reports a created, moved or removed group to the callback of `Groups.follow`.
+    pub fn report_change(&self, py: Python<'_>, change: ChangeRow) {
+        let Some(on_change) = self.on_change.get() else { return self.buffered_changes.lock().push(change) };
+        if let Err(error) = on_change.call1(py, change) {
+            error.write_unraisable(py, Some(on_change.bind(py)));
+        }
+    }
+
+    /// Adds the `Core` of a group, which [`drain()`] serves from now on.
+    pub fn add(&self, number: u64, core: Py<Core>) {
+        self.cores.lock().insert(number, core);
+    }
+
+    /// The set of groups that have completions to handle. Each group's `LoopWaker` adds its group to it.
+    pub fn woken(&self) -> Arc<WokenGroups> {
+        Arc::clone(&self.woken)
+    }
+
+    /// For the garbage collector.
+    pub fn traverse(&self, visit: pyo3::PyVisit<'_>) -> Result<(), PyTraverseError> {
+        self.on_change.get().map_or(Ok(()), |on_change| visit.call(on_change))?;
+        // Skipping a locked `cores` is safe: the garbage collector sees fewer references, and so only collects less.
+        self.cores.try_lock().map_or(Ok(()), |cores| cores.values().try_for_each(|core| visit.call(core)))
+    }
+
+    /// Releases the groups' `Core`s, which may be in a reference cycle with this node.
+    pub fn clear(&self) {
+        let cores = self.cores.try_lock().map(|mut cores| std::mem::take(&mut *cores));
+        drop(cores);
+    }
+
+    /// Removes and returns the number of the next woken group, in round-robin order.
+    fn pop_woken(&self) -> Option<u64> {
+        let (mut woken, last) = (self.woken.lock(), self.last_served.load(Ordering::Relaxed));
+        let next = woken.range((Excluded(last), Unbounded)).next().or_else(|| woken.first()).copied()?;
+        woken.remove(&next);
+        self.last_served.store(next, Ordering::Relaxed);
+        Some(next)
+    }
+}
+
+/// A new number for the `Core` of a group. It is not the group's id: if a replica moves away and back, its new `Core`
+/// can exist before the old one has stopped.
+pub fn next_number() -> u64 {
+    static NEXT_NUMBER: AtomicU64 = AtomicU64::new(1);
+    NEXT_NUMBER.fetch_add(1, Ordering::Relaxed)
+}
+
+/// Handles the completions of the groups besides the first one, for about one `SLICE` in total. Returns only errors
+/// that the event loop must raise.
+pub fn drain(this: &Bound<'_, Core>) -> PyResult<()> {
+    let (py, core) = (this.py(), this.get());
+    let (groups, started) = (&core.groups, Instant::now());
+    // Once the node has stopped, the event loop does not call this function again, so this call must end all groups.
+    let has_node_stopped = core.state.lock().lifecycle.phase == Phase::Stopped;
+    let mut outcome = Ok(());
+    while let Some(group) = groups.pop_woken() {
+        let found = groups.cores.lock().get(&group).map(|core| core.clone_ref(py));
+        if let Some(found) = found {
+            if has_node_stopped {
+                found.get().close_with(core);
+            }
+            outcome = drain::run(found.bind(py));
+            let has_stopped = found.get().state.lock().lifecycle.phase == Phase::Stopped;
+            if has_stopped {
+                drop(groups.cores.lock().remove(&group));
+                outcome = outcome.and(Core::reap(found.bind(py)));
+            }
+        }
+        if outcome.is_err() || started.elapsed() >= SLICE && !has_node_stopped {
+            break;
+        }
+    }
+    if has_node_stopped {
+        // Some groups remain in `cores` if the driver ended before it opened them, or if an error ended the loop above.
+        let reason = core.state.lock().lifecycle.failure.as_ref().map(|(reason, _)| reason.clone());
+        let remaining = std::mem::take(&mut *groups.cores.lock());
+        for group in remaining.into_values() {
+            group.get().end(py, reason.clone());
+            outcome = outcome.and(Core::reap(group.bind(py)));
+        }
+    } else if !groups.woken.lock().is_empty() {
+        core.waker.wake();
+    }
+    outcome
+}
+
+/// The groups of a cluster besides the first one, for a node or a client. Private: use `aioraft.Node.groups`.
+///
+/// Its futures raise the same errors as those of `Claims`, the class for locks. A command is repeated until it is
+/// applied, and takes effect once.
+#[pyclass(frozen, module = "aioraft._core")]
+pub struct Groups {
+    core: Py<Core>,
+}
+
+#[pymethods]
+impl Groups {
+    #[new]
+    fn new(core: Py<Core>) -> Self {
+        Self { core }
+    }
+
+    /// Call `follower` for each group that exists or is created, with its id, kind and name, whether this node has a
+    /// copy (a replica), and whether that copy is moving to another node. `follower` is called again when these change.
+    /// For a removed group, kind and name are None. Call `follow` only once.
+    fn follow(&self, py: Python<'_>, follower: Py<PyAny>) -> PyResult<()> {
+        let core = self.core.get();
+        core.check_loop(py)?;
+        core.groups.on_change.get_or_init(|| follower);
+        let buffered_changes = std::mem::take(&mut *core.groups.buffered_changes.lock());
+        buffered_changes.into_iter().for_each(|change| core.groups.report_change(py, change));
+        Ok(())
+    }
+
+    /// From now on, clients of this node can use the groups of this kind. A group that they create has a copy on
+    /// `replicas` members; 0 means all.
+    #[pyo3(signature = (kind: "str", replicas: "int"))]
+    fn offer(&self, py: Python<'_>, kind: String, replicas: u64) -> PyResult<()> {
+        self.core.get().running_port(py)?.inbox.request(Request::OfferGroups { kind, replicas });
+        Ok(())
+    }
+
+    /// Create the group of this kind and name. The future resolves with its id, even if it already exists, or with 0 if
+    /// there are too many groups. `replicas` members get a copy; 0 means all. Raises ValueError if `kind` or `name` is
+    /// empty or longer than 255 bytes.
+    #[pyo3(signature = (kind: "str", name: "str", replicas: "int" = 0))]
+    fn create<'py>(&self, py: Python<'py>, kind: String, name: String, replicas: u64) -> PyResult<FutureOf<'py, u64>> {
+        check_kind_and_name(&kind, &name).map_err(PyValueError::new_err)?;
+        self.propose(py, &TableAction::Create { kind, name, replicas })
+    }
+
+    /// Remove the group of this kind and name with its state. Without `force`, that needs the group's majority. The
+    /// future resolves with its id once it is gone, or with 0 if there is no such group.
+    #[pyo3(signature = (kind: "str", name: "str", force: "bool" = false))]
+    fn remove<'py>(&self, py: Python<'py>, kind: String, name: String, force: bool) -> PyResult<FutureOf<'py, u64>> {
+        self.propose(
+            py,
+            &if force { TableAction::ForceRemoval { kind, name } } else { TableAction::RemoveNamed { kind, name } },
+        )
+    }
+
+    /// If the group of this kind and name is being removed, wait until it is gone.
+    #[pyo3(signature = (kind: "str", name: "str"))]
+    fn wait_removed<'py>(&self, py: Python<'py>, kind: String, name: String) -> PyResult<FutureOf<'py, u64>> {
+        self.propose(py, &TableAction::AwaitRemoval { kind, name })
+    }
+
+    /// List the groups of this kind whose names contain `name`; empty strings match all. The future resolves with at
+    /// most `most` rows, like those of `AdminClient.groups`, and the total number of matches. `order` is "name",
+    /// "size" or "rate": the largest or busiest groups come first.
+    #[pyo3(signature = (kind: "str", name: "str", order: "str", most: "int"))]
+    fn table<'py>(
+        &self,
+        py: Python<'py>,
+        kind: String,
+        name: String,
+        order: &str,
+        most: usize,
+    ) -> PyResult<FutureOf<'py, (Vec<GroupRow>, usize)>> {
+        let order = match order {
+            "size" => GroupOrder::Size,
+            "rate" => GroupOrder::Rate,
+            _ => GroupOrder::Name,
+        };
+        let core = self.core.get();
+        let port = core.port_for_call(py)?;
+        core.call(py, Call::Read, |token| {
+            port.inbox.list_groups(GroupListing { token, filter: Filter { kind, name }, order, most });
+        })
+    }
+
+    /// Let `state_machine` apply the entries of a group, and return the `Core` for calls to it. `name` is the group's
+    /// name in errors. Call this once each time this node gets a copy of the group. The group's `Core` ends with that
+    /// of the node.
+    #[pyo3(signature = (
+        group: "int", name: "str", state_machine, batch: "bool" = false, snapshots: "bool" = false
+    ))]
+    fn open(
+        &self,
+        py: Python<'_>,
+        group: GroupId,
+        name: String,
+        state_machine: &Bound<'_, PyAny>,
+        batch: bool,
+        snapshots: bool,
+    ) -> PyResult<Py<Core>> {
+        let node = self.core.get();
+        let port = node.running_port(py)?;
+        let number = next_number();
+        let waker = Arc::new(node.waker_of_group(number));
+        let event_loop = node.futures.event_loop(py);
+        let mut core = Core::new_unstarted(
+            event_loop,
+            Arc::clone(&node.settings),
+            node.identity.node_id,
+            state_machine,
+            batch,
+            snapshots,
+            waker,
+        )?;
+        core.machine.group = Some(name.clone());
+        core.identity.group_name = Some(name);
+        core.logs.queue = Arc::clone(&node.logs.queue);
+        core.state.get_mut().lifecycle.phase = Phase::Running;
+        if let Some(context) = node.context.get() {
+            core.context.get_or_init(|| context.clone_ref(py));
+        }
+        let port_of_group =
+            port.of_group(group, node.identity.node_id, Box::new(LoopWakerHandle(Arc::clone(&core.waker))));
+        core.port.get_or_init(|| port_of_group.clone());
+        let core = Py::new(py, core)?;
+        node.groups.add(number, core.clone_ref(py));
+        port.inbox.request(Request::OpenGroup { group, port: port_of_group, takes_snapshots: snapshots });
+        Ok(core)
+    }
+
+    fn __traverse__(&self, visit: pyo3::PyVisit<'_>) -> Result<(), PyTraverseError> {
+        visit.call(&self.core)
+    }
+}
+
+impl Groups {
+    fn propose<'py>(&self, py: Python<'py>, action: &TableAction) -> PyResult<FutureOf<'py, u64>> {
+        self.core.get().propose_coordination(py, Command::of(CommandKind::Group, &action.encode()), 0)
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_busy_group_does_not_keep_others_waiting() {
+        let groups = GroupCores::default();
+        groups.woken.lock().extend([1, 2, 3]);
+        let mut served = Vec::new();
+        while let Some(next) = groups.pop_woken() {
+            served.push(next);
+            if served.len() < 6 {
+                groups.woken.lock().insert(1);
+            }
+        }
+        assert_eq!(served[..4], [1, 2, 3, 1]);
+    }
+}

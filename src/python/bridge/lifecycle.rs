@@ -1,0 +1,310 @@
+//! Stops a `Core`, and connects it to its event loop.
+
+use std::thread::JoinHandle;
+use std::time::{Duration, Instant};
+
+use pyo3::exceptions::{PyBaseException, PyNotImplementedError};
+use pyo3::prelude::*;
+use pyo3::types::PyDict;
+
+use super::core::Core;
+use super::errors;
+use super::futures::Future;
+use super::owner::ForeignThread;
+use super::start::Start;
+use super::state::PendingOutcome;
+use crate::exit::PythonCall;
+use crate::port::{Fatal, Request};
+
+/// How long to wait for the driver's thread after its last completion.
+const JOIN_TIMEOUT: Duration = Duration::from_secs(5);
+
+/// How often to check whether the driver's thread has ended.
+const JOIN_INTERVAL_S: f64 = 0.001;
+
+/// The phases of a node's lifecycle.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
+pub enum Phase {
+    /// Not started.
+    #[default]
+    New,
+    /// Its driver runs.
+    Running,
+    /// The node is ending, because it was closed or its state machine failed. A group also enters this phase when its
+    /// node has ended.
+    Closing,
+    /// Its driver has ended.
+    Stopped,
+}
+
+/// A node's current phase, and the calls that wait for its next phase.
+#[derive(Default)]
+pub struct Lifecycle {
+    /// The current phase.
+    pub phase: Phase,
+    /// The options of the driver, until `start` takes them.
+    pub options: Option<Start>,
+    /// The driver's thread, until it is joined.
+    pub thread: Option<JoinHandle<()>>,
+    /// The call of `start`, until the node listens.
+    pub start_waiter: Option<Future>,
+    /// Calls of `close`, until the driver's thread has ended.
+    pub close_waiters: Vec<Future>,
+    /// When the `drain` timeout of `close` expires. From then on committed entries are not applied.
+    pub drain_until: Option<Instant>,
+    /// Until when to wait for the end of the driver's thread.
+    pub join_until: Option<Instant>,
+    /// Why the node stopped by itself, and the exception.
+    pub failure: Option<(Fatal, Py<PyBaseException>)>,
+}
+
+/// Why a call is refused immediately.
+pub enum Refusal {
+    /// `start()` was not called.
+    New,
+    /// Closed, or closing.
+    Closed,
+    /// The node has stopped by itself.
+    Failed(Fatal),
+}
+
+impl Lifecycle {
+    /// Whether calls are accepted.
+    pub fn check_running(&self) -> Result<(), Refusal> {
+        match (self.phase, &self.failure) {
+            (Phase::Running, None) => Ok(()),
+            (_, Some((reason, _))) => Err(Refusal::Failed(reason.clone())),
+            (Phase::New, None) => Err(Refusal::New),
+            (Phase::Closing | Phase::Stopped, None) => Err(Refusal::Closed),
+        }
+    }
+
+    /// The role of a node that has ended; `None` before.
+    pub fn final_role(&self) -> Option<&'static str> {
+        match (self.phase, &self.failure) {
+            (_, Some(_)) => Some("stopped"),
+            (Phase::Stopped, None) => Some("closed"),
+            (Phase::New | Phase::Running | Phase::Closing, None) => None,
+        }
+    }
+}
+
+impl Core {
+    /// Makes the event loop call `_drain`, which handles the driver's messages (completions), while the waker is set.
+    /// The driver's thread sets the waker when it has sent a completion.
+    pub(super) fn watch(&self, this: &Bound<'_, Self>) -> PyResult<()> {
+        let _call = PythonCall::begin();
+        let py = this.py();
+        let event_loop = self.futures.event_loop(py);
+        // The loop runs the callback of `add_reader` with a copy of the current context variables. On a loop without
+        // `add_reader`, a thread of the waker schedules `_drain` instead. Save a copy of the context for those calls.
+        let context = py.import("contextvars")?.call_method0("copy_context")?;
+        self.context.get_or_init(|| context.unbind());
+        let Some(fd) = self.waker.fd() else { return Ok(()) };
+        let added = event_loop.call_method1("add_reader", (fd, this.getattr("_drain")?));
+        match added {
+            Ok(_) => Ok(()),
+            Err(error) if error.is_instance_of::<PyNotImplementedError>(py) => {
+                let target = py.import("weakref")?.call_method1("ref", (this,))?;
+                Ok(self.waker.use_thread(event_loop.clone().unbind(), target.unbind())?)
+            }
+            Err(error) => Err(error),
+        }
+    }
+
+    /// Makes `event_loop` call `_drain` once, through its method `method_name`.
+    pub(super) fn call_drain(
+        &self,
+        this: &Bound<'_, Self>,
+        event_loop: &Bound<'_, PyAny>,
+        method_name: &str,
+    ) -> PyResult<()> {
+        let _call = PythonCall::begin();
+        let keywords = PyDict::new(this.py());
+        keywords.set_item("context", self.context.get())?;
+        event_loop.call_method(method_name, (this.getattr("_drain")?,), Some(&keywords))?;
+        Ok(())
+    }
+
+    /// Stops the event loop from calling `_drain`.
+    pub(super) fn unwatch(&self, py: Python<'_>) {
+        let _call = PythonCall::begin();
+        if let Some(fd) = self.waker.fd().filter(|_| self.waker.is_level_triggered()) {
+            let removed = self.futures.event_loop(py).call_method1("remove_reader", (fd,));
+            if let Err(error) = removed {
+                error.write_unraisable(py, None);
+            }
+        }
+        self.waker.close();
+    }
+
+    /// Asks the driver to end after it has taken everything that was proposed.
+    pub(super) fn request_close(&self, drain: Duration) {
+        self.flush();
+        if let Some(port) = self.port.get() {
+            port.inbox.request(Request::Close { drain });
+        }
+    }
+
+    /// Stops this node because its state machine failed: every call fails now, and the driver is asked to end.
+    pub(super) fn fail(&self, py: Python<'_>, message: String, cause: Option<PyErr>) {
+        self.log_stop(py, &message, cause.as_ref());
+        self.fail_all(py, Some((Fatal::new(message), cause)));
+        self.request_close(Duration::ZERO);
+        let mut state = self.state.lock();
+        if state.lifecycle.phase == Phase::Running {
+            state.lifecycle.phase = Phase::Closing;
+        }
+    }
+
+    /// Logs why the node has stopped, whether or not a call is pending.
+    fn log_stop(&self, py: Python<'_>, message: &str, cause: Option<&PyErr>) {
+        // KeyboardInterrupt and SystemExit need no log record: the event loop raises them to the application.
+        if cause.is_some_and(|cause| errors::stops_event_loop(py, cause)) {
+            return;
+        }
+        let subject = match &self.identity.group_name {
+            Some(group) => format!("this node's copy of {group}"),
+            None => self.name(),
+        };
+        let arguments = ("%s has stopped: %s", subject, message);
+        self.logs.loggers.error(py, "node", arguments, ("node", self.identity.node_id), cause);
+    }
+
+    /// Handles the driver's last completion.
+    pub(super) fn handle_stopped(&self, py: Python<'_>, fatal: Option<Fatal>) {
+        if let Some(fatal) = &fatal {
+            let start_waiter = self.state.lock().lifecycle.start_waiter.take();
+            if let Some(future) = start_waiter {
+                self.futures.fail(py, future.bind(py), errors::of_start(py, fatal));
+            }
+        }
+        self.end(py, fatal);
+    }
+
+    /// Marks the node as stopped and fails all calls, because the driver has ended. `reason` is `None` if the driver
+    /// was asked to end.
+    pub(super) fn end(&self, py: Python<'_>, reason: Option<Fatal>) {
+        self.unwatch(py);
+        let mut state = self.state.lock();
+        // Set the phase first: a call that another thread adds after `fail_all` would wait for ever.
+        state.lifecycle.phase = Phase::Stopped;
+        state.lifecycle.join_until = Some(Instant::now() + JOIN_TIMEOUT);
+        drop(state);
+        self.fail_all(py, reason.map(|reason| (reason, None)));
+    }
+
+    /// Closes this group because its `node` has ended. Remaining entries are applied only until the node's deadline for
+    /// closing.
+    pub(super) fn close_with(&self, node: &Self) {
+        let until = node.state.lock().lifecycle.drain_until.unwrap_or_else(Instant::now);
+        let mut state = self.state.lock();
+        if state.lifecycle.phase == Phase::Running {
+            (state.lifecycle.phase, state.lifecycle.drain_until) = (Phase::Closing, Some(until));
+        }
+    }
+
+    /// Fails all pending calls except `close`, and stores why.
+    fn fail_all(&self, py: Python<'_>, failure: Option<(Fatal, Option<PyErr>)>) {
+        let failure = failure.map(|(reason, cause)| {
+            let error = errors::fatal_error(&reason, None);
+            error.set_cause(py, cause);
+            (reason, error.into_value(py))
+        });
+        let mut state = self.state.lock();
+        // Only the first failure is stored.
+        let unused = match &state.lifecycle.failure {
+            None => std::mem::replace(&mut state.lifecycle.failure, failure),
+            Some(_) => failure,
+        };
+        let reason = state.lifecycle.failure.as_ref().map(|(reason, _)| reason.clone());
+        state.leadership.clear();
+        let lists = state.calls.lists.take_all();
+        let futures = state.take_futures();
+        let captures = std::mem::take(&mut state.capture_room_waiters);
+        drop(state);
+        drop(unused);
+        let cause = self.failure_cause(py);
+        // Fail each snapshot that waits for room, then wake the task that writes it.
+        for (capture, future) in captures {
+            capture.get().abandon();
+            self.futures.resolve(py, future.bind(py), py.None());
+        }
+        let error = |commitment| match &reason {
+            Some(reason) => {
+                let error = errors::stopped_error(py, reason, commitment);
+                error.set_cause(py, cause.as_ref().map(|cause| cause.clone_ref(py)));
+                error
+            }
+            None => errors::closed_error((commitment != PendingOutcome::Unknown).then_some(false)),
+        };
+        for (future, commitment) in futures {
+            self.futures.fail(py, future.bind(py), error(commitment));
+        }
+        for list in lists {
+            let fill = |result: Option<Py<PyAny>>| {
+                result.unwrap_or_else(|| error(PendingOutcome::Unknown).into_value(py).into_any())
+            };
+            let results: Vec<_> = list.results.into_iter().map(fill).collect();
+            self.futures.resolve(py, list.future.bind(py), results);
+        }
+    }
+
+    /// Starts to join the driver's thread, if the driver has ended.
+    pub(super) fn reap_if_stopped(this: &Bound<'_, Self>) -> PyResult<()> {
+        let state = this.get().state.lock();
+        let is_due = state.lifecycle.phase == Phase::Stopped && state.lifecycle.thread.is_some();
+        drop(state);
+        if is_due {
+            Self::reap(this)?;
+        }
+        Ok(())
+    }
+
+    /// Completes `close` when the driver's thread has ended or `JOIN_TIMEOUT` is over. Until then, schedules the next
+    /// check.
+    pub(super) fn reap(this: &Bound<'_, Self>) -> PyResult<()> {
+        let (py, core) = (this.py(), this.get());
+        let mut state = core.state.lock();
+        let has_ended = state.lifecycle.thread.as_ref().is_none_or(JoinHandle::is_finished);
+        let has_timed_out = state.lifecycle.join_until.is_some_and(|until| Instant::now() >= until);
+        if !has_ended && !has_timed_out {
+            drop(state);
+            return core.reap_later(this);
+        }
+        let thread = state.lifecycle.thread.take();
+        let close_waiters = std::mem::take(&mut state.lifecycle.close_waiters);
+        drop(state);
+        if let (Some(thread), true) = (thread, has_ended) {
+            // The driver has sent its last completion, so even a panic after that changes nothing.
+            let _ = thread.join();
+        }
+        core.logs.emit(py, usize::MAX);
+        core.futures.resolve_all(py, close_waiters);
+        Ok(())
+    }
+
+    fn reap_later(&self, this: &Bound<'_, Self>) -> PyResult<()> {
+        let event_loop = self.futures.event_loop(this.py());
+        event_loop.call_method1("call_later", (JOIN_INTERVAL_S, this.getattr("_reap")?))?;
+        Ok(())
+    }
+}
+
+impl Drop for Core {
+    fn drop(&mut self) {
+        let state = self.state.get_mut();
+        let thread = state.lifecycle.thread.take();
+        if self.owner.check() == Err(ForeignThread::Process) {
+            // In a forked child the driver's thread does not exist, and its locks may stay locked for ever.
+            std::mem::forget(thread);
+            return;
+        }
+        self.waker.close();
+        if let (Phase::Running | Phase::Closing, Some(port)) = (state.lifecycle.phase, self.port.get()) {
+            port.inbox.request(Request::Close { drain: Duration::ZERO });
+        }
+        // The thread ends by itself. Joining it here could block the interpreter.
+        drop(thread);
+    }
+}

@@ -1,0 +1,152 @@
+//! Wakes the event loop from any thread, without the GIL.
+
+use std::io;
+use std::os::fd::RawFd;
+use std::sync::{Arc, OnceLock};
+
+use parking_lot::{Condvar, Mutex};
+use pyo3::prelude::*;
+
+use super::core::Core;
+use super::descriptor::Descriptor;
+use super::groups::WokenGroups;
+use crate::exit::attach;
+use crate::port::Wake;
+
+/// Makes the event loop call `Core._drain`, which handles the node's completions: committed entries and call results.
+///
+/// Loops without `add_reader` get a thread that calls `call_soon_threadsafe`. Only that thread takes the GIL, so
+/// the callers of [`Self::wake`] do not need it.
+pub struct LoopWaker {
+    target: Target,
+    thread: OnceLock<Arc<WakerThread>>,
+}
+
+enum Target {
+    /// A file descriptor for `loop.add_reader`, which is readable while the waker is set.
+    Descriptor(Descriptor),
+    /// For a group: the number of its `Core`, and the node's waker and set of woken groups. The node's `_drain` handles
+    /// the completions of the groups in that set.
+    OfGroup(u64, Arc<LoopWaker>, Arc<WokenGroups>),
+}
+
+impl LoopWaker {
+    /// A waker that is not set.
+    pub fn new() -> io::Result<Self> {
+        Ok(Self { target: Target::Descriptor(Descriptor::new()?), thread: OnceLock::new() })
+    }
+
+    /// A waker for a group. It wakes the loop through the waker of its node.
+    pub fn of_group(number: u64, node: Arc<Self>, woken: Arc<WokenGroups>) -> Self {
+        Self { target: Target::OfGroup(number, node, woken), thread: OnceLock::new() }
+    }
+
+    /// The descriptor to watch. The waker of a group has none.
+    pub fn fd(&self) -> Option<RawFd> {
+        match &self.target {
+            Target::Descriptor(descriptor) => Some(descriptor.fd()),
+            Target::OfGroup(..) => None,
+        }
+    }
+
+    /// Makes the loop call `_drain` soon. Repeated calls are cheap.
+    pub fn wake(&self) {
+        match (&self.target, self.thread.get()) {
+            (_, Some(thread)) => thread.wake(),
+            (Target::Descriptor(descriptor), None) => descriptor.set(),
+            (Target::OfGroup(number, node, woken), None) => {
+                woken.lock().insert(*number);
+                node.wake();
+            }
+        }
+    }
+
+    /// Clears the waker. Call this on the loop's thread, before the last check of the queues.
+    pub fn clear(&self) {
+        if let (Target::Descriptor(descriptor), None) = (&self.target, self.thread.get()) {
+            descriptor.clear();
+        }
+    }
+
+    /// Whether the loop calls `_drain` again and again until the waker is cleared. If not, an unfinished drain must
+    /// schedule the next one.
+    pub fn is_level_triggered(&self) -> bool {
+        self.thread.get().is_none() && self.fd().is_some()
+    }
+
+    /// Uses a thread in place of the descriptor. It calls `event_loop.call_soon_threadsafe(target()._drain)` once for
+    /// all wake-ups since its last call. `target` is a weak reference, so that the thread keeps only the loop alive.
+    pub fn use_thread(&self, event_loop: Py<PyAny>, target: Py<PyAny>) -> io::Result<()> {
+        let thread = Arc::new(WakerThread::default());
+        if self.thread.set(Arc::clone(&thread)).is_ok() {
+            std::thread::Builder::new()
+                .name("aioraft-waker".to_owned())
+                .spawn(move || run_thread(&thread, event_loop, target))?;
+        }
+        Ok(())
+    }
+
+    /// Ends the thread of [`Self::use_thread`], without waiting for it.
+    pub fn close(&self) {
+        if let Some(thread) = self.thread.get() {
+            thread.state.lock().is_closed = true;
+            thread.changed.notify_one();
+        }
+    }
+}
+
+/// Wraps a [`LoopWaker`] as the [`Wake`] trait object that the driver takes.
+pub struct LoopWakerHandle(pub Arc<LoopWaker>);
+
+impl Wake for LoopWakerHandle {
+    fn wake(&self) {
+        self.0.wake();
+    }
+}
+
+#[derive(Default)]
+struct WakerThread {
+    state: Mutex<WakerThreadState>,
+    changed: Condvar,
+}
+
+#[derive(Default)]
+struct WakerThreadState {
+    is_woken: bool,
+    is_closed: bool,
+}
+
+impl WakerThread {
+    fn wake(&self) {
+        self.state.lock().is_woken = true;
+        self.changed.notify_one();
+    }
+
+    /// Waits for a wake-up. Returns false once the waker is closed.
+    fn wait(&self) -> bool {
+        let mut state = self.state.lock();
+        while !state.is_woken && !state.is_closed {
+            self.changed.wait(&mut state);
+        }
+        state.is_woken = false;
+        !state.is_closed
+    }
+}
+
+fn run_thread(thread: &WakerThread, event_loop: Py<PyAny>, target: Py<PyAny>) {
+    while thread.wait() {
+        // `called` is `None` if the interpreter is exiting, and an error if the loop is closed or the `Core` is gone.
+        // The thread ends in both cases.
+        let called = attach(|py| -> PyResult<()> {
+            let target = target.bind(py).call0()?.cast_into::<Core>()?;
+            target.get().call_drain(&target, event_loop.bind(py), "call_soon_threadsafe")
+        });
+        if !matches!(called, Some(Ok(()))) {
+            break;
+        }
+    }
+    let mut references = Some((event_loop, target));
+    attach(|_| drop(references.take()));
+    // If the interpreter is gone, these references cannot be released.
+    std::mem::forget(references);
+}

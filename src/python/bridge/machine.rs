@@ -1,0 +1,371 @@
+//! Calls the user's state machine.
+
+use std::sync::atomic::{AtomicU64, Ordering};
+use std::sync::Arc;
+
+use pyo3::exceptions::{
+    PyBaseException, PyBaseExceptionGroup, PyException, PyMemoryError, PyOSError, PyRecursionError, PyTypeError,
+};
+use pyo3::prelude::*;
+use pyo3::sync::PyOnceLock;
+use pyo3::types::{PyBytes, PyList};
+use pyo3::{ffi, intern, PyTraverseError};
+
+use super::capture::Capture;
+use super::chunks::Chunks;
+use super::core::Core;
+use super::entry::Entry;
+use super::errors::ApplyError;
+use super::replay::Replay;
+use crate::engine::command::CommandKind;
+use crate::engine::replay::Stop;
+use crate::messages::client::ANSWER_BYTES_MAX;
+use crate::port::capture;
+use crate::port::AppliedCommand;
+use crate::storage::snapshot::{SnapshotFile, SnapshotForm};
+
+/// The maximum number of entries in one call of `apply_batch`: enough to spread the cost of a transaction, few enough
+/// not to block the event loop for long.
+pub const BATCH: usize = 256;
+
+/// The user's state machine.
+pub struct Machine {
+    object: Py<PyAny>,
+    // `apply` or `apply_batch`.
+    apply_method: Py<PyAny>,
+    fast_path: Option<FastPath>,
+    /// Whether one call applies several entries.
+    pub is_batch: bool,
+    // `aioraft._snapshots`
+    snapshots: Py<PyModule>,
+    // `aioraft._outcomes`
+    outcomes: Py<PyModule>,
+    // `collections.abc.Coroutine`
+    coroutine: Py<PyAny>,
+    /// Checks the state that a replay gives.
+    pub replay: Replay,
+    /// The name of the group whose state this is; `None` for the state of the node itself.
+    pub group: Option<String>,
+}
+
+/// Saves a Python call if `Machine::object` is a `ComparedMachine`, the wrapper with which nodes periodically compare
+/// their states. Until the next comparison is due, the wrapper only forwards the entries of `Node.propose`. So these
+/// entries go directly to the user's own `apply`.
+struct FastPath {
+    apply: Py<PyAny>,
+    /// A copy of `ComparedMachine.copies.due_ns`, which changes only in the wrapper's `apply` and `restore`.
+    due_ns: AtomicU64,
+}
+
+/// The result of `apply` for one entry: its return value, or the exception that it raised.
+pub type ApplyOutcome<'py> = Result<Bound<'py, PyAny>, PyErr>;
+
+/// The state machine has failed. The current entry is not applied, and this node or its group replica must stop.
+pub struct ApplyFailed {
+    /// The message for `FatalError`.
+    pub message: String,
+    /// The exception, if there was one.
+    pub cause: Option<PyErr>,
+    /// What `aioraft inspect` shows, if the failure is at a known entry.
+    pub stop: Option<Box<Stop>>,
+}
+
+impl Machine {
+    /// Calls `object.apply`, or `object.apply_batch` if `is_batch`.
+    pub fn new(object: &Bound<'_, PyAny>, is_batch: bool) -> PyResult<Self> {
+        let apply_method = object.getattr(if is_batch { "apply_batch" } else { "apply" })?.unbind();
+        let coroutine = object.py().import("collections.abc")?.getattr("Coroutine")?.unbind();
+        let snapshots = object.py().import("aioraft._snapshots")?.unbind();
+        let outcomes = object.py().import("aioraft._outcomes")?.unbind();
+        let apply = if is_batch { None } else { object.getattr_opt("own_apply")? };
+        let fast_path = apply.map(|apply| FastPath { apply: apply.unbind(), due_ns: AtomicU64::new(0) });
+        Ok(Self {
+            object: object.clone().unbind(),
+            apply_method,
+            fast_path,
+            is_batch,
+            snapshots,
+            outcomes,
+            coroutine,
+            replay: Replay::new(object)?,
+            group: None,
+        })
+    }
+
+    /// Encodes a result for a client.
+    pub fn encode(&self, py: Python<'_>, outcome: &ApplyOutcome<'_>) -> PyResult<Vec<u8>> {
+        match outcome.as_ref().map(|value| self.encode_directly(value)) {
+            Ok(Ok(encoded)) if encoded.len() <= ANSWER_BYTES_MAX => return Ok(encoded),
+            Ok(Err(error)) if !error.is_instance_of::<PyException>(py) => return Err(error),
+            // In all other cases use `aioraft._outcomes` below, which turns a failure into an error for the client.
+            _ => {}
+        }
+        let (method, value) = match outcome {
+            Ok(value) => (intern!(py, "of_result"), value.clone()),
+            Err(error) => (intern!(py, "of_error"), error.value(py).clone().into_any()),
+        };
+        self.limit_length(&self.outcomes.bind(py).call_method1(method, (value,))?)
+    }
+
+    /// Does what `_outcomes.of_result` does if the value can be encoded, without running Python code. Speed matters
+    /// here, because every node encodes the result of each command of a client.
+    fn encode_directly(&self, value: &Bound<'_, PyAny>) -> PyResult<Vec<u8>> {
+        static ENCODER: PyOnceLock<(Vec<u8>, Py<PyAny>)> = PyOnceLock::new();
+        let py = value.py();
+        let (prefix, encode) = ENCODER.get_or_try_init(py, || {
+            let outcomes = self.outcomes.bind(py);
+            PyResult::Ok((outcomes.getattr("_RESULT")?.extract()?, outcomes.call_method0("_encoder")?.unbind()))
+        })?;
+        Ok([prefix, encode.bind(py).call1((value,))?.cast::<PyBytes>()?.as_bytes()].concat())
+    }
+
+    /// The encoded answer, or an encoded error if it is too long.
+    fn limit_length(&self, encoded: &Bound<'_, PyAny>) -> PyResult<Vec<u8>> {
+        let bytes = encoded.cast::<PyBytes>()?.as_bytes();
+        if bytes.len() <= ANSWER_BYTES_MAX {
+            return Ok(bytes.to_vec());
+        }
+        let encoded = self.outcomes.bind(encoded.py()).call_method1("too_long", (bytes.len(), ANSWER_BYTES_MAX))?;
+        Ok(encoded.cast::<PyBytes>()?.as_bytes().to_vec())
+    }
+
+    /// Two phrases for an error message: what the failure has stopped, and what the user must start again. A failure in
+    /// a group stops only that group.
+    fn stop_phrases(&self) -> (String, &'static str) {
+        match &self.group {
+            Some(group) => (format!("this node's copy of {group} has stopped"), "the node"),
+            None => ("this node has stopped".into(), "it"),
+        }
+    }
+
+    /// `method` has raised for one of `entries`.
+    fn not_applied_error(&self, py: Python<'_>, method: &str, entries: &[AppliedCommand], error: PyErr) -> ApplyFailed {
+        let (stopped, to_restart) = self.stop_phrases();
+        let index = entries.first().map_or(0, |applied| applied.index);
+        let is_by_command = error.is_instance_of::<PyException>(py);
+        let way_out = match entries.len() {
+            _ if !is_by_command => String::new(),
+            1 => format!(". If it stops every node, and its code cannot be mended, pass over it: `aioraft replay DATA_DIR --skip {index}`"),
+            count => format!(". The cause may be any of {count} entries from there: the next start names it"),
+        };
+        let message = format!(
+            "{method} raised {} for index {index}, which other replicas might not raise; the entry is not applied here \
+             and {stopped}: remove the cause and start {to_restart} again{way_out}",
+            describe(py, &error)
+        );
+        // Only the exception's type is stored: its text may quote the command.
+        let kind = error.get_type(py).name().map_or_else(|_| "an exception".to_owned(), |name| name.to_string());
+        let at = if entries.len() > 1 { ", for this entry or a later one of its batch" } else { "" };
+        let stop =
+            is_by_command.then(|| Stop { index, is_check: false, reason: format!("{method} raised {kind}{at}") });
+        ApplyFailed { message, cause: Some(error), stop: stop.map(Box::new) }
+    }
+
+    fn not_converted_error(&self, index: u64, error: PyErr) -> ApplyFailed {
+        let (stopped, to_restart) = self.stop_phrases();
+        let message = format!(
+            "the entry at index {index} could not be converted for apply, so {stopped}: see the cause, and start \
+             {to_restart} again"
+        );
+        ApplyFailed { message, cause: Some(error), stop: None }
+    }
+
+    /// Answers a client's query. If the application raises a BaseException that is not an Exception, the node stops, as
+    /// for `apply`.
+    pub fn query(&self, py: Python<'_>, kind: CommandKind, question: &[u8]) -> Result<Vec<u8>, ApplyFailed> {
+        let question = PyBytes::new(py, question);
+        let answer = self.outcomes.bind(py).call_method1("ask", (&self.object, kind as u8, question));
+        answer.and_then(|answer| self.limit_length(&answer)).map_err(|cause| {
+            let (stopped, to_restart) = self.stop_phrases();
+            let message = format!(
+                "a query raised {}, so {stopped}: remove the cause and start {to_restart} again",
+                describe(py, &cause)
+            );
+            ApplyFailed { message, cause: Some(cause), stop: None }
+        })
+    }
+
+    /// Applies one entry.
+    ///
+    /// If `apply` raises an `Exception`, that is the entry's result, because it is the same on every replica. Some
+    /// exceptions leave the entry unapplied instead: those that depend on the replica (no memory, no stack, a failed
+    /// system call, or an exception group with one of these), and those not meant for `apply` (KeyboardInterrupt). If
+    /// `apply` returns an awaitable, the result is a TypeError, because no replica awaits it.
+    pub fn apply<'py>(&self, py: Python<'py>, applied: &AppliedCommand) -> Result<ApplyOutcome<'py>, ApplyFailed> {
+        let entry = Bound::new(py, Entry::from_applied(py, applied))
+            .map_err(|error| self.not_converted_error(applied.index, error))?;
+        let may_bypass =
+            |fast_path: &&FastPath| entry.get().is_application_entry_before(fast_path.due_ns.load(Ordering::Relaxed));
+        let returned = match self.fast_path.as_ref().filter(may_bypass) {
+            Some(fast_path) => fast_path.apply.bind(py).call1((entry,)),
+            None => {
+                let returned = self.apply_method.bind(py).call1((entry,));
+                self.refresh_due_time(py);
+                returned
+            }
+        };
+        match returned {
+            Ok(value) if is_awaitable(&value) => Ok(Err(self.refuse_awaitable("apply", &value))),
+            Ok(value) => Ok(Ok(value)),
+            Err(error) if is_deterministic(py, &error) => Ok(Err(error)),
+            Err(error) => Err(self.not_applied_error(py, "apply", std::slice::from_ref(applied), error)),
+        }
+    }
+
+    /// Reads when the next comparison is due. After an error, no entry takes the fast path until this is called again.
+    fn refresh_due_time(&self, py: Python<'_>) {
+        if let Some(FastPath { due_ns, .. }) = &self.fast_path {
+            let read = self.object.bind(py).getattr(intern!(py, "copies"));
+            let read = read.and_then(|copies| copies.getattr(intern!(py, "due_ns"))?.extract());
+            due_ns.store(read.unwrap_or(0), Ordering::Relaxed);
+        }
+    }
+
+    /// Applies several entries. Returns one result for each.
+    pub fn apply_batch<'py>(
+        &self,
+        py: Python<'py>,
+        batch: &[AppliedCommand],
+    ) -> Result<Vec<ApplyOutcome<'py>>, ApplyFailed> {
+        let first = batch.first().map_or(0, |applied| applied.index);
+        let entries = batch.iter().map(|applied| Entry::from_applied(py, applied));
+        let entries =
+            PyList::new(py, entries.collect::<Vec<_>>()).map_err(|error| self.not_converted_error(first, error))?;
+        let returned = self
+            .apply_method
+            .bind(py)
+            .call1((entries,))
+            .map_err(|error| self.not_applied_error(py, "apply_batch", batch, error))?;
+        if is_awaitable(&returned) {
+            let error = self.refuse_awaitable("apply_batch", &returned);
+            return Err(self.not_applied_error(py, "apply_batch", batch, error));
+        }
+        let outcomes = returned.try_iter().and_then(Iterator::collect::<PyResult<Vec<_>>>);
+        let outcomes = outcomes.map_err(|error| self.not_applied_error(py, "apply_batch", batch, error))?;
+        if outcomes.len() != batch.len() {
+            let (found, expected) = (outcomes.len(), batch.len());
+            let (stopped, to_restart) = self.stop_phrases();
+            let message = format!(
+                "apply_batch returned {found} results for {expected} entries from index {first}, so it is unknown to \
+                 which entries they belong, and {stopped}: make it return one result or exception for each entry, and \
+                 start {to_restart} again"
+            );
+            return Err(ApplyFailed { message, cause: None, stop: None });
+        }
+        let mut results = Vec::with_capacity(outcomes.len());
+        for (outcome, applied) in outcomes.into_iter().zip(batch) {
+            results.push(if outcome.is_instance_of::<PyBaseException>() {
+                let error = PyErr::from_value(outcome);
+                if !is_deterministic(py, &error) {
+                    return Err(self.not_applied_error(py, "apply_batch", std::slice::from_ref(applied), error));
+                }
+                Err(error)
+            } else if is_awaitable(&outcome) {
+                Err(self.refuse_awaitable("apply_batch", &outcome))
+            } else {
+                Ok(outcome)
+            });
+        }
+        Ok(results)
+    }
+
+    /// Takes a snapshot of the applied state. `capture` gets the snapshot, or the reason why it failed. Returns only
+    /// errors that the event loop must raise, such as KeyboardInterrupt.
+    pub fn capture(&self, core: &Bound<'_, Core>, capture: Arc<dyn capture::Capture>) -> PyResult<()> {
+        let py = core.py();
+        let capture = Bound::new(py, Capture::new(capture))?;
+        self.snapshots.bind(py).call_method1("take", (core, &self.object, capture)).map(drop)
+    }
+
+    /// Replaces the state with the one in `file`. If that fails, the node must stop.
+    pub fn restore(&self, py: Python<'_>, file: Arc<dyn SnapshotFile>) -> Result<(), ApplyFailed> {
+        let (index, is_chunked) = (file.head().index, file.head().form == SnapshotForm::Chunks);
+        let restored = Bound::new(py, Chunks::new(file.chunks())).map(|chunks| {
+            let restored = self.snapshots.bind(py).call_method1("restore", (&self.object, &chunks, is_chunked));
+            (restored.err(), chunks.get().close())
+        });
+        self.refresh_due_time(py);
+        let (stopped, to_restart) = self.stop_phrases();
+        let (message, cause) = match restored {
+            Ok((None, None)) => return Ok(()),
+            Ok((cause, Some(read_error))) => {
+                (format!("the snapshot of index {index} cannot be restored, so {stopped}: {read_error}"), cause)
+            }
+            Ok((Some(error), None)) | Err(error) => {
+                let message = format!(
+                    "restore raised {} for the snapshot of index {index}, and without that state {stopped}: remove the \
+                     cause and start {to_restart} again",
+                    describe(py, &error)
+                );
+                (message, Some(error))
+            }
+        };
+        Err(ApplyFailed { message, cause, stop: None })
+    }
+
+    /// The result of an entry for which `method` returned an awaitable. Closes a coroutine, because it is never
+    /// awaited.
+    fn refuse_awaitable(&self, method: &str, value: &Bound<'_, PyAny>) -> PyErr {
+        let is_coroutine = value.is_instance(self.coroutine.bind(value.py())).unwrap_or(false);
+        if let (true, Err(error)) = (is_coroutine, value.call_method0("close")) {
+            error.write_unraisable(value.py(), Some(value));
+        }
+        let kind = value.get_type().name().map_or_else(|_| "an awaitable".to_owned(), |name| name.to_string());
+        PyTypeError::new_err(format!(
+            "{method} returned an awaitable ({kind}), which no replica awaits: use a plain def, return the result \
+             itself, and do async work after `propose` returns"
+        ))
+    }
+
+    /// For the garbage collector.
+    pub fn traverse(&self, visit: pyo3::PyVisit<'_>) -> Result<(), PyTraverseError> {
+        visit.call(&self.object)?;
+        self.replay.traverse(&visit)?;
+        visit.call(self.fast_path.as_ref().map(|fast_path| &fast_path.apply))?;
+        visit.call(&self.apply_method)
+    }
+}
+
+/// The exception of a proposal for which `apply` raised.
+pub fn apply_error(py: Python<'_>, index: u64, cause: PyErr) -> PyErr {
+    let message =
+        format!("apply raised {} for the entry at index {index}; the entry counts as applied", describe(py, &cause));
+    let error = ApplyError::new_err((message, index));
+    error.set_cause(py, Some(cause));
+    error
+}
+
+/// The exception as text, such as "ValueError('no such sku')". Never fails.
+fn describe(py: Python<'_>, error: &PyErr) -> String {
+    match error.value(py).repr() {
+        Ok(text) => text.to_string(),
+        Err(_) => error.get_type(py).name().map_or_else(|_| "an exception".to_owned(), |name| name.to_string()),
+    }
+}
+
+/// Whether `error` is the same on every replica. For an exception group, this must hold for all exceptions in it.
+fn is_deterministic(py: Python<'_>, error: &PyErr) -> bool {
+    let mut to_check = vec![error.value(py).clone().into_any()];
+    while let Some(error) = to_check.pop() {
+        if !error.is_instance_of::<PyException>()
+            || error.is_instance_of::<PyOSError>()
+            || error.is_instance_of::<PyMemoryError>()
+            || error.is_instance_of::<PyRecursionError>()
+        {
+            return false;
+        }
+        if error.is_instance_of::<PyBaseExceptionGroup>() {
+            let inner = error.getattr("exceptions").and_then(|inner| inner.try_iter()?.collect::<PyResult<Vec<_>>>());
+            let Ok(inner) = inner else { return false };
+            to_check.extend(inner);
+        }
+    }
+    true
+}
+
+fn is_awaitable(value: &Bound<'_, PyAny>) -> bool {
+    let kind = value.get_type();
+    // SAFETY: `kind` is a type and lives until the end of this function; the slot is only compared.
+    let slot = unsafe { ffi::PyType_GetSlot(kind.as_type_ptr(), ffi::Py_am_await) };
+    !slot.is_null()
+}

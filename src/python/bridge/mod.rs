@@ -1,0 +1,86 @@
+//! The Python classes. They connect an asyncio event loop with the driver, the thread that runs a node or a client.
+//!
+//! | module | what it is |
+//! |---|---|
+//! | [`core`] | `Core`, the class behind `aioraft.Node`: checks a call, creates its future, sends it to the driver |
+//! | `lifecycle` | the phases of a `Core`: connects it to its event loop, and stops it |
+//! | [`drain`] | handles the driver's messages (completions) on the loop's thread, in bounded slices |
+//! | [`machine`] | calls the user's state machine, and decides which exceptions stop the node |
+//! | [`replay`] | lets Python check the state that a replay gives |
+//! | [`capture`], [`chunks`] | `Capture` and `Chunks`: a snapshot that Python writes, and one that it reads |
+//! | [`state`], [`calls`], [`slab`], [`cursor_waiters`], [`leadership`] | pending calls, and what they wait for |
+//! | [`call_queue`] | passes calls of other threads to an event loop |
+//! | [`call_stats`] | counts and times calls |
+//! | [`futures`] | creates, resolves and fails asyncio futures |
+//! | [`task_future`] | a cheaper future for proposals, whose tasks resume together |
+//! | [`outbox`] | batches proposals that are made together |
+//! | [`loop_waker`], [`descriptor`] | wakes the loop, through a file descriptor or a helper thread |
+//! | [`owner`] | checks that a call comes from the thread, process and interpreter that created the node |
+//! | [`entry`] | `Entry` |
+//! | [`row_digest`] | the digest and the size of a `Table`'s rows |
+//! | [`weight`] | how much memory encoded data takes once Python has decoded it |
+//! | [`kernel_file`] | reads a file in /proc or /sys without releasing the GIL |
+//! | [`faults`] | network faults between the nodes of a test |
+//! | [`claims`] | `Claims`: locks, elections and timers |
+//! | [`settings`], [`listen_at`], [`payload`], [`changes`] | conversions from Python |
+//! | [`status`], [`metrics`], [`locks`], [`group_rows`], [`dicts`], [`errors`] | conversions to Python |
+//! | [`admin`] | `AdminClient`: an operator's requests to a node |
+//! | [`inspect`], [`recover`] | reads a data directory without a node, or makes its node the only member |
+//! | [`restore`] | starts a new cluster from a backup, or reads a backup |
+//! | [`logging`] | passes tracing and slog events to Python's `logging` |
+//! | [`start`] | starts a driver |
+//! | [`groups`] | `Groups`: the Raft groups that a node runs in addition to its own log |
+//! | [`world`] | a simulated cluster with Python state machines |
+//! | `echo` | a driver without Raft, to test and measure the Python classes alone (feature `echo`) |
+//!
+//! Two rules hold in this module. First, the driver's threads never take the GIL, so they own no Python objects. The
+//! only exception is large `bytes` of a snapshot: the driver's threads read them, and PyO3 releases them on the next
+//! thread that takes the GIL. Second, no Python code runs while the [`state`] of a `Core` is locked, because it could
+//! call the same `Core`. Even the release of an object can run Python code, though not that of `bytes`.
+
+pub mod admin;
+pub mod call_queue;
+pub mod call_stats;
+pub mod calls;
+pub mod capture;
+pub mod changes;
+pub mod chunks;
+pub mod claims;
+pub mod core;
+pub mod cursor_waiters;
+pub mod descriptor;
+pub mod dicts;
+pub mod drain;
+#[cfg(feature = "echo")]
+pub mod echo;
+pub mod entry;
+pub mod errors;
+pub mod faults;
+pub mod futures;
+pub mod group_rows;
+pub mod groups;
+pub mod inspect;
+pub mod kernel_file;
+pub mod leadership;
+mod lifecycle;
+pub mod listen_at;
+pub mod locks;
+pub mod logging;
+pub mod loop_waker;
+pub mod machine;
+pub mod metrics;
+pub mod outbox;
+pub mod owner;
+pub mod payload;
+pub mod recover;
+pub mod replay;
+pub mod restore;
+pub mod row_digest;
+pub mod settings;
+pub mod slab;
+pub mod start;
+pub mod state;
+pub mod status;
+pub mod task_future;
+pub mod weight;
+pub mod world;

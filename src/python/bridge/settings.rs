@@ -1,0 +1,92 @@
+//! Reads `aioraft.Config`.
+
+use std::path::PathBuf;
+use std::time::Duration;
+
+use pyo3::prelude::*;
+
+use super::errors::ConfigError;
+use super::start::{AdminFrom, Rights, TlsFiles, Tuning};
+
+/// The fields of `Config` that Rust code needs.
+pub struct Settings {
+    /// The settings for the driver, the thread that runs the node.
+    pub tuning: Tuning,
+    /// The certificate files; without them, connections are not encrypted.
+    pub tls: Option<TlsFiles>,
+    /// The limit on pending proposals. Once it is reached, `Core.full` is true.
+    pub max_pending_proposals: usize,
+    /// The same limit for the bytes of pending proposals.
+    pub max_pending_bytes: usize,
+}
+
+impl Settings {
+    /// Reads the attributes of `config`, whose constructor has checked their values.
+    pub fn read(config: &Bound<'_, PyAny>) -> PyResult<Self> {
+        Ok(Self {
+            tuning: Tuning {
+                election_timeout: seconds(config, "election_timeout")?,
+                heartbeat_interval: seconds(config, "heartbeat_interval")?,
+                max_entry_bytes: config.getattr("max_entry_bytes")?.extract()?,
+                max_message_bytes: config.getattr("max_message_bytes")?.extract()?,
+                max_inflight_messages: config.getattr("max_inflight_messages")?.extract()?,
+                max_uncommitted_bytes: config.getattr("max_uncommitted_bytes")?.extract()?,
+                max_unapplied_bytes: config.getattr("max_unapplied_bytes")?.extract()?,
+                entry_cache_bytes: config.getattr("entry_cache_bytes")?.extract()?,
+                snapshot_entries: count_or_max(config, "snapshot_entries")?,
+                snapshot_bytes: count_or_max(config, "snapshot_bytes")?,
+                snapshot_trail: config.getattr("snapshot_trail")?.extract()?,
+                log_bytes: config.getattr("log_bytes")?.extract()?,
+                snapshot_rate: config.getattr("snapshot_rate")?.extract()?,
+                handshake_timeout: seconds(config, "handshake_timeout")?,
+                max_clients: config.getattr("max_clients")?.extract()?,
+                max_clients_per_address: config.getattr("max_clients_per_address")?.extract()?,
+                insecure: config.getattr("insecure")?.extract()?,
+                admin_from: admin_from(config)?,
+                absence_timeout: seconds(config, "absence_timeout")?,
+                release_locks_on_exit: config.getattr("release_locks_on_exit")?.extract()?,
+            },
+            tls: Some(config.getattr("tls")?).filter(|tls| !tls.is_none()).as_ref().map(tls_files).transpose()?,
+            max_pending_proposals: config.getattr("max_pending_proposals")?.extract()?,
+            max_pending_bytes: config.getattr("max_pending_bytes")?.extract()?,
+        })
+    }
+}
+
+/// A count, or u64::MAX for None.
+fn count_or_max(config: &Bound<'_, PyAny>, field: &str) -> PyResult<u64> {
+    let value: Option<u64> = config.getattr(field)?.extract()?;
+    Ok(value.unwrap_or(u64::MAX))
+}
+
+/// Reads an `aioraft.TLS`.
+pub fn tls_files(tls: &Bound<'_, PyAny>) -> PyResult<TlsFiles> {
+    let path = |field| tls.getattr(field)?.extract::<Option<PathBuf>>();
+    let anonymous = match tls.getattr("anonymous")?.extract::<Option<String>>()?.as_deref() {
+        Some("client") => Rights::CLIENT,
+        Some("read-only") => Rights::READ_ONLY,
+        _ => Rights::NONE,
+    };
+    Ok(TlsFiles { cert: path("cert")?, key: path("key")?, ca: tls.getattr("ca")?.extract()?, anonymous })
+}
+
+fn admin_from(config: &Bound<'_, PyAny>) -> PyResult<AdminFrom> {
+    match config.getattr("admin_from")?.extract::<String>()?.as_str() {
+        "localhost" => Ok(AdminFrom::Localhost),
+        "anywhere" => Ok(AdminFrom::Anywhere),
+        other => Err(ConfigError::new_err(format!(
+            "Config.admin_from = {other:?}: it must be \"localhost\" or \"anywhere\""
+        ))),
+    }
+}
+
+fn seconds(config: &Bound<'_, PyAny>, field: &str) -> PyResult<Duration> {
+    let value: f64 = config.getattr(field)?.extract()?;
+    duration(value)
+        .ok_or_else(|| ConfigError::new_err(format!("Config.{field} = {value}: it must be a number of seconds")))
+}
+
+/// `seconds` as a duration; `None` if it is negative, not a number or too large.
+pub fn duration(seconds: f64) -> Option<Duration> {
+    Duration::try_from_secs_f64(seconds).ok()
+}

@@ -1,0 +1,45 @@
+//! Starts the driver behind a `Core`: the thread that runs the node or client for that Python object.
+
+use std::sync::Arc;
+
+use crate::client;
+use crate::port::{Inbox, Request, Wake};
+
+#[cfg(feature = "echo")]
+use super::echo;
+
+pub use crate::driver::options::JoinOptions;
+pub use crate::driver::thread::{SpawnError, Spawned};
+pub use crate::driver::{Listen, NodeOptions};
+pub use crate::node::{AdminFrom, Tuning};
+pub use crate::transport::tls::certificate::Rights;
+pub use crate::transport::tls::TlsFiles;
+
+/// The driver that a `Core` runs. The options are boxed to keep `Core` small: each further Raft group has a `Core` too,
+/// which starts no driver and needs no options.
+pub enum Start {
+    /// A node of a cluster.
+    Node(Box<NodeOptions>),
+    /// The echo driver for tests and benchmarks, which answers proposals without Raft.
+    #[cfg(feature = "echo")]
+    Echo(Box<NodeOptions>),
+    /// A client of a cluster.
+    Client(Box<client::ClientOptions>),
+    /// A client that shares the thread of another driver. The second value is that driver's inbox.
+    SharedThreadClient(Box<client::ClientOptions>, Arc<Inbox>),
+}
+
+/// Starts the driver's thread. `application` wakes the event loop when the driver has completions.
+pub fn start(start: Start, application: Box<dyn Wake>) -> Result<Spawned, SpawnError> {
+    match start {
+        Start::Node(options) => crate::driver::spawn(*options, application),
+        #[cfg(feature = "echo")]
+        Start::Echo(options) => echo::spawn(*options, application),
+        Start::Client(options) => client::spawn(*options, application),
+        Start::SharedThreadClient(options, inbox) => {
+            let (port, client) = client::create_unstarted(*options, application);
+            inbox.request(Request::Client(client));
+            Ok(Spawned { port, thread: None })
+        }
+    }
+}

@@ -1,0 +1,100 @@
+//! Builds the result of `Core.status()`. `Core` is Python's handle to the driver, the thread that runs the node.
+
+use pyo3::prelude::*;
+use pyo3::types::PyDict;
+
+use super::dicts::AsDict;
+use crate::engine::epoch;
+use crate::hints::dict;
+use crate::port::PeerTraffic;
+use crate::port::{PeerStatus, Status};
+use crate::system::clock;
+
+/// The parts of the status that `Core` itself knows.
+pub struct ApplicationStatus {
+    /// The application's applied index.
+    pub python_applied: u64,
+    /// Pending proposals.
+    pub pending_proposals: usize,
+    /// The longest time for which handling the driver's messages has blocked the event loop.
+    pub longest_drain_ns: u64,
+}
+
+/// Corrects the driver's last status after the node has ended: it has no leader and no connections.
+pub fn clear_connections(status: &mut Status, role: &'static str) {
+    status.role = role;
+    (status.leader, status.out_of_reach) = (None, None);
+    for peer in &mut status.peers {
+        let PeerStatus { id, address, votes, metadata, traffic, .. } = std::mem::take(peer);
+        let traffic = PeerTraffic { sending: None, receiving: None, ..traffic };
+        *peer = PeerStatus { id, address, votes, metadata, traffic, ..PeerStatus::default() };
+    }
+    (status.measured.clients, status.measured.client_calls) = (0, 0);
+    if let Some(groups) = &mut status.groups {
+        (groups.led, groups.leaderless) = (0, groups.copies);
+    }
+}
+
+/// The status as a dict, whose keys are the field names of `aioraft.Status`.
+pub fn to_dict<'py>(py: Python<'py>, status: &Status, application: &ApplicationStatus) -> PyResult<Bound<'py, PyDict>> {
+    let connected = status.peers.iter().filter(|peer| peer.connected);
+    let peers = status.peers.iter().map(|peer| peer_to_dict(py, peer, status.term)).collect::<PyResult<Vec<_>>>()?;
+    let qualify = |index| epoch::qualify(index, status.term);
+    Ok(dict!(py, {
+        id: status.id,
+        role: status.role,
+        term: status.term,
+        leader: status.leader,
+        commit: qualify(status.commit),
+        applied: qualify(status.applied),
+        python_applied: qualify(application.python_applied),
+        first_index: qualify(status.first_index),
+        last_index: qualify(status.last_index),
+        snapshot_index: qualify(status.snapshot_index),
+        snapshot_bytes: status.snapshot_bytes,
+        timestamp_ns: status.timestamp_ns,
+        identity: format!("{:032x}", status.identity),
+        boot: status.boot,
+        address: &status.address,
+        out_of_reach: status.out_of_reach.as_deref(),
+        certificates_expire: status.certificates_expire_s,
+        certificates_trouble: status.certificates_trouble.as_deref(),
+        difference: status.difference.as_deref(),
+        memory: status.memory.map(AsDict),
+        memory_trouble: status.memory_trouble.as_deref(),
+        votes: status.votes,
+        metadata: &status.metadata,
+        incarnation: status.incarnation,
+        pending_proposals: application.pending_proposals,
+        reproposals: status.reproposals,
+        duplicates_skipped: status.duplicates_skipped,
+        fsyncs: status.fsyncs,
+        fsync_last_ns: status.fsync_last_ns,
+        fsync_max_ns: status.fsync_max_ns,
+        log_bytes: status.log_bytes,
+        groups: status.groups.map(AsDict),
+        longest_drain_ns: application.longest_drain_ns,
+        clock_ahead_ns: clock::now().clock_skew_ns(connected.filter_map(|peer| peer.traffic.epoch_ns)),
+        peers: peers,
+    }))
+}
+
+/// An item of `Core.peers_memory()`.
+pub fn peer_memory<'py>(py: Python<'py>, peer: &PeerStatus) -> PyResult<Bound<'py, PyDict>> {
+    Ok(
+        dict!(py, { id: peer.id, votes: peer.votes, connected: peer.connected, memory: peer.traffic.memory.map(AsDict) }),
+    )
+}
+
+fn peer_to_dict<'py>(py: Python<'py>, peer: &PeerStatus, term: u64) -> PyResult<Bound<'py, PyDict>> {
+    Ok(dict!(py, {
+        id: peer.id,
+        address: &peer.address,
+        votes: peer.votes,
+        metadata: &peer.metadata,
+        connected: peer.connected,
+        trouble: peer.trouble.as_deref(),
+        matched: peer.matched.map(|index| epoch::qualify(index, term)),
+        state: peer.state,
+    }))
+}

@@ -1,0 +1,273 @@
+//! `TaskFuture`: a future that only one task awaits. `Wakeups`: resumes many such tasks in one callback of the loop.
+//!
+//! Creating an `asyncio.Future`, scheduling its callback and running that callback take eight calls of the loop's
+//! Python functions. Under load, these calls limit the rate of proposals. A task can await any object with the
+//! attribute `_asyncio_future_blocking` (`asyncio.isfuture`), so `TaskFuture` has only the methods that a task uses.
+//! Code that inspects what a task awaits can notice the difference. For example, anyio does not cancel a task whose
+//! `asyncio.Future` is done, but it does cancel one whose `TaskFuture` is done.
+
+use parking_lot::Mutex;
+use pyo3::exceptions::asyncio::{CancelledError, InvalidStateError};
+use pyo3::exceptions::{PyBaseException, PyRuntimeError, PyStopIteration};
+use pyo3::prelude::*;
+use pyo3::types::PyDict;
+use pyo3::{intern, PyTraverseError, PyVisit};
+
+use crate::exit::PythonCall;
+
+/// The future of a call. Only the task that made the call awaits it, and does so at once.
+#[pyclass(frozen, module = "aioraft._core")]
+pub struct TaskFuture {
+    event_loop: Py<PyAny>,
+    state: Mutex<FutureState>,
+}
+
+#[derive(Default)]
+struct FutureState {
+    /// `None` while the future is pending.
+    end: Option<FutureEnd>,
+    task: Option<Callback>,
+    /// Whether the task has yielded this future by `await`, and not by a bare `yield`. asyncio checks that.
+    is_blocking: bool,
+}
+
+enum FutureEnd {
+    Result(Py<PyAny>),
+    Exception(Py<PyBaseException>),
+    /// The message for `CancelledError`.
+    Cancelled(Option<Py<PyAny>>),
+}
+
+/// The function that resumes a task, and the `contextvars.Context` in which the task runs.
+struct Callback {
+    function: Py<PyAny>,
+    context: Py<PyAny>,
+}
+
+impl TaskFuture {
+    /// A pending future.
+    pub fn new(event_loop: &Bound<'_, PyAny>) -> Self {
+        Self { event_loop: event_loop.clone().unbind(), state: Mutex::default() }
+    }
+
+    /// Ends a pending future. Returns false if it had ended before.
+    fn settle(&self, end: FutureEnd) -> bool {
+        let mut state = self.state.lock();
+        if state.end.is_some() {
+            drop(state); // unlock first, because dropping `end` can run Python code
+            return false;
+        }
+        state.end = Some(end);
+        true
+    }
+
+    /// Lets the loop resume the task in a callback of its own, as `asyncio.Future` does.
+    fn schedule(this: &Bound<'_, Self>) -> PyResult<()> {
+        let _call = PythonCall::begin();
+        let py = this.py();
+        let Some(Callback { function, context }) = this.get().state.lock().task.take() else { return Ok(()) };
+        let keywords = PyDict::new(py);
+        keywords.set_item(intern!(py, "context"), context)?;
+        this.get().event_loop.call_method(py, intern!(py, "call_soon"), (function, this), Some(&keywords)).map(drop)
+    }
+
+    /// Resumes the task now. It runs until its next `await`.
+    fn resume(this: &Bound<'_, Self>) -> PyResult<()> {
+        let Some(_call) = PythonCall::begin_unless_exit_waits() else { return Ok(()) };
+        let py = this.py();
+        let Some(Callback { function, context }) = this.get().state.lock().task.take() else { return Ok(()) };
+        context.call_method1(py, intern!(py, "run"), (function, this)).map(drop)
+    }
+
+    /// The result or the exception; `None` while the future is pending.
+    fn outcome(&self, py: Python<'_>) -> Option<PyResult<Py<PyAny>>> {
+        let end = self.state.lock().end.as_ref().map(|end| end.clone_ref(py))?;
+        Some(match end {
+            FutureEnd::Result(result) => Ok(result),
+            FutureEnd::Exception(error) => Err(PyErr::from_value(error.into_bound(py).into_any())),
+            FutureEnd::Cancelled(None) => Err(CancelledError::new_err(())),
+            FutureEnd::Cancelled(Some(message)) => Err(CancelledError::new_err((message,))),
+        })
+    }
+}
+
+impl FutureEnd {
+    fn clone_ref(&self, py: Python<'_>) -> Self {
+        match self {
+            Self::Result(result) => Self::Result(result.clone_ref(py)),
+            Self::Exception(error) => Self::Exception(error.clone_ref(py)),
+            Self::Cancelled(message) => Self::Cancelled(message.as_ref().map(|message| message.clone_ref(py))),
+        }
+    }
+}
+
+#[pymethods]
+impl TaskFuture {
+    fn __await__(slf: Py<Self>) -> Py<Self> {
+        slf
+    }
+
+    fn __iter__(slf: Py<Self>) -> Py<Self> {
+        slf
+    }
+
+    fn __next__<'py>(slf: &Bound<'py, Self>) -> PyResult<Bound<'py, Self>> {
+        if let Some(outcome) = slf.get().outcome(slf.py()) {
+            return Err(PyStopIteration::new_err((outcome?,)));
+        }
+        slf.get().state.lock().is_blocking = true;
+        Ok(slf.clone())
+    }
+
+    #[getter(_asyncio_future_blocking)]
+    fn is_blocking(&self) -> bool {
+        self.state.lock().is_blocking
+    }
+
+    #[setter(_asyncio_future_blocking)]
+    fn set_blocking(&self, is_blocking: bool) {
+        self.state.lock().is_blocking = is_blocking;
+    }
+
+    /// As `asyncio.Future.get_loop`.
+    fn get_loop(&self, py: Python<'_>) -> Py<PyAny> {
+        self.event_loop.clone_ref(py)
+    }
+
+    /// As `asyncio.Future.add_done_callback`, for one callback.
+    #[pyo3(signature = (function, /, *, context))]
+    fn add_done_callback(slf: &Bound<'_, Self>, function: Py<PyAny>, context: Py<PyAny>) -> PyResult<()> {
+        let mut state = slf.get().state.lock();
+        if state.task.is_some() {
+            drop(state);
+            return Err(PyRuntimeError::new_err(
+                "another task awaits this call already: make a separate call in each task",
+            ));
+        }
+        state.task = Some(Callback { function, context });
+        let has_ended = state.end.is_some();
+        drop(state);
+        if has_ended {
+            Self::schedule(slf)?;
+        }
+        Ok(())
+    }
+
+    /// As `asyncio.Future.result`.
+    fn result(&self, py: Python<'_>) -> PyResult<Py<PyAny>> {
+        self.outcome(py).unwrap_or_else(|| Err(InvalidStateError::new_err("the call has not ended: await it")))
+    }
+
+    /// As `asyncio.Future.done`.
+    fn done(&self) -> bool {
+        self.state.lock().end.is_some()
+    }
+
+    /// As `asyncio.Future.cancelled`.
+    fn cancelled(&self) -> bool {
+        matches!(self.state.lock().end, Some(FutureEnd::Cancelled(_)))
+    }
+
+    /// As `asyncio.Future.cancel`.
+    #[pyo3(signature = (msg = None))]
+    fn cancel(slf: &Bound<'_, Self>, msg: Option<Py<PyAny>>) -> PyResult<bool> {
+        let was_pending = slf.get().settle(FutureEnd::Cancelled(msg));
+        if was_pending {
+            Self::schedule(slf)?;
+        }
+        Ok(was_pending)
+    }
+
+    /// End the future with `exception`, or with `result` if `exception` is None. Do nothing if it has already ended.
+    fn end(slf: &Bound<'_, Self>, result: Py<PyAny>, exception: Option<Py<PyBaseException>>) -> PyResult<()> {
+        match slf.get().settle(exception.map_or(FutureEnd::Result(result), FutureEnd::Exception)) {
+            true => Self::schedule(slf),
+            false => Ok(()),
+        }
+    }
+
+    fn __traverse__(&self, visit: PyVisit<'_>) -> Result<(), PyTraverseError> {
+        visit.call(&self.event_loop)?;
+        // Skipping a locked `state` is safe: the garbage collector sees fewer references, and so only collects less.
+        let Some(state) = self.state.try_lock() else { return Ok(()) };
+        if let Some(Callback { function, context }) = &state.task {
+            visit.call(function)?;
+            visit.call(context)?;
+        }
+        match &state.end {
+            Some(FutureEnd::Result(held) | FutureEnd::Cancelled(Some(held))) => visit.call(held),
+            Some(FutureEnd::Exception(error)) => visit.call(error),
+            Some(FutureEnd::Cancelled(None)) | None => Ok(()),
+        }
+    }
+
+    fn __clear__(&self) {
+        let held = self.state.try_lock().map(|mut state| std::mem::take(&mut *state));
+        drop(held);
+    }
+}
+
+/// A callback of the event loop, which resumes the tasks of resolved futures in order.
+#[pyclass(frozen, module = "aioraft._core")]
+#[derive(Default)]
+pub struct Wakeups {
+    futures: Mutex<Vec<Py<TaskFuture>>>,
+}
+
+#[pymethods]
+impl Wakeups {
+    fn __call__(&self, py: Python<'_>) -> PyResult<()> {
+        let mut futures = std::mem::take(&mut *self.futures.lock()).into_iter();
+        let resumed = futures.try_for_each(|future| TaskFuture::resume(future.bind(py)));
+        // Futures are left only if a task raised KeyboardInterrupt or SystemExit, which stops the loop. Schedule their
+        // tasks, because the loop may run again.
+        futures.try_for_each(|future| TaskFuture::schedule(future.bind(py))).and(resumed)
+    }
+
+    fn __traverse__(&self, visit: PyVisit<'_>) -> Result<(), PyTraverseError> {
+        self.futures.try_lock().map_or(Ok(()), |futures| futures.iter().try_for_each(|future| visit.call(future)))
+    }
+}
+
+/// Resolves several futures during one callback of their loop. Their tasks resume together, in one later callback.
+#[derive(Default)]
+pub enum Resolver {
+    /// No future is resolved yet.
+    #[default]
+    Unused,
+    /// This `Wakeups` is scheduled on the loop, and will resume all the tasks.
+    Together(Py<Wakeups>),
+    /// The loop is in debug mode, in which it logs slow callbacks by name. So each task gets its own callback.
+    Separately,
+}
+
+impl Resolver {
+    /// Resolves `future`, unless its task has cancelled it.
+    pub fn resolve(&mut self, future: &Bound<'_, TaskFuture>, result: Bound<'_, PyAny>) -> PyResult<()> {
+        if !future.get().settle(FutureEnd::Result(result.unbind())) {
+            return Ok(());
+        }
+        if let Self::Unused = self {
+            // After an error, such as KeyboardInterrupt in the loop's code, the task must still be resumed.
+            *self = Self::begin(future.get().event_loop.bind(future.py())).or_else(|error| {
+                TaskFuture::schedule(future)?;
+                Err(error)
+            })?;
+        }
+        match self {
+            Self::Together(wakeups) => wakeups.get().futures.lock().push(future.clone().unbind()),
+            Self::Unused | Self::Separately => TaskFuture::schedule(future)?,
+        }
+        Ok(())
+    }
+
+    fn begin(event_loop: &Bound<'_, PyAny>) -> PyResult<Self> {
+        let py = event_loop.py();
+        if event_loop.call_method0(intern!(py, "get_debug"))?.is_truthy()? {
+            return Ok(Self::Separately);
+        }
+        let wakeups = Py::new(py, Wakeups::default())?;
+        event_loop.call_method1(intern!(py, "call_soon"), (&wakeups,))?;
+        Ok(Self::Together(wakeups))
+    }
+}

@@ -1,0 +1,48 @@
+//! The extension module `aioraft._core`: the classes of [`bridge`](crate::bridge), and [`raw`](crate::raw) as a
+//! submodule.
+
+/// The extension module behind the `aioraft` package. Private: use `aioraft` instead.
+// It has not been tested without a GIL: a free-threaded interpreter that imports it enables its GIL
+// (docs/platforms.md).
+#[pyo3::pymodule(gil_used = true)]
+pub mod _core {
+    use pyo3::prelude::*;
+
+    #[pymodule_export]
+    use crate::{
+        bridge::{
+            admin::AdminClient,
+            call_queue::CallQueue,
+            capture::Capture,
+            chunks::Chunks,
+            claims::Claims,
+            core::Core,
+            entry::Entry,
+            faults::Faults,
+            groups::Groups,
+            inspect::{inspect, recorded},
+            kernel_file::read_kernel_file,
+            listen_at::listeners,
+            owner::notice_fork,
+            recover::recover,
+            replay::order_replay,
+            restore::{check_backup, cluster_of_backup, read_backup, restore},
+            row_digest::RowDigest,
+            weight::{weigh_json, weigh_msgpack},
+            world::World,
+        },
+        raw::_raw,
+    };
+
+    #[pymodule_init]
+    fn init(py: Python<'_>) -> PyResult<()> {
+        crate::bridge::owner::claim_interpreter(py)?;
+        // `from aioraft._core._raw import ...` needs an entry in `sys.modules`, because an extension module has no
+        // folder to search.
+        let raw = py.import("aioraft._core")?.getattr("_raw")?;
+        raw.setattr("__name__", "aioraft._core._raw")?;
+        py.import("sys")?.getattr("modules")?.set_item("aioraft._core._raw", raw)?;
+        crate::exit::register(py)?;
+        crate::bridge::owner::watch_forks(py)
+    }
+}

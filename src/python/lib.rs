@@ -1,0 +1,39 @@
+//! The Python module `aioraft._core`, which lets the processes of an asyncio application form a Raft cluster.
+//!
+//! | module | what it is |
+//! |---|---|
+//! | [`extension`] | the module, with the classes of `bridge` and `raw` |
+//! | [`bridge`] | the Python classes of nodes and clients |
+//! | [`raw`] | raft-rs for Python |
+//! | [`exit`] | keeps the interpreter's exit from aborting a thread in which Rust calls Python |
+//! | [`hints`] | arguments and results whose exact Python types appear in the stubs |
+//! | [`logging`] | records for Python's `logging` |
+
+#[cfg(any(test, feature = "python"))]
+use aioraft_core::port;
+#[cfg(feature = "python")]
+use aioraft_core::{engine, ids, messages, node};
+#[cfg(feature = "python")]
+use aioraft_io::{client, driver, storage, system, transport};
+
+#[cfg(feature = "python")]
+pub mod bridge;
+/// The parts of `bridge` that do not use Python: their tests run without it.
+#[cfg(all(test, not(feature = "python")))]
+pub mod bridge {
+    pub mod cursor_waiters;
+    pub mod descriptor;
+    pub mod leadership;
+    pub mod outbox;
+    pub mod slab;
+}
+#[cfg(feature = "python")]
+pub mod exit;
+#[cfg(feature = "python")]
+pub mod extension;
+#[cfg(feature = "python")]
+pub mod hints;
+#[cfg(feature = "python")]
+pub mod logging;
+#[cfg(feature = "python")]
+pub mod raw;

@@ -1,0 +1,47 @@
+//! Passes raft-rs' log records to Python's logger `aioraft.raw`. raft-rs runs only inside calls from Python, so this
+//! needs no queue.
+
+use pyo3::exceptions::PyKeyboardInterrupt;
+use pyo3::prelude::*;
+use pyo3::sync::PyOnceLock;
+
+use crate::logging::{record_from_slog, Loggers};
+
+struct PythonDrain;
+
+impl slog::Drain for PythonDrain {
+    type Ok = ();
+    type Err = slog::Never;
+
+    fn log(&self, record: &slog::Record<'_>, values: &slog::OwnedKVList) -> Result<(), slog::Never> {
+        static LOGGERS: PyOnceLock<Loggers> = PyOnceLock::new();
+        let level = match record.level() {
+            slog::Level::Critical => 50,
+            slog::Level::Error => 40,
+            slog::Level::Warning => 30,
+            slog::Level::Info => 20,
+            slog::Level::Debug => 10,
+            slog::Level::Trace => 5,
+        };
+        Python::attach(|py| {
+            let loggers = LOGGERS.get_or_try_init(py, || Loggers::new(py));
+            let logged =
+                loggers.and_then(|loggers| loggers.handle(py, &record_from_slog("raw", level, record, values)));
+            match logged {
+                Ok(()) => {}
+                // Raise KeyboardInterrupt again after raft-rs has returned.
+                Err(error) if error.is_instance_of::<PyKeyboardInterrupt>(py) => {
+                    let interrupted = py.import("_thread").and_then(|thread| thread.call_method0("interrupt_main"));
+                    interrupted.map_or_else(|error| error.write_unraisable(py, None), drop);
+                }
+                Err(error) => error.write_unraisable(py, None),
+            }
+        });
+        Ok(())
+    }
+}
+
+/// The logger for a new node.
+pub fn logger() -> slog::Logger {
+    slog::Logger::root(PythonDrain, slog::o!())
+}

@@ -1,0 +1,120 @@
+//! The simulator. It runs a whole cluster of real nodes ([`crate::node`]) in one thread, with simulated disks, network,
+//! clocks, applications and clients. A seed decides everything that happens.
+//!
+//! | file | content |
+//! |---|---|
+//! | `plan` | what a seed stands for: the cluster, its limits, and the schedule of its faults |
+//! | `world`, `event_queue` | virtual time, and what happens in it |
+//! | `machine` | a machine, the process on it, and the application in that process |
+//! | `round` | one round of a process: its node handles events, and the simulator carries out the outputs |
+//! | `lifecycle` | how processes start, crash, stop and close |
+//! | `wiring`, `network` | dialling, the handshake, and connections that keep their order until they break |
+//! | `disk` | disks that keep what was synced |
+//! | `clock` | clocks that drift and jump |
+//! | `application`, `state`, `objects`, `workload` | the application, its state machine, the clients and their calls |
+//! | `lockers` | applications that use locks |
+//! | `remotes` | clients without a replica, and their messages to and from the nodes that serve them |
+//! | `groups`, `group_remotes` | groups besides the first one, with their applications and clients |
+//! | `snapshots` | how snapshots get from one machine to another |
+//! | `replays` | checks of replays, checkpoints, and repairs |
+//! | `transfers` | calls for leadership transfers |
+//! | `members` | the members as the simulator knows them, and the faults that come with membership changes |
+//! | `operator` | calls for membership changes, and machines that join |
+//! | `recover` | a quorum that is lost for good, and `aioraft recover` |
+//! | `guest` | a user's state machine in the simulator: `aioraft.testing.Simulation` |
+//! | `inject` | how faults begin and end |
+//! | `event`, `checkers` | the events that the checkers see, and the checkers: one file each |
+//! | `trace` | the hash and the transcript of a run |
+//! | `shrink` | the search for a shorter schedule of faults that still fails |
+//! | `history` | histories that real clients have recorded, for the linearizability check |
+//! | `cli` | `make sim`, `make sim-mutants`, and the check of histories for `make chaos` |
+//!
+//! The code under test is that of real processes: all decisions of a node, the batching of writes, and the effect of a
+//! write on the log. The simulator carries out the outputs of a node in order, and may end the process between any two
+//! of them.
+
+// The simulator is a test: if it is wrong itself, it may panic.
+#![allow(clippy::unwrap_used, clippy::expect_used, clippy::panic)]
+
+mod application;
+mod checkers;
+#[cfg(feature = "mutants")]
+pub mod cli;
+mod clock;
+mod disk;
+mod event;
+mod event_queue;
+mod group_remotes;
+mod groups;
+pub mod guest;
+#[cfg(feature = "mutants")]
+mod history;
+mod inject;
+mod lifecycle;
+mod lockers;
+mod machine;
+mod members;
+mod network;
+mod objects;
+mod operator;
+mod plan;
+mod recover;
+mod remotes;
+mod replays;
+mod round;
+#[cfg(feature = "mutants")]
+mod shrink;
+mod snapshots;
+mod state;
+#[cfg(all(test, feature = "mutants"))]
+mod tests;
+mod trace;
+mod transfers;
+mod wiring;
+mod workload;
+mod world;
+
+use std::panic::{catch_unwind, AssertUnwindSafe};
+
+use aioraft_core::{engine, ids, messages, mutants, node, port};
+use aioraft_io::{driver, storage};
+
+use self::checkers::Violation;
+use self::guest::Guest;
+use self::plan::Plan;
+use self::world::{RunFigures, World};
+
+/// The result of a run.
+#[derive(Debug)]
+pub struct Run {
+    /// The violation that a checker found.
+    pub violation: Option<Violation>,
+    /// A hash of everything that happened. Two runs of one plan have the same hash.
+    pub trace: u64,
+    /// What happened, if `record` was set.
+    pub transcript: Vec<String>,
+    /// Figures about the run.
+    pub figures: RunFigures,
+}
+
+/// Runs a plan from beginning to end.
+#[cfg(feature = "mutants")]
+pub fn run(plan: &Plan, record: bool) -> Run {
+    run_with(plan, record, None)
+}
+
+/// Runs a plan, with a user's state machine (a guest) if there is one.
+fn run_with(plan: &Plan, record: bool, guest: Option<Box<dyn Guest>>) -> Run {
+    let mut world = World::new(plan, record);
+    world.guest = guest;
+    let outcome = catch_unwind(AssertUnwindSafe(|| world.run()));
+    let violation = match outcome {
+        Ok(outcome) => outcome.err(),
+        Err(panic) => {
+            let text = panic.downcast_ref::<&str>().map(|text| (*text).to_owned());
+            let text = text.or_else(|| panic.downcast_ref::<String>().cloned()).unwrap_or_default();
+            Some(Violation { checker: "no panic", at: world.now, reason: text })
+        }
+    };
+    Run { violation, trace: world.trace.hash(), figures: world.figures, transcript: world.trace.into_lines() }
+}
