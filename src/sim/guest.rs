@@ -64,7 +64,7 @@ fn fault_name(fault: Fault) -> &'static str {
     match fault {
         Fault::Crash { .. } => "crash",
         Fault::Transfer { .. } => "leader transfer",
-        Fault::Burst { .. } => "burst",
+        Fault::Burst { .. } | Fault::Load { .. } => "burst",
         Fault::Close { .. } => "close",
         Fault::Pause { .. } => "pause",
         Fault::BlockApplication { .. } => "blocked loop",

@@ -17,9 +17,9 @@ use crate::driver::options::JoinOptions;
 use crate::engine::formation::Identity;
 use crate::engine::membership::{encode_changes, Change, Member, Membership, Metadata};
 use crate::engine::{NodeId, Token, BOOTSTRAP};
+use crate::messages::admin::{AdminOperation, Join, MemberChanges};
 use crate::node::auto_changes::NAME_KEY;
 use crate::port::Request;
-use crate::transport::admin::messages::{AdminOperation, Join, MemberChanges};
 
 /// The token of the operator's first call. Clients' calls and leadership transfers have lower tokens.
 pub const FIRST_TOKEN: Token = 1 << 49;

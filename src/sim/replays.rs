@@ -8,9 +8,9 @@ use super::plan::HEALED_AT;
 use super::tools::{request_for_group, ToolPurpose};
 use super::world::World;
 use crate::engine::FIRST_GROUP;
+use crate::messages::admin::groups::GroupOperation;
+use crate::messages::admin::Repair;
 use crate::port::{ReplayRequest, Request};
-use crate::transport::admin::groups::GroupOperation;
-use crate::transport::admin::messages::Repair;
 
 impl World {
     /// At random, the application stores a check or takes a checkpoint, and an operator repairs one of the node's groups.

@@ -14,12 +14,12 @@ use super::world::{ScheduledEvent, World};
 use crate::engine::clients::CLIENT_BIT;
 use crate::engine::membership::Change;
 use crate::engine::{GroupId, Token, FIRST_GROUP};
-use crate::node::admin::{Caller, ToTool};
-use crate::transport::admin::groups::{GroupOperation, InGroup};
-use crate::transport::admin::messages::{
+use crate::messages::admin::groups::GroupOperation;
+use crate::messages::admin::{
     AdminOperation, AdminRequest, Answer, Changed, GroupBackup, ListLocks, LockList, ProblemKind, Release,
 };
-use crate::transport::NetworkEvent;
+use crate::messages::NetworkEvent;
+use crate::node::admin::{Caller, ToTool};
 
 /// The number of the first request, apart from those for membership changes. All other calls have lower tokens.
 const FIRST_NUMBER: Token = 1 << 52;
@@ -70,21 +70,9 @@ impl Tools {
 
 /// The request for an operation on a group that this process knows.
 pub(super) fn request_for_group(process: &Process, group: GroupId, ask: GroupOperation) -> Option<AdminOperation> {
-    if group != FIRST_GROUP {
-        let row = process.node.replica.engine.groups().get(group)?;
-        return Some(AdminOperation::InGroup(InGroup {
-            kind: row.kind.clone(),
-            name: row.name.clone(),
-            ask: Some(ask),
-        }));
-    }
-    Some(match ask {
-        GroupOperation::Locks(query) => AdminOperation::Locks(query),
-        GroupOperation::Release(release) => AdminOperation::Release(release),
-        GroupOperation::TransferLeader(to) => AdminOperation::TransferLeader(to),
-        GroupOperation::Snapshot(()) => AdminOperation::Snapshot(()),
-        GroupOperation::Repair(repair) => AdminOperation::Repair(repair),
-    })
+    let row = process.node.replica.engine.groups().get(group).filter(|_| group != FIRST_GROUP);
+    (row.is_some() || group == FIRST_GROUP)
+        .then(|| ask.into_request(row.map(|row| (row.kind.clone(), row.name.clone()))))
 }
 
 impl World {

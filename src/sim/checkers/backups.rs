@@ -5,7 +5,7 @@ use std::collections::BTreeMap;
 
 use super::{Checker, EventContext, RecoveredLog, Verdict};
 use crate::engine::{GroupId, Token, FIRST_GROUP};
-use crate::sim::event::MachineEvent;
+use crate::event::MachineEvent;
 
 #[derive(Default)]
 pub struct Backups {

@@ -5,11 +5,11 @@ use std::collections::BTreeMap;
 use std::ops::Range;
 
 use super::{Checker, EventContext, Verdict};
+use crate::clock::{Time, SECOND};
+use crate::costs::{CAPACITY_PER_S, LOAD_TIMEOUT};
 use crate::engine::Token;
-use crate::sim::clock::{Time, SECOND};
-use crate::sim::costs::{CAPACITY_PER_S, LOAD_TIMEOUT};
-use crate::sim::event::{CallOutcome, FinalClusterState, MachineEvent};
-use crate::sim::plan::{Fault, Plan};
+use crate::event::{CallOutcome, FinalClusterState, MachineEvent};
+use crate::plan::{Fault, Plan};
 
 /// The time to drain. The calls from before have ended after [`LOAD_TIMEOUT`]. The calls that have come meanwhile, at
 /// 60 % of the capacity, are served with the other 40 %, in 1.5 times that time. The rest is a margin for chance.

@@ -8,8 +8,8 @@ use raft::eraftpb::Entry;
 use super::{Checker, EventContext, Verdict};
 use crate::engine::command::{self, CommandKind};
 use crate::engine::NodeId;
-use crate::sim::event::{CallOutcome, FinalClusterState, MachineEvent};
-use crate::sim::plan::Plan;
+use crate::event::{CallOutcome, FinalClusterState, MachineEvent};
+use crate::plan::Plan;
 
 /// Of 100 commands that one leader appends, this many may be second copies. A leader remembers what it has appended,
 /// and forgets that only when raft-rs refuses entries, or when the members change. The latter is not counted.

@@ -2,11 +2,11 @@
 //! groups rest (rule G3), so that thousands of them cost nothing.
 
 use super::{Checker, EventContext, Verdict};
+use crate::clock::Time;
+use crate::costs::SETTLED;
 use crate::engine::FIRST_GROUP;
-use crate::sim::clock::Time;
-use crate::sim::costs::SETTLED;
-use crate::sim::event::{IdleWork, MachineEvent};
-use crate::sim::plan::Plan;
+use crate::event::{IdleWork, MachineEvent};
+use crate::plan::Plan;
 
 pub struct Idle {
     packets: u64,

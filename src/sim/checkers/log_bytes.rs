@@ -3,9 +3,9 @@
 use std::collections::BTreeMap;
 
 use super::{Checker, EventContext, Verdict};
-use crate::sim::event::{FinalClusterState, FinalLog, MachineEvent};
-use crate::sim::network::MachineId;
-use crate::sim::plan::Plan;
+use crate::event::{FinalClusterState, FinalLog, MachineEvent};
+use crate::network::MachineId;
+use crate::plan::Plan;
 
 pub struct LogBytes {
     /// A snapshot is due after this many bytes of commands, and the log is then compacted, except for the trail.
