@@ -122,6 +122,12 @@ fn deliberate_bugs_are_found() {
         (Mutant::RemoveWithoutSeal, "groups are isolated"),
         (Mutant::GroupsReuseIndexes, "groups are isolated"),
         (Mutant::FreeEarlierLocks, "one holder at a time"),
+        (Mutant::ReleaseTooEarly, "one holder at a time"),
+        (Mutant::BackupWithoutReadIndex, "backups are not stale"),
+        (Mutant::RepeatOverdue, "one entry for a command"),
+        (Mutant::IgnoreSendBudget, "an overload drains"),
+        (Mutant::NeverRest, "idle groups rest"),
+        (Mutant::CompactOnlyFirstGroup, "bounded logs"),
     ];
     let tried = &expected[..expected.len().min(rounds(5, u64::MAX) as usize)];
     let is_missed =

@@ -50,6 +50,7 @@ struct TestNode {
     barriers: BTreeMap<Token, u64>,
     ranges: BTreeMap<Token, usize>,
     changed: BTreeMap<Token, Vec<u64>>,
+    answered: Vec<Token>,
     leadership: port::Leadership,
     listening: bool,
     /// Requests for snapshots, which this application never takes.
@@ -75,6 +76,7 @@ impl TestNode {
             barriers: BTreeMap::new(),
             ranges: BTreeMap::new(),
             changed: BTreeMap::new(),
+            answered: Vec::new(),
             leadership: port::Leadership::default(),
             listening: false,
             captures: Vec::new(),
@@ -143,11 +145,12 @@ impl TestNode {
                 Completion::Ended(token, CallEnd::Changed { ids, .. }) => {
                     self.changed.insert(token, ids);
                 }
+                Completion::Ended(token, CallEnd::Answered { .. }) => self.answered.push(token),
                 Completion::Stopped { fatal } => self.stopped = Some(fatal),
                 Completion::Capture(capture) => self.captures.push(capture),
                 Completion::Replay(_) => {}
                 Completion::Restore { .. }
-                | Completion::Ended(_, CallEnd::Snapshot(_) | CallEnd::Answered { .. } | CallEnd::Transferred(_))
+                | Completion::Ended(_, CallEnd::Snapshot(_) | CallEnd::Transferred(_))
                 | Completion::Query { .. }
                 | Completion::Locks { .. }
                 | Completion::Groups { .. }

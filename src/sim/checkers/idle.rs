@@ -16,8 +16,7 @@ pub struct Idle {
 impl Idle {
     pub fn new(plan: &Plan) -> Self {
         let heartbeats = (SETTLED.end - SETTLED.start) / plan.tuning.heartbeat_interval.as_nanos() as Time + 1;
-        // A heartbeat to each follower, and its answer. Nodes also report the load of their groups to each other, until
-        // that has faded.
+        // A heartbeat to each follower, and its answer.
         let followers = plan.nodes as u64 - 1;
         Self { packets: 0, packets_max: 2 * followers * heartbeats }
     }

@@ -93,7 +93,7 @@ impl Node {
             )),
             // The id of a group is the index of the entry that has created it (rule G1). If this node has applied that
             // entry and has no such group, the group was removed.
-            None if group <= engine.applied() => Ok(false),
+            None if engine.has_passed(group) => Ok(false),
             None => refused(format!("node {me} is behind, and does not know the group yet: try again")),
         }
     }

@@ -36,6 +36,14 @@ impl Node {
         let Some(HeldClaim { holder, since_ns, .. }) = held else {
             return refused(format!("{name:?} is not held with token {token} any more"));
         };
+        let (me, owner) = (self.id, holder.owner);
+        // This run's command would free all locks of the earlier one (rule L4), and end this run's claim with the same
+        // number.
+        if owner == me && engine.coordination().boot_of(me) != Some(self.members.borrow().record.boot) {
+            return refused(format!(
+                "an earlier run of node {me} holds {name:?}, and no longer renews it: wait for its ttl"
+            ));
+        }
         let held_ns = engine.status().timestamp_ns.saturating_sub(since_ns);
         let ttl_ns = engine.coordination().ttl_ns(&holder);
         if held_ns < ttl_ns && !mutants::on(Mutant::ReleaseTooEarly) {
@@ -45,7 +53,6 @@ impl Node {
                  {left:.1} s"
             ));
         }
-        let (me, owner) = (self.id, holder.owner);
         if owner & CLIENT_BIT != 0 {
             let others = engine.coordination().claim_count(owner).saturating_sub(1);
             if others > 0 && !with_others {

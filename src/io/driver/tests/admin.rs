@@ -5,10 +5,14 @@ use std::thread::{self, JoinHandle};
 
 use super::*;
 use crate::engine::command::CommandKind;
+use crate::engine::coordination::CoordinationAction;
 use crate::engine::group_table::TableAction;
 use crate::engine::membership::{self, encode_changes};
 use crate::messages::admin::groups::{Filter, GroupCounts, GroupOperation, InGroup, ListGroups, ListedGroup};
-use crate::messages::admin::{AdminOperation, Answer, Join, MemberChanges, MemberList, Problem, ProblemKind, Status};
+use crate::messages::admin::{
+    AdminOperation, Answer, GroupBackup, Join, ListLocks, MemberChanges, MemberList, Problem, ProblemKind, Release,
+    Status,
+};
 use crate::transport::admin::client::{CallError, ToolCall};
 
 type Outcome = Result<Answer, CallError>;
@@ -264,5 +268,59 @@ fn a_call_for_a_group_ends_when_the_group_is_removed() {
     change(2, TableAction::Remove { group });
     let (kind, problem) = problem(call.join().unwrap());
     assert_eq!((kind, problem.reason.as_str()), (ProblemKind::Refused, "the group was removed, with its state"));
+    assert_eq!(host.close(), None);
+}
+
+/// Starts the only node of a cluster on its directory in `dir`, and waits until it has applied its log.
+fn start_alone(dir: &Path, tuning: Tuning) -> (TestNode, String) {
+    let (mut sockets, members) = sockets(1);
+    let mut host =
+        TestNode::start(NodeOptions { tuning, ..options(1, &members, Listen::Socket(sockets.remove(0)), Some(dir)) });
+    host.propose(0, b"");
+    host.until("applied", |host| host.resolved.contains_key(&0));
+    (host, members[&1].clone())
+}
+
+/// Proposes a command for the engine, and waits for its answer.
+fn apply_to_engine(host: &mut TestNode, token: Token, kind: CommandKind, action: &[u8]) {
+    let command = Command::of(kind, action);
+    host.spawned.port.inbox.propose(port::Proposal { token, command, deadline_ns: None });
+    host.until("answered", |host| host.answered.contains(&token));
+}
+
+/// A release in the name of the new run would free all locks of the earlier one, and end the new run's claim with the
+/// same number.
+#[test]
+fn l4_a_lock_of_an_earlier_run_is_not_released_by_force() {
+    let dir = tempfile::tempdir().unwrap();
+    let tuning = || Tuning { release_locks_on_exit: false, ..tuning() };
+    let (mut host, _) = start_alone(dir.path(), tuning());
+    let (name, ttl_ns, note) = ("backup".to_owned(), 3_600_000_000_000, String::new());
+    let action = CoordinationAction::Acquire { claim: 1, name: name.clone(), permits: 1, ttl_ns, note };
+    apply_to_engine(&mut host, 1, CommandKind::Coordination, &action.encode());
+    assert_eq!(host.close(), None);
+
+    let (host, address) = start_alone(dir.path(), tuning());
+    let list = ask(&address, AdminOperation::Locks(ListLocks { most: 1, name: name.clone() }));
+    let Ok(Answer::Locks(list)) = list else { panic!("no locks") };
+    let release = Release { name, token: list.locks[0].token, with_others: true };
+    let (kind, problem) = problem(ask(&address, AdminOperation::Release(release)));
+    assert!(kind == ProblemKind::Refused && problem.reason.contains("earlier run"), "{problem:?}");
+    assert_eq!(host.close(), None);
+}
+
+#[test]
+fn n1_after_a_recovery_a_backup_learns_that_its_group_was_removed() {
+    let dir = tempfile::tempdir().unwrap();
+    assert_eq!(start_alone(dir.path(), tuning()).0.close(), None);
+    crate::driver::recover::recover(&dir.path().join("1"), None).unwrap();
+    let (mut host, address) = start_alone(dir.path(), tuning());
+    let create = TableAction::Create { kind: "rooms".into(), name: "lobby".into(), replicas: 0 };
+    apply_to_engine(&mut host, 1, CommandKind::Group, &create.encode());
+    let group = list_groups(&address, "rooms", "lobby")[0].id;
+    apply_to_engine(&mut host, 2, CommandKind::Group, &TableAction::Remove { group }.encode());
+    let backup = |group| ask(&address, AdminOperation::GroupBackup(GroupBackup { group, is_stale: false }));
+    assert_eq!(backup(group).unwrap(), Answer::GroupRemoved(()));
+    assert!(problem(backup(group + 1000)).1.reason.contains("behind"));
     assert_eq!(host.close(), None);
 }
