@@ -60,6 +60,9 @@ _READING_AGE_MAX_S: Final = 0.25
 _REPORT_DELAY_MAX_S: Final = 2.0
 """How soon a peer's report is assumed to show a command that this node has applied."""
 
+_FREEING_S: Final = 5.0
+"""How soon a member is assumed to report the memory of deleted rows as free. A snapshot that runs still holds them."""
+
 _PROMISE_S: Final = 10.0
 """How long a promised command may take to be applied while there is a leader. Its sender may have given it up."""
 
@@ -148,12 +151,14 @@ class Budget:
         """Growth of the other logs that the peers' reports may lack."""
         self._partial_sizes: collections.deque[tuple[float, int]] = collections.deque()
         """The recent sizes of the groups that only some nodes have, with their times."""
+        self._recent_sizes: collections.deque[tuple[float, int]] = collections.deque()
+        """Likewise for the whole state."""
         self._gauge = Gauge()
         self._members: dict[int, _Member] = {}
         """This node, and the peers that have reported."""
         self._shares = 2
         self._was_busy = self._is_short = False
-        self._measured_at = self._shrunk_at = -math.inf
+        self._measured_at = -math.inf
         self._timer: asyncio.TimerHandle | None = None
         self._report()
         with contextlib.suppress(RaftError):  # the node has stopped already, which its calls report
@@ -175,7 +180,7 @@ class Budget:
             counted = voters() if counted is None else counted
             if node_id != self._id and node_id not in counted:
                 continue
-            if refusal is not None and not (need.can_wait and self._precedes_deletions(member)):
+            if refusal is not None and not (need.can_wait and self._may_free_memory(member)):
                 raise MemoryLimitError(f"{what} was refused: {refusal}{self._absence_hint(node_id, member)}")
             verdict = Verdict.WAIT
         return verdict
@@ -242,11 +247,10 @@ class Budget:
             return False
         return state_bytes + (in_flight_bytes + _lasting_bytes(need, memory)) * self._shares <= memory.capacity_bytes
 
-    def _precedes_deletions(self, member: _Member) -> bool:
-        """Whether much was deleted since a member's report, so that its next one may show more memory."""
-        deleted_bytes = member.memory.common_bytes - self._common_bytes
-        is_recent = self._loop.time() < self._shrunk_at + _REPORT_DELAY_MAX_S
-        return is_recent and member.absent_since is None and deleted_bytes > member.memory.limit_bytes // 64
+    def _may_free_memory(self, member: _Member) -> bool:
+        """Whether so much was deleted lately that a member's next reports may show more memory."""
+        deleted_bytes = max(size for _, size in self._recent_sizes) - self._state_bytes
+        return member.absent_since is None and deleted_bytes > member.memory.limit_bytes // 64
 
     def _state_of(self, member: _Member, common_bytes: int) -> int:
         """Return the size of a member's state once the logs that all nodes have are of this size."""
@@ -297,8 +301,8 @@ class Budget:
         before = self._sizes.get(log, Size())
         self._sizes[log] = size
         growth_bytes = size.content_bytes - before.content_bytes + (size.rows - before.rows) * ROW_BYTES
-        if growth_bytes < 0:
-            self._shrunk_at = self._loop.time()
+        if -growth_bytes > UNCHECKED_BYTES:
+            _remember(self._recent_sizes, self._loop.time(), self._state_bytes, _FREEING_S)
         self._rows += size.rows - before.rows
         self._state_bytes += growth_bytes
         self._common_bytes += growth_bytes if log.is_common else 0
@@ -342,9 +346,8 @@ class Budget:
         self._expire_promises()
         self.renew(measures=True)
         now, own = self._loop.time(), self._members[self._id].memory
-        self._partial_sizes.append((now, self._state_bytes - self._common_bytes))
-        while self._partial_sizes[0][0] < now - _REPORT_DELAY_MAX_S:
-            self._partial_sizes.popleft()
+        _remember(self._partial_sizes, now, self._state_bytes - self._common_bytes, _REPORT_DELAY_MAX_S)
+        _remember(self._recent_sizes, now, self._state_bytes, _FREEING_S)
         short = {node_id: self._projected(it) for node_id, it in self._members.items() if it.votes}
         short = {node_id: memory for node_id, memory in sorted(short.items()) if memory.fill >= _WARNING_FILL}
         trouble = "; ".join(_describe(node_id, memory) for node_id, memory in short.items())
@@ -382,6 +385,12 @@ def _report_again(reference: Callable[[], Callable[[], None] | None]) -> None:
     if (report := reference()) is not None:
         with contextlib.suppress(RaftError):  # the node has ended, or this is a forked child
             report()
+
+
+def _remember(sizes: collections.deque[tuple[float, int]], now: float, size_bytes: int, window_s: float) -> None:
+    sizes.append((now, size_bytes))
+    while sizes[0][0] < now - window_s:
+        sizes.popleft()
 
 
 def _lasting_bytes(need: Need, memory: MemoryStatus) -> int:

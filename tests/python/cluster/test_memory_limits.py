@@ -377,3 +377,20 @@ async def test_a_deletion_that_returns_too_much_at_once_is_refused(monkeypatch: 
         with pytest.raises(MemoryLimitError, match="for a moment"):
             await jobs.pop_failed()
         assert await jobs.retry_failed() == 20
+
+
+async def test_new_data_waits_for_the_memory_of_a_large_deletion(monkeypatch: pytest.MonkeyPatch) -> None:
+    async with alone_with(monkeypatch, 128) as cluster:
+        node, value = cluster.nodes[0], "v" * 500_000
+        keys = Dict[Any].on(node, "dict")
+        for number in range(8):
+            await keys.put(str(number), value)
+        # As while a snapshot holds the deleted rows, the process keeps its size.
+        monkeypatch.setattr(_system, "limits", lambda: [_system.Limit(128 * MIB, 120 * MIB)])
+        monkeypatch.setattr(_system, "free_heap_bytes", lambda _: 0)
+        await keys.clear()
+        await until(lambda: (it := node.status().memory) is not None and it.state_bytes < MIB, "a report")
+        put = asyncio.ensure_future(keys.put("new", value))
+        assert not (await asyncio.wait([put], timeout=0.1))[0], "it was refused"
+        monkeypatch.setattr(_system, "limits", lambda: [_system.Limit(128 * MIB, 0)])
+        await put

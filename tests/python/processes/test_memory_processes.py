@@ -57,10 +57,8 @@ def check_limit(served: list[Served], limits_mib: list[int], kind: int, item: st
     """Fill the nodes with `count` items at a time. Then they must still snapshot, restart, and take new data."""
     asked, smallest = served[0], served[2]
     size = count * fill(lambda: extend(asked, item, count))
-    assert (
-        "node 3"
-        in asked.call("POST", "/objects/l/extend", json.dumps({"items": [json.loads(item)] * count}))[1]["error"]
-    )
+    more = json.dumps({"items": [json.loads(item)] * count})
+    assert "node 3" in asked.call("POST", "/objects/l/extend", more)[1]["error"]
     for takes_snapshot in (False, True):
         if takes_snapshot:
             assert _cli.main(["snapshot", "--node", smallest.address]) == 0
@@ -69,7 +67,8 @@ def check_limit(served: list[Served], limits_mib: list[int], kind: int, item: st
         assert smallest.call("GET", "/objects/l/size") == (200, size)
     assert asked.call("POST", "/objects/l/pop")[0] == 200
     assert asked.call("POST", "/objects/l/clear")[0] == 200
-    assert extend(asked, item, count) == 200
+    status, answer = asked.call("POST", "/objects/l/extend", more)
+    assert status == 200, answer
     assert [one.call("GET", "/objects/l/size") for one in served] == [(200, count)] * 3
 
 
