@@ -1177,7 +1177,7 @@ mod tests {
         assert_eq!(drawn(28), drawn(25));
         assert_eq!(drawn(29), drawn(25));
         assert_eq!(drawn(30), drawn(25));
-        assert_eq!(drawn(31), drawn(25));
+        assert_eq!(drawn(31), 0xe0a9bc42bb5a4d1e);
         assert_eq!(EDITION, 31, "a new edition needs a line of its own here");
     }
 }

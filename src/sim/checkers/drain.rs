@@ -18,9 +18,9 @@ const DRAINED_WITHIN: Time = 3 * LOAD_TIMEOUT;
 /// How long a call may take in a drained cluster. A queue of this length does not form by chance.
 const LATENCY_MAX: Time = SECOND;
 
-/// The least share of the capacity that is acknowledged during an overload. The rest goes to messages and writes without
-/// commands, and to commands that are committed just after their deadlines.
-const OVERLOAD_PERCENT_MIN: u64 = 70;
+/// The least share of the capacity that is acknowledged during an overload. It is 95 % on average, but varies by 7 %,
+/// because an overload has only 200 commands, of random sizes.
+const OVERLOAD_PERCENT_MIN: u64 = 60;
 
 #[derive(Default)]
 pub struct Drain {

@@ -312,7 +312,9 @@ fn l4_a_lock_of_an_earlier_run_is_not_released_by_force() {
 #[test]
 fn n1_after_a_recovery_a_backup_learns_that_its_group_was_removed() {
     let dir = tempfile::tempdir().unwrap();
-    assert_eq!(start_alone(dir.path(), tuning()).0.close(), None);
+    let (mut hosts, _) = cluster(2, Some(dir.path()));
+    wait_for_leader(&mut hosts);
+    hosts.into_values().for_each(|host| assert_eq!(host.close(), None));
     crate::driver::recover::recover(&dir.path().join("1"), None).unwrap();
     let (mut host, address) = start_alone(dir.path(), tuning());
     let create = TableAction::Create { kind: "rooms".into(), name: "lobby".into(), replicas: 0 };
