@@ -213,7 +213,8 @@ impl World {
         let cursor = Arc::new(Cursor::at(0));
         let (results, takes_snapshots) = (Arc::<Results>::default(), self.plan.takes_snapshots);
         // This fails if the group was removed meanwhile.
-        if process.node.open_group(group, cursor.clone(), results.clone(), takes_snapshots).is_ok() {
+        let (node, routes) = process.node_and_routes();
+        if node.open_group(group, cursor.clone(), results.clone(), takes_snapshots, &routes).is_ok() {
             let application =
                 GroupApplication { cursor, applied: Vec::new(), unapplied_bytes: 0, has_withheld: false, results };
             process.groups.applications.insert(group, application);

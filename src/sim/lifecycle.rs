@@ -26,7 +26,7 @@ use crate::node::identity::{self, NodeRecord, StartNonces};
 use crate::node::AdminFrom;
 use crate::node::{Node, NodeSettings, Replica};
 use crate::port::results::Results;
-use crate::port::Exclusion;
+use crate::port::{Cursor, Exclusion};
 use crate::storage::StorageError;
 
 impl World {
@@ -137,7 +137,8 @@ impl World {
         let replica = Replica::new(engine, results.clone(), self.plan.batch_bytes);
         let (session_ttl_min, load_warm_up) = (Duration::ZERO, Duration::from_secs(3));
         let settings = NodeSettings { session_ttl_min, load_warm_up, ..options.node_settings() };
-        let node = Node::new(settings, replica, groups, members, self.moment(machine));
+        let cursor = Arc::new(Cursor::at(applied));
+        let node = Node::new(settings, replica, cursor.clone(), groups, members, self.moment(machine));
         Ok(Box::new(Process {
             pid,
             id,
@@ -156,6 +157,7 @@ impl World {
                 inbox: Default::default(),
                 completions: Vec::new(),
                 captured: Vec::new(),
+                cursor,
                 results,
             },
             reported: ReportedState::default(),

@@ -20,7 +20,7 @@ use crate::messages::{Addresses, NetworkEvent, Source};
 use crate::node::gate::Gate;
 use crate::node::{Node, Routes, WriteTask};
 use crate::port::results::Results;
-use crate::port::{Completion, InboxBatch};
+use crate::port::{Completion, Cursor, InboxBatch};
 use crate::storage::snapshot::{SnapshotFile, SnapshotName, SnapshotStore};
 use crate::storage::{LogWriter, OpenLog};
 
@@ -267,6 +267,8 @@ pub struct ApplicationQueues {
     pub completions: Vec<ToApplication>,
     /// The application's snapshots that are complete or have failed.
     pub captured: Vec<(GroupId, u64, Result<SnapshotName, String>)>,
+    /// The application's applied index, as of the last round.
+    pub cursor: Arc<Cursor>,
     /// The results of clients' commands.
     pub results: Arc<Results>,
 }

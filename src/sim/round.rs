@@ -130,22 +130,17 @@ impl Environment for RunningProcess<'_> {
     fn pass_calls(&mut self) -> Result<(), Halt> {
         let process = &mut *self.process;
         let inbox = std::mem::take(&mut process.queues.inbox);
-        process.node.handle_application_applied(process.application.applied);
-        for proposal in inbox.proposals {
-            process.node.handle_proposal(proposal);
-        }
-        for request in inbox.requests {
-            let (node, routes) = process.node_and_routes();
-            node.handle_request(request, &routes)?;
-        }
+        process.queues.cursor.set_applied(process.application.applied);
+        let (node, routes) = process.node_and_routes();
+        node.handle_calls(FIRST_GROUP, inbox.proposals, inbox.requests, &routes)?;
         for (group, answers) in std::mem::take(&mut process.groups.answers) {
             let answers = (!answers.is_empty()).then_some(Request::ApplicationAnswers(answers));
             let (node, routes) = process.node_and_routes();
-            node.handle_group_requests(group, [], answers, &routes)?;
+            node.handle_calls(group, [], answers, &routes)?;
         }
         for (group, proposal) in std::mem::take(&mut process.groups.inbox) {
             let (node, routes) = process.node_and_routes();
-            node.handle_group_requests(group, [proposal], [], &routes)?;
+            node.handle_calls(group, [proposal], [], &routes)?;
         }
         Ok(())
     }

@@ -218,11 +218,6 @@ impl HostedClients {
     }
 }
 
-/// Whether the token has both bits of [`CLIENT_TOKEN`], as the tokens of clients' calls do.
-pub(super) fn is_client_token(token: Token) -> bool {
-    token & CLIENT_TOKEN == CLIENT_TOKEN
-}
-
 impl HostedClients {
     /// Handles the requests that have arrived on a connection.
     pub(super) fn handle_requests(&mut self, context: &mut ClientContext<'_>, connection: u64, requests: &Requests) {
@@ -298,7 +293,7 @@ impl HostedClients {
             context
                 .replica
                 .engine
-                .handle_abandoned_watches(|token| is_client_token(token) && !calls.contains_key(&token));
+                .handle_abandoned_watches(|token| token & CLIENT_TOKEN == CLIENT_TOKEN && !calls.contains_key(&token));
         }
     }
 
@@ -566,16 +561,8 @@ impl HostedClients {
 
     // Answers
 
-    /// Handles the end of a client's call. If the call is not a client's, returns `end` unchanged.
-    pub(super) fn handle_call_end(
-        &mut self,
-        context: &mut ClientContext<'_>,
-        token: Token,
-        end: CallEnd,
-    ) -> Option<CallEnd> {
-        if !is_client_token(token) {
-            return Some(end);
-        }
+    /// Handles the end of a client's call.
+    pub(super) fn handle_call_end(&mut self, context: &mut ClientContext<'_>, token: Token, end: CallEnd) {
         let call = self.calls.remove(&token);
         match (end, call) {
             (CallEnd::Answered { answer, .. }, Some(ClientCall::Open { connection })) => match answer {
@@ -592,7 +579,6 @@ impl HostedClients {
             // Clients make no other calls.
             _ => {}
         }
-        None
     }
 
     /// Closes a session that was opened after its client had disconnected.

@@ -59,6 +59,11 @@ impl Node {
     pub(super) fn log_leader(&self, group: GroupId, term: u64, leader: Option<NodeId>) {
         let node = self.id;
         match leader {
+            // Thousands of groups may elect leaders at once.
+            _ if group != self.replica.group => {
+                let leader = leader.unwrap_or(0);
+                tracing::debug!(node, group, term, leader, "node {leader} leads group {group} in term {term}");
+            }
             Some(leader) => tracing::info!(node, group, term, leader, "node {leader} leads in term {term}"),
             None => tracing::info!(node, group, term, "no leader in term {term}"),
         }

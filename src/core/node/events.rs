@@ -24,9 +24,7 @@ impl Node {
                 self.closing.closed_peers.remove(&peer);
                 tracing::info!(node = self.id, peer, "connected to node {peer}");
                 self.replica.engine.handle_levels(self.members.borrow().record.levels.clone());
-                self.replica.engine.handle_entry_limit(peer, hello.max_entry_bytes);
-                self.replica.engine.handle_connected(peer);
-                self.groups.wake_each(|replica| {
+                self.wake_each(|replica| {
                     replica.engine.handle_entry_limit(peer, hello.max_entry_bytes);
                     replica.engine.handle_connected(peer);
                 });
@@ -40,8 +38,7 @@ impl Node {
                 self.replica.engine.handle_levels(self.members.borrow().record.levels.clone());
                 self.remember_dialled_address(peer, routes);
                 if lost {
-                    self.replica.engine.handle_connected(peer);
-                    self.groups.wake_each(|replica| replica.engine.handle_connected(peer));
+                    self.wake_each(|replica| replica.engine.handle_connected(peer));
                     self.send_reports(peer);
                 }
             }
@@ -53,8 +50,7 @@ impl Node {
                     tracing::warn!(node = self.id, peer, "connection to node {peer} lost: {reason}");
                 }
                 self.groups.balance.forget_peer(peer);
-                self.replica.engine.handle_disconnected(peer);
-                self.groups.wake_each(|replica| replica.engine.handle_disconnected(peer));
+                self.wake_each(|replica| replica.engine.handle_disconnected(peer));
                 self.members.borrow_mut().formation.handle_disconnected(peer);
             }
             NetworkEvent::ProcessEnded { peer } => {
@@ -72,8 +68,7 @@ impl Node {
                     peer,
                     "the process of node {peer} has exited, so its locks are released"
                 );
-                self.replica.engine.handle_exited(start);
-                self.groups.wake_each(|replica| replica.engine.handle_exited(start));
+                self.wake_each(|replica| replica.engine.handle_exited(start));
             }
             NetworkEvent::Formation { from, body } => {
                 self.handle_report(from, &body);

@@ -125,6 +125,10 @@ impl Node {
 
     /// Ends the service for the clients of a group, and sends them the other members that have a replica of it.
     pub(super) fn redirect_group_clients(&mut self, group: GroupId, problem: ReadFailure, reason: &str) {
+        self.hosting.groups.remove(&group);
+        if let Some((replica, _)) = self.replica_and_outputs(group) {
+            replica.clients = None;
+        }
         let hosts = self.other_members_of(group);
         let clients =
             self.hosting.group_clients.groups.iter().filter(|(_, of)| **of == group).map(|(connection, _)| *connection);
@@ -175,9 +179,7 @@ impl Node {
         routes: &dyn Routes,
         act: impl FnOnce(&mut HostedClients, &mut ClientContext<'_>) -> T,
     ) -> Option<T> {
-        if group != self.replica.group {
-            self.groups.wake(group);
-        }
+        self.replica_of(group);
         self.with_clients_no_wake(group, routes, act)
     }
 
@@ -188,15 +190,16 @@ impl Node {
         routes: &dyn Routes,
         act: impl FnOnce(&mut HostedClients, &mut ClientContext<'_>) -> T,
     ) -> Option<T> {
-        let (clients, replica) = match group == self.replica.group {
-            true => (&mut self.hosting.first, &mut self.replica),
-            false => self.groups.clients_and_replica(group)?,
-        };
+        let replica = self.groups.get_or_first(&mut self.replica, group)?;
+        let mut clients = replica.clients.take().unwrap_or_else(|| {
+            self.hosting.groups.insert(group);
+            Box::default()
+        });
         let Self { id, now, settings, outputs, .. } = self;
         let (counts, kinds) = (&mut self.hosting.counts, &self.hosting.group_clients.kinds);
-        Some(act(
-            clients,
-            &mut ClientContext { host: *id, now: *now, settings, replica, outputs, routes, counts, kinds },
-        ))
+        let context = &mut ClientContext { host: *id, now: *now, settings, replica, outputs, routes, counts, kinds };
+        let result = act(&mut clients, context);
+        replica.clients = Some(clients);
+        Some(result)
     }
 }

@@ -4,21 +4,18 @@
 //!
 //! | file | what it is |
 //! |---|---|
-//! | this one | which replicas get ticks or have work, and how a round of the node's loop polls them |
+//! | this one | which replicas get ticks or have work |
 //! | `store` | makes a replica from its log |
 //! | `table` | adds and removes replicas when the table changes |
 //! | `removal` | seals a group that is being removed, and then removes it from the table |
-//! | `applications` | serves the application of each group |
 //! | `upkeep` | what a node does for its groups by itself, at each tick |
 //! | `changes` | the next membership changes of a group |
 //! | `load`, `balance` | the load of a replica; which leader moves to a node with less load |
 //! | `list` | the groups as operators see them |
 
-use std::collections::{BTreeMap, BTreeSet, VecDeque};
-use std::sync::Arc;
+use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
 
-mod applications;
 mod balance;
 mod changes;
 mod list;
@@ -31,17 +28,12 @@ mod upkeep;
 use self::balance::LeaderBalancer;
 use self::load::Load;
 pub use self::store::{GroupStore, StoredGroup};
-use super::clients::{is_client_token, HostedClients};
-use super::group_clients::GROUP_REMOVED_REASON;
-use super::internal_calls::InternalCalls;
-use super::members::OWN;
-use super::{Node, Output, Replica, Routes};
+use super::replica::Application;
+use super::{Node, Replica};
 use crate::engine::group_table::Presence;
-use crate::engine::{self, Effect, Failure, Fault, GroupId, NodeId, Token};
-use crate::ids::CLIENT_TOKEN;
+use crate::engine::{self, GroupId, NodeId};
 use crate::messages::admin::groups::GroupCounts;
 use crate::mutants::{self, Mutant};
-use crate::port::{CallEnd, Cursor, DRIVER_TOKEN};
 use crate::storage::snapshot::SnapshotName;
 
 /// How long a node leads a group before it transfers leadership to the group's preferred leader, or to a voter with
@@ -58,17 +50,13 @@ const MEMORY_SHARES_MIN: usize = 16;
 const LONG_LOG_ENTRIES: u64 = 1000;
 const LONG_LOG_BYTES: u64 = 4 << 20;
 
-/// A group's replica, with the node's bookkeeping for it.
+/// A replica, with what the first group does not need: it never rests, moves or is removed.
 struct GroupReplica {
     replica: Replica,
-    application: Application,
     /// Its entry in [`GroupReplicas::alarms`].
     wake_at_ns: u64,
-    internal_calls: InternalCalls,
     /// The earliest time of the next automatic leadership transfer.
     next_transfer_at: Duration,
-    /// Its clients; `None` if there never was one.
-    clients: Option<Box<HostedClients>>,
     presence: Presence,
     /// Whether the table has marked the group for removal.
     is_being_removed: bool,
@@ -77,16 +65,6 @@ struct GroupReplica {
     load: Load,
     /// What it adds to [`GroupReplicas::counts`].
     counted: GroupCounts,
-}
-
-/// The application of a group on this node.
-enum Application {
-    /// No application has used the group since the node's start.
-    Missing,
-    /// The application applies entries. The cursor has its applied index.
-    Open(Arc<Cursor>),
-    /// The application has ended. The next application receives the whole state again.
-    Closed,
 }
 
 /// The replicas of all groups besides the first one.
@@ -100,12 +78,8 @@ pub struct GroupReplicas {
     due: BTreeSet<GroupId>,
     /// When groups must be polled without an event, in nanoseconds of boottime.
     alarms: BTreeSet<(u64, GroupId)>,
-    /// The groups that have had clients since the node's start.
-    groups_with_clients: BTreeSet<GroupId>,
     /// Into how many parts the memory for entries is divided.
     shares: usize,
-    /// The groups that were polled in this round.
-    polled: Vec<GroupId>,
     /// On the first group's leader: the disconnected voters, and since when they are disconnected.
     disconnected_since: BTreeMap<NodeId, Duration>,
     /// Whether this node has proposed an automatic change of the table that is still pending.
@@ -127,9 +101,7 @@ impl GroupReplicas {
             awake: BTreeSet::new(),
             due: BTreeSet::new(),
             alarms: BTreeSet::new(),
-            groups_with_clients: BTreeSet::new(),
             shares: 1,
-            polled: Vec::new(),
             disconnected_since: BTreeMap::new(),
             is_table_change_pending: false,
             removing: BTreeMap::new(),
@@ -159,7 +131,7 @@ impl GroupReplicas {
     /// Whether this node's application uses the group; `None` if the group has no replica here.
     pub(super) fn is_in_use(&self, group: GroupId) -> Option<bool> {
         let replica = self.replicas.get(&group).filter(|local| !local.has_moved_away());
-        replica.map(|local| matches!(local.application, Application::Open(_)))
+        replica.map(|local| matches!(local.replica.application, Application::Open(_)))
     }
 
     /// Whether this node's application has used a group, and has ended or failed there.
@@ -172,27 +144,35 @@ impl GroupReplicas {
         self.replicas.get(&group).is_some_and(|local| local.replica.engine.is_sealed())
     }
 
-    /// The clients of a group, with its replica.
-    pub(super) fn clients_and_replica(&mut self, group: GroupId) -> Option<(&mut HostedClients, &mut Replica)> {
-        let GroupReplica { clients, replica, .. } = &mut **self.replicas.get_mut(&group)?;
-        self.groups_with_clients.insert(group);
-        Some((clients.get_or_insert_default(), replica))
+    pub(super) fn get(&self, group: GroupId) -> Option<&Replica> {
+        self.replicas.get(&group).map(|local| &local.replica)
     }
 
-    /// The clients of a group.
-    pub(super) fn clients(&self, group: GroupId) -> Option<&HostedClients> {
-        self.replicas.get(&group)?.clients.as_deref()
+    /// The replica of any group, without waking it. `first` is that of the first group.
+    pub(super) fn get_or_first<'a>(&'a mut self, first: &'a mut Replica, group: GroupId) -> Option<&'a mut Replica> {
+        match group == first.group {
+            true => Some(first),
+            false => self.replicas.get_mut(&group).map(|local| &mut local.replica),
+        }
     }
 
-    /// The clients of all groups.
-    pub(super) fn all_clients(&self) -> impl Iterator<Item = &HostedClients> {
-        self.groups_with_clients.iter().filter_map(|group| self.clients(*group))
+    /// Whether the replica of a group has moved to another member.
+    pub(super) fn has_moved_away(&self, group: GroupId) -> bool {
+        self.replicas.get(&group).is_some_and(|local| local.has_moved_away())
     }
 
-    /// The groups in which sessions of clients must be renewed or opened again.
-    pub(super) fn with_due_clients(&self, now: Duration) -> Vec<GroupId> {
-        let is_due = |group: &&GroupId| self.clients(**group).is_some_and(|clients| clients.is_due(now));
-        self.groups_with_clients.iter().filter(is_due).copied().collect()
+    /// How many replicas get ticks.
+    pub(super) fn awake_count(&self) -> usize {
+        self.awake.len()
+    }
+
+    /// Takes the groups that must be polled now.
+    pub(super) fn take_due(&mut self, now_ns: u64) -> BTreeSet<GroupId> {
+        while let Some((_, group)) = self.alarms.first().copied().filter(|(at_ns, _)| *at_ns <= now_ns) {
+            self.alarms.pop_first();
+            self.wake(group);
+        }
+        std::mem::take(&mut self.due)
     }
 
     /// Marks a replica to be polled in the next round, without waking it. Returns the replica.
@@ -235,6 +215,10 @@ impl GroupReplicas {
         self.replicas.values().map(|local| &local.replica)
     }
 
+    pub(super) fn iter_mut(&mut self) -> impl Iterator<Item = &mut Replica> {
+        self.replicas.values_mut().map(|local| &mut local.replica)
+    }
+
     pub(super) fn tick(&mut self) {
         for group in &self.awake {
             if let Some(local) = self.replicas.get_mut(group) {
@@ -267,18 +251,6 @@ impl GroupReplicas {
         self.alarms.first().map_or(u64::MAX, |(at_ns, _)| *at_ns)
     }
 
-    /// The node closes: this node's leaders transfer their leadership, and give up at `until_ns`.
-    pub(super) fn transfer_leaderships(&mut self, until_ns: u64) {
-        self.wake_each(|replica| replica.engine.prepare_to_close(until_ns));
-    }
-
-    /// Whether calls of applications are pending, or a leader transfers its leadership.
-    pub(super) fn has_pending_calls(&self) -> bool {
-        self.replicas
-            .values()
-            .any(|local| local.replica.engine.has_pending_calls_beyond(local.internal_calls.pending()))
-    }
-
     /// Divides the memory for entries among the groups again, if [`memory_shares`] has changed.
     fn share_memory(&mut self) {
         let shares = memory_shares(self.replicas.len());
@@ -288,18 +260,6 @@ impl GroupReplicas {
                 local.replica.engine.limit_memory(entry_cache_bytes / shares, max_buffered_bytes / shares);
             }
         }
-    }
-
-    /// Ends all calls, because the node closes.
-    pub(super) fn close(&mut self, outputs: &mut VecDeque<Output>) {
-        for local in self.replicas.values_mut() {
-            local.end_calls(outputs);
-        }
-    }
-
-    /// See [`Replica::answer_all_overtaken`].
-    pub(super) fn answer_all(&mut self, outputs: &mut VecDeque<Output>) {
-        self.replicas.values_mut().for_each(|local| local.replica.answer_all_overtaken(outputs));
     }
 }
 
@@ -313,55 +273,6 @@ impl GroupReplica {
     fn is_ending(&self) -> bool {
         self.is_being_removed || self.replica.engine.is_sealed()
     }
-
-    fn run_effect(&mut self, effect: Effect, outputs: &mut VecDeque<Output>) {
-        match effect.caller() {
-            Some(OWN) => self.internal_calls.finish(&effect),
-            Some(token) if is_tool_token(token) => {
-                outputs.extend(effect.into_end().map(|(token, end)| Output::AnswerTool(token, end)));
-            }
-            _ => self.replica.run_effect(effect, outputs),
-        }
-    }
-
-    fn end_calls(&mut self, outputs: &mut VecDeque<Output>) {
-        for effect in self.replica.engine.close() {
-            self.run_effect(effect, outputs);
-        }
-    }
-
-    /// The replica has moved to another member: ends the calls of this node itself and of operators' tools. The
-    /// application's calls end when its group is closed, with the move as the reason.
-    fn end_internal_and_tool_calls(&mut self, outputs: &mut VecDeque<Output>) {
-        for effect in self.replica.engine.close() {
-            if effect.caller().is_none_or(|token| token == OWN || is_tool_token(token)) {
-                self.run_effect(effect, outputs);
-            }
-        }
-    }
-
-    /// The group was removed: fails the calls of operators' tools. The application's calls end when its group is
-    /// closed.
-    fn fail_tool_calls(&mut self, outputs: &mut VecDeque<Output>) {
-        let calls = self.replica.engine.close();
-        for token in calls.iter().filter_map(Effect::caller).filter(|token| is_tool_token(*token)) {
-            let failure = Failure::Refused { reason: GROUP_REMOVED_REASON.to_owned() };
-            outputs.push_back(Output::AnswerTool(token, CallEnd::Failed(failure)));
-        }
-    }
-
-    /// Passes the application's applied index to the engine.
-    fn sync_applied_index(&mut self) {
-        if let Application::Open(cursor) = &self.application {
-            self.replica.set_application_applied(cursor.applied());
-        }
-    }
-}
-
-/// Whether a call comes from an operator's tool. [`CLIENT_TOKEN`] has two bits. A tool's token has only one of them,
-/// [`DRIVER_TOKEN`]. The tokens of clients' calls and of this node's own calls have both.
-fn is_tool_token(token: Token) -> bool {
-    token & CLIENT_TOKEN == DRIVER_TOKEN
 }
 
 /// Into how many shares the memory is divided for this many groups. It is rounded up to a power of two so that it
@@ -371,46 +282,10 @@ fn memory_shares(groups: usize) -> usize {
 }
 
 impl Node {
-    /// Runs the engines of the groups for which something has happened.
-    pub(super) fn poll_groups(&mut self, routes: &dyn Routes) -> Result<(), Fault> {
-        self.groups.polled.clear();
-        let now_ns = self.now.clock.boottime_ns;
-        while let Some((_, group)) = self.groups.alarms.first().copied().filter(|(at_ns, _)| *at_ns <= now_ns) {
-            self.groups.alarms.pop_first();
-            self.groups.wake(group);
-        }
-        for group in std::mem::take(&mut self.groups.due) {
-            self.poll_group(group, routes)?;
-        }
-        Ok(())
-    }
-
-    fn poll_group(&mut self, group: GroupId, routes: &dyn Routes) -> Result<(), Fault> {
-        let now = self.now.clock;
-        let is_past_deadline = |local: &GroupReplica| now.boottime_ns >= local.replica.engine.next_deadline_ns();
-        let obstacle = match self.groups.replicas.get(&group).is_some_and(|local| is_past_deadline(local)) {
-            true => self.obstacle(routes),
-            false => None,
-        };
-        let Some(local) = self.groups.replicas.get_mut(&group) else { return Ok(()) };
-        local.sync_applied_index();
-        self.closing.fail_hopeless_calls(&mut local.replica.engine);
-        local.replica.engine.share_send_budget(self.groups.awake.len());
-        local.replica.engine.set_no_leader_reason(obstacle);
-        let (mut client_effects, mut new_leadership) = (Vec::new(), None);
-        for effect in local.replica.engine.poll(now)? {
-            if let Effect::Leadership(leadership) = &effect {
-                let (node, term, leader) = (self.id, leadership.term, leadership.leader.unwrap_or(0));
-                tracing::debug!(node, group, term, leader, "node {leader} leads group {group} in term {term}");
-                new_leadership = Some(*leadership);
-            }
-            match effect.caller() {
-                Some(token) if token != OWN && is_client_token(token) => client_effects.push(effect),
-                _ => local.run_effect(effect, &mut self.outputs),
-            }
-        }
-        local.replica.answer_expired_overtaken(now.boottime_ns, &mut self.outputs);
-        if local.load.update(&local.replica.engine.usage(), now.boottime_ns) {
+    /// Decides when a replica that was just polled is polled again, and whether it rests until then (rule G3).
+    pub(super) fn reschedule(&mut self, group: GroupId) {
+        let Some(local) = self.groups.replicas.get_mut(&group) else { return };
+        if local.load.update(&local.replica.engine.usage(), self.now.clock.boottime_ns) {
             self.groups.balance.note_work(group);
         }
         let (wakes_ns, is_ending) = (local.replica.wakes_at_ns(), local.is_ending());
@@ -426,36 +301,19 @@ impl Node {
             self.groups.alarms.insert((wakes_ns, group));
         }
         self.groups.recount(group, self.id);
-        self.groups.polled.push(group);
-        client_effects.into_iter().for_each(|effect| self.answer_client_or_tool(group, effect, routes));
         if is_ending {
             self.continue_removal(group);
         }
-        if self.groups.clients(group).is_some() {
-            new_leadership.into_iter().for_each(|leadership| self.send_leader_to_clients(group, leadership, routes));
-            self.with_clients_no_wake(group, routes, |clients, context| clients.send_due_answers(context));
-        }
-        Ok(())
-    }
-
-    /// The groups that this round has polled. They may have entries for their applications.
-    pub(crate) fn take_polled_groups(&mut self) -> Vec<GroupId> {
-        std::mem::take(&mut self.groups.polled)
-    }
-
-    /// The replica of a group besides the first one.
-    pub fn group(&self, group: GroupId) -> Option<&Replica> {
-        self.groups.replicas.get(&group).map(|local| &local.replica)
     }
 
     /// Whether the replica of a group gets ticks. See rule G3.
     pub fn is_group_awake(&self, group: GroupId) -> bool {
-        self.groups.is_awake(group)
+        group == self.replica.group || self.groups.is_awake(group)
     }
 
     /// Why a group's log could not be read, if that is what made raft-rs panic.
     pub fn take_read_failure(&self) -> Option<crate::storage::StorageError> {
-        self.groups.iter().chain([&self.replica]).find_map(|replica| replica.engine.take_read_failure())
+        self.replicas().find_map(|replica| replica.engine.take_read_failure())
     }
 
     /// The disk is almost full, or the log is much too long. The first group, and all groups with a long log, take a

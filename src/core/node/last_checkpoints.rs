@@ -45,7 +45,7 @@ impl Node {
         }
         let patience = (drain / 4).min(self.settings.tuning.election_timeout);
         let deadline_ns = self.now.clock.boottime_ns.saturating_add(patience.as_nanos().try_into().unwrap_or(u64::MAX));
-        let is_awake = |group: &GroupId| *group == self.replica.group || self.groups.is_awake(*group);
+        let is_awake = |group: &GroupId| self.is_group_awake(*group);
         for group in self.checked_groups(|_| true).into_iter().filter(is_awake).collect::<Vec<_>>() {
             if let Some(engine) = self.engine_of(group) {
                 engine.catch_up_before_closing(CATCH_UP_TOKEN, deadline_ns);
@@ -72,8 +72,7 @@ impl Node {
 
     /// The groups whose replays are checked. The first group comes last.
     fn checked_groups(&self, is_wanted: impl Fn(&Replica) -> bool) -> Vec<GroupId> {
-        let replicas = self.groups.iter().chain([&self.replica]);
-        replicas.filter(|it| self.checks_replays(it) && is_wanted(it)).map(|replica| replica.group).collect()
+        self.replicas().filter(|it| self.checks_replays(it) && is_wanted(it)).map(|replica| replica.group).collect()
     }
 
     /// Begins the checkpoints that are due. Calls may hang until the deadline, so a first round does not wait for them.
@@ -84,10 +83,9 @@ impl Node {
             (checkpoints.is_final, checkpoints.begin_at) = (have_calls_ended, None);
             checkpoints.waiting = self.checked_groups(|replica| replica.engine.has_commands_to_replay());
         }
-        checkpoints.running.retain(|group| {
-            let replica = if *group == self.replica.group { Some(&self.replica) } else { self.group(*group) };
-            replica.is_some_and(|replica| replica.engine.is_taking_snapshot())
-        });
+        checkpoints
+            .running
+            .retain(|group| self.group(*group).is_some_and(|replica| replica.engine.is_taking_snapshot()));
         while checkpoints.running.len() < CONCURRENT_MAX && self.now.uptime < checkpoints.end_at {
             let Some(group) = checkpoints.waiting.pop() else { break };
             if let Some(engine) = self.engine_of(group) {

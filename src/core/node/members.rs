@@ -4,13 +4,11 @@
 use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
 
-use super::internal_calls::InternalCalls;
 use super::{Node, Output, Packet, Routes};
 use crate::engine::membership::{Change, Membership};
-use crate::engine::{level, CallEnd, Effect, NodeId, Token};
+use crate::engine::{level, CallEnd, NodeId, Token};
 pub(super) use crate::ids::OWN_TOKEN as OWN;
 use crate::messages::Source;
-use crate::mutants::{self, Mutant};
 use crate::node::auto_changes::AutoChanges;
 use crate::port::{Completion, Exclusion};
 
@@ -22,8 +20,6 @@ const REMOVED_GRACE: Duration = Duration::from_secs(2);
 /// Pending changes of the members.
 #[derive(Default)]
 pub(super) struct PendingChanges {
-    /// The changes that this node has requested by itself. Closing does not wait for them.
-    pub internal_calls: InternalCalls,
     /// Calls of the application that only remove this node.
     pub self_removals: BTreeSet<Token>,
     /// Removed members that are still connected, and when to close their connections.
@@ -31,13 +27,6 @@ pub(super) struct PendingChanges {
 }
 
 impl PendingChanges {
-    /// A change that the node has requested by itself has ended.
-    pub(super) fn finish_internal_call(&mut self, effect: &Effect) {
-        if !mutants::on(Mutant::ChangeOnlyOnce) {
-            self.internal_calls.finish(effect);
-        }
-    }
-
     /// A change that the application has requested has ended.
     pub(super) fn finish_application_call(&mut self, token: Token) {
         self.self_removals.remove(&token);
@@ -153,7 +142,7 @@ impl Node {
             self.deliver(Completion::Ended(token, CallEnd::Changed { index, ids: ids.clone() }));
         }
         for effect in self.replica.engine.finish_joint() {
-            self.run_effect(effect, routes);
+            self.run_effect(self.replica.group, effect, routes);
         }
     }
 
@@ -189,13 +178,13 @@ impl Node {
             self.changes.disconnect_at.remove(&gone);
             self.push_output(Output::Disconnect(gone));
         }
-        if !self.changes.internal_calls.may_begin(now) || self.closing.has_begun() {
+        if !self.replica.internal_calls.may_begin(now) || self.closing.has_begun() {
             return;
         }
         let engine = &self.replica.engine;
         let for_earlier_claims = engine.command_for_earlier_claims(|| engine.members_below(level::EPOCHS).is_empty());
         if let Some(command) = for_earlier_claims.filter(|_| engine.leader().0.is_some()) {
-            self.changes.internal_calls.begin(now);
+            self.replica.internal_calls.begin(now);
             return self.replica.engine.handle_proposal(OWN, command, self.internal_deadline_ns());
         }
         if self.tick_departures() {
@@ -217,7 +206,7 @@ impl Node {
     }
 
     pub(super) fn request_internal_change(&mut self, changes: Vec<Change>, is_guarded: bool, deadline_ns: u64) {
-        self.changes.internal_calls.begin(self.now.uptime);
+        self.replica.internal_calls.begin(self.now.uptime);
         self.replica.engine.handle_change(OWN, &changes, is_guarded, deadline_ns);
         self.push_output(Output::LogAutoChanges(changes));
     }

@@ -2,8 +2,8 @@
 //! files, sockets or threads: events and the time go in, and outputs come out, in the order in which they must be
 //! carried out. Comments name rules, such as P1: they are listed in docs/internals.md.
 //!
-//! Two environments run it: the driver (`aioraft_io::driver`) with tokio, TCP and files, and the simulator. Both carry out the outputs
-//! and decide nothing by themselves, so what the simulator tests also holds in production.
+//! Two environments run it: the driver with tokio, TCP and files, and the simulator. Both carry out the outputs and
+//! decide nothing by themselves, so what the simulator tests also holds in production.
 //!
 //! | file | what it is |
 //! |---|---|
@@ -16,9 +16,10 @@
 //! | [`identity`] | the node record: what a data directory stores about its node, such as its boot number |
 //! | `records` | when the node record is written |
 //! | [`peer_record`] | what the node record contains about a peer, to detect data directories that were rolled back |
-//! | [`replica`] | one Raft group on this node: its engine, and the progress of its application |
-//! | [`groups`] | the replicas of all groups besides the first group, which holds the cluster's members |
-//! | `requests` | requests of the application |
+//! | [`replica`] | one Raft group on this node: its engine, its clients, and the progress of its application |
+//! | [`groups`] | adds, rests, moves and removes the groups besides the first group, which holds the cluster's members |
+//! | `poll` | runs the engine of a group, and carries out its effects |
+//! | `applications` | serves the application of a group: its calls, and the entries that it gets |
 //! | `last_checkpoints` | the snapshots that a closing node takes |
 //! | `snapshot_files` | when the files of unused snapshots are removed |
 //! | `members` | changes of the members, and which peers to dial and to inform |
@@ -32,8 +33,10 @@ use std::cell::RefCell;
 use std::collections::{BTreeMap, BTreeSet, VecDeque};
 use std::hash::Hash;
 use std::rc::Rc;
+use std::sync::Arc;
 use std::time::Duration;
 
+mod applications;
 pub mod auto_changes;
 mod clients;
 mod diagnostics;
@@ -47,9 +50,9 @@ mod last_checkpoints;
 mod members;
 pub mod output;
 pub mod peer_record;
+mod poll;
 mod records;
 pub mod replica;
-mod requests;
 pub mod round;
 mod snapshot_files;
 mod ticks;
@@ -63,15 +66,16 @@ use self::last_checkpoints::LastCheckpoints;
 use self::members::PendingChanges;
 pub use self::output::{DurableReadies, DurableWrites, Output, Packet, Routes, WriteTask};
 use self::records::Records;
+use self::replica::Application;
 pub use self::replica::Replica;
 use self::snapshot_files::SnapshotFiles;
 use self::ticks::Ticks;
 pub use self::tuning::{AdminFrom, Tuning};
 use crate::engine::membership::Metadata;
-use crate::engine::{CallEnd, Effect, Engine, Fault, GroupId, Leadership, NodeId, Now, Rejection};
+use crate::engine::{Engine, Fault, GroupId, NodeId, Now, Rejection};
 use crate::log_limiter::LogLimiter;
 use crate::mutants::{self, Mutant};
-use crate::port::{ClientCommandMetrics, Completion, Exclusion, DRIVER_TOKEN};
+use crate::port::{ClientCommandMetrics, Completion, Cursor, Exclusion};
 
 /// The size of one batch of entries for the application, in bytes.
 pub const APPLY_BATCH_BYTES: usize = 256 << 10;
@@ -127,6 +131,8 @@ pub struct Node {
     pub replica: Replica,
     /// The other groups.
     groups: GroupReplicas,
+    /// The groups that were polled in this round. They may have entries for their applications.
+    polled: Vec<GroupId>,
     /// The members, and what this node remembers of them. `gate::Gate` shares it.
     pub members: Rc<RefCell<Members>>,
     now: ClockReading,
@@ -143,8 +149,8 @@ pub struct Node {
 /// What a node keeps for the clients that it serves (as their *host*).
 #[derive(Default)]
 struct Hosting {
-    /// The clients of the first group.
-    first: HostedClients,
+    /// The groups that have had clients since the node's start.
+    groups: BTreeSet<GroupId>,
     group_clients: GroupClients,
     /// The commands of all clients, counted by outcome.
     counts: ClientCommandMetrics,
@@ -192,14 +198,17 @@ struct Reporting {
 }
 
 impl Node {
-    /// Creates a node that starts for the first time, or again. `replica` is the first group's replica.
+    /// Creates a node that starts for the first time, or again. `replica` is the first group's replica, and `cursor`
+    /// the applied index of its application.
     pub fn new(
         settings: NodeSettings,
         mut replica: Replica,
+        cursor: Arc<Cursor>,
         groups: GroupReplicas,
         members: Rc<RefCell<Members>>,
         now: ClockReading,
     ) -> Self {
+        replica.application = Application::Open(cursor);
         let next = members.borrow().formation.next_stage();
         replica.engine.handle_levels(members.borrow().record.levels.clone());
         replica.engine.protect_locks_through(members.borrow().record.lingering_boot);
@@ -207,6 +216,7 @@ impl Node {
             id: settings.id,
             replica,
             groups,
+            polled: Vec::new(),
             members,
             now,
             outputs: VecDeque::new(),
@@ -238,6 +248,34 @@ impl Node {
     /// Passes a completion (a message such as a call's result) to the application of the first group.
     fn deliver(&mut self, completion: Completion) {
         self.push_output(Output::Deliver(self.replica.group, completion));
+    }
+
+    /// This node's replica of a group.
+    pub fn group(&self, group: GroupId) -> Option<&Replica> {
+        match group == self.replica.group {
+            true => Some(&self.replica),
+            false => self.groups.get(group),
+        }
+    }
+
+    /// The replicas of all groups. That of the first group comes last.
+    fn replicas(&self) -> impl Iterator<Item = &Replica> {
+        self.groups.iter().chain([&self.replica])
+    }
+
+    /// Wakes the replicas of all groups, and calls `f` for each.
+    fn wake_each(&mut self, mut f: impl FnMut(&mut Replica)) {
+        f(&mut self.replica);
+        self.groups.wake_each(f);
+    }
+
+    /// The replica of a group, without waking it, and the queue for its outputs.
+    fn replica_and_outputs(&mut self, group: GroupId) -> Option<(&mut Replica, &mut VecDeque<Output>)> {
+        Some((self.groups.get_or_first(&mut self.replica, group)?, &mut self.outputs))
+    }
+
+    fn clients(&self, group: GroupId) -> Option<&HostedClients> {
+        self.group(group)?.clients.as_deref()
     }
 
     /// Returns this node's replica of a group, and wakes it for a call or an event (rule G3).
@@ -323,81 +361,15 @@ impl Node {
         }
         self.write_record_if_due(has_ticked);
         self.now = now;
-        if now.clock.boottime_ns >= self.replica.engine.next_deadline_ns() {
-            let obstacle = self.obstacle(routes);
-            self.replica.engine.set_no_leader_reason(obstacle);
+        self.polled.clear();
+        // The first group comes first, because its table may add, wake and remove the others.
+        self.poll_group(self.replica.group, routes)?;
+        for group in self.groups.take_due(now.clock.boottime_ns) {
+            self.poll_group(group, routes)?;
         }
-        self.closing.fail_hopeless_calls(&mut self.replica.engine);
-        for effect in self.replica.engine.poll(now.clock)? {
-            match effect {
-                Effect::Groups(changed) => self.update_groups(&changed, routes)?,
-                effect => self.run_effect(effect, routes),
-            }
-        }
-        // If a proposal took effect inside an installed snapshot, its call has no result. The call normally ends once
-        // the application has received that state, but at the latest at its deadline.
-        if !mutants::on(Mutant::OvertakenOutlivesDeadline) {
-            self.replica.answer_expired_overtaken(now.clock.boottime_ns, &mut self.outputs);
-        }
-        self.poll_groups(routes)?;
         self.continue_last_checkpoints();
         self.open_pending_sessions(routes);
-        self.with_clients_no_wake(self.replica.group, routes, |clients, context| clients.send_due_answers(context));
         Ok(has_ticked)
-    }
-
-    fn run_effect(&mut self, effect: Effect, routes: &dyn Routes) {
-        match effect.caller() {
-            Some(members::OWN) => return self.changes.finish_internal_call(&effect),
-            Some(token) if token & DRIVER_TOKEN != 0 => {
-                return self.answer_client_or_tool(self.replica.group, effect, routes);
-            }
-            _ => {}
-        }
-        match &effect {
-            Effect::Ended(token, CallEnd::Failed(_)) | Effect::AppliedWithoutResult { token, .. } => {
-                self.changes.finish_application_call(*token)
-            }
-            Effect::Ended(token, CallEnd::Changed { .. }) => {
-                self.changes.finish_application_call(*token);
-                self.reporting.is_status_changed = true;
-            }
-            Effect::Membership => self.update_peers(routes),
-            Effect::Leadership(leadership) => {
-                self.reporting.is_status_changed = true;
-                if leadership.leader.is_none() {
-                    // The leaders of other groups may be unreachable too, and resting replicas would not notice.
-                    self.groups.wake_all();
-                }
-                self.log_leader(self.replica.group, leadership.term, leadership.leader);
-                self.stop_dialling_non_members(routes);
-                self.send_leader_to_clients(self.replica.group, *leadership, routes);
-            }
-            _ => {}
-        }
-        self.replica.run_effect(effect, &mut self.outputs);
-    }
-
-    /// A call of a client or of an operator's tool has ended.
-    fn answer_client_or_tool(&mut self, group: GroupId, effect: Effect, routes: &dyn Routes) {
-        // `HostedClients` holds a client's answer until the application has reached its index. A tool is answered now.
-        let Some((token, end)) = effect.into_end().filter(|(token, _)| !self.finish_table_change(*token)) else {
-            return;
-        };
-        let answered =
-            self.with_clients_no_wake(group, routes, |clients, context| clients.handle_call_end(context, token, end));
-        if let Some(end) = answered.flatten() {
-            self.push_output(Output::AnswerTool(token, end));
-        }
-    }
-
-    fn send_leader_to_clients(
-        &mut self,
-        group: GroupId,
-        Leadership { term, leader, .. }: Leadership,
-        routes: &dyn Routes,
-    ) {
-        self.with_clients_no_wake(group, routes, |clients, context| clients.send_leader_to_all(context, term, leader));
     }
 
     /// Renews the sessions of connected clients, and removes the results of ended sessions.
@@ -405,9 +377,10 @@ impl Node {
         let now = self.now.uptime;
         if now.saturating_sub(self.hosting.swept_at) >= SWEEP_INTERVAL {
             self.hosting.swept_at = now;
-            self.groups.iter().chain([&self.replica]).for_each(Replica::sweep_results);
+            self.replicas().for_each(Replica::sweep_results);
         }
-        for group in self.groups.with_due_clients(now).into_iter().chain([self.replica.group]) {
+        let is_due = |group: &GroupId| self.clients(*group).is_some_and(|clients| clients.is_due(now));
+        for group in self.hosting.groups.iter().copied().filter(is_due).collect::<Vec<_>>() {
             self.with_clients(group, routes, |clients, context| clients.tick(context));
         }
     }
@@ -415,34 +388,21 @@ impl Node {
     /// Returns the next applied index of a group's application at which an answer or update for a client is due;
     /// `u64::MAX` for none.
     pub fn next_awaited_index(&self, group: GroupId) -> u64 {
-        match group == self.replica.group {
-            true => self.hosting.first.next_awaited_index(),
-            false => self.groups.clients(group).map_or(u64::MAX, HostedClients::next_awaited_index),
-        }
+        self.clients(group).map_or(u64::MAX, HostedClients::next_awaited_index)
     }
 
     /// Returns the connected clients of the first group that have a session: the connection, the session, the time
     /// since the client connected, and the time since its last call.
     pub fn connected_clients(&self) -> impl Iterator<Item = (u64, NodeId, Duration, Duration)> + '_ {
-        self.hosting.first.connected_clients(self.now.uptime)
+        self.replica.clients.iter().flat_map(|clients| clients.connected_clients(self.now.uptime))
     }
 
     /// Returns the number of connected clients, the number of their pending calls, and the counts of their commands by
     /// outcome, for all groups.
     pub fn client_metrics(&self) -> (u64, u64, ClientCommandMetrics) {
-        let counts = self.groups.all_clients().chain([&self.hosting.first]).map(HostedClients::counts);
+        let counts = self.hosting.groups.iter().filter_map(|group| self.clients(*group)).map(HostedClients::counts);
         let (clients, calls) = counts.fold((0, 0), |all, (clients, calls)| (all.0 + clients, all.1 + calls));
         (clients, calls, self.hosting.counts)
-    }
-
-    /// Delivers the entries that the engine has applied to the application, as far as its queue has room (rule C1).
-    /// `queued` is the size of that queue in bytes.
-    ///
-    /// # Errors
-    /// The log cannot be read.
-    pub(crate) fn deliver_entries(&mut self, queued: usize) -> Result<(), Fault> {
-        let room = self.replica.delivery_limits(&self.settings.tuning);
-        self.replica.deliver_entries(queued, room, &mut self.outputs).map(drop)
     }
 
     /// Whether the last round was cut short, and has left work for the next one.
@@ -473,18 +433,15 @@ impl Node {
     /// Whether no call is pending that can still succeed. When a whole cluster closes, the last nodes have no majority
     /// left.
     fn have_calls_ended(&self) -> bool {
-        let is_busy = self.replica.engine.has_pending_calls_beyond(self.changes.internal_calls.pending())
-            || self.groups.has_pending_calls();
+        let is_busy = self.replicas().any(Replica::has_pending_calls);
         !is_busy || !self.replica.engine.has_quorum_without(&self.closing.closed_peers)
     }
 
     /// Ends all pending calls, because the application closes this node.
     pub fn close(&mut self, routes: &dyn Routes) {
         self.warn_of_missing_checkpoints();
-        let ended = self.replica.engine.close();
-        if !mutants::on(Mutant::CloseWithoutAnswers) {
-            ended.into_iter().for_each(|effect| self.run_effect(effect, routes));
-            self.groups.close(&mut self.outputs);
+        for group in self.replicas().map(|replica| replica.group).collect::<Vec<_>>() {
+            self.end_calls(group, |_| !mutants::on(Mutant::CloseWithoutAnswers), routes);
         }
     }
 
@@ -495,8 +452,9 @@ impl Node {
             // The outputs of the failed round must not take effect.
             self.outputs.clear();
         }
-        self.replica.answer_all_overtaken(&mut self.outputs);
-        self.groups.answer_all(&mut self.outputs);
+        for replica in self.groups.iter_mut().chain([&mut self.replica]) {
+            replica.answer_all_overtaken(&mut self.outputs);
+        }
         if clean {
             self.report_durable();
         }

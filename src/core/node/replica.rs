@@ -1,8 +1,11 @@
-//! This node's replica of one Raft group: its engine, and the progress of its application.
+//! This node's replica of one Raft group: its engine, its clients, and the progress of its application. The first
+//! group and the others have the same type.
 
 use std::collections::VecDeque;
 use std::sync::Arc;
 
+use super::clients::HostedClients;
+use super::internal_calls::InternalCalls;
 use super::last_checkpoints::CATCH_UP_TOKEN;
 use super::{Output, Packet, Tuning, WriteTask};
 use crate::engine::{
@@ -11,7 +14,7 @@ use crate::engine::{
 use crate::messages::admin::LockList;
 use crate::messages::Rejected;
 use crate::port::results::Results;
-use crate::port::{Completion, Proposal, ReplayRequest, Request, SnapshotCounts};
+use crate::port::{Completion, Cursor, Proposal, ReplayRequest, Request, SnapshotCounts};
 
 /// The most bytes of entries that are delivered to the application in one round.
 const APPLY_BYTES_PER_ROUND: usize = 1 << 20;
@@ -34,6 +37,11 @@ pub struct Replica {
     pub group: GroupId,
     /// The consensus engine.
     pub engine: Engine,
+    pub(super) application: Application,
+    /// Its clients; `None` if there never was one.
+    pub(super) clients: Option<Box<HostedClients>>,
+    /// The calls that this node has made by itself. Closing does not wait for them.
+    pub(super) internal_calls: InternalCalls,
     /// The size of one batch of entries for the application, in bytes.
     apply_bytes: usize,
     /// The index up to which all entries were delivered to the application.
@@ -51,6 +59,16 @@ pub struct Replica {
     pub snapshots: SnapshotCounts,
 }
 
+/// The application of a group on this node.
+pub(super) enum Application {
+    /// No application has used the group since the node's start.
+    Missing,
+    /// The application applies entries. The cursor has its applied index.
+    Open(Arc<Cursor>),
+    /// The application has ended. The next application receives the whole state again.
+    Closed,
+}
+
 /// A proposal that was applied at `index` or before.
 struct Overtaken {
     token: Token,
@@ -64,6 +82,9 @@ impl Replica {
         Self {
             group: engine.group(),
             engine,
+            application: Application::Missing,
+            clients: None,
+            internal_calls: InternalCalls::default(),
             apply_bytes,
             delivered_through: 0,
             overtaken: Vec::new(),
@@ -116,11 +137,18 @@ impl Replica {
         Ok(unapplied)
     }
 
-    /// The application has applied everything through `index`. Call this before handling the requests that it sent
-    /// since, because they may depend on it.
-    pub(super) fn set_application_applied(&mut self, index: u64) {
-        self.application_applied = index;
-        self.engine.handle_application_applied(index);
+    /// Passes the application's applied index to the engine. Call this before handling the requests that it has sent,
+    /// because they may depend on it.
+    pub(super) fn sync_applied_index(&mut self) {
+        if let Application::Open(cursor) = &self.application {
+            self.application_applied = cursor.applied();
+            self.engine.handle_application_applied(self.application_applied);
+        }
+    }
+
+    /// Whether calls of the application, of clients or of tools are pending, or the leader transfers its leadership.
+    pub(super) fn has_pending_calls(&self) -> bool {
+        self.engine.has_pending_calls_beyond(self.internal_calls.pending())
     }
 
     /// A new application takes the place of the last one, and receives the whole state again.

@@ -54,8 +54,8 @@ pub trait Environment {
     /// The sum of these bytes over all groups but the *first group*, which is the node's own.
     fn unapplied_bytes_of_groups(&self) -> usize;
 
-    /// Entries were delivered to the application of a group besides the first one. If `has_withheld`, its queue is
-    /// full and more may be waiting, so the application must wake the node when it has applied the delivered ones.
+    /// Entries were delivered to the application of a group. If `has_withheld`, its queue is full and more may be
+    /// waiting, so the application must wake the node when it has applied the delivered ones.
     fn on_entries_delivered(&mut self, group: GroupId, has_withheld: bool);
 
     /// Sends the applications what was collected for them.
@@ -103,13 +103,10 @@ pub fn round<E: Environment>(environment: &mut E) -> Result<ControlFlow<()>, E::
 
 /// Delivers to each application the entries that its engine has applied, as far as its queue has room (rule C1).
 fn deliver_entries(environment: &mut impl Environment) -> Result<(), Fault> {
-    let first = environment.node().replica.group;
-    let Some(queued) = environment.unapplied_bytes(first) else { return Ok(()) };
-    environment.node().deliver_entries(queued)?;
     let mut queued_total = environment.unapplied_bytes_of_groups();
     for group in environment.node().take_polled_groups() {
         let Some(queued) = environment.unapplied_bytes(group) else { continue };
-        let had_room = environment.node().deliver_group_entries(group, queued, &mut queued_total)?;
+        let had_room = environment.node().deliver_entries(group, queued, &mut queued_total)?;
         environment.on_entries_delivered(group, !had_room);
     }
     Ok(())

@@ -5,7 +5,7 @@
 
 mod admin;
 mod data_dir;
-mod groups;
+mod ports;
 mod round;
 mod status;
 
@@ -21,17 +21,17 @@ use tokio::time::Instant;
 
 use self::admin::AdminCalls;
 use self::data_dir::DataDir;
-use self::groups::GroupPorts;
+use self::ports::GroupPorts;
 use self::status::StatusState;
 use super::captures::Captures;
 use super::clock;
 use super::faults::FaultFilter;
 use super::options::NodeOptions;
 use super::persister::{Persister, PersisterEnd};
-use super::port::{Completion, Exclusion, Fatal, InboxBatch, Port, Request};
+use super::port::{Completion, Exclusion, Fatal, Port};
 use super::start::{self, ListenGuard, Resumed, StartError, Started};
 use crate::driver::thread::DriverWaker;
-use crate::engine::{Fault, NodeId};
+use crate::engine::{Fault, NodeId, FIRST_GROUP};
 use crate::ids::LED_GROUPS;
 use crate::messages::client::Reply;
 use crate::messages::NetworkEvent;
@@ -137,9 +137,9 @@ struct Driver {
     data: DataDir,
     network: Network,
     incoming: Incoming,
-    first: FirstPort,
-    /// The ports of the other groups.
-    groups: GroupPorts,
+    /// The first group's port, which also has the node's status.
+    port: Port,
+    ports: GroupPorts,
     wake: Arc<Notify>,
     reported: StatusState,
     /// Limits how often the same message is logged.
@@ -148,22 +148,6 @@ struct Driver {
     admin_calls: AdminCalls,
     /// Held while the node runs. An application that uses locks holds it too ([`Port::work_mark`]).
     _work_mark: Option<Arc<dyn Send + Sync>>,
-}
-
-/// The port of the first group, with the driver's buffers for it.
-struct FirstPort {
-    port: Port,
-    /// The proposals and requests that the application has sent. Kept from round to round, to reuse the memory.
-    inbox: InboxBatch,
-    /// Messages to the application, which gets them at the end of the round.
-    completions: Vec<Completion>,
-}
-
-impl FirstPort {
-    /// Sends the round's completions to the application.
-    fn push(&mut self) {
-        self.port.completions.push(&mut self.completions);
-    }
 }
 
 /// The receiving side of the network: the listening socket, the gate that admits connections, and the connections'
@@ -205,7 +189,9 @@ impl Driver {
         for (peer, addresses) in members.borrow().peers_to_dial(&options.members) {
             network.set_peer(peer, addresses);
         }
-        let completions = vec![Completion::Listening { address: network.local_address() }];
+        let mut ports = GroupPorts::default();
+        ports.insert(FIRST_GROUP, port.clone());
+        ports.deliver(FIRST_GROUP, Completion::Listening { address: network.local_address() });
         if let Some(faults) = &options.faults {
             // Clears a request to crash that was meant for an earlier run of this node.
             faults.take_crash_request(options.id);
@@ -224,6 +210,7 @@ impl Driver {
             node: Node::new(
                 settings,
                 Replica::new(engine, port.results.clone(), APPLY_BATCH_BYTES),
+                port.cursor.clone(),
                 groups,
                 members,
                 moment(started_at),
@@ -237,8 +224,8 @@ impl Driver {
                 fault_filter: options.faults.clone().map(|faults| FaultFilter::new(faults, options.id)),
                 event_buffer: Vec::new(),
             },
-            first: FirstPort { port, inbox: InboxBatch::default(), completions },
-            groups: GroupPorts::default(),
+            port,
+            ports,
             wake,
             reported: StatusState::default(),
             log_limiter: LogLimiter::default(),
@@ -274,8 +261,7 @@ impl Driver {
         self.node.finish(clean);
         // This fails only if a snapshot cannot be read, which no longer matters: the node ends anyway.
         let _ = self.run_outputs();
-        self.groups.close_all(outcome.as_ref());
-        self.first.push();
+        self.ports.close_all(outcome.as_ref());
         self.shut_down(clean).await;
         outcome
     }
@@ -331,7 +317,7 @@ impl Driver {
     fn send_to_client(&self, connection: u64, answer: &ToClient) {
         let answer = match answer {
             ToClient::Result { group, client, number, applied_by } => {
-                let Some(port) = self.port_of(*group) else { return };
+                let Some(port) = self.ports.get(*group) else { return };
                 return port.results.get(*client, *number, |found| {
                     let answer = match found {
                         // An empty outcome means that the application could not encode the result.
@@ -367,13 +353,6 @@ impl Driver {
             }
         };
         self.network.send_to_client(connection, answer);
-    }
-
-    /// Sets the applied index at which the application must wake this thread, because a client waits for it.
-    fn set_awaited_index(&self) {
-        if self.first.port.cursor.set_awaited(self.node.next_awaited_index(self.node.replica.group)) {
-            self.wake.notify_one();
-        }
     }
 
     /// The address at which a member is reached; empty if it is unknown.
@@ -458,41 +437,6 @@ impl Driver {
 
     fn may_log(&mut self, what: impl Hash) -> bool {
         self.log_limiter.may_log(what, Instant::now())
-    }
-
-    fn take_inbox(&mut self) -> Result<(), Stop> {
-        let mut inbox = std::mem::take(&mut self.first.inbox);
-        self.first.port.inbox.take(&mut inbox);
-        // A request may depend on the applied index that its sender has seen. The index that is read here is at least
-        // that high, because the requests were taken first.
-        self.node.handle_application_applied(self.first.port.cursor.applied());
-        for proposal in inbox.proposals.drain(..) {
-            self.node.handle_proposal(proposal);
-        }
-        for request in inbox.requests.drain(..) {
-            match request {
-                Request::ReportDifference { peer, difference } => {
-                    match difference {
-                        Some(difference) => self.reported.differences.insert(peer, difference),
-                        None => self.reported.differences.remove(&peer),
-                    };
-                    self.reported.is_stale = true;
-                }
-                Request::ReportMemory { memory, trouble } => {
-                    self.network.report_memory(*memory);
-                    self.reported.memory_trouble = trouble;
-                }
-                Request::Client(client) => client.start(),
-                Request::OpenGroup { group, port, takes_snapshots } => self.open_group(group, port, takes_snapshots),
-                request => self.node.handle_request(request, &self.network)?,
-            }
-        }
-        for listing in inbox.listings.drain(..) {
-            let (groups, found) = self.node.list_groups(&listing);
-            self.first.completions.push(Completion::Groups { token: listing.token, groups, found });
-        }
-        self.first.inbox = inbox;
-        Ok(())
     }
 
     fn is_application_hung(&self) -> bool {

@@ -51,7 +51,7 @@ impl GroupReplicas {
 
 impl GroupReplica {
     pub(super) fn has_failed(&self) -> bool {
-        matches!(self.application, Application::Closed)
+        matches!(self.replica.application, Application::Closed)
     }
 
     /// The group's size on this node's disk, in bytes.

@@ -3,14 +3,13 @@
 
 use std::time::Duration;
 
-use super::Application;
 use crate::engine::command::{Command, CommandKind};
 use crate::engine::group_table::TableAction;
 use crate::engine::{GroupId, Token};
 use crate::messages::client::ReadFailure;
 use crate::node::group_clients::GROUP_REMOVED_REASON;
 use crate::node::members::{INTERNAL_CALL_TIMEOUT, OWN};
-use crate::node::{Node, Output};
+use crate::node::Node;
 use crate::port::{Completion, DRIVER_TOKEN};
 
 /// The token of the calls that remove sealed groups from the table. Their outcome shows in the table.
@@ -31,8 +30,8 @@ impl Node {
         let engine = &mut local.replica.engine;
         let leads = engine.leader().0 == Some(self.id);
         if !engine.is_sealed() {
-            if leads && local.internal_calls.may_begin(now) {
-                local.internal_calls.begin(now);
+            if leads && local.replica.internal_calls.may_begin(now) {
+                local.replica.internal_calls.begin(now);
                 engine.handle_proposal(OWN, Command::of(CommandKind::Group, &TableAction::Seal.encode()), deadline_ns);
                 self.groups.wake(group);
             }
@@ -62,13 +61,8 @@ impl Node {
     /// Ends the service of a group. Its application never reaches the index of the seal, so it answers no read that
     /// began after the removal.
     fn close_sealed_group(&mut self, group: GroupId) {
-        let Some(local) = self.groups.replicas.get_mut(&group) else { return };
-        (local.application, local.clients) = (Application::Closed, None);
-        local.replica.engine.set_snapshots_possible(false);
-        local.fail_tool_calls(&mut self.outputs);
-        self.groups.groups_with_clients.remove(&group);
-        self.push_output(Output::CloseGroup { group, reason: Some(GROUP_REMOVED_REASON.to_owned()) });
-        self.redirect_group_clients(group, ReadFailure::Refused, GROUP_REMOVED_REASON);
+        self.fail_tool_calls(group, GROUP_REMOVED_REASON);
+        self.close_application(group, Some(GROUP_REMOVED_REASON), ReadFailure::Refused, GROUP_REMOVED_REASON);
         self.deliver(Completion::GroupRemoved { group });
     }
 }

@@ -6,6 +6,8 @@ use crate::engine::{Fault, GroupId};
 use crate::messages::admin::groups::GroupCounts;
 use crate::messages::client::ReadFailure;
 use crate::node::group_clients::GROUP_REMOVED_REASON;
+use crate::node::members::OWN;
+use crate::node::poll::is_tool_token;
 use crate::node::{Node, Output, Routes, WriteTask};
 use crate::port::Completion;
 
@@ -31,7 +33,7 @@ impl Node {
                 // entry may remove the group, and the node may have deleted its log for that reason (rule G5).
                 None if is_here && is_replaying && !self.groups.store.stored.contains_key(group) => continue,
                 None if is_here => self.add_group(*group, &info, routes)?,
-                Some(Presence::Host | Presence::Leaving) if !is_here => self.leave_group(*group),
+                Some(Presence::Host | Presence::Leaving) if !is_here => self.leave_group(*group, routes),
                 _ => {}
             }
             // If this node leads the group, it may have to change the group's members to match the table.
@@ -62,11 +64,8 @@ impl Node {
         let added = GroupReplica {
             load: Load::new(replica.engine.status().commit),
             replica,
-            application: Application::Missing,
             wake_at_ns: u64::MAX,
-            internal_calls: Default::default(),
             next_transfer_at: self.now.uptime + LEADER_TRANSFER_INTERVAL,
-            clients: None,
             presence: group.presence(self.id),
             is_being_removed: group.is_being_removed,
             remove_at: None,
@@ -83,17 +82,15 @@ impl Node {
     }
 
     /// The replica of a group has moved to another member.
-    fn leave_group(&mut self, group: GroupId) {
-        let Some(local) = self.groups.replicas.get_mut(&group) else { return };
-        local.clients = None;
-        if let Application::Open(_) = local.application {
-            local.application = Application::Closed;
-            local.end_internal_and_tool_calls(&mut self.outputs);
-            let reason = "its copy has moved to another node: open it again".to_owned();
-            self.push_output(Output::CloseGroup { group, reason: Some(reason) });
+    fn leave_group(&mut self, group: GroupId, routes: &dyn Routes) {
+        let for_clients = "the group has moved to other nodes";
+        if !self.group(group).is_some_and(|replica| matches!(replica.application, Application::Open(_))) {
+            return self.redirect_group_clients(group, ReadFailure::Elsewhere, for_clients);
         }
-        self.groups.groups_with_clients.remove(&group);
-        self.redirect_group_clients(group, ReadFailure::Elsewhere, "the group has moved to other nodes");
+        // The application's calls end when its group is closed, with the move as the reason.
+        self.end_calls(group, |token| token == OWN || is_tool_token(token), routes);
+        let reason = "its copy has moved to another node: open it again";
+        self.close_application(group, Some(reason), ReadFailure::Elsewhere, for_clients);
     }
 
     fn remove_group(&mut self, group: GroupId) {
@@ -102,18 +99,16 @@ impl Node {
         let mut is_here = stored.is_some();
         let mut snapshots =
             stored.and_then(|stored| stored.snapshot).map(|(name, _)| name).into_iter().collect::<Vec<_>>();
-        if let Some(mut local) = self.groups.replicas.remove(&group) {
+        self.fail_tool_calls(group, GROUP_REMOVED_REASON);
+        if let Some(local) = self.groups.replicas.remove(&group) {
             is_here = true;
             self.groups.replace_counted(&local.counted, &GroupCounts::default());
             snapshots = local.replica.engine.snapshots_in_use();
             self.groups.alarms.remove(&(local.wake_at_ns, group));
             self.groups.due.remove(&group);
             self.groups.awake.remove(&group);
-            self.groups.groups_with_clients.remove(&group);
             self.groups.share_memory();
-            local.fail_tool_calls(&mut self.outputs);
-            self.push_output(Output::CloseGroup { group, reason: Some(GROUP_REMOVED_REASON.to_owned()) });
-            self.redirect_group_clients(group, ReadFailure::Refused, GROUP_REMOVED_REASON);
+            self.close_application(group, Some(GROUP_REMOVED_REASON), ReadFailure::Refused, GROUP_REMOVED_REASON);
         }
         self.deliver(Completion::GroupRemoved { group });
         if is_here {

@@ -63,15 +63,16 @@ impl Node {
         let GroupReplicas { replicas, awake, balance, .. } = &mut self.groups;
         let (mut resting, mut settled) = (Vec::new(), Vec::new());
         for group in &*awake {
-            let Some(local) =
-                replicas.get_mut(group).filter(|local| local.internal_calls.may_begin(now) && !local.is_ending())
+            let Some(local) = replicas
+                .get_mut(group)
+                .filter(|local| local.replica.internal_calls.may_begin(now) && !local.is_ending())
             else {
                 continue;
             };
             let engine = &mut local.replica.engine;
             let Some(leader) = engine.leader().0 else { continue };
             if let Some(command) = engine.command_for_earlier_claims(may_disown) {
-                local.internal_calls.begin(now);
+                local.replica.internal_calls.begin(now);
                 engine.handle_proposal(OWN, command, deadline_ns);
                 continue;
             }
@@ -96,7 +97,7 @@ impl Node {
                 settled.push((*group, placement.version));
             }
             if !changes.is_empty() {
-                local.internal_calls.begin(now);
+                local.replica.internal_calls.begin(now);
                 engine.handle_change(OWN, &changes, true, deadline_ns);
                 continue;
             }
@@ -110,7 +111,7 @@ impl Node {
                 {
                     balance.record_transfer(target, load());
                     local.next_transfer_at = now + LEADER_TRANSFER_INTERVAL;
-                    local.internal_calls.begin(now);
+                    local.replica.internal_calls.begin(now);
                     engine.handle_transfer(OWN, Some(target), deadline_ns);
                 }
                 Some(_) => {}
@@ -141,9 +142,9 @@ impl Node {
         let load_to_report = balance
             .measure(now, warm_up, |group| replicas.get(&group).map(|local| (local.load.per_s(now_ns), leads(local))));
         let candidates = balance.transferable_groups().filter_map(|group| {
-            let local = replicas
-                .get(&group)
-                .filter(|local| leads(local) && local.internal_calls.may_begin(now) && now >= local.next_transfer_at)?;
+            let local = replicas.get(&group).filter(|local| {
+                leads(local) && local.replica.internal_calls.may_begin(now) && now >= local.next_transfer_at
+            })?;
             let mut voters = local.replica.engine.conf_state().voters;
             voters.retain(|id| *id != me && routes.is_connected(*id));
             Some(TransferCandidate { group, load: local.load.per_s(now_ns), voters })

@@ -362,7 +362,7 @@ impl Driver {
 
     pub(super) fn status_for_operators(&mut self) -> Status {
         self.publish_status();
-        let status = self.first.port.status.lock().clone();
+        let status = self.port.status.lock().clone();
         let troubles = [self.node.obstacle(&self.network), status.out_of_reach, status.certificates_trouble];
         let trouble = troubles.into_iter().flatten().collect::<Vec<_>>();
         Status {
@@ -376,7 +376,7 @@ impl Driver {
             trouble: (!trouble.is_empty()).then(|| trouble.join("; ")),
             commit: status.commit,
             applied: status.applied,
-            application_applied: self.first.port.cursor.applied(),
+            application_applied: self.port.cursor.applied(),
             first_index: status.first_index,
             last_index: status.last_index,
             snapshot_index: status.snapshot_index,
@@ -402,7 +402,7 @@ impl Driver {
     /// The status that the clients of a group get.
     pub(super) fn status_for_clients(&mut self, group: GroupId) -> Status {
         let status = self.status_for_operators();
-        let Some(replica) = self.node.group(group) else { return status };
+        let Some(replica) = self.node.group(group).filter(|_| group != FIRST_GROUP) else { return status };
         let engine = replica.engine.status();
         Status {
             role: engine.role.into(),
@@ -410,7 +410,7 @@ impl Driver {
             leader: engine.leader.unwrap_or_default(),
             commit: engine.commit,
             applied: engine.applied,
-            application_applied: self.port_of(group).map_or(0, |port| port.cursor.applied()),
+            application_applied: self.ports.get(group).map_or(0, |port| port.cursor.applied()),
             first_index: engine.first_index,
             last_index: engine.last_index,
             snapshot_index: engine.snapshot_index,

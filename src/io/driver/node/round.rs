@@ -6,7 +6,7 @@ use tokio::time::Instant;
 
 use super::{moment, Driver, Stop};
 use crate::driver::captures;
-use crate::engine::{GroupId, SnapshotMarker};
+use crate::engine::{GroupId, SnapshotMarker, FIRST_GROUP};
 use crate::messages::client::Reply;
 use crate::messages::{Refusal, RefusalCode};
 use crate::node::round::Environment;
@@ -72,9 +72,9 @@ impl Environment for Driver {
         // `woken_groups` has the groups whose ports need attention. Take this set before the node's main inbox. The
         // request that opens the port of such a group is then in that inbox, or has been handled already. In the other
         // order, the group's port could still be unknown, and its calls would be skipped.
-        let woken = std::mem::take(&mut *self.first.port.woken_groups.lock());
-        self.take_inbox()?;
-        self.take_group_inboxes(woken)
+        let woken = std::mem::take(&mut *self.port.woken_groups.lock());
+        self.take_inbox(FIRST_GROUP)?;
+        woken.into_iter().try_for_each(|group| self.take_inbox(group))
     }
 
     fn on_tick(&mut self) {
@@ -90,7 +90,7 @@ impl Environment for Driver {
                     }
                 }
                 Output::Write(task) => self.data.tasks.push(task),
-                Output::Deliver(group, completion) => self.deliver(group, completion),
+                Output::Deliver(group, completion) => self.ports.deliver(group, completion),
                 Output::SendToClient { connection, answer } => self.send_to_client(connection, &answer),
                 Output::AnswerStatus { group, connection, call } => {
                     let status = self.status_for_clients(group);
@@ -106,14 +106,14 @@ impl Environment for Driver {
                 Output::SendSnapshot { name, message } => self.send_snapshot(&name, &message),
                 Output::Capture { group, marker: SnapshotMarker { index, term, meta } } => {
                     let capture = self.data.captures.begin(group, index, term, meta.encode());
-                    self.deliver(group, Completion::Capture(capture));
+                    self.ports.deliver(group, Completion::Capture(capture));
                 }
                 Output::Restore(name) => {
                     let file = self.data.snapshots.open(&name)?;
-                    self.deliver(name.group, Completion::Restore { file });
+                    self.ports.deliver(name.group, Completion::Restore { file });
                 }
                 Output::CloseGroup { group, reason } => {
-                    self.groups.close(group, reason);
+                    self.ports.close(group, reason);
                     self.end_backups_of(group);
                 }
                 Output::RemoveSnapshots { keep } => self.data.remove_snapshots(self.id, keep),
@@ -139,11 +139,11 @@ impl Environment for Driver {
     }
 
     fn unapplied_bytes(&self, group: GroupId) -> Option<usize> {
-        self.port_of(group).filter(|_| !self.is_application_hung()).map(|port| port.completions.unapplied_bytes())
+        self.ports.get(group).filter(|_| !self.is_application_hung()).map(|port| port.completions.unapplied_bytes())
     }
 
     fn unapplied_bytes_of_groups(&self) -> usize {
-        self.first.port.completions.unapplied_bytes_of_groups()
+        self.port.completions.unapplied_bytes_of_groups()
     }
 
     fn on_entries_delivered(&mut self, group: GroupId, has_withheld: bool) {
@@ -151,11 +151,9 @@ impl Environment for Driver {
     }
 
     fn send_completions(&mut self, has_ticked: bool) {
-        self.set_awaited_index();
         self.update_status(has_ticked);
         if !self.is_application_hung() {
-            self.first.push();
-            self.groups.push();
+            self.ports.push();
         }
     }
 }

@@ -2,9 +2,9 @@
 
 use std::collections::BTreeMap;
 
-use super::groups::GroupPort;
+use super::ports::GroupPort;
 use super::Driver;
-use crate::engine::{EngineStatus, GroupId, NodeId};
+use crate::engine::{EngineStatus, GroupId, NodeId, FIRST_GROUP};
 use crate::node::{Replica, Tuning};
 use crate::port::measures::Limit;
 use crate::port::{NodeMetrics, PeerStatus, Status};
@@ -60,7 +60,7 @@ impl Driver {
         self.reported.changes += u64::from(is_old);
         if is_old || ticks >= u64::from(Tuning::HEARTBEAT_TICKS) {
             self.publish_status();
-        } else if has_ticked || !self.first.completions.is_empty() {
+        } else if has_ticked || self.ports.has_completions(FIRST_GROUP) {
             self.refresh_status();
         }
     }
@@ -85,7 +85,7 @@ impl Driver {
             ..self.members_status(&self.node.replica, &engine)
         };
         self.fill_status(&mut status, &engine);
-        *self.first.port.status.lock() = status;
+        *self.port.status.lock() = status;
     }
 
     /// Returns a status with the members of a group.
@@ -167,7 +167,7 @@ impl Driver {
     fn refresh_status(&mut self) {
         let engine = self.node.replica.engine.status();
         self.update_metrics(&engine);
-        let mut status = self.first.port.status.lock();
+        let mut status = self.port.status.lock();
         status.groups = Some(self.node.group_counts());
         self.fill_status(&mut status, &engine);
     }

@@ -23,7 +23,7 @@ use crate::messages::{DurableState, Hello, Role};
 use crate::node::identity::{NodeRecord, StartNonces};
 use crate::node::tuning::short_timeouts;
 use crate::node::{DurableReadies, DurableWrites, Tuning, APPLY_BATCH_BYTES};
-use crate::port::{self, Completions, Cursor, Inbox, Proposal, Wake};
+use crate::port::{self, Completions, Cursor, Inbox, Proposal, Request, Wake};
 use crate::storage::snapshot::{self, Head, SnapshotForm};
 use crate::storage::{GroupState, LogStats, LogWriter, OpenLog, WriteBatch};
 use crate::test_log::TestLog;

@@ -94,7 +94,7 @@ impl Driver {
         let (me, engine) = (self.id, &self.node.replica.engine);
         let refused = |reason| Err(Problem::new(ProblemKind::Refused, reason));
         match engine.groups().get(group) {
-            Some(_) if self.groups.has_application(group) => Ok(true),
+            Some(_) if self.ports.has_application(group) => Ok(true),
             Some(info) if !info.has_replica_on(me) => refused(format!("node {me} has no copy of it")),
             Some(info) => refused(format!(
                 "no program uses it on node {me}: try again if the node is starting, or call groups({:?}, ...) there",
@@ -180,7 +180,7 @@ impl Driver {
 
     fn open_backup(&mut self, caller: Caller, group: GroupId, index: u64) -> Result<Arc<dyn SnapshotFile>, Problem> {
         let refused = |reason: String| Problem::new(ProblemKind::Refused, reason);
-        let replica = if group == FIRST_GROUP { Some(&self.node.replica) } else { self.node.group(group) };
+        let replica = self.node.group(group);
         let in_use = replica.map_or_else(Vec::new, |replica| replica.engine.snapshots_in_use());
         let name: Option<SnapshotName> =
             in_use.into_iter().filter(|name| name.index >= index).min_by_key(|name| name.index);

@@ -1,0 +1,188 @@
+//! Serves the application of a group, which is its state machine and callers: opens the group, handles the application's
+//! calls, and delivers entries to it.
+
+use std::sync::Arc;
+use std::time::Duration;
+
+use super::group_clients::GROUP_STOPPED_REASON;
+use super::replica::{Application, DeliveryLimits};
+use super::{Node, Output, Routes};
+use crate::engine::membership::Change;
+use crate::engine::{Fault, GroupId, NodeId, Reader};
+use crate::messages::client::ReadFailure;
+use crate::port::results::Results;
+use crate::port::{transfer_timeout_ns, Completion, Cursor, Proposal, Request};
+
+/// The groups share a budget for entries that wait for their applications. One group may use the budget divided by
+/// this.
+const QUEUE_DIVISOR: usize = 4;
+
+/// The size of a batch for a group's application once that budget is used up, in bytes.
+const SMALL_BATCH_BYTES: usize = 4 << 10;
+
+impl Node {
+    /// Lets an application use a group. `cursor` is its applied index, and `results` has the results of clients'
+    /// commands.
+    ///
+    /// # Errors
+    /// Why the group cannot be opened, in one sentence.
+    pub fn open_group(
+        &mut self,
+        group: GroupId,
+        cursor: Arc<Cursor>,
+        results: Arc<Results>,
+        takes_snapshots: bool,
+        routes: &dyn Routes,
+    ) -> Result<(), String> {
+        let found = self.groups.get(group).filter(|replica| !replica.engine.is_sealed());
+        let Some(replica) = found else { return Err("the group was removed".into()) };
+        if self.groups.has_moved_away(group) {
+            return Err("the group has moved to another node".into());
+        }
+        // The previous application, if there was one, has received entries that the new one lacks. So delivery starts
+        // again, with the whole state.
+        let is_again = !matches!(replica.application, Application::Missing);
+        if is_again {
+            self.end_calls(group, |_| true, routes);
+        }
+        let Some(replica) = self.groups.poll_soon(group) else { return Ok(()) };
+        if is_again {
+            replica.restart_application();
+        }
+        replica.application = Application::Open(cursor);
+        replica.results = results;
+        replica.engine.set_snapshots_possible(takes_snapshots);
+        if self.settings.checks_replays {
+            replica.announce_replay(&mut self.outputs);
+        }
+        // The new application has missed the earlier notifications about which node leads.
+        self.outputs.push_back(Output::Deliver(group, Completion::Leadership(replica.engine.leadership())));
+        Ok(())
+    }
+
+    /// Handles what the application of a group has asked for. A request may depend on the applied index that its sender
+    /// has seen, so the application's cursor must be at least that high.
+    ///
+    /// # Errors
+    /// The log cannot be read.
+    pub fn handle_calls(
+        &mut self,
+        group: GroupId,
+        proposals: impl IntoIterator<Item = Proposal>,
+        requests: impl IntoIterator<Item = Request>,
+        routes: &dyn Routes,
+    ) -> Result<(), Fault> {
+        let _ = self.replica_of(group);
+        let Some((replica, _)) = self.replica_and_outputs(group) else { return Ok(()) };
+        replica.sync_applied_index();
+        proposals.into_iter().for_each(|proposal| replica.propose(proposal));
+        requests.into_iter().try_for_each(|request| self.handle_request(group, request, routes))
+    }
+
+    fn handle_request(&mut self, group: GroupId, request: Request, routes: &dyn Routes) -> Result<(), Fault> {
+        let is_first = group == self.replica.group;
+        match request {
+            Request::Change { token, changes, is_guarded, deadline_ns } if is_first => {
+                if changes == [Change::Remove(self.id)] {
+                    self.changes.self_removals.insert(token);
+                }
+                self.change_members(token, &changes, is_guarded, deadline_ns.unwrap_or(u64::MAX), routes);
+            }
+            Request::OfferGroups { kind, replicas } if is_first => self.offer_groups(kind, replicas),
+            Request::PrepareToClose if is_first => self.closing.is_announced = true,
+            Request::Close { drain } if is_first => self.handle_close(drain),
+            Request::Close { .. } => {
+                self.end_calls(group, |_| true, routes);
+                self.close_application(group, None, ReadFailure::Elsewhere, GROUP_STOPPED_REASON);
+            }
+            Request::ApplicationAnswers(answers) => {
+                self.with_clients_no_wake(group, routes, |clients, context| {
+                    clients.handle_application_answers(context, answers)
+                });
+            }
+            request => {
+                if let Some((replica, outputs)) = self.replica_and_outputs(group) {
+                    replica.handle_request(request, outputs)?;
+                }
+            }
+        }
+        Ok(())
+    }
+
+    /// Ends a group's application for `reason`, and sends the group's clients to other members.
+    pub(super) fn close_application(
+        &mut self,
+        group: GroupId,
+        reason: Option<&str>,
+        problem: ReadFailure,
+        reason_for_clients: &str,
+    ) {
+        if let Some((replica, _)) = self.replica_and_outputs(group) {
+            replica.application = Application::Closed;
+            // Without an application no snapshot can be taken, so a new member catches up from the log.
+            replica.engine.set_snapshots_possible(false);
+        }
+        self.push_output(Output::CloseGroup { group, reason: reason.map(str::to_owned) });
+        self.redirect_group_clients(group, problem, reason_for_clients);
+    }
+
+    /// An operator has `node` replace the state of a group's application by that of node `source` (rule E3).
+    pub fn repair(&mut self, group: GroupId, node: NodeId, source: NodeId, call: Reader) {
+        if let Some(engine) = self.engine_of(group) {
+            engine.handle_repair(call, Some(node), source);
+        }
+    }
+
+    fn handle_close(&mut self, drain: Duration) {
+        self.push_output(Output::RedirectClients);
+        self.prepare_last_checkpoints(drain);
+        // A leader that must close at once has no time to transfer its leadership.
+        if let Some(transfer_timeout_ns) = transfer_timeout_ns(drain) {
+            let until_ns = self.now.clock.boottime_ns.saturating_add(transfer_timeout_ns);
+            self.wake_each(|replica| replica.engine.prepare_to_close(until_ns));
+        }
+        let until = self.now.uptime.saturating_add(drain);
+        self.closing.begin(until);
+    }
+
+    /// Delivers the entries that a group's engine has applied to its application, as far as its queue has room (rule
+    /// C1). `queued` bytes wait for this application, and `queued_total` bytes for the applications of all groups but
+    /// the first one. What these get is added to `queued_total`.
+    ///
+    /// These applications share a budget as large as that of the first group. Once it is used up, each application gets
+    /// a small batch whenever it has applied all entries that it has received. So an application that is slow, or
+    /// hangs, holds up no other group.
+    ///
+    /// Returns false if entries may have been withheld. Then the application must wake the node with
+    /// [`Self::handle_calls`] once it has applied all entries that it has received.
+    ///
+    /// # Errors
+    /// The log cannot be read.
+    pub(super) fn deliver_entries(
+        &mut self,
+        group: GroupId,
+        queued: usize,
+        queued_total: &mut usize,
+    ) -> Result<bool, Fault> {
+        let is_first = group == self.replica.group;
+        let Some(replica) = self.groups.get_or_first(&mut self.replica, group) else { return Ok(true) };
+        let Application::Open(_) = replica.application else { return Ok(true) };
+        let whole @ DeliveryLimits { queue_bytes_max, batch_bytes } = replica.delivery_limits(&self.settings.tuning);
+        let room = match *queued_total < queue_bytes_max {
+            _ if is_first => whole,
+            true => DeliveryLimits {
+                queue_bytes_max: (queue_bytes_max / QUEUE_DIVISOR).max(1),
+                batch_bytes: batch_bytes.min(queue_bytes_max / QUEUE_DIVISOR),
+            },
+            false => DeliveryLimits { queue_bytes_max: 1, batch_bytes: batch_bytes.min(SMALL_BATCH_BYTES) },
+        };
+        let waiting = replica.deliver_entries(queued, room, &mut self.outputs)?;
+        if !is_first {
+            *queued_total += waiting - queued;
+        }
+        if replica.has_more {
+            self.groups.poll_soon(group);
+        }
+        Ok(waiting < room.queue_bytes_max)
+    }
+}

@@ -1,0 +1,142 @@
+//! Runs the engine of a group, and carries out its effects. All groups take this path. The first group adds a handler
+//! for the members, and one for the table of groups.
+
+use super::members::OWN;
+use super::{Node, Output, Routes};
+use crate::engine::{CallEnd, Effect, Failure, Fault, GroupId, Leadership, Token};
+use crate::ids::{CLIENT_TOKEN, DRIVER_TOKEN};
+use crate::mutants::{self, Mutant};
+
+impl Node {
+    pub(super) fn poll_group(&mut self, group: GroupId, routes: &dyn Routes) -> Result<(), Fault> {
+        let (now, is_first) = (self.now.clock, group == self.replica.group);
+        let is_past_deadline = self.group(group).is_some_and(|it| now.boottime_ns >= it.engine.next_deadline_ns());
+        let obstacle = is_past_deadline.then(|| self.obstacle(routes));
+        let awake = self.groups.awake_count();
+        let Some(replica) = self.groups.get_or_first(&mut self.replica, group) else { return Ok(()) };
+        replica.sync_applied_index();
+        self.closing.fail_hopeless_calls(&mut replica.engine);
+        if !is_first {
+            replica.engine.share_send_budget(awake);
+        }
+        if let Some(obstacle) = obstacle {
+            replica.engine.set_no_leader_reason(obstacle);
+        }
+        for effect in replica.engine.poll(now)? {
+            match effect {
+                Effect::Groups(changed) if is_first => self.update_groups(&changed, routes)?,
+                effect => self.run_effect(group, effect, routes),
+            }
+        }
+        let Some((replica, outputs)) = self.replica_and_outputs(group) else { return Ok(()) };
+        // If a proposal took effect inside an installed snapshot, its call has no result. The call normally ends once
+        // the application has received that state, but at the latest at its deadline.
+        if !mutants::on(Mutant::OvertakenOutlivesDeadline) {
+            replica.answer_expired_overtaken(now.boottime_ns, outputs);
+        }
+        self.polled.push(group);
+        self.reschedule(group);
+        if self.clients(group).is_some() {
+            self.with_clients_no_wake(group, routes, |clients, context| clients.send_due_answers(context));
+        }
+        Ok(())
+    }
+
+    /// Takes the groups that this round has polled.
+    pub(super) fn take_polled_groups(&mut self) -> Vec<GroupId> {
+        std::mem::take(&mut self.polled)
+    }
+
+    pub(super) fn run_effect(&mut self, group: GroupId, effect: Effect, routes: &dyn Routes) {
+        match effect.caller() {
+            Some(OWN) => return self.finish_internal_call(group, &effect),
+            Some(token) if token & DRIVER_TOKEN != 0 => return self.answer_client_or_tool(group, effect, routes),
+            _ if group == self.replica.group => self.note_cluster_effect(&effect, routes),
+            _ => {}
+        }
+        if let Effect::Leadership(leadership) = effect {
+            self.announce_leader(group, leadership, routes);
+        }
+        if let Some((replica, outputs)) = self.replica_and_outputs(group) {
+            replica.run_effect(effect, outputs);
+        }
+    }
+
+    /// Ends all calls in a group, and answers those whose token `is_answered`.
+    pub(super) fn end_calls(&mut self, group: GroupId, is_answered: impl Fn(Token) -> bool, routes: &dyn Routes) {
+        let Some((replica, _)) = self.replica_and_outputs(group) else { return };
+        for effect in replica.engine.close() {
+            if effect.caller().is_none_or(&is_answered) {
+                self.run_effect(group, effect, routes);
+            }
+        }
+    }
+
+    /// Fails the calls of operators' tools in a group that has ended. The application's calls end when its group is
+    /// closed.
+    pub(super) fn fail_tool_calls(&mut self, group: GroupId, reason: &str) {
+        let Some((replica, outputs)) = self.replica_and_outputs(group) else { return };
+        let calls = replica.engine.close();
+        for token in calls.iter().filter_map(Effect::caller).filter(|token| is_tool_token(*token)) {
+            let failure = Failure::Refused { reason: reason.to_owned() };
+            outputs.push_back(Output::AnswerTool(token, CallEnd::Failed(failure)));
+        }
+    }
+
+    /// A call that the node has made by itself has ended.
+    fn finish_internal_call(&mut self, group: GroupId, effect: &Effect) {
+        if let Some((replica, _)) = self.replica_and_outputs(group).filter(|_| !mutants::on(Mutant::ChangeOnlyOnce)) {
+            replica.internal_calls.finish(effect);
+        }
+    }
+
+    /// A call of a client or of an operator's tool has ended.
+    fn answer_client_or_tool(&mut self, group: GroupId, effect: Effect, routes: &dyn Routes) {
+        // `HostedClients` holds a client's answer until the application has reached its index. A tool is answered now.
+        let Some((token, end)) = effect.into_end().filter(|(token, _)| !self.finish_table_change(*token)) else {
+            return;
+        };
+        if is_tool_token(token) {
+            return self.push_output(Output::AnswerTool(token, end));
+        }
+        self.with_clients_no_wake(group, routes, |clients, context| clients.handle_call_end(context, token, end));
+    }
+
+    fn announce_leader(&mut self, group: GroupId, Leadership { term, leader, .. }: Leadership, routes: &dyn Routes) {
+        self.log_leader(group, term, leader);
+        if self.clients(group).is_some() {
+            self.with_clients_no_wake(group, routes, |clients, context| {
+                clients.send_leader_to_all(context, term, leader)
+            });
+        }
+    }
+
+    /// What an effect of the first group means for the whole node.
+    fn note_cluster_effect(&mut self, effect: &Effect, routes: &dyn Routes) {
+        match effect {
+            Effect::Ended(token, CallEnd::Failed(_)) | Effect::AppliedWithoutResult { token, .. } => {
+                self.changes.finish_application_call(*token)
+            }
+            Effect::Ended(token, CallEnd::Changed { .. }) => {
+                self.changes.finish_application_call(*token);
+                self.reporting.is_status_changed = true;
+            }
+            Effect::Membership => self.update_peers(routes),
+            Effect::Leadership(leadership) => {
+                self.reporting.is_status_changed = true;
+                if leadership.leader.is_none() {
+                    // The leaders of other groups may be unreachable too, and resting replicas would not notice.
+                    self.groups.wake_all();
+                }
+                self.stop_dialling_non_members(routes);
+            }
+            _ => {}
+        }
+    }
+}
+
+/// Whether a call comes from an operator's tool. [`CLIENT_TOKEN`] has two bits. A tool's token has only one of them,
+/// [`DRIVER_TOKEN`]. The tokens of clients' calls and of this node's own calls have both.
+pub(super) fn is_tool_token(token: Token) -> bool {
+    token & CLIENT_TOKEN == DRIVER_TOKEN
+}

@@ -1,0 +1,158 @@
+//! The ports of all groups. A *port* has the queues between the driver and a group's application (its state machine and
+//! callers). All groups share the driver's thread and its wake-ups.
+
+use std::cell::Cell;
+use std::collections::BTreeMap;
+
+use super::status::GroupStatusVersion;
+use super::{Driver, Stop};
+use crate::engine::{GroupId, FIRST_GROUP};
+use crate::port::{Completion, Fatal, InboxBatch, Port, Request};
+
+/// The ports of the groups that an application uses.
+#[derive(Default)]
+pub(super) struct GroupPorts {
+    ports: BTreeMap<GroupId, GroupPort>,
+    /// The groups with messages for their applications.
+    to_push: Vec<GroupId>,
+    /// Swapped with the first group's inbox, to reuse the memory. Other groups keep none: thousands may be idle.
+    spare_inbox: InboxBatch,
+}
+
+pub(super) struct GroupPort {
+    pub port: Port,
+    pub status_version: Cell<Option<GroupStatusVersion>>,
+    /// Messages to the application, which gets them at the end of the round (one iteration of the driver's loop).
+    completions: Vec<Completion>,
+}
+
+impl GroupPorts {
+    /// Adds the port of a group's application.
+    pub fn insert(&mut self, group: GroupId, port: Port) {
+        self.ports.insert(group, GroupPort { port, status_version: Cell::default(), completions: Vec::new() });
+    }
+
+    /// The port of a group's application.
+    pub fn get(&self, group: GroupId) -> Option<&Port> {
+        self.ports.get(&group).map(|it| &it.port)
+    }
+
+    /// Whether this round has completions for a group's application.
+    pub fn has_completions(&self, group: GroupId) -> bool {
+        self.ports.get(&group).is_some_and(|it| !it.completions.is_empty())
+    }
+
+    /// Queues a completion, which the group's application gets at the end of the round.
+    pub fn deliver(&mut self, group: GroupId, completion: Completion) {
+        if let Some(port) = self.ports.get_mut(&group) {
+            if port.completions.is_empty() {
+                self.to_push.push(group);
+            }
+            port.completions.push(completion);
+        }
+    }
+
+    /// Sends the round's completions to the applications.
+    pub fn push(&mut self) {
+        for group in self.to_push.drain(..) {
+            if let Some(GroupPort { port, completions, .. }) = self.ports.get_mut(&group) {
+                // The buffer is freed, not reused, because thousands of groups may be idle.
+                port.completions.push(&mut std::mem::take(completions));
+            }
+        }
+    }
+
+    /// Whether an application on this node uses the group.
+    pub fn has_application(&self, group: GroupId) -> bool {
+        self.ports.contains_key(&group)
+    }
+
+    /// Closes a group's port, and sends `Completion::Stopped` to its application.
+    pub fn close(&mut self, group: GroupId, reason: Option<String>) {
+        if let Some(port) = self.ports.remove(&group) {
+            port.stop(reason.map(Fatal::new));
+        }
+    }
+
+    /// Closes the ports of all groups, because the node has ended. The first group's application learns that last,
+    /// when the driver's thread ends.
+    pub fn close_all(&mut self, fatal: Option<&Fatal>) {
+        for (_, port) in self.ports.split_off(&(FIRST_GROUP + 1)) {
+            port.stop(fatal.cloned());
+        }
+        self.push();
+    }
+}
+
+impl GroupPort {
+    fn stop(mut self, fatal: Option<Fatal>) {
+        self.completions.push(Completion::Stopped { fatal });
+        self.port.completions.push(&mut self.completions);
+    }
+}
+
+impl Driver {
+    /// Adds the port of an application that begins to use a group. If the node refuses the group, stops that port
+    /// instead.
+    pub(super) fn open_group(&mut self, group: GroupId, port: Port, takes_snapshots: bool) {
+        let (cursor, results) = (port.cursor.clone(), port.results.clone());
+        match self.node.open_group(group, cursor, results, takes_snapshots, &self.network) {
+            Ok(()) => {
+                self.ports.close(group, Some("its copy has moved: open it again".to_owned()));
+                self.ports.insert(group, port);
+            }
+            Err(reason) => port.completions.push(&mut vec![Completion::Stopped { fatal: Some(Fatal::new(reason)) }]),
+        }
+    }
+
+    /// Passes the proposals and requests in a group's inbox to the node.
+    pub(super) fn take_inbox(&mut self, group: GroupId) -> Result<(), Stop> {
+        let is_first = group == FIRST_GROUP;
+        let mut inbox = if is_first { std::mem::take(&mut self.ports.spare_inbox) } else { InboxBatch::default() };
+        let Some(port) = self.ports.get(group) else { return Ok(()) };
+        port.inbox.take(&mut inbox);
+        self.node.handle_calls(group, inbox.proposals.drain(..), [], &self.network)?;
+        for request in inbox.requests.drain(..) {
+            match request {
+                Request::ReportDifference { peer, difference } if is_first => {
+                    match difference {
+                        Some(difference) => self.reported.differences.insert(peer, difference),
+                        None => self.reported.differences.remove(&peer),
+                    };
+                    self.reported.is_stale = true;
+                }
+                Request::ReportMemory { memory, trouble } => {
+                    self.network.report_memory(*memory);
+                    self.reported.memory_trouble = trouble;
+                }
+                Request::Client(client) => client.start(),
+                Request::OpenGroup { group, port, takes_snapshots } => self.open_group(group, port, takes_snapshots),
+                request => self.node.handle_calls(group, [], [request], &self.network)?,
+            }
+        }
+        for listing in inbox.listings.drain(..) {
+            let (groups, found) = self.node.list_groups(&listing);
+            self.ports.deliver(group, Completion::Groups { token: listing.token, groups, found });
+        }
+        if is_first {
+            self.ports.spare_inbox = inbox;
+        }
+        Ok(())
+    }
+
+    /// Sets when the application of a group must wake this thread, and updates the group's status. `has_withheld` says
+    /// that the driver holds entries back until the application has applied the earlier ones.
+    pub(super) fn update_group_port(&self, group: GroupId, has_withheld: bool) {
+        let Some(port) = self.ports.ports.get(&group) else { return };
+        let has_reached = port.port.cursor.set_awaited(self.node.next_awaited_index(group));
+        let has_applied_all = port.port.completions.set_withheld(has_withheld);
+        if has_reached || has_applied_all {
+            self.port.woken_groups.lock().insert(group);
+            self.wake.notify_one();
+        }
+        // The first group's status is the node's, which is updated at the end of the round.
+        if group != FIRST_GROUP {
+            self.update_group_status(group, port);
+        }
+    }
+}
