@@ -148,8 +148,8 @@ impl World {
 
     /// The logs of all groups that a process applies.
     pub(super) fn final_logs(&self, process: &Process) -> Vec<FinalLog> {
-        let groups = process.groups.applications.keys().filter_map(|group| process.node.group(*group));
-        let logs = groups.chain([&process.node.replica]).map(|replica| {
+        let groups = process.groups.applications.keys().copied().chain([FIRST_GROUP]);
+        let logs = groups.filter_map(|group| process.node.group(group)).map(|replica| {
             let (group, status) = (replica.group, replica.engine.status());
             // The last entries may not be on the disk yet.
             let read = |index| process.persister.reader.entries(group, index, index + 1, u64::MAX).ok()?.pop();

@@ -95,10 +95,7 @@ impl Node {
 
     /// This node's replica of a group.
     pub(super) fn existing_replica(&self, group: GroupId) -> Result<&Replica, Problem> {
-        match group {
-            FIRST_GROUP => Ok(&self.replica),
-            _ => self.group(group).ok_or_else(|| refused("the group was removed")),
-        }
+        self.group(group).ok_or_else(|| refused("the group was removed"))
     }
 
     /// Fails, and names the leader, unless this node leads the group.
