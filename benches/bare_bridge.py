@@ -1,14 +1,13 @@
 """Measures the queues between Python and Rust without Raft: Rust echoes each proposal. No node can be faster.
 
-`python bare_bridge.py FOLDER`. Its commands (standard input) and reports (standard output) are as in bench_node.py.
-
-The queues pass 430,000 calls a second. pyo3-async-runtimes passes 3,000 to 15,000, because each call takes the GIL on a
-worker thread, and its tokio runtime does not stop before the interpreter exits. So aioraft does not use it.
+`python bare_bridge.py [--runtime] FOLDER`. Its commands (standard input) and reports (standard output) are as in
+bench_node.py. With `--runtime`, each call goes through pyo3-async-runtimes instead of the queues.
 """
 
 from __future__ import annotations
 
 import asyncio
+import sys
 
 import aioraft
 from aioraft._core import Core
@@ -33,7 +32,8 @@ async def main() -> None:
     while core.leadership[2] is None:
         await core.wait_leadership(core.leadership[0])
     send({"ready": True})
-    await run_loads({"propose": [lambda value: core.propose(value, None)]})
+    echo = core._echo_on_runtime if "--runtime" in sys.argv else lambda value: core.propose(value, None)
+    await run_loads({"propose": [echo]})
     await core.close(0.0)
 
 

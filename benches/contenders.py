@@ -79,6 +79,10 @@ BARE_BRIDGE = single_process(
     "the bare bridge", sys.executable, str(HERE / "bare_bridge.py"), guarantee="nothing, it has no Raft"
 )
 
+ASYNC_RUNTIMES = single_process(
+    "pyo3-async-runtimes", sys.executable, str(HERE / "bare_bridge.py"), "--runtime", guarantee=BARE_BRIDGE.guarantee
+)
+
 
 def from_command(text: str) -> Contender:
     """Return the contender for `NAME=COMMAND`, a program that reads and writes the same messages as `bench_node.py`."""

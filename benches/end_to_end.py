@@ -16,7 +16,7 @@ from collections.abc import Sequence
 from contextlib import AsyncExitStack
 
 from child import Usage, agreed_leader
-from contenders import BARE_BRIDGE, DISK, PLAIN_FUTURES, aioraft, aioraft_nodes, one_node
+from contenders import ASYNC_RUNTIMES, BARE_BRIDGE, DISK, PLAIN_FUTURES, aioraft, aioraft_nodes, one_node
 from load import Load
 from report import RESULTS, Cell, load_tables, machine_info, medians, table, write_json
 from rounds import Plan, run_rounds
@@ -40,6 +40,7 @@ def plans(seconds: float, in_flights: Sequence[int]) -> list[Plan]:
         [
             (PLAIN_FUTURES, small),
             (BARE_BRIDGE, small),
+            (ASYNC_RUNTIMES, small),
             (one_node(durable=False), small),
             (one_node(durable=True), small),
             (aioraft(), [*small, *other_calls]),

@@ -9,11 +9,9 @@ finds the existing cluster, and joins it as a new node. So all pods in Kubernete
 from __future__ import annotations
 
 import asyncio
-import concurrent.futures
 import contextlib
 import dataclasses
 import errno
-import functools
 import itertools
 import logging
 import os
@@ -326,24 +324,19 @@ class Seeds:
 
     async def _ask_all(self, identity: int) -> Place | None:
         """Ask all seeds once for a place for the data directory with this `identity`."""
-        if not self._other_seeds:
-            return None
-        # Not in asyncio's default executor, because each call blocks its thread until the seed answers.
-        with _DetachedThreadPool(len(self._other_seeds)) as threads:
-            requests = [asyncio.create_task(self._ask(threads, seed, identity)) for seed in self._other_seeds]
-            try:
-                for answer in asyncio.as_completed(requests):
-                    if (place := await answer) is not None:
-                        return place
-            finally:
-                await _cancel_and_wait(requests)
+        requests = [asyncio.create_task(self._ask(seed, identity)) for seed in self._other_seeds]
+        try:
+            for answer in asyncio.as_completed(requests):
+                if (place := await answer) is not None:
+                    return place
+        finally:
+            await _cancel_and_wait(requests)
         return None
 
-    async def _ask(self, threads: concurrent.futures.Executor, seed: str, identity: int) -> Place | None:
+    async def _ask(self, seed: str, identity: int) -> Place | None:
         client = AdminClient(seed, cluster=self._cluster, tls=self._tls)
-        call = functools.partial(client.join, self.name, identity, self.advertise, {}, _JOIN_TIMEOUT_S)
         try:
-            node_id, members = await asyncio.get_running_loop().run_in_executor(threads, call)
+            node_id, members = await client.join(self.name, identity, self.advertise, {}, _JOIN_TIMEOUT_S)
         except AdminError as error:
             self._record_refusal(seed, error)
             return None
@@ -365,13 +358,6 @@ class Seeds:
             self._logged.add(refusal)
             level = _REFUSAL_LOG_LEVELS.get(error.kind, logging.DEBUG)
             _log.log(level, "%s", f"{self.name!r} could not join cluster {self._cluster!r} through {seed}: {error}")
-
-
-class _DetachedThreadPool(concurrent.futures.ThreadPoolExecutor):
-    """A thread pool whose `with` does not wait for running calls: once given up, they return within a moment."""
-
-    def __exit__(self, *_: object) -> None:
-        self.shutdown(wait=False, cancel_futures=True)
 
 
 async def _cancel_and_wait(tasks: Sequence[asyncio.Task[Any]]) -> None:

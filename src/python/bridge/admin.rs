@@ -17,11 +17,12 @@ use super::dicts::AsDict;
 use super::errors::RaftError;
 use super::group_rows::{self, GroupRow};
 use super::locks::{self, LockRow};
+use super::rare_calls::RareCalls;
 use super::settings::{duration, tls_files};
 use crate::engine::formation::Identity;
 use crate::engine::membership::{encode_changes, Metadata};
 use crate::engine::NodeId;
-use crate::hints::AnyDict;
+use crate::hints::{AnyDict, FutureOf};
 use crate::messages::admin::clients::{ClientConnection, ClientList, ListedClient};
 use crate::messages::admin::groups::{Filter, GroupOperation, InGroup, ListGroups};
 use crate::messages::admin::{
@@ -51,7 +52,7 @@ const SIGNAL_CHECK_INTERVAL: Duration = Duration::from_millis(50);
 /// request has its own connection. `tls` is an `aioraft.TLS`, for nodes with TLS. Private: the command `aioraft` uses
 /// this.
 ///
-/// Its methods release the GIL and block for little more than `timeout` seconds. They raise
+/// Its methods but `join` release the GIL and block for little more than `timeout` seconds. They raise
 /// `aioraft._admin.AdminError`, or the exception of a signal handler: Ctrl-C ends a call within a moment, but the node
 /// completes a request that it has begun. May be used from any thread.
 #[pyclass(frozen, module = "aioraft._core")]
@@ -236,22 +237,28 @@ impl AdminClient {
     }
 
     /// Ask the cluster to admit the node with this name, whose new data directory has this identity (a random number).
-    /// Return the node's id, and the addresses of the members by id. Repeated requests return the same id.
+    /// The future has the node's id, and the addresses of the members by id. Repeated requests give the same id.
     #[pyo3(signature = (name: "str", identity: "int", address: "str", metadata: "dict[str, str]", timeout: "float"))]
-    fn join(
+    fn join<'py>(
         &self,
-        py: Python<'_>,
+        py: Python<'py>,
         name: String,
         identity: Identity,
         address: String,
         metadata: Metadata,
         timeout: f64,
-    ) -> PyResult<(NodeId, BTreeMap<NodeId, String>)> {
+    ) -> PyResult<FutureOf<'py, (NodeId, BTreeMap<NodeId, String>)>> {
         let join = Join { name, identity: identity.to_be_bytes().to_vec(), address, metadata };
-        match self.call(py, AdminOperation::Join(join), timeout)? {
-            Answer::Joined(Joined { id, members }) => Ok((id, members)),
-            _ => Err(wrong_answer_error()),
-        }
+        let (call, cancelled) = (self.prepare_call(AdminOperation::Join(join), timeout)?, self.is_cancelled.clone());
+        let runtime = RareCalls::get(py)?;
+        let answer = runtime.run_blocking(move || call.run(&cancelled))?;
+        let joined = runtime.to_future(py, async move {
+            match answer.await.map_err(|_| panic_error())?.map_err(to_exception)? {
+                Answer::Joined(Joined { id, members }) => Ok((id, members)),
+                _ => Err(wrong_answer_error()),
+            }
+        });
+        joined.map(FutureOf::from)
     }
 
     /// Change the members, all of `changes` at once. Return the index of the change and the ids of the changed members,
@@ -291,8 +298,8 @@ impl AdminClient {
         Ok(ToolCall { address, cluster, ask, timeout, tls })
     }
 
-    /// Waits for `work`, which runs on a thread of its own, because a name lookup and a connect cannot be interrupted.
-    /// If the call is cancelled, that thread ends by itself later.
+    /// Waits for `work`, which runs on another thread, because a name lookup and a connect cannot be interrupted. If
+    /// the call is cancelled, it ends by itself later.
     fn run_on_thread<T: Send + 'static>(
         &self,
         py: Python<'_>,
@@ -300,11 +307,10 @@ impl AdminClient {
     ) -> PyResult<T> {
         let cancelled = Arc::clone(&self.is_cancelled);
         let (sender, mut receiver) = sync_channel(1);
-        let thread = std::thread::Builder::new().name("aioraft-admin".into()).spawn(move || {
+        RareCalls::get(py)?.run_blocking(move || {
             // This fails if the call was cancelled.
             let _ = sender.send(work(&cancelled));
-        });
-        thread.map_err(|error| PyOSError::new_err(format!("cannot start a thread for the request: {error}")))?;
+        })?;
         loop {
             let waiting = &mut receiver;
             match py.detach(move || waiting.recv_timeout(SIGNAL_CHECK_INTERVAL)) {
@@ -314,9 +320,7 @@ impl AdminClient {
                     return Err(AdminError::new_err(("the call was given up", "lost")));
                 }
                 Err(RecvTimeoutError::Timeout) => py.check_signals().inspect_err(|_| self.give_up())?,
-                Err(RecvTimeoutError::Disconnected) => {
-                    return Err(RaftError::new_err("the thread that sent the request panicked: please report this"));
-                }
+                Err(RecvTimeoutError::Disconnected) => return Err(panic_error()),
             }
         }
     }
@@ -332,6 +336,10 @@ fn request_for_group(group: Option<GroupName>, ask: GroupOperation) -> AdminOper
         (None, GroupOperation::Snapshot(())) => AdminOperation::Snapshot(()),
         (None, GroupOperation::Repair(repair)) => AdminOperation::Repair(repair),
     }
+}
+
+fn panic_error() -> PyErr {
+    RaftError::new_err("the thread that sent the request panicked: please report this")
 }
 
 fn wrong_answer_error() -> PyErr {

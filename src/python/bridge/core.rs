@@ -811,6 +811,12 @@ impl Core {
         });
     }
 
+    /// Passes `value` to Rust and back through pyo3-async-runtimes, to compare that with `propose` of the echo driver.
+    #[cfg(feature = "echo")]
+    fn _echo_on_runtime<'py>(&self, py: Python<'py>, value: &[u8]) -> PyResult<Bound<'py, PyAny>> {
+        super::rare_calls::echo(py, value.len())
+    }
+
     /// Handle the driver's completions: committed entries and the results of calls. Called by the event loop.
     fn _drain(slf: &Bound<'_, Self>) -> PyResult<()> {
         let Some(_call) = PythonCall::begin_unless_exit_waits() else { return Ok(()) };

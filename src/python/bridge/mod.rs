@@ -24,7 +24,7 @@
 //! | [`claims`] | `Claims`: locks, elections and timers |
 //! | [`settings`], [`listen_at`], [`payload`], [`changes`] | conversions from Python |
 //! | [`status`], [`metrics`], [`locks`], [`group_rows`], [`dicts`], [`errors`] | conversions to Python |
-//! | [`admin`] | `AdminClient`: an operator's requests to a node |
+//! | [`admin`], [`rare_calls`] | `AdminClient`: an operator's requests to a node; the runtime on which they run |
 //! | [`inspect`], [`recover`] | reads a data directory without a node, or makes its node the only member |
 //! | [`restore`] | starts a new cluster from a backup, or reads a backup |
 //! | [`logging`] | passes tracing and slog events to Python's `logging` |
@@ -72,6 +72,7 @@ pub mod metrics;
 pub mod outbox;
 pub mod owner;
 pub mod payload;
+pub mod rare_calls;
 pub mod recover;
 pub mod replay;
 pub mod restore;

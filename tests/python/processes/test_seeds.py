@@ -288,9 +288,7 @@ async def test_an_unused_id_is_removed_once_a_member_with_the_same_name_votes(
     async with clusters(tmp_path, addresses) as cluster:
         (first, *_) = await cluster.start(0, 1, 2)
         # Simulate a node that was killed after it got an id, and before it wrote anything.
-        orphan, _ = await asyncio.to_thread(
-            AdminClient(addresses[0], cluster="default").join, "app-3", 77, addresses[3], {}, 5.0
-        )
+        orphan, _ = await AdminClient(addresses[0], cluster="default").join("app-3", 77, addresses[3], {}, 5.0)
         assert orphan == 4
         (later,) = await cluster.start(3)
         assert later.id == 5

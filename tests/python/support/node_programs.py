@@ -8,6 +8,7 @@ import multiprocessing
 import os
 import random
 import signal
+import socket
 import sys
 import threading
 import time
@@ -16,6 +17,8 @@ from collections.abc import AsyncIterator, Awaitable, Callable, Coroutine
 from typing import Any, TypeAlias
 
 import aioraft
+from aioraft._admin import AdminError
+from aioraft._core import AdminClient
 from core_help import DEADLINE, outcome, refusal
 from machines import Adder
 from programs import Programs, kept, run, say_done
@@ -386,6 +389,33 @@ def use_outside_a_loop(node: aioraft.Node[int]) -> None:
     asyncio._set_running_loop(None)  # the child has inherited the parent's running loop
     use_in_a_child(node)
     sys.stderr.flush()
+
+
+@PROGRAMS.add
+def requests_to_join_during_a_fork_and_the_exit(kind: str) -> None:
+    """Their results come from threads that take the GIL."""
+    nobody = socket.socket()
+    nobody.bind(("127.0.0.1", 0))
+    kept.append(nobody)
+    has_asked = threading.Event()
+
+    async def ask() -> None:
+        client = AdminClient(f"127.0.0.1:{nobody.getsockname()[1]}", cluster="default")
+        assert type(await outcome(client.join("new", 1, "127.0.0.1:0", {}, DEADLINE))) is AdminError
+
+    async def keep_asking() -> None:
+        while True:
+            await asyncio.gather(*(ask() for _ in range(4)))
+            has_asked.set()
+
+    threading.Thread(target=run, args=(kind, keep_asking()), daemon=True).start()
+    assert has_asked.wait(DEADLINE)
+    warnings.simplefilter("ignore", DeprecationWarning)  # about forking while threads run
+    child = multiprocessing.get_context("fork").Process(target=lambda: asyncio.run(ask()))
+    child.start()
+    child.join(DEADLINE)
+    assert child.exitcode == 0
+    say_done()
 
 
 if __name__ == "__main__":

@@ -1,0 +1,162 @@
+//! The tokio runtime of rare calls: those of `AdminClient`. pyo3-async-runtimes makes asyncio futures of them.
+//!
+//! That library's own runtime never ends, has no threads in a forked child, and takes the GIL while the interpreter
+//! exits. This one exists only while calls are pending, belongs to one process, and takes the GIL through [`exit`].
+
+use std::any::Any;
+use std::cell::RefCell;
+use std::future::Future;
+use std::panic::{catch_unwind, AssertUnwindSafe};
+use std::pin::Pin;
+use std::sync::{Arc, Weak};
+
+use parking_lot::Mutex;
+use pyo3::exceptions::PyOSError;
+use pyo3::prelude::*;
+use pyo3_async_runtimes::{generic, TaskLocals};
+use tokio::runtime::{Builder, Handle};
+use tokio::sync::oneshot;
+use tokio::task::{JoinError, JoinHandle};
+
+use crate::exit;
+
+const THREAD_NAME: &str = "aioraft-admin";
+
+/// The runtime that new calls use. It is locked only with the GIL, so never during a fork.
+static SHARED: Mutex<Weak<RareCalls>> = Mutex::new(Weak::new());
+
+thread_local! {
+    /// The runtime on which this thread's tasks are spawned. pyo3-async-runtimes passes none.
+    static CURRENT: RefCell<Weak<RareCalls>> = const { RefCell::new(Weak::new()) };
+}
+
+/// A runtime. Each of its tasks holds a reference, and its threads end after the last one.
+pub struct RareCalls {
+    handle: Handle,
+    process: u32,
+    _running: oneshot::Sender<()>,
+}
+
+impl RareCalls {
+    /// Returns the runtime of this process, and starts it if necessary.
+    pub fn get(_: Python<'_>) -> PyResult<Arc<Self>> {
+        let mut shared = SHARED.lock();
+        match shared.upgrade() {
+            Some(runtime) if runtime.process == std::process::id() => return Ok(runtime),
+            // Its threads do not exist in a forked child, and may have left its locks taken.
+            inherited => std::mem::forget(inherited),
+        }
+        let started = Self::start().map_err(|error| no_thread_error(&error))?;
+        *shared = Arc::downgrade(&started);
+        Ok(started)
+    }
+
+    fn start() -> std::io::Result<Arc<Self>> {
+        let runtime = Builder::new_current_thread().thread_name(THREAD_NAME).build()?;
+        let (running, ended) = oneshot::channel();
+        let started =
+            Arc::new(Self { handle: runtime.handle().clone(), process: std::process::id(), _running: running });
+        let current = Arc::downgrade(&started);
+        std::thread::Builder::new().name(THREAD_NAME.into()).spawn(move || {
+            CURRENT.set(current);
+            let _ = runtime.block_on(ended);
+            runtime.shutdown_background();
+        })?;
+        Ok(started)
+    }
+
+    /// Runs `work` on one of the runtime's threads for blocking calls.
+    pub fn run_blocking<T: Send + 'static>(
+        self: &Arc<Self>,
+        work: impl FnOnce() -> T + Send + 'static,
+    ) -> PyResult<JoinHandle<T>> {
+        let runtime = Arc::clone(self);
+        let work = move || {
+            let _runtime = runtime;
+            work()
+        };
+        // tokio panics if the operating system refuses the first of these threads.
+        catch_unwind(AssertUnwindSafe(|| self.handle.spawn_blocking(work))).map_err(|_| no_thread_error(&"refused"))
+    }
+
+    /// Runs `call`, and returns a future of the running event loop with its result.
+    pub fn to_future<'py, T>(
+        self: &Arc<Self>,
+        py: Python<'py>,
+        call: impl Future<Output = PyResult<T>> + Send + 'static,
+    ) -> PyResult<Bound<'py, PyAny>>
+    where
+        T: for<'a> IntoPyObject<'a> + Send + 'static,
+    {
+        CURRENT.set(Arc::downgrade(self));
+        generic::future_into_py::<Self, _, _>(py, call)
+    }
+}
+
+fn no_thread_error(cause: &dyn std::fmt::Display) -> PyErr {
+    PyOSError::new_err(format!("cannot start a thread for the request: {cause}"))
+}
+
+/// Why a task has no result; `None` if it could not be started.
+pub struct TaskError(Option<JoinError>);
+
+impl generic::JoinError for TaskError {
+    fn is_panic(&self) -> bool {
+        self.0.as_ref().is_some_and(JoinError::is_panic)
+    }
+
+    fn into_panic(self) -> Box<dyn Any + Send> {
+        self.0.and_then(|error| error.try_into_panic().ok()).unwrap_or_else(|| Box::new(()))
+    }
+}
+
+type Task = Pin<Box<dyn Future<Output = Result<(), TaskError>> + Send>>;
+
+fn spawn_with(spawn: impl FnOnce(Arc<RareCalls>) -> Option<JoinHandle<()>>) -> Task {
+    let task = CURRENT.with_borrow(Weak::upgrade).and_then(spawn);
+    Box::pin(async { task.ok_or(TaskError(None))?.await.map_err(|error| TaskError(Some(error))) })
+}
+
+impl generic::Runtime for RareCalls {
+    type JoinError = TaskError;
+    type JoinHandle = Task;
+
+    fn spawn<F: Future<Output = ()> + Send + 'static>(task: F) -> Task {
+        spawn_with(|runtime| {
+            let handle = runtime.handle.clone();
+            Some(handle.spawn(async move {
+                let _runtime = runtime;
+                task.await;
+            }))
+        })
+    }
+
+    /// The library calls this only to pass a result to the event loop, for which it takes the GIL.
+    fn spawn_blocking<F: FnOnce() + Send + 'static>(work: F) -> Task {
+        spawn_with(|runtime| runtime.run_blocking(|| exit::attach(|_| work()).unwrap_or_default()).ok())
+    }
+}
+
+/// No task of this runtime awaits Python, so none needs to know its event loop.
+impl generic::ContextExt for RareCalls {
+    fn scope<F: Future<Output = R> + Send + 'static, R>(
+        _: TaskLocals,
+        task: F,
+    ) -> Pin<Box<dyn Future<Output = R> + Send>> {
+        Box::pin(task)
+    }
+
+    fn get_task_locals() -> Option<TaskLocals> {
+        None
+    }
+}
+
+/// For `make bench`: resolves with `value`, through pyo3-async-runtimes instead of a port's queues.
+#[cfg(feature = "echo")]
+pub fn echo(py: Python<'_>, value: usize) -> PyResult<Bound<'_, PyAny>> {
+    /// Keeps the runtime between two calls.
+    static KEPT: std::sync::OnceLock<Arc<RareCalls>> = std::sync::OnceLock::new();
+    let runtime = RareCalls::get(py)?;
+    KEPT.get_or_init(|| Arc::clone(&runtime));
+    runtime.to_future(py, async move { Ok(value) })
+}
