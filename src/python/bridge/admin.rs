@@ -24,7 +24,7 @@ use crate::engine::membership::{encode_changes, Metadata};
 use crate::engine::NodeId;
 use crate::hints::{AnyDict, FutureOf};
 use crate::messages::admin::clients::{ClientConnection, ClientList, ListedClient};
-use crate::messages::admin::groups::{Filter, GroupOperation, InGroup, ListGroups};
+use crate::messages::admin::groups::{Filter, GroupOperation, ListGroups};
 use crate::messages::admin::{
     self as messages, AdminOperation, Answer, Changed, Join, Joined, ListLocks, Member, MemberList, Problem,
     ProblemKind, Release, Repair, Status,
@@ -100,7 +100,7 @@ impl AdminClient {
     /// group's kind and name; None means the cluster's own log.
     #[pyo3(signature = (timeout: "float", group: "tuple[str, str] | None" = None))]
     fn snapshot(&self, py: Python<'_>, timeout: f64, group: Option<GroupName>) -> PyResult<u64> {
-        match self.call(py, request_for_group(group, GroupOperation::Snapshot(())), timeout)? {
+        match self.call(py, GroupOperation::Snapshot(()).into_request(group), timeout)? {
             Answer::Snapshot(index) => Ok(index),
             _ => Err(wrong_answer_error()),
         }
@@ -109,7 +109,7 @@ impl AdminClient {
     /// Make the member `node` replace its state by that of `source`. Return the index of that state once it is durable.
     #[pyo3(signature = (node: "int", source: "int", timeout: "float", group: "tuple[str, str] | None" = None))]
     fn repair(&self, py: Python<'_>, node: u64, source: u64, timeout: f64, group: Option<GroupName>) -> PyResult<u64> {
-        match self.call(py, request_for_group(group, GroupOperation::Repair(Repair { node, source })), timeout)? {
+        match self.call(py, GroupOperation::Repair(Repair { node, source }).into_request(group), timeout)? {
             Answer::Snapshot(index) => Ok(index),
             _ => Err(wrong_answer_error()),
         }
@@ -157,7 +157,7 @@ impl AdminClient {
         timeout: f64,
         group: Option<GroupName>,
     ) -> PyResult<NodeId> {
-        match self.call(py, request_for_group(group, GroupOperation::TransferLeader(to.unwrap_or(0))), timeout)? {
+        match self.call(py, GroupOperation::TransferLeader(to.unwrap_or(0)).into_request(group), timeout)? {
             Answer::LeaderTransferred(leader) => Ok(leader),
             _ => Err(wrong_answer_error()),
         }
@@ -174,7 +174,7 @@ impl AdminClient {
         timeout: f64,
         group: Option<GroupName>,
     ) -> PyResult<(Vec<LockRow>, bool)> {
-        match self.call(py, request_for_group(group, GroupOperation::Locks(ListLocks { most, name })), timeout)? {
+        match self.call(py, GroupOperation::Locks(ListLocks { most, name }).into_request(group), timeout)? {
             Answer::Locks(locks) => {
                 let (now_ns, is_cut) = (locks.now_ns, locks.is_cut);
                 Ok((locks::rows(locks.held(), now_ns), is_cut))
@@ -228,7 +228,7 @@ impl AdminClient {
     ) -> PyResult<()> {
         match self.call(
             py,
-            request_for_group(group, GroupOperation::Release(Release { name, token, with_others })),
+            GroupOperation::Release(Release { name, token, with_others }).into_request(group),
             timeout,
         )? {
             Answer::Released(()) => Ok(()),
@@ -323,18 +323,6 @@ impl AdminClient {
                 Err(RecvTimeoutError::Disconnected) => return Err(panic_error()),
             }
         }
-    }
-}
-
-/// Addresses `ask` to `group`, or to the first group (the cluster's own log) if that is `None`.
-fn request_for_group(group: Option<GroupName>, ask: GroupOperation) -> AdminOperation {
-    match (group, ask) {
-        (Some((kind, name)), ask) => AdminOperation::InGroup(InGroup { kind, name, ask: Some(ask) }),
-        (None, GroupOperation::Locks(wanted)) => AdminOperation::Locks(wanted),
-        (None, GroupOperation::Release(release)) => AdminOperation::Release(release),
-        (None, GroupOperation::TransferLeader(to)) => AdminOperation::TransferLeader(to),
-        (None, GroupOperation::Snapshot(())) => AdminOperation::Snapshot(()),
-        (None, GroupOperation::Repair(repair)) => AdminOperation::Repair(repair),
     }
 }
 
