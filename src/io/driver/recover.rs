@@ -178,10 +178,17 @@ pub fn plan_recovery(dir: &Path, opened: &OpenLog, wall_ns: u64) -> Result<(Writ
     // The recovery takes the next boot number (which counts the node's runs) for its commands. Its nonce can be 0: a
     // nonce distinguishes two runs with the same boot number, and no node runs with this one.
     let next = record.clone().for_next_start(0, opened.writer.stats().found_batch);
-    let (mut others, mut groups_without_copy) = (Vec::new(), Vec::new());
+    let (mut others, mut groups_without_copy, mut doubtful) = (Vec::new(), Vec::new(), Vec::new());
     for (group, info) in replicated.groups.iter() {
         let founders = info.founders.iter().map(|founder| (*founder, 0)).collect();
         let stored = opened.groups.get(&group).cloned();
+        // The lost members may have committed another entry at this index, and given the same id to another group. This
+        // node has no data of the group, so the recovery removes it (rule N1).
+        if stored.is_none() && epoch::plain(group) > commit {
+            groups_without_copy.push((info.kind.clone(), info.name.clone()));
+            doubtful.push(group);
+            continue;
+        }
         let first_write = stored.is_none().then(|| info.start.log_id());
         let stored = stored.unwrap_or_else(|| GroupState::bootstrap(info.start.log_id()));
         let (state, replicated) = apply_all(&record, opened, (group, info.start.clone()), &founders, stored)?;
@@ -204,9 +211,9 @@ pub fn plan_recovery(dir: &Path, opened: &OpenLog, wall_ns: u64) -> Result<(Writ
         .filter(|token| *token > 0);
     let token = tokens::beyond_lost_log(known_token.unwrap_or(tokens::undated_offset(epoch)), wall_ns);
     let beginning = Beginning { epoch, token, wall_ns };
-    let mut groups = vec![recovery_write(&next, FIRST_GROUP, &state, &replicated, beginning)?];
+    let mut groups = vec![recovery_write(&next, FIRST_GROUP, &state, &replicated, beginning, &doubtful)?];
     for (group, truncated, state, replicated) in others {
-        groups.push(GroupWrite { truncated, ..recovery_write(&next, group, &state, &replicated, beginning)? });
+        groups.push(GroupWrite { truncated, ..recovery_write(&next, group, &state, &replicated, beginning, &[])? });
     }
     let recovery = Recovery {
         id,
@@ -231,13 +238,15 @@ struct Beginning {
     wall_ns: u64,
 }
 
-/// Returns the entries to append to the log of a group. They carry the boot number of `record`.
+/// Returns the entries to append to the log of a group. They carry the boot number of `record`, and remove the
+/// `doubtful` groups.
 fn recovery_write(
     record: &NodeRecord,
     group: GroupId,
     state: &GroupState,
     replicated: &ReplicatedState,
     Beginning { epoch, token, wall_ns }: Beginning,
+    doubtful: &[GroupId],
 ) -> Result<GroupWrite, RecoverError> {
     let term = epoch::term(epoch, 1);
     let command = |kind, payload: &[u8], (origin, boot, number)| {
@@ -286,7 +295,8 @@ fn recovery_write(
         encode_changes(&follow_placement.into_iter().chain([Change::Recover(record.id)]).collect::<Vec<_>>(), false);
     let repetitions = (replicated.membership.recoveries() + 1..epoch).map(|_| (CommandKind::Membership, again.clone()));
     let groups_lost = (group == FIRST_GROUP).then(|| (CommandKind::Group, TableAction::GroupsLost.encode()));
-    let commands = repetitions.chain(groups_lost).zip(3..).map(|((kind, payload), number)| {
+    let removals = doubtful.iter().map(|group| (CommandKind::Group, TableAction::Remove { group: *group }.encode()));
+    let commands = repetitions.chain(removals).chain(groups_lost).zip(3..).map(|((kind, payload), number)| {
         (EntryType::EntryNormal, command(kind, &payload, (record.id, record.boot, number)))
     });
     let entries = [(EntryType::EntryNormal, raise)].into_iter().chain(changes).chain(commands);
@@ -452,6 +462,7 @@ mod tests {
                 &state,
                 &replicated,
                 Beginning { epoch: 1, token: 1 << 52, wall_ns: 0 },
+                &[],
             )
         };
         assert!(matches!(write(3), Err(RecoverError::Removed(3))));
