@@ -7,13 +7,17 @@
 //! |---|---|
 //! | [`engine`] | one Raft group: raft-rs, and what raft-rs leaves to its caller |
 //! | [`node`] | one node: its engines, and all other decisions, such as who may connect |
+//! | [`client`] | one client, which is a process without a replica: its session, its calls, and which node serves it |
 //! | [`messages`] | what nodes, clients and operators' tools send each other |
 //! | [`port`] | a *port* is the set of queues between the application and its node or client; also the status |
 //! | [`storage`] | the traits and names of the log and of the snapshot files |
 //! | [`ids`] | ids that all of these share |
+//! | [`backoff`] | the pauses between attempts to connect |
 //! | [`log_limiter`] | limits how often the same message is logged |
 //! | [`mutants`] | deliberate bugs, which the simulator must find |
 
+pub mod backoff;
+pub mod client;
 pub mod engine;
 pub mod ids;
 pub mod log_limiter;

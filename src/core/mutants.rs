@@ -173,6 +173,18 @@ pub enum Mutant {
     ClientsNeverLapse,
     /// Commands of clients whose sessions have ended are applied.
     ApplyForEndedClients,
+    /// A client without a host reports a command that times out as "not committed", though a former host has received
+    /// it (rule S4).
+    ClientForgetsLostHost,
+    /// A client reports a command that its host refuses as "not committed", though a former host may have proposed it
+    /// (rule S4).
+    ClientTrustsLastRefusal,
+    /// A client that closes reports the commands that it has sent as "not committed" (rule S4).
+    ClientCloseMeansNotCommitted,
+    /// After its session has expired, a client sends its commands again in the next one (rule S1).
+    ClientRepeatsInNextSession,
+    /// A client continues its session in a recovered cluster (rule N1).
+    ClientIgnoresRecovery,
     /// All commands with the same idempotency key are applied, not only the first.
     ForgetKeys,
     /// The keys of commands are lost when a snapshot is restored (rule C2).
@@ -207,6 +219,9 @@ pub enum Mutant {
     RemoveWithoutSeal,
     /// A new group begins its log at the same index as a removed one did (rule G7).
     GroupsReuseIndexes,
+    /// A group's id is the plain index of the entry that created it, so a recovered cluster gives the ids of lost
+    /// groups to new ones (rule N1).
+    RecoverReusesGroupIds,
     /// A node frees the locks of its earlier run, although work under them goes on (rule L4).
     FreeEarlierLocks,
 }
@@ -214,7 +229,7 @@ pub enum Mutant {
 #[cfg(feature = "mutants")]
 impl Mutant {
     /// All bugs.
-    pub const ALL: [Self; 94] = [
+    pub const ALL: [Self; 100] = [
         Self::AcknowledgeBeforeFsync,
         Self::AnswerEmptyReadyAtOnce,
         Self::PersistOutOfOrder,
@@ -284,6 +299,11 @@ impl Mutant {
         Self::SnapshotWithoutClients,
         Self::ClientsNeverLapse,
         Self::ApplyForEndedClients,
+        Self::ClientForgetsLostHost,
+        Self::ClientTrustsLastRefusal,
+        Self::ClientCloseMeansNotCommitted,
+        Self::ClientRepeatsInNextSession,
+        Self::ClientIgnoresRecovery,
         Self::ForgetKeys,
         Self::SnapshotWithoutKeys,
         Self::KeepSilentConnections,
@@ -306,6 +326,7 @@ impl Mutant {
         Self::RestThroughEvents,
         Self::RemoveWithoutSeal,
         Self::GroupsReuseIndexes,
+        Self::RecoverReusesGroupIds,
         Self::FreeEarlierLocks,
         Self::SnapshotBeforeCheck,
         Self::RepairGoesBack,

@@ -2,8 +2,7 @@
 //!
 //! | module | what it is |
 //! |---|---|
-//! | [`driver`] | runs a node: a tokio thread, and the thread that writes the log |
-//! | [`client`] | the driver of a client, which is a process without a replica |
+//! | [`driver`] | runs a node or a client on a tokio thread; a node also has a thread that writes the log |
 //! | [`storage`] | the log and the snapshot files |
 //! | [`transport`] | TCP and TLS |
 //! | [`system`] | clocks, random numbers, and other processes |
@@ -12,9 +11,8 @@
 #[cfg(not(any(target_os = "linux", target_os = "android", target_vendor = "apple")))]
 compile_error!("aioraft runs only on Linux and macOS: it needs a clock that advances during sleep and is not slewed");
 
-use aioraft_core::{engine, ids, log_limiter, messages, mutants, node, port};
+use aioraft_core::{backoff, client, engine, ids, log_limiter, messages, mutants, node, port};
 
-pub mod client;
 pub mod driver;
 pub mod storage;
 pub mod system;

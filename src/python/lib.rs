@@ -14,7 +14,7 @@ use aioraft_core::{engine, port};
 #[cfg(feature = "python")]
 use aioraft_core::{ids, messages, node};
 #[cfg(feature = "python")]
-use aioraft_io::{client, driver, storage, system, transport};
+use aioraft_io::{driver, storage, system, transport};
 
 #[cfg(feature = "python")]
 pub mod bridge;

@@ -303,7 +303,7 @@ impl std::fmt::Display for RunFigures {
              {refused} connections refused, {lost} packets lost, {late} late, {repeated} repeated, \
              {snapshots} snapshots ({installed} installed, {restored} restored, {compacted} reads of compacted \
              entries), {remote_calls} calls of clients beside the machines ({remote_calls_of_groups} answered by \
-             groups, {resent_commands} second copies skipped, {expired} sessions expired), \
+             groups, {resent_commands} commands sent again, {expired} sessions expired), \
              {histories} histories judged ({undecided} undecided)"
         )
     }

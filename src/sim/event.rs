@@ -105,6 +105,8 @@ pub enum MachineEvent<'a> {
     GroupRemovalAnswered { group: GroupId },
     /// A node learns that a group is sealed or removed.
     GroupGone { group: GroupId },
+    /// A client without a replica stops, because a node has reported that its group is gone.
+    GroupClientStopped { group: GroupId },
     /// A client proposes a command to a group. In the simulator, such a command is just a number.
     GroupCalled { group: GroupId, number: u64 },
     /// A call to a group ends.

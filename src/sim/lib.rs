@@ -13,7 +13,8 @@
 //! | `clock` | clocks that drift and jump |
 //! | `application`, `state`, `objects`, `workload` | the application, its state machine, the clients and their calls |
 //! | `lockers` | applications that use locks |
-//! | `remotes` | clients without a replica, and their messages to and from the nodes that serve them |
+//! | `remotes` | the calls of processes without a replica |
+//! | `remote_round`, `remote_wiring` | the real client in such a process, and its connections to nodes |
 //! | `groups`, `group_remotes` | groups besides the first one, with their applications and clients |
 //! | `snapshots` | how snapshots get from one machine to another |
 //! | `replays` | checks of replays, checkpoints, and repairs |
@@ -59,6 +60,8 @@ mod objects;
 mod operator;
 mod plan;
 mod recover;
+mod remote_round;
+mod remote_wiring;
 mod remotes;
 mod replays;
 mod round;
@@ -76,7 +79,7 @@ mod world;
 
 use std::panic::{catch_unwind, AssertUnwindSafe};
 
-use aioraft_core::{engine, ids, messages, mutants, node, port};
+use aioraft_core::{client, engine, ids, messages, mutants, node, port};
 use aioraft_io::{driver, storage};
 
 use self::checkers::Violation;

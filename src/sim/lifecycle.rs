@@ -274,6 +274,7 @@ impl World {
     /// A process has ended. It starts again after a while.
     fn remove_process(&mut self, machine: MachineId, process: Box<Process>, silently: bool, why: &StopReason) {
         self.drop_connections(&process, silently);
+        self.drop_remote_connections(process.pid, silently);
         if self.plan.sees_exits && !silently {
             self.report_exit(&process);
         }

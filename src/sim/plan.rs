@@ -291,7 +291,7 @@ pub struct Plan {
 /// The edition of the rules by which plans are drawn now. A change that draws something new must increase it, and draw
 /// from a random generator of its own: then a seed in the corpus (`tests/corpus.txt`, seeds that once failed) still
 /// stands for the plan with which it failed.
-pub const EDITION: u32 = 30;
+pub const EDITION: u32 = 31;
 
 impl Plan {
     /// The plan of `seed`.
@@ -462,6 +462,9 @@ impl Plan {
             } else if let Some(mut rng) = rare(25, 0x26, 6) {
                 plan.draw_compacted_calls(&mut rng);
             }
+        }
+        if let Some(mut rng) = rare(31, 0x46, 12).filter(|_| is_simple && plan.spares == 0 && !plan.keeps_leader) {
+            plan.draw_lost_groups(&mut rng);
         }
         plan.checks_replays = plan.takes_snapshots && plan.idle_periods.is_empty() && rare(30, 0x30, 2).is_some();
         // Editions before 4 keep the faults during the cluster's formation in the order in which they were drawn.
@@ -744,6 +747,19 @@ impl Plan {
         self.groups = *pick(rng, &[1, 2, 5]);
         // Peers are certain to detect an old copy of a disk only if it lacks data of the first group.
         self.faults.retain(|it| !matches!(it.fault, Fault::RollBack { .. } | Fault::Clone { .. }));
+    }
+
+    /// Lets a recovery lose groups that clients use: it continues from a node that was cut off before they were
+    /// created. The recovered cluster creates groups again, at about the same indexes.
+    fn draw_lost_groups(&mut self, rng: &mut Rng) {
+        self.draw_remotes(rng);
+        (self.groups, self.remotes) = (5, 3);
+        let (survivor, from) = (rng.usize(0..self.nodes), rng.u64(1500..3500) * MS);
+        let lost_at = rng.u64(8 * SECOND..20 * SECOND);
+        self.faults = vec![
+            scheduled(from, Fault::Isolate { target: Target::Machine(survivor), lasts: lost_at + SECOND - from }),
+            scheduled(lost_at, Fault::LoseQuorum { survivor }),
+        ];
     }
 
     /// Gives only some nodes a high `max_entry_bytes`, as if an operator had raised it on only a part of the cluster.

@@ -111,7 +111,6 @@ impl World {
         };
         let (through, lost) = self.checkers.recover(self.now, &recovered);
         self.figures.recovered += 1;
-        self.disconnect_remotes();
         self.figures.lost_in_recovery += lost;
         self.trace.note(self.now, &[26, machine as u64, through, lost], || {
             let last = log.last().map_or(begin.0, |entry| entry.index);

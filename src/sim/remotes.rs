@@ -1,92 +1,77 @@
-//! Simulated clients without a replica, called remotes. Each is connected to one node at a time, its host. When a
-//! client changes its host, it resends all commands that have no outcome yet. The previous host may still propose its
-//! copies of them. In real processes, `src/io/client` does the same.
+//! The workload of *remotes*: processes without a replica, which use the cluster through the real client. Their
+//! applications propose, query, hold locks, block their event loops, and close their clients with calls pending.
 
 use std::collections::{BTreeMap, BTreeSet};
+use std::time::Duration;
 
 use fastrand::Rng;
 
-use super::application::decode_answer;
+use super::application::{call_outcome_of, decode_answer};
 use super::clock::{Time, MS, SECOND};
 use super::event::{CallOutcome, MachineEvent};
 use super::lockers::{lease, FIRST_SINGLE_USE_LOCK, SHARED_LOCKS};
-use super::machine::Process;
-use super::network::{ConnectionId, MachineId, ProcessId, FIRST_REMOTE};
+use super::network::{ConnectionId, MachineId, FIRST_REMOTE};
 use super::objects::{encode, ObjectAction, Operation};
 use super::plan::{Plan, HEALED_AT, LAST_CALLS};
+use super::remote_round::{RemoteEvent, RunningClient};
+use super::remote_wiring::Wire;
 use super::world::{ScheduledEvent, World};
-use crate::engine::command::CommandKind;
-use crate::engine::coordination::{self, ClaimId};
-use crate::engine::{GroupId, NodeId, Token};
-use crate::messages::client::answers::decode_claims;
-use crate::messages::client::{ClientRead, ClientRequest, ReadFailure, Requests};
-use crate::messages::NetworkEvent;
-use crate::node::output::ToClient;
-use crate::port::results::CommandOutcome;
+use crate::engine::command::{Command, CommandKind};
+use crate::engine::coordination::{self, ClaimAnswer, ClaimId};
+use crate::engine::{CallEnd, GroupId, Token, WatchUntil};
+use crate::port::{Completion, Fatal, InboxBatch, Proposal, Request};
 
-/// How many calls one client makes at the same time.
+/// How many calls one application makes at the same time, apart from a burst and from watches.
 const CALLS_MAX: usize = 3;
 
-/// How long after the last fault clients still change their hosts without a reason, and request locks.
+/// The proposals and the queries of a burst. They are more than a client's smallest budgets let it send at once.
+const BURST: (usize, usize) = (600, 40);
+
+/// How long after the last fault connections still break, and applications request locks.
 const CHURN_DURATION: Time = 3 * SECOND;
 
-/// All clients without a replica.
+/// All remotes.
 pub(super) struct Remotes {
     pub rng: Rng,
     pub all: Vec<Remote>,
-    connections: ConnectionId,
+    /// How many attempts to connect were made, and how many have succeeded.
+    pub dials: u64,
+    pub connections: ConnectionId,
+    /// The connections that are open.
+    pub wires: BTreeMap<ConnectionId, Wire>,
     /// Connections that have broken: requests on their way to the host are lost.
-    broken: BTreeSet<ConnectionId>,
+    pub broken: BTreeSet<ConnectionId>,
 }
 
 #[derive(Default)]
 pub(super) struct Remote {
+    /// Its client. When one is over, the application starts another.
+    pub running: Option<Box<RunningClient>>,
+    is_closing: bool,
+    /// The numbers of the commands that this client has sent.
+    pub sent: BTreeSet<u64>,
+    /// Until then, it reaches no node.
+    pub cut_off_until: Time,
+    /// Until then, its application makes no calls and processes no results.
+    pub blocked_until: Time,
+    /// When its application makes many calls at once.
+    burst_at: Option<Time>,
     /// Whether the client uses another Raft group than the first group (the one that every node has). That other group
     /// is `group`, once the client has chosen it.
     uses_group: bool,
-    pub group: Option<GroupId>,
-    /// The id of its session; 0 without one.
-    pub session: NodeId,
-    host: Option<RemoteHost>,
-    /// When the client connects to a host again.
-    reconnect_at: Time,
-    last_number: u64,
-    pub calls: BTreeMap<u64, RemoteCall>,
+    group: Option<GroupId>,
+    last_token: Token,
+    calls: BTreeMap<Token, RemoteCall>,
     last_claim: ClaimId,
     lock: Option<RemoteClaim>,
 }
 
-/// The connection to a host.
-struct RemoteHost {
-    pid: ProcessId,
-    connection: ConnectionId,
-    /// Whether the host has opened the session.
-    is_open: bool,
-    since: Time,
-    /// How long the client waits for an answer before it changes its host.
-    answer_timeout: Time,
-    /// The maximum additional delay of each request.
-    lag: Time,
-    /// When the last request and the last reply arrive. Later ones arrive no earlier, so each direction keeps its
-    /// order.
-    arrivals: (Time, Time),
-}
-
-pub(super) struct RemoteCall {
-    kind: RemoteCallKind,
-    /// The command that is proposed.
-    payload: Vec<u8>,
-    deadline: Option<Time>,
-    /// How often the command was sent, each time on another connection.
-    pub attempts: u32,
-    sent_at: Time,
-}
-
-#[derive(Clone, Copy)]
-pub(super) enum RemoteCallKind {
+/// The purpose of a pending call.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(super) enum RemoteCall {
     Act {
         call: Token,
-        operation: Operation,
+        is_read: bool,
     },
     /// Propose this number to a group other than the first one.
     Number {
@@ -95,6 +80,10 @@ pub(super) enum RemoteCallKind {
     /// Request or renew a lock.
     Claim {
         at: Time,
+    },
+    /// Wait until a claim is granted, or ends.
+    Watch {
+        claim: ClaimId,
     },
     Release,
 }
@@ -106,46 +95,43 @@ struct RemoteClaim {
     renewed_at: Time,
     /// If the client holds the lock: the fencing token, and when the work under it ends.
     held: Option<(u64, Time)>,
+    /// Whether the last answer has shown that the cluster has this claim.
+    is_known: bool,
     /// Whether the lock is to be released.
     is_over: bool,
 }
 
 impl Remotes {
     pub fn new(plan: &Plan) -> Self {
-        Self {
-            rng: Rng::with_seed(plan.seed ^ 0x5eed_0000_0000_000f),
-            all: (0..plan.remotes)
-                .map(|remote| Remote { uses_group: plan.groups > 0 && remote == 2, ..Default::default() })
-                .collect(),
-            connections: 0,
-            broken: BTreeSet::new(),
-        }
+        let mut rng = Rng::with_seed(plan.seed ^ 0x5eed_0000_0000_000f);
+        let remote = |remote| Remote {
+            uses_group: plan.groups > 0 && remote == 2,
+            burst_at: (plan.edition >= 31 && rng.u32(0..8) == 0).then(|| rng.u64(5 * SECOND..20 * SECOND)),
+            ..Default::default()
+        };
+        let all = (0..plan.remotes).map(remote).collect();
+        Self { rng, all, dials: 0, connections: 0, wires: BTreeMap::new(), broken: BTreeSet::new() }
     }
 }
 
 impl Remote {
-    /// The lowest number of a pending call, or the number of the next call if none is pending.
-    fn floor(&self) -> u64 {
-        self.calls.first_key_value().map_or(self.last_number + 1, |(number, _)| *number)
+    fn inbox(&mut self) -> &mut InboxBatch {
+        &mut self.running.as_mut().expect("only an application with a client makes calls").inbox
     }
 
-    /// Since when the client has waited for an answer from its host.
-    fn waits_since(&self) -> Option<Time> {
-        let host = self.host.as_ref()?;
-        match host.is_open {
-            true => self.calls.values().map(|call| call.sent_at.max(host.since)).min(),
-            false => Some(host.since),
-        }
+    fn begin_call(&mut self, call: RemoteCall) -> Token {
+        self.last_token += 1;
+        self.calls.insert(self.last_token, call);
+        self.last_token
+    }
+
+    /// How many calls are pending, without watches.
+    fn call_count(&self) -> usize {
+        self.calls.values().filter(|call| !matches!(call, RemoteCall::Watch { .. })).count()
     }
 
     fn is_claiming(&self) -> bool {
-        self.calls.values().any(|call| call.kind.is_about_lock())
-    }
-}
-
-impl RemoteCallKind {
-    fn is_about_lock(self) -> bool {
-        matches!(self, Self::Claim { .. } | Self::Release)
+        self.calls.values().any(|call| matches!(call, RemoteCall::Claim { .. } | RemoteCall::Release))
     }
 }
 
@@ -153,319 +139,209 @@ impl World {
     pub(super) fn begin_remotes(&mut self) {
         for remote in 0..self.callers.remotes.all.len() {
             let at = self.callers.remotes.rng.u64(0..5 * SECOND);
-            self.schedule(at, ScheduledEvent::Remote(remote));
+            self.schedule(at, ScheduledEvent::Remote(remote, Box::new(RemoteEvent::Turn)));
         }
     }
 
-    /// A client takes its turn.
+    /// An application takes its turn.
     pub(super) fn run_remote(&mut self, remote: usize) {
-        let now = self.now;
-        self.abandon_calls(remote, |call| call.deadline.is_some_and(|deadline| deadline <= now));
-        self.maintain_host(remote);
-        let Remote { calls, uses_group, .. } = &self.callers.remotes.all[remote];
-        let (has_room, uses_group) = (calls.len() < CALLS_MAX, *uses_group);
-        if self.now < LAST_CALLS && has_room && self.callers.remotes.rng.bool() {
-            match uses_group {
-                true => self.call_group_remotely(remote),
-                false => self.call_remotely(remote),
+        let client = &self.callers.remotes.all[remote];
+        match client.running {
+            None if self.now >= LAST_CALLS => return,
+            None => self.connect_remotely(remote),
+            Some(_) if client.is_closing => {}
+            Some(_) => {
+                self.make_remote_calls(remote);
+                self.disturb_remote(remote);
+                self.wake_remote(remote, self.now);
             }
         }
-        if self.plan.remotes_use_locks() && !uses_group {
+        let pause = self.callers.remotes.rng.u64(MS..=2 * self.plan.think_time);
+        let at = (self.now + pause).max(self.callers.remotes.all[remote].blocked_until);
+        self.schedule(at, ScheduledEvent::Remote(remote, Box::new(RemoteEvent::Turn)));
+    }
+
+    fn connect_remotely(&mut self, remote: usize) {
+        let Remote { uses_group, group, .. } = self.callers.remotes.all[remote];
+        let group = group.or_else(|| uses_group.then(|| self.choose_remote_group()).flatten());
+        if uses_group && group.is_none() {
+            return;
+        }
+        self.start_remote_client(remote, group);
+        let Remotes { rng, all, .. } = &mut self.callers.remotes;
+        (all[remote].group, all[remote].sent) = (group, BTreeSet::new());
+        if rng.u32(0..4) == 0 {
+            all[remote].inbox().requests.push(Request::Follow);
+        }
+    }
+
+    fn make_remote_calls(&mut self, remote: usize) {
+        let (now, client) = (self.now, &mut self.callers.remotes.all[remote]);
+        client.running.as_mut().expect("it runs").unapplied_bytes = 0;
+        let (has_room, group) = (client.call_count() < CALLS_MAX, client.group);
+        if client.burst_at.take_if(|at| *at <= now && group.is_none()).is_some() {
+            for at in 0..BURST.0 + BURST.1 {
+                let (call, operation) = self.callers.workload.begin_in_burst(at >= BURST.0);
+                let deadline = self.now + self.callers.remotes.rng.u64(200..8000) * MS;
+                self.call_remotely(remote, call, operation, Some(deadline));
+            }
+        }
+        if self.now < LAST_CALLS && has_room && self.callers.remotes.rng.bool() {
+            match group {
+                Some(group) => self.call_group_remotely(remote, group),
+                None => {
+                    let (call, operation) = self.callers.workload.begin(self.now);
+                    let deadline = self.draw_remote_deadline();
+                    self.call_remotely(remote, call, operation, deadline);
+                }
+            }
+        }
+        if self.plan.remotes_use_locks() && group.is_none() {
             self.maintain_remote_lock(remote);
         }
         let client = &self.callers.remotes.all[remote];
         if self.now >= LAST_CALLS && client.calls.is_empty() && client.lock.is_none() {
             // Some clients do not close their sessions, which then expire.
-            if self.callers.remotes.rng.bool() || self.now > LAST_CALLS + SECOND {
-                self.send_to_host(remote, Requests::of(&[ClientRequest::Close]));
-            }
-            return self.leave_host(remote);
+            let keeps_session = self.callers.remotes.rng.bool() && self.now <= LAST_CALLS + SECOND;
+            self.close_remotely(remote, 0, keeps_session);
         }
-        let pause = self.callers.remotes.rng.u64(MS..=2 * self.plan.think_time);
-        self.schedule(self.now + pause, ScheduledEvent::Remote(remote));
     }
 
-    fn call_remotely(&mut self, remote: usize) {
-        let (call, operation) = self.callers.workload.begin(self.now);
+    /// Sometimes breaks or stalls the client's connections, cuts it off for about as long as its session lasts, blocks its
+    /// application, or closes it.
+    fn disturb_remote(&mut self, remote: usize) {
+        if self.now >= HEALED_AT + CHURN_DURATION {
+            return;
+        }
+        let (now, ttl) = (self.now, self.plan.session_ttl);
+        let Remotes { rng, all, .. } = &mut self.callers.remotes;
+        let breaks_one_in = if self.plan.loses_answers { 5 } else { 40 };
+        if rng.u32(0..80) == 0 {
+            let (until, is_noticed) = ((now + rng.u64(ttl / 2..3 * ttl)).min(HEALED_AT + CHURN_DURATION), rng.bool());
+            if self.break_wires(remote, is_noticed) {
+                self.callers.remotes.all[remote].cut_off_until = until;
+            }
+        } else if rng.u32(0..breaks_one_in) == 0 {
+            let is_noticed = rng.u32(0..8) > 0;
+            self.break_wires(remote, is_noticed);
+        } else if rng.u32(0..40) == 0 {
+            let until = (now + rng.u64(1000..6000) * MS).min(HEALED_AT + CHURN_DURATION);
+            self.stall_wires(remote, until);
+        } else if rng.u32(0..200) == 0 {
+            all[remote].blocked_until = now + rng.u64(0..1500) * MS;
+        } else if rng.u32(0..80) == 0 {
+            let (drain, keeps_session) = (if rng.bool() { 0 } else { rng.u64(0..500) * MS }, rng.bool());
+            self.close_remotely(remote, drain, keeps_session);
+        }
+    }
+
+    fn close_remotely(&mut self, remote: usize, drain: Time, keeps_session: bool) {
+        self.trace.note(self.now, &[39, remote as u64], || format!("remote {remote} closes its client"));
+        let client = &mut self.callers.remotes.all[remote];
+        client.is_closing = true;
+        let close = Request::Close { drain: Duration::from_nanos(drain) };
+        client.inbox().requests.extend(keeps_session.then_some(Request::KeepSession).into_iter().chain([close]));
+        if let Some(RemoteClaim { name, .. }) = client.lock.take() {
+            self.report(FIRST_REMOTE + remote, &MachineEvent::LeavesLock { name });
+        }
+    }
+
+    pub(super) fn draw_remote_deadline(&mut self) -> Option<Time> {
         let rng = &mut self.callers.remotes.rng;
-        let payload = encode(call, operation, rng.usize(0..=self.plan.padding));
-        let deadline = (rng.u32(0..3) > 0).then(|| self.now + rng.u64(200..8000) * MS);
+        (rng.u32(0..3) > 0).then(|| self.now + rng.u64(200..8000) * MS)
+    }
+
+    fn call_remotely(&mut self, remote: usize, call: Token, operation: Operation, deadline: Option<Time>) {
         (self.figures.calls, self.figures.remote_calls) = (self.figures.calls + 1, self.figures.remote_calls + 1);
         self.trace.note(self.now, &[30, remote as u64, call], || {
             format!("remote {remote}: call {call}, {operation:?}, until {deadline:?}")
         });
         self.report(FIRST_REMOTE + remote, &MachineEvent::Called { call, operation, deadline });
-        self.begin_remote_call(remote, RemoteCallKind::Act { call, operation }, payload, deadline);
+        let is_read = operation.action == ObjectAction::Read;
+        let Remotes { rng, all, .. } = &mut self.callers.remotes;
+        if !is_read {
+            let command = Command::new(&encode(call, operation, rng.usize(0..=self.plan.padding)));
+            return self.propose_remotely(remote, RemoteCall::Act { call, is_read }, command, deadline);
+        }
+        let token = all[remote].begin_call(RemoteCall::Act { call, is_read });
+        let (kind, payload) = (CommandKind::Application, operation.key.to_le_bytes().to_vec());
+        let query = Request::Query { token, kind, is_stale: false, payload, deadline_ns: deadline };
+        all[remote].inbox().requests.push(query);
     }
 
-    pub(super) fn begin_remote_call(
+    pub(super) fn propose_remotely(
         &mut self,
         remote: usize,
-        kind: RemoteCallKind,
-        payload: Vec<u8>,
+        call: RemoteCall,
+        command: Command,
         deadline: Option<Time>,
     ) {
         let client = &mut self.callers.remotes.all[remote];
-        client.last_number += 1;
-        let number = client.last_number;
-        client.calls.insert(number, RemoteCall { kind, payload, deadline, attempts: 0, sent_at: self.now });
-        if client.host.as_ref().is_some_and(|host| host.is_open) {
-            self.send_call(remote, number);
+        let token = client.begin_call(call);
+        client.inbox().proposals.push(Proposal { token, command, deadline_ns: deadline });
+    }
+
+    /// Handles a message of the client to its application. The checkers get it as an event of `machine`.
+    pub(super) fn handle_remote_completion(&mut self, remote: usize, machine: MachineId, completion: Completion) {
+        match completion {
+            Completion::Apply { entries, .. } => {
+                for result in entries {
+                    let call = self.take_remote_call(remote, result.token.expect("a result belongs to a call"));
+                    let index = (!matches!(call, RemoteCall::Act { is_read: true, .. })).then_some(result.index);
+                    let how = CallOutcome::Answered { index, answer: decode_answer(result.command.payload()) };
+                    self.end_remote_call(remote, machine, call, how);
+                }
+            }
+            Completion::Ended(token, CallEnd::Failed(failure)) => {
+                let call = self.take_remote_call(remote, token);
+                self.end_remote_call(remote, machine, call, call_outcome_of(&failure));
+            }
+            Completion::Ended(token, CallEnd::Answered { answer, .. }) => {
+                let call = self.take_remote_call(remote, token);
+                self.remote_lock_answered(remote, call, &answer);
+            }
+            Completion::Listening { .. } | Completion::Leadership(_) => {}
+            other => panic!("remote {remote} has not asked for {other:?}"),
         }
     }
 
-    fn send_call(&mut self, remote: usize, number: u64) {
+    fn take_remote_call(&mut self, remote: usize, token: Token) -> RemoteCall {
+        self.callers.remotes.all[remote].calls.remove(&token).expect("a call ends only once")
+    }
+
+    fn end_remote_call(&mut self, remote: usize, machine: MachineId, call: RemoteCall, how: CallOutcome) {
+        match call {
+            RemoteCall::Number { number } => {
+                self.trace.note(self.now, &[37, number], || {
+                    format!("remote {remote}: the proposal of {number} ends: {how:?}")
+                });
+                self.figures.remote_calls_of_groups += u64::from(matches!(how, CallOutcome::Answered { .. }));
+                self.report(machine, &MachineEvent::GroupCallEnded { number, how });
+            }
+            RemoteCall::Act { call, .. } => {
+                self.trace.note(self.now, &[31, call], || format!("remote {remote}: call {call} ends: {how:?}"));
+                self.figures.answered += u64::from(matches!(how, CallOutcome::Answered { .. }));
+                self.report(machine, &MachineEvent::CallEnded { call, how });
+            }
+            RemoteCall::Claim { .. } if matches!(how, CallOutcome::AppliedWithoutResult { .. }) => {
+                self.report_if_refused(remote);
+            }
+            RemoteCall::Claim { .. } | RemoteCall::Watch { .. } | RemoteCall::Release => {}
+        }
+    }
+
+    /// A client is over. Only that of a group may stop by itself, and leave calls pending: the group is gone.
+    pub(super) fn handle_remote_stopped(&mut self, remote: usize, machine: MachineId, fatal: Option<Fatal>) {
         let client = &mut self.callers.remotes.all[remote];
-        let floor = client.floor();
-        let Some(call) = client.calls.get_mut(&number) else { return };
-        (call.attempts, call.sent_at) = (call.attempts + 1, self.now);
-        let payload = &call.payload;
-        let propose = |kind| {
-            Requests::of(&[ClientRequest::AnsweredBelow(floor), ClientRequest::Propose { number, kind, payload }])
+        client.is_closing = false;
+        let calls = std::mem::take(&mut client.calls);
+        let Some(Fatal { message, .. }) = fatal else {
+            return assert!(calls.is_empty(), "remote {remote} has closed, and these calls did not end: {calls:?}");
         };
-        let requests = match call.kind {
-            RemoteCallKind::Act { operation: Operation { key, action: ObjectAction::Read }, .. } => {
-                let ask =
-                    ClientRead::Query { kind: CommandKind::Application, is_stale: false, payload: &key.to_le_bytes() };
-                Requests::of(&[ClientRequest::Ask { call: number, timeout_ms: u64::MAX, ask }])
-            }
-            RemoteCallKind::Act { .. } | RemoteCallKind::Number { .. } => propose(CommandKind::Application),
-            RemoteCallKind::Claim { .. } | RemoteCallKind::Release => propose(CommandKind::Coordination),
-        };
-        self.send_to_host(remote, requests);
-    }
-
-    /// Ends these calls without an answer. A previous host may still propose their commands.
-    pub(super) fn abandon_calls(&mut self, remote: usize, ends: impl Fn(&RemoteCall) -> bool) {
-        let calls = self.callers.remotes.all[remote].calls.iter().filter(|(_, call)| ends(call));
-        for (number, attempts) in calls.map(|(number, call)| (*number, call.attempts)).collect::<Vec<_>>() {
-            let how = if attempts == 0 { CallOutcome::NotCommitted } else { CallOutcome::Unknown };
-            self.end_remote_call(remote, FIRST_REMOTE + remote, number, how);
-        }
-    }
-
-    /// Ends a call. The checkers get this as an event of `machine`: the host's machine if the host has answered,
-    /// otherwise the client's own number, `FIRST_REMOTE + remote`.
-    pub(super) fn end_remote_call(&mut self, remote: usize, machine: MachineId, number: u64, how: CallOutcome) {
-        let Some(RemoteCall { kind, .. }) = self.callers.remotes.all[remote].calls.remove(&number) else { return };
-        if let RemoteCallKind::Number { number } = kind {
-            self.trace
-                .note(self.now, &[37, number], || format!("remote {remote}: the proposal of {number} ends: {how:?}"));
-            self.figures.remote_calls_of_groups += u64::from(matches!(how, CallOutcome::Answered { .. }));
-            self.report(machine, &MachineEvent::GroupCallEnded { number, how });
-        }
-        if let RemoteCallKind::Act { call, .. } = kind {
-            self.trace.note(self.now, &[31, call], || format!("remote {remote}: call {call} ends: {how:?}"));
-            self.figures.answered += u64::from(matches!(how, CallOutcome::Answered { .. }));
-            self.report(machine, &MachineEvent::CallEnded { call, how });
-        }
-    }
-
-    // Hosts
-
-    fn maintain_host(&mut self, remote: usize) {
-        let client = &self.callers.remotes.all[remote];
-        let waits_since = client.waits_since();
-        let Some(host) = &client.host else {
-            if self.now >= client.reconnect_at {
-                self.find_host(remote);
-            }
-            return;
-        };
-        let process = self.machines[host.pid.machine].process.as_ref();
-        let is_running = process.is_some_and(|process| process.pid == host.pid && !process.node.is_closing());
-        let is_timed_out = waits_since.is_some_and(|since| self.now > since + host.answer_timeout);
-        let churns = self.now < HEALED_AT + CHURN_DURATION;
-        let rng = &mut self.callers.remotes.rng;
-        let is_silent = churns && rng.u32(0..80) == 0;
-        let leaves_one_in = if self.plan.loses_answers { 5 } else { 40 };
-        let leaves = is_silent || churns && rng.u32(0..leaves_one_in) == 0;
-        if is_running && !is_timed_out && !leaves {
-            return;
-        }
-        let ttl = self.plan.session_ttl;
-        let away = if is_silent { rng.u64(ttl / 2..3 * ttl) } else { rng.u64(0..100 * MS) };
-        self.callers.remotes.all[remote].reconnect_at = self.now + away;
-        self.leave_host(remote);
-    }
-
-    fn find_host(&mut self, remote: usize) {
-        let newest = self.newest_members();
-        let may_host = |machine: &MachineId| {
-            let machine_state = &self.machines[*machine];
-            let runs = machine_state.process.as_ref().is_some_and(|process| !process.node.is_closing());
-            runs && (self.now < HEALED_AT
-                || !machine_state.is_written_off && newest.membership.members.contains_key(&machine_state.node))
-        };
-        let hosts = (0..self.plan.machines()).filter(may_host).collect::<Vec<_>>();
-        if hosts.is_empty() {
-            return;
-        }
-        let machine = match self.callers.remotes.all[remote].uses_group {
-            true => self.choose_group_host(remote, &hosts),
-            false => Some(hosts[self.callers.remotes.rng.usize(0..hosts.len())]),
-        };
-        let Some(machine) = machine else { return };
-        let Remotes { rng, connections, .. } = &mut self.callers.remotes;
-        let Some(pid) = self.machines[machine].process.as_ref().map(|process| process.pid) else { return };
-        *connections += 1;
-        let is_slow = rng.u32(0..4) == 0 && self.now < HEALED_AT;
-        let host = RemoteHost {
-            pid,
-            connection: *connections,
-            is_open: false,
-            since: self.now,
-            answer_timeout: rng.u64(500..2500) * MS,
-            lag: if is_slow { rng.u64(100..4000) * MS } else { 0 },
-            arrivals: (0, 0),
-        };
-        self.trace.note(self.now, &[32, remote as u64, machine as u64], || {
-            format!("remote {remote}: its host is machine {machine}")
-        });
-        self.callers.remotes.all[remote].host = Some(host);
-        self.open_session(remote);
-    }
-
-    /// Asks the host to continue with the client's session, or to open one.
-    fn open_session(&mut self, remote: usize) {
-        let Remote { session, group, .. } = self.callers.remotes.all[remote];
-        let ttl_ns = self.plan.session_ttl;
-        let open = match group {
-            None => ClientRequest::Open { session, ttl_ns },
-            Some(group) => ClientRequest::OpenGroup { session, ttl_ns, group },
-        };
-        self.send_to_host(remote, Requests::of(&[open]));
-    }
-
-    /// Closes the connection. The host notices later, and may or may not receive the requests that are on their way.
-    fn leave_host(&mut self, remote: usize) {
-        let Some(host) = self.callers.remotes.all[remote].host.take() else { return };
-        let Remotes { rng, broken, .. } = &mut self.callers.remotes;
-        let mut delay = rng.u64(0..20 * MS);
-        if self.now < HEALED_AT && rng.bool() {
-            delay = rng.u64(SECOND..5 * SECOND);
-            if rng.bool() {
-                broken.insert(host.connection);
-            }
-        }
-        let at = host.arrivals.0.max(self.now + delay);
-        let left = NetworkEvent::ClientDisconnected { connection: host.connection };
-        self.schedule(at, ScheduledEvent::Arrival(host.pid, Box::new(left)));
-    }
-
-    /// All clients lose their connections.
-    pub(super) fn disconnect_remotes(&mut self) {
-        (0..self.callers.remotes.all.len()).for_each(|remote| self.leave_host(remote));
-    }
-
-    fn send_to_host(&mut self, remote: usize, requests: Requests) {
-        let Remotes { rng, all, .. } = &mut self.callers.remotes;
-        let Some(host) = &mut all[remote].host else { return };
-        let (least, most) = self.plan.latency;
-        let arrives = self.now + rng.u64(least..=most) + rng.u64(0..=host.lag);
-        host.arrivals.0 = host.arrivals.0.max(arrives);
-        let (at, pid) = (host.arrivals.0, host.pid);
-        let arrival = NetworkEvent::ClientRequests { connection: host.connection, requests };
-        self.schedule(at, ScheduledEvent::Arrival(pid, Box::new(arrival)));
-    }
-
-    /// Whether this is a request on a connection that has broken.
-    pub(super) fn is_on_broken_connection(&self, arrival: &NetworkEvent) -> bool {
-        matches!(arrival, NetworkEvent::ClientRequests { connection, .. } if self.callers.remotes.broken.contains(connection))
-    }
-
-    /// Sends a node's answer to its client, if the two are still connected.
-    pub(super) fn answer_remote(&mut self, process: &Process, connection: ConnectionId, answer: ToClient) {
-        let answer = match answer {
-            // A simulated client ignores these messages. A failed read stays pending and is sent again to the next
-            // host, and the client changes its host without regard to the leader.
-            ToClient::Failed { .. } | ToClient::Applied(_) | ToClient::Leadership { .. } => return,
-            ToClient::Result { client, number, applied_by, group } => {
-                let results = process.results_of(group);
-                let found = results.and_then(|results| results.get(client, number, |found| found.cloned()));
-                // An empty outcome means that the host no longer has the result.
-                let (index, outcome) =
-                    found.map_or((applied_by, Vec::new()), |CommandOutcome { index, outcome, .. }| (index, outcome));
-                ToClient::Outcome { number, index, outcome }
-            }
-            answer => answer,
-        };
-        let Remotes { rng, all, .. } = &mut self.callers.remotes;
-        let mut hosts = all.iter_mut().enumerate().filter_map(|(remote, client)| Some((remote, client.host.as_mut()?)));
-        let Some((remote, host)) = hosts.find(|(_, host)| host.connection == connection) else { return };
-        let (least, most) = self.plan.latency;
-        host.arrivals.1 = host.arrivals.1.max(self.now + rng.u64(least..=most));
-        let at = host.arrivals.1;
-        self.schedule(at, ScheduledEvent::Reply(remote, connection, Box::new(answer)));
-    }
-
-    pub(super) fn reply_arrives(&mut self, remote: usize, connection: ConnectionId, reply: ToClient) {
-        let client = &mut self.callers.remotes.all[remote];
-        let Some(host) = client.host.as_mut().filter(|host| host.connection == connection) else { return };
-        let ProcessId { machine, .. } = host.pid;
-        // The host's process has ended, and the client will notice that the connection is broken.
-        if self.machines[machine].process.as_ref().is_none_or(|process| process.pid != host.pid) {
-            return;
-        }
-        match reply {
-            // A client that has a session accepts no other one.
-            ToClient::Open { session, .. } if ![0, session].contains(&client.session) => self.leave_host(remote),
-            ToClient::Open { session, .. } => {
-                (client.session, host.is_open, host.since) = (session, true, self.now);
-                for number in client.calls.keys().copied().collect::<Vec<_>>() {
-                    self.send_call(remote, number);
-                }
-            }
-            ToClient::Expired => {
-                (client.session, host.is_open, host.since) = (0, false, self.now);
-                self.handle_expired_session(remote);
-            }
-            ToClient::Outcome { number, index, outcome } if outcome.is_empty() => {
-                self.report_if_refused(remote, number);
-                self.end_remote_call(remote, machine, number, CallOutcome::AppliedWithoutResult { index });
-            }
-            ToClient::Outcome { number, index, outcome } => {
-                let Some(call) = client.calls.get(&number) else { return };
-                self.figures.resent_commands += u64::from(call.attempts > 1);
-                if call.kind.is_about_lock() {
-                    let answer = decode_claims(&outcome).expect("a node wrote it");
-                    self.remote_lock_answered(remote, number, &answer);
-                } else {
-                    let how = CallOutcome::Answered { index: Some(index), answer: decode_answer(&outcome) };
-                    self.end_remote_call(remote, machine, number, how);
-                }
-            }
-            ToClient::Refused { number, is_unsent, .. } => {
-                let attempts = client.calls.get(&number).map_or(0, |call| call.attempts);
-                // If the command was sent more than once, a previous host may have proposed it.
-                let how = if is_unsent && attempts <= 1 { CallOutcome::NotCommitted } else { CallOutcome::Unknown };
-                self.end_remote_call(remote, machine, number, how);
-            }
-            ToClient::Answered { call: number, answer, .. } => {
-                let how = CallOutcome::Answered { index: None, answer: decode_answer(&answer) };
-                self.end_remote_call(remote, machine, number, how);
-            }
-            ToClient::NoGroup { problem, .. } => {
-                if problem == ReadFailure::Refused {
-                    self.forget_group(remote);
-                }
-                self.leave_host(remote);
-            }
-            // `answer_remote` sends none of these.
-            ToClient::Result { .. } | ToClient::Failed { .. } | ToClient::Applied(_) | ToClient::Leadership { .. } => {}
-        }
-    }
-
-    /// The session of this client has ended. Commands that it has sent may be applied or not, and its locks are free.
-    fn handle_expired_session(&mut self, remote: usize) {
-        self.figures.expired += 1;
-        self.trace.note(self.now, &[33, remote as u64], || format!("remote {remote}: its session has expired"));
-        // Claims on locks end with the session.
-        self.abandon_calls(remote, |call| call.attempts > 0 || call.kind.is_about_lock());
-        if let Some(RemoteClaim { name, .. }) = self.callers.remotes.all[remote].lock.take() {
-            self.report(FIRST_REMOTE + remote, &MachineEvent::LeavesLock { name });
-        }
-        self.open_session(remote);
+        let Some(group) = client.group.take() else { panic!("remote {remote} has stopped: {message}") };
+        self.trace.note(self.now, &[41, remote as u64, group], || format!("remote {remote} stops: {message}"));
+        self.report(machine, &MachineEvent::GroupClientStopped { group });
+        calls.into_values().for_each(|call| self.end_remote_call(remote, machine, call, CallOutcome::Unknown));
     }
 
     // Locks
@@ -478,7 +354,7 @@ impl World {
         let client = &mut all[remote];
         let is_claiming = client.is_claiming();
         let Some(lock) = &mut client.lock else {
-            if client.session == 0 || is_claiming || now >= HEALED_AT + CHURN_DURATION || rng.u32(0..6) > 0 {
+            if is_claiming || now >= HEALED_AT + CHURN_DURATION || rng.u32(0..6) > 0 {
                 return;
             }
             let mut name = rng.u64(0..SHARED_LOCKS);
@@ -486,8 +362,9 @@ impl World {
                 name = FIRST_SINGLE_USE_LOCK + self.callers.locks.next_number();
             }
             client.last_claim += 1;
+            let claim = client.last_claim;
             client.lock =
-                Some(RemoteClaim { name, claim: client.last_claim, renewed_at: now, held: None, is_over: false });
+                Some(RemoteClaim { name, claim, renewed_at: now, held: None, is_known: false, is_over: false });
             self.report(FIRST_REMOTE + remote, &MachineEvent::RequestsLock { name });
             return self.claim_remotely(remote);
         };
@@ -498,13 +375,15 @@ impl World {
             self.trace.note(now, &[34, remote as u64, name], || format!("remote {remote} releases lock {name}"));
             self.report(FIRST_REMOTE + remote, &MachineEvent::LeavesLock { name });
         }
+        self.watch_remotely(remote);
         if is_claiming {
             return;
         }
         match self.callers.remotes.all[remote].lock.take_if(|lock| lock.is_over) {
             Some(RemoteClaim { claim, .. }) => {
                 let payload = coordination::CoordinationAction::Release { claim }.encode();
-                self.begin_remote_call(remote, RemoteCallKind::Release, payload, None);
+                let command = Command::of(CommandKind::Coordination, &payload);
+                self.propose_remotely(remote, RemoteCall::Release, command, None);
             }
             None => self.claim_remotely(remote),
         }
@@ -516,34 +395,46 @@ impl World {
         let (name, ttl_ns) = (name.to_string(), self.plan.lock_ttl.unwrap_or(0));
         let payload =
             coordination::CoordinationAction::Acquire { claim, name, permits: 1, ttl_ns, note: String::new() }.encode();
-        self.begin_remote_call(remote, RemoteCallKind::Claim { at: self.now }, payload, None);
+        let command = Command::of(CommandKind::Coordination, &payload);
+        self.propose_remotely(remote, RemoteCall::Claim { at: self.now }, command, None);
     }
 
     /// Reports to the checkers that the client did not get a lock at once. This applies only to locks that are
     /// requested a single time ([`FIRST_SINGLE_USE_LOCK`]), because those must be granted without a wait.
-    fn report_if_refused(&mut self, remote: usize, number: u64) {
-        let client = &self.callers.remotes.all[remote];
-        let is_claim = client.calls.get(&number).is_some_and(|call| matches!(call.kind, RemoteCallKind::Claim { .. }));
-        if let Some(name) =
-            client.lock.as_ref().map(|lock| lock.name).filter(|name| is_claim && *name >= FIRST_SINGLE_USE_LOCK)
-        {
+    fn report_if_refused(&mut self, remote: usize) {
+        let name = self.callers.remotes.all[remote].lock.as_ref().map(|lock| lock.name);
+        if let Some(name) = name.filter(|name| *name >= FIRST_SINGLE_USE_LOCK) {
             self.report(FIRST_REMOTE + remote, &MachineEvent::RefusedLock { name });
         }
     }
 
-    fn remote_lock_answered(&mut self, remote: usize, number: u64, answer: &coordination::ClaimAnswer) {
-        if *answer == coordination::ClaimAnswer::Waits {
-            self.report_if_refused(remote, number);
+    /// Waits until the claim is granted, or until the lock that it holds is lost. A claim has one watch at a time.
+    fn watch_remotely(&mut self, remote: usize) {
+        let client = &mut self.callers.remotes.all[remote];
+        let Some(RemoteClaim { claim, held, is_known: true, is_over: false, .. }) = client.lock else { return };
+        if !client.calls.values().any(|call| *call == RemoteCall::Watch { claim }) {
+            let token = client.begin_call(RemoteCall::Watch { claim });
+            let until = if held.is_some() { WatchUntil::Ended } else { WatchUntil::Holds };
+            client.inbox().requests.push(Request::WatchClaim { token, claim, until });
+        }
+    }
+
+    fn remote_lock_answered(&mut self, remote: usize, call: RemoteCall, answer: &ClaimAnswer) {
+        if matches!((call, answer), (RemoteCall::Claim { .. }, ClaimAnswer::Waits)) {
+            self.report_if_refused(remote);
         }
         let (now, lease) = (self.now, lease(self.remote_lock_ttl()));
         let Remotes { rng, all, .. } = &mut self.callers.remotes;
-        let Some(RemoteCall { kind: RemoteCallKind::Claim { at }, .. }) = all[remote].calls.remove(&number) else {
-            return;
-        };
         let Some(lock) = all[remote].lock.as_mut().filter(|lock| !lock.is_over) else { return };
-        let is_lost = lock.held.is_some() && now >= lock.renewed_at + lease;
-        lock.renewed_at = if is_lost { lock.renewed_at } else { at };
-        let coordination::ClaimAnswer::Holds(token) = *answer else { return };
+        match call {
+            RemoteCall::Claim { at } => {
+                let is_lost = lock.held.is_some() && now >= lock.renewed_at + lease;
+                (lock.renewed_at, lock.is_known) = (if is_lost { lock.renewed_at } else { at }, true);
+            }
+            RemoteCall::Watch { claim } if claim == lock.claim => lock.is_known = *answer != ClaimAnswer::NotHeld,
+            _ => return,
+        }
+        let ClaimAnswer::Holds(token) = *answer else { return };
         let longest = if now < HEALED_AT { 2 * SECOND } else { 50 * MS };
         let (_, name) = (*lock.held.get_or_insert_with(|| (token, now + rng.u64(0..longest))), lock.name);
         let until = lock.renewed_at + lease;

@@ -23,6 +23,9 @@ use crate::port::{Completion, Exclusion, Request};
 /// The state is hashed once in this many rounds.
 const ROUNDS_PER_DIGEST: u64 = 32;
 
+/// It is also hashed in each round in which the node has this many pending calls of clients.
+const BURST_CALLS_MIN: u64 = 64;
+
 /// Why a process ends.
 pub(super) enum Halt {
     /// A scheduled crash.
@@ -263,14 +266,13 @@ impl World {
                     }
                     process.queues.completions.push(ToApplication::Completion(group, completion));
                 }
-                Output::SendToClient { connection, answer } => self.answer_remote(process, connection, answer),
-                // The simulator has no operator's tools. Its clients ask for no status, leave on their own, and are too
-                // few for any limit.
-                Output::AnswerTool(..)
-                | Output::AnswerStatus { .. }
-                | Output::RefuseClient { .. }
-                | Output::RedirectClients
-                | Output::LimitReached(_) => {}
+                Output::SendToClient { connection, answer } => self.answer_remote(process, connection, &answer),
+                Output::AnswerStatus { group, connection, call } => {
+                    self.answer_heartbeat(process, group, connection, call)
+                }
+                Output::RedirectClients => self.redirect_remotes(process.pid),
+                // The simulator has no operator's tools. Its clients are too few for any limit.
+                Output::AnswerTool(..) | Output::RefuseClient { .. } | Output::LimitReached(_) => {}
                 Output::SendSnapshot { name, message } => self.send_snapshot(process, &name, message),
                 Output::Capture { group, marker } => {
                     process.queues.completions.push(ToApplication::Capture(group, marker))
@@ -425,7 +427,9 @@ impl World {
         }
         process.reported.followers = followers;
         self.report_members(machine, process);
-        if process.rounds % ROUNDS_PER_DIGEST != 0 {
+        // A client's burst can be over within a few rounds, and the checker of memory must see it.
+        let is_in_burst = process.node.client_metrics().1 >= BURST_CALLS_MIN;
+        if process.rounds % ROUNDS_PER_DIGEST != 0 && !is_in_burst {
             return;
         }
         // Once the cluster is formed, the hash changes only when an entry is applied, so it is computed only then.

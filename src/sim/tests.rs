@@ -121,6 +121,12 @@ fn deliberate_bugs_are_found() {
         (Mutant::ForgetLostLeader, "no needless election"),
         (Mutant::RemoveWithoutSeal, "groups are isolated"),
         (Mutant::GroupsReuseIndexes, "groups are isolated"),
+        (Mutant::RecoverReusesGroupIds, "groups are isolated"),
+        (Mutant::ClientForgetsLostHost, "reported outcomes are correct"),
+        (Mutant::ClientTrustsLastRefusal, "reported outcomes are correct"),
+        (Mutant::ClientCloseMeansNotCommitted, "reported outcomes are correct"),
+        (Mutant::ClientRepeatsInNextSession, "exactly once"),
+        (Mutant::ClientIgnoresRecovery, "a recovery ends sessions"),
         (Mutant::FreeEarlierLocks, "one holder at a time"),
     ];
     let tried = &expected[..expected.len().min(rounds(5, u64::MAX) as usize)];

@@ -92,6 +92,13 @@ impl Workload {
         (self.last, operation)
     }
 
+    /// Like [`Self::begin`], for a call that has an object of its own.
+    pub fn begin_in_burst(&mut self, is_read: bool) -> (Token, Operation) {
+        self.last += 1;
+        let action = if is_read { ObjectAction::Read } else { ObjectAction::Write(self.last) };
+        (self.last, Operation { key: BURST_KEYS_BASE + 3 * self.last, action })
+    }
+
     fn draw_operation(&mut self, now: Time) -> Operation {
         let key = now / GENERATION * OBJECTS + self.rng.u64(0..OBJECTS);
         // Each value shows which call has written it.

@@ -21,6 +21,7 @@ use super::members::{has_quorum, NewestMembers};
 use super::network::{ConnectionId, MachineId, ProcessId, SimulatedNetwork, ACCEPTOR, DIALLER};
 use super::operator::{ChangeRetry, Operator};
 use super::plan::{Fault, Plan, Since, Target, END, HEALED_AT};
+use super::remote_round::RemoteEvent;
 use super::remotes::Remotes;
 use super::trace::Trace;
 use super::transfers::TransferCalls;
@@ -29,7 +30,6 @@ use crate::driver::options::JoinOptions;
 use crate::engine::command::Command;
 use crate::engine::{GroupId, NodeId};
 use crate::messages::{self, Hello};
-use crate::node::output::ToClient;
 use crate::node::ClockReading;
 use crate::storage::snapshot::{Head, SnapshotFile};
 
@@ -50,12 +50,10 @@ pub(super) enum ScheduledEvent {
     Read(ProcessId),
     /// An application renews, releases and requests locks.
     Locks(ProcessId),
-    /// A client without a replica runs its next step.
-    Remote(usize),
+    /// An event of a client without a replica.
+    Remote(usize, Box<RemoteEvent>),
     /// An event from the network arrives at a process.
     Arrival(ProcessId, Box<messages::NetworkEvent>),
-    /// A node's reply arrives at a client without a replica, on this connection.
-    Reply(usize, ConnectionId, Box<ToClient>),
     /// A process dials a peer.
     Dial(ProcessId, NodeId),
     /// The dialling process's hello message arrives at the machine that it dialled.
@@ -143,7 +141,7 @@ pub struct RunFigures {
     pub remote_calls: u64,
     /// Answered calls of clients without a replica to groups besides the first one.
     pub remote_calls_of_groups: u64,
-    /// Commands of clients without a replica, to any group, that were sent more than once and answered.
+    /// Commands of clients without a replica, to any group, that were sent more than once.
     pub resent_commands: u64,
     /// Sessions of clients without a replica that expired while the client still ran.
     pub expired: u64,
@@ -308,9 +306,8 @@ impl World {
             ScheduledEvent::Client(client) => self.run_client(client),
             ScheduledEvent::Read(pid) => self.read_commits(pid),
             ScheduledEvent::Locks(pid) => self.maintain_locks(pid),
-            ScheduledEvent::Remote(remote) => self.run_remote(remote),
+            ScheduledEvent::Remote(remote, event) => self.handle_remote_event(remote, *event),
             ScheduledEvent::Arrival(pid, event) => self.deliver_event(pid, *event),
-            ScheduledEvent::Reply(remote, connection, reply) => self.reply_arrives(remote, connection, *reply),
             ScheduledEvent::Dial(pid, peer) => self.dial(pid, peer),
             ScheduledEvent::Hello(from, to, hello) => self.handle_hello(from, to, &hello),
             ScheduledEvent::Welcome(connection) => self.handle_welcome(connection),

@@ -11,6 +11,7 @@
 //! | [`output`] | what the environment does for a node, and what a node asks its network |
 //! | `clients` | what a node does for the clients of a group, which have no replica |
 //! | `group_clients` | which group each client uses |
+//! | `replies` | completes messages to clients with results and addresses |
 //! | `events` | events of the network |
 //! | [`gate`] | which nodes and tools may connect |
 //! | [`identity`] | the node record: what a data directory stores about its node, such as its boot number |
@@ -49,6 +50,7 @@ pub mod output;
 pub mod peer_record;
 mod records;
 pub mod replica;
+mod replies;
 mod requests;
 pub mod round;
 mod snapshot_files;

@@ -8,6 +8,7 @@
 //! | [`thread`] | starts the thread of a node or client |
 //! | [`start`] | opens the data directory, and listens |
 //! | `node` | the driver's loop: each round handles one batch. It also publishes the status, and serves operators |
+//! | [`client`] | the same for a client, which is a process without a replica |
 //! | [`persister`] | the persist thread, which writes the log |
 //! | [`captures`] | the threads that write snapshots |
 //! | `work_mark` | whether the process of an earlier run still works under locks |
@@ -17,6 +18,7 @@
 //! | [`restore`] | starts a new cluster with the state in a backup |
 
 pub mod captures;
+pub mod client;
 pub mod faults;
 pub mod inspect;
 mod node;

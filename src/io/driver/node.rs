@@ -33,14 +33,12 @@ use super::start::{self, ListenGuard, Resumed, StartError, Started};
 use crate::driver::thread::DriverWaker;
 use crate::engine::{Fault, NodeId};
 use crate::ids::LED_GROUPS;
-use crate::messages::client::Reply;
 use crate::messages::NetworkEvent;
 use crate::node::gate::Gate;
 use crate::node::identity::NodeRecord;
 use crate::node::output::ToClient;
 use crate::node::round::{round, Environment as _};
 use crate::node::{ClockReading, Node, Packet, Replica, Routes, APPLY_BATCH_BYTES};
-use crate::port::results::CommandOutcome;
 use crate::storage::disk::LOG_BYTES;
 use crate::storage::snapshot::SnapshotName;
 use crate::storage::StorageError;
@@ -329,44 +327,8 @@ impl Driver {
     }
 
     fn send_to_client(&self, connection: u64, answer: &ToClient) {
-        let answer = match answer {
-            ToClient::Result { group, client, number, applied_by } => {
-                let Some(port) = self.port_of(*group) else { return };
-                return port.results.get(*client, *number, |found| {
-                    let answer = match found {
-                        // An empty outcome means that the application could not encode the result.
-                        Some(CommandOutcome { index, outcome, .. }) if !outcome.is_empty() => {
-                            Reply::Outcome { number: *number, index: *index, outcome }
-                        }
-                        _ => Reply::WithoutResult { number: *number, index: *applied_by },
-                    };
-                    self.network.send_to_client(connection, answer);
-                });
-            }
-            ToClient::Open { session, applied, payload_bytes_max } => {
-                Reply::Open { session: *session, applied: *applied, payload_bytes_max: *payload_bytes_max }
-            }
-            ToClient::Expired => Reply::Expired,
-            ToClient::Outcome { number, index, outcome } => Reply::Outcome { number: *number, index: *index, outcome },
-            ToClient::Refused { number, is_unsent, reason } => {
-                Reply::Refused { number: *number, is_unsent: *is_unsent, reason }
-            }
-            ToClient::Answered { call, index, answer } => Reply::Answered { call: *call, index: *index, answer },
-            ToClient::Failed { call, problem, reason } => Reply::Failed { call: *call, problem: *problem, reason },
-            ToClient::Applied(index) => Reply::Applied(*index),
-            ToClient::Leadership { term, leader } => {
-                let address = if *leader == 0 { String::new() } else { self.address_of(*leader) };
-                let reply = Reply::Leadership { term: *term, leader: *leader, address: &address };
-                return self.network.send_to_client(connection, reply);
-            }
-            ToClient::NoGroup { problem, reason, hosts } => {
-                let addresses = hosts.iter().map(|host| self.address_of(*host));
-                let addresses = addresses.filter(|address| !address.is_empty()).collect::<Vec<_>>().join("\n");
-                let reply = Reply::NoGroup { problem: *problem, reason, addresses: &addresses };
-                return self.network.send_to_client(connection, reply);
-            }
-        };
-        self.network.send_to_client(connection, answer);
+        let results_of = |group| self.port_of(group).map(|port| &*port.results);
+        self.node.with_reply(answer, &self.network, results_of, |reply| self.network.send_to_client(connection, reply));
     }
 
     /// Sets the applied index at which the application must wake this thread, because a client waits for it.

@@ -1,4 +1,4 @@
-//! The random numbers of a node's start.
+//! The random numbers of a node's start, and those for jitter.
 
 use crate::engine::formation::Identity;
 use crate::node::identity::StartNonces;
@@ -9,4 +9,10 @@ pub fn draw() -> Result<StartNonces, getrandom::Error> {
     getrandom::fill(&mut identity)?;
     let (nonce, seed) = (getrandom::u64()?, getrandom::u64()?);
     Ok(StartNonces { identity: Identity::from_le_bytes(identity), nonce, seed })
+}
+
+/// A seed for the jitter of a [`Backoff`](aioraft_core::backoff::Backoff). Without random numbers, all processes have the
+/// same jitter, but dialling continues.
+pub(crate) fn jitter_seed() -> u64 {
+    getrandom::u64().unwrap_or(0)
 }

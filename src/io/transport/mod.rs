@@ -47,7 +47,6 @@ pub use common::resolve::Resolve;
 pub use events::Events;
 pub use network::Network;
 pub use options::NetworkOptions;
-pub(crate) use peer::dialer::Backoff;
 
 /// Limits repeated log lines by tokio's clock.
 pub(crate) type LogLimiter = crate::log_limiter::LogLimiter<tokio::time::Instant>;

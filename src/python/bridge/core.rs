@@ -36,7 +36,7 @@ use super::settings::{duration, Settings};
 use super::start::{start, JoinOptions, NodeOptions, Start};
 use super::state::{CursorResult, CursorWaiter, State};
 use super::{drain, payload, status};
-use crate::client::{self, Address, ClientDialer};
+use crate::driver::client::{self, Address, ClientDialer};
 use crate::engine::command::{Command, CommandKind};
 use crate::engine::epoch;
 use crate::exit::PythonCall;

@@ -2,7 +2,7 @@
 
 use std::sync::Arc;
 
-use crate::client;
+use crate::driver::client;
 use crate::port::{Inbox, Request, Wake};
 
 #[cfg(feature = "echo")]

@@ -1,6 +1,7 @@
 //! Checks all groups except the first group (the one of which every node has a replica): each is created once, its
 //! replicas agree, and a proposal is applied at most once, and only in the group to which it was made. A removed group
-//! acknowledges nothing (rule G6), and its successor uses none of its indexes (rule G7).
+//! acknowledges nothing (rule G6), and its successor uses none of its indexes (rule G7). Not even a
+//! recovery gives a group's id to another group (rule N1).
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -18,6 +19,10 @@ const UNANSWERED_CALLS_MIN: u64 = 6;
 pub struct GroupsChecker {
     /// All groups that have had each name.
     names: BTreeMap<String, BTreeSet<GroupId>>,
+    /// The name of each group, also of those that a recovery has lost.
+    ids: BTreeMap<GroupId, String>,
+    /// The groups that were known before the last recovery, which may have lost them.
+    maybe_lost: BTreeSet<GroupId>,
     /// How many calls have asked to remove the group of each name.
     removals: BTreeMap<String, usize>,
     /// Groups whose removal has returned, and the numbers that were proposed to them afterwards.
@@ -81,7 +86,18 @@ impl Checker for GroupsChecker {
                 let name = self.names.iter().find(|(_, groups)| groups.contains(group)).map(|(name, _)| name);
                 self.removed.extend(name.is_some_and(|name| self.removals.contains_key(name)).then_some(*group));
             }
+            MachineEvent::GroupClientStopped { group } => {
+                let Some(name) = self.ids.get(group) else { return Ok(()) };
+                let may_be_gone = self.removed.contains(group) || self.removals.contains_key(name);
+                if !may_be_gone && !self.maybe_lost.contains(group) {
+                    return Err(format!("it has stopped a client of group {group}, which was never removed"));
+                }
+            }
             MachineEvent::GroupAdded { group, name } => {
+                let first = self.ids.entry(*group).or_insert_with(|| (*name).to_owned());
+                if first != name {
+                    return Err(format!("{name} has the id {group}, under which clients know {first}"));
+                }
                 let groups = self.names.entry((*name).to_owned()).or_default();
                 groups.insert(*group);
                 let older = groups.iter().rev().skip(1).filter(|older| !self.removed.contains(older));
@@ -119,7 +135,9 @@ impl Checker for GroupsChecker {
     fn on_recovery(&mut self, _: &RecoveredLog) -> Verdict {
         let calls = std::mem::take(&mut self.calls).into_iter().map(|(number, (group, _))| (number, (group, None)));
         let (removed, removals) = (std::mem::take(&mut self.removed), std::mem::take(&mut self.removals));
-        *self = Self { calls: calls.collect(), removed, removals, ..Self::default() };
+        let ids = std::mem::take(&mut self.ids);
+        let maybe_lost = ids.keys().copied().collect();
+        *self = Self { calls: calls.collect(), removed, removals, ids, maybe_lost, ..Self::default() };
         Ok(())
     }
 

@@ -11,7 +11,7 @@
 //! | `linearizability`, `linearizable` | the history of each object, and the search for a linearization of it |
 //! | `digests`, `commits`, `time` | equal state on all replicas, `commits()`, and the timestamps of entries |
 //! | `pace` | those timestamps are neither early nor late |
-//! | `members`, `incarnations` | membership changes, and `aioraft recover` |
+//! | `members`, `incarnations`, `sessions` | membership changes, `aioraft recover`, and clients' sessions after it |
 //! | `locks`, `groups` | locks and timers, and the Raft groups besides the cluster's own log |
 //! | `stops`, `recovery`, `bounds` | no stop without a reason, progress after the last fault, and bounded memory |
 //!
@@ -40,6 +40,7 @@ mod outcomes;
 mod pace;
 mod recovery;
 mod safety;
+mod sessions;
 mod stops;
 mod time;
 mod voters;
@@ -203,6 +204,7 @@ impl Checkers {
             ("the cluster recovers", Box::new(recovery::Recovery::new(plan.nodes))),
             ("linearizability", Box::<linearizability::Linearizability>::default()),
             ("one holder at a time", Box::new(locks::LocksChecker::new(!plan.tuning.release_locks_on_exit))),
+            ("a recovery ends sessions", Box::<sessions::Sessions>::default()),
             ("groups are isolated", Box::<groups::GroupsChecker>::default()),
         ];
         let (logs, applied, outsiders) = (Logs::default(), BTreeMap::new(), BTreeSet::new());

@@ -39,6 +39,8 @@ pub struct Pace {
     unchecked: Vec<Range<Time>>,
     /// Periods in which one machine is down or isolated.
     absences: Vec<Range<Time>>,
+    /// Periods in which a machine is isolated. What it sends meanwhile may arrive at their end.
+    isolations: Vec<Range<Time>>,
     /// The machines that are down, with their place in `absences`.
     down: BTreeMap<MachineId, usize>,
     started_at: BTreeMap<MachineId, Time>,
@@ -49,6 +51,7 @@ pub struct Pace {
 impl Pace {
     pub fn new(plan: &Plan) -> Self {
         let (mut unchecked, mut absences) = (Vec::new(), vec![0..Time::MAX; plan.nodes]);
+        let mut isolations = Vec::new();
         unchecked.extend((!plan.cannot_dial.is_empty()).then_some(0..Time::MAX));
         for scheduled in &plan.faults {
             let period = |lasts: Time| match scheduled.since {
@@ -59,7 +62,10 @@ impl Pace {
                 Fault::Crash { .. } | Fault::Close { .. } | Fault::FailDisk { .. } | Fault::Transfer { .. } => {}
                 Fault::Burst { .. } | Fault::BlockApplication { .. } | Fault::SetWallClock { .. } => {}
                 Fault::Forge { .. } | Fault::Sleep { .. } => {}
-                Fault::Isolate { lasts, .. } => absences.push(period(lasts)),
+                Fault::Isolate { lasts, .. } => {
+                    absences.push(period(lasts));
+                    isolations.push(scheduled.at..scheduled.at + lasts);
+                }
                 Fault::Pause { lasts, .. }
                 | Fault::SlowDisk { lasts, .. }
                 | Fault::Partition { lasts, .. }
@@ -77,6 +83,7 @@ impl Pace {
             has_jumps: plan.faults.iter().any(|scheduled| matches!(scheduled.fault, Fault::Sleep { .. })),
             unchecked,
             absences,
+            isolations,
             down: (0..plan.nodes).map(|machine| (machine, machine)).collect(),
             started_at: BTreeMap::new(),
             entries: BTreeMap::new(),
@@ -103,7 +110,10 @@ impl Pace {
         let is_early = counted > passed + drift && !self.has_jumps;
         // A leader that has restarted may find only voters that lack the entry, and so do not know its age.
         let may_be_alone = before.machines.len() < self.nodes && self.started_at[&context.machine] > before.at;
-        let is_late = counted + drift + (entry.term - before.term) * self.loss_max < passed
+        // The next leader may have its time from a message that an isolation has held back.
+        let ended = self.isolations.iter().filter(|isolation| (before.at..context.now).contains(&isolation.end));
+        let held_back = ended.map(|isolation| isolation.end - isolation.start.max(before.at)).max().unwrap_or(0);
+        let is_late = counted + drift + held_back + (entry.term - before.term) * self.loss_max < passed
             && !may_be_alone
             && self.has_majority_during(before.at..context.now);
         if is_early || is_late {

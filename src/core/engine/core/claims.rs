@@ -85,7 +85,9 @@ impl Engine {
             }
             (Verdict::Apply, CommandKind::Group) => {
                 let founders = self.sorted_conf_state().voters;
-                let (group, changed) = self.applier.apply_group(epoch::qualify(index, term), &command, founders)?;
+                let entry =
+                    if mutants::on(Mutant::RecoverReusesGroupIds) { index } else { epoch::qualify(index, term) };
+                let (group, changed) = self.applier.apply_group(entry, &command, founders)?;
                 // The node adds or removes its replica before the caller learns of the change.
                 self.report_changed_groups(changed);
                 if self.groups().is_being_removed(group) {

@@ -1,7 +1,7 @@
 //! Tests of clients with whole nodes.
 
 use super::*;
-use crate::client::{self, Address, ClientDialer};
+use crate::driver::client::{self, Address, ClientDialer};
 use crate::driver::faults::InjectedFaults;
 
 fn client(members: &BTreeMap<u64, String>) -> TestNode {

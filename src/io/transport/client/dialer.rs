@@ -2,14 +2,13 @@
 
 use std::future::Future;
 use std::io;
-use std::net::{Ipv4Addr, SocketAddr};
+use std::net::SocketAddr;
 use std::time::Duration;
 
 use tokio::net::{TcpStream, UnixStream};
 use tokio::time::timeout;
 
-use crate::engine::membership::RECOVERY_SHIFT;
-use crate::engine::{epoch, NodeId};
+use crate::client::ReachedNode;
 use crate::messages::handshake::RefusalCode;
 use crate::messages::wire::FrameKind;
 use crate::messages::Address;
@@ -37,24 +36,6 @@ pub struct ClientDialer {
     pub tls: Option<TlsFiles>,
     /// Whether a node on this machine may close the client's session when the client's process has exited (rule L3).
     pub sends_process_mark: bool,
-}
-
-/// A connection to a node.
-pub struct HostConnection {
-    /// The node.
-    pub host: NodeId,
-    /// The node's socket address; a placeholder for a Unix socket.
-    pub endpoint: SocketAddr,
-    /// Whether the node lets clients use other Raft groups besides the cluster's own (the first group).
-    pub serves_groups: bool,
-    /// How often the node's cluster was recovered.
-    pub recoveries: u64,
-    /// Identifies the node's cluster. A restored cluster has a new one.
-    pub lineage: u128,
-    /// Half of the node's election timeout, within bounds; zero if it has reported none.
-    pub keepalive_interval: Duration,
-    /// The connection.
-    pub duplex: Duplex,
 }
 
 /// Why a client could not connect.
@@ -106,12 +87,12 @@ impl ClientDialer {
     ///
     /// # Errors
     /// The connection or the handshake failed.
-    pub async fn dial(&self, address: &Address) -> Result<HostConnection, ConnectError> {
+    pub async fn dial(&self, address: &Address) -> Result<(ReachedNode, Duplex), ConnectError> {
         let name = match address {
             Address::Unix(path) => {
                 let stream = with_timeout("connecting", self.connect_timeout, UnixStream::connect(path)).await?;
                 inherited::mark(&stream);
-                return self.handshake(stream, (Ipv4Addr::UNSPECIFIED, 0).into()).await;
+                return self.handshake(stream, None).await;
             }
             Address::Tcp(name) => name,
         };
@@ -122,8 +103,8 @@ impl ClientDialer {
                 let stream = with_timeout("connecting", self.connect_timeout, connect(endpoint)).await?;
                 configure(&stream, self.silence_timeout)?;
                 match &self.tls {
-                    Some(files) => self.handshake(self.encrypt(stream, files, name).await?, endpoint).await,
-                    None => self.handshake(stream, endpoint).await,
+                    Some(files) => self.handshake(self.encrypt(stream, files, name).await?, Some(endpoint)).await,
+                    None => self.handshake(stream, Some(endpoint)).await,
                 }
             };
             match reached.await {
@@ -160,21 +141,11 @@ impl ClientDialer {
     async fn handshake(
         &self,
         mut stream: impl ClientStream + 'static,
-        endpoint: SocketAddr,
-    ) -> Result<HostConnection, ConnectError> {
+        endpoint: Option<SocketAddr>,
+    ) -> Result<(ReachedNode, Duplex), ConnectError> {
         let handshake = handshake_with_host(&mut stream, &self.cluster, self.sends_process_mark);
         let (hello, version) = with_timeout("the handshake", self.handshake_timeout, handshake).await?;
-        let (host, serves_groups) = (hello.from, hello.serves_groups);
-        Ok(HostConnection {
-            host,
-            endpoint,
-            serves_groups,
-            lineage: hello.lineage,
-            // A node that has just started may not have applied its recovery yet. Its term shows that at once.
-            recoveries: (hello.incarnation >> RECOVERY_SHIFT).max(epoch::of_term(hello.durable_state.term)),
-            keepalive_interval: Duration::from_millis(hello.keepalive_interval_ms.into()),
-            duplex: Duplex::new(stream, version, FrameKind::ClientRequest),
-        })
+        Ok((ReachedNode::new(&hello, endpoint), Duplex::new(stream, version, FrameKind::ClientRequest)))
     }
 }
 

@@ -12,8 +12,10 @@ use tokio::sync::Notify;
 use tokio::time::{sleep, timeout, Instant};
 
 use super::peers::Peers;
+use crate::backoff::Backoff;
 use crate::engine::NodeId;
 use crate::messages::handshake::{RefusalCode, Role};
+use crate::system::nonces::jitter_seed;
 use crate::transport::common::sockets::connect;
 use crate::transport::handshake;
 use crate::transport::handshake::io::{Handshake, HandshakeError};
@@ -32,7 +34,7 @@ const RECONNECT_PAUSE: Duration = Duration::from_millis(5);
 /// Keeps a connection to `peer` for as long as the task lives. A notification on `dial_now` ends the pause before the
 /// next attempt.
 pub(in crate::transport) async fn run(peers: Rc<Peers>, peer: NodeId, dial_now: Rc<Notify>) {
-    let mut backoff = Backoff::new(peers.options.redial_min, peers.options.redial_max);
+    let mut backoff = Backoff::new(peers.options.redial_min, peers.options.redial_max, jitter_seed());
     loop {
         if let Some(connection) = peers.outbound_connection(peer) {
             let since = Instant::now();
@@ -52,7 +54,7 @@ pub(in crate::transport) async fn run(peers: Rc<Peers>, peer: NodeId, dial_now: 
                 Err(failures) => report_failures(&peers, peer, &failures),
             }
         }
-        tokio::select! { () = sleep(backoff.next()) => {} () = dial_now.notified() => {} }
+        tokio::select! { () = sleep(backoff.next_pause()) => {} () = dial_now.notified() => {} }
     }
 }
 
@@ -256,51 +258,4 @@ async fn connect_endpoint(
 
 async fn with_timeout<T>(limit: Duration, work: impl std::future::Future<Output = io::Result<T>>) -> io::Result<T> {
     timeout(limit, work).await.unwrap_or_else(|_| Err(io::Error::new(io::ErrorKind::TimedOut, "it took too long")))
-}
-
-/// Exponential backoff: pauses double up to a limit. Each is shortened at random (jitter), so that nodes do not dial at
-/// the same time.
-pub(crate) struct Backoff {
-    min: Duration,
-    max: Duration,
-    next: Duration,
-}
-
-impl Backoff {
-    /// Pauses from `min` up to `max`.
-    pub fn new(min: Duration, max: Duration) -> Self {
-        Self { min, max: max.max(min), next: min }
-    }
-
-    /// Starts again with the shortest pause.
-    pub fn reset(&mut self) {
-        self.next = self.min;
-    }
-
-    /// Returns the next pause: between half and all of the current length, but at least `min`. Then doubles the length.
-    pub fn next(&mut self) -> Duration {
-        let pause = self.next;
-        self.next = (pause * 2).min(self.max);
-        // Without random numbers there is no jitter, but dialling continues.
-        let jitter = getrandom::u32().map_or(1.0, |random| f64::from(random) / f64::from(u32::MAX));
-        pause.mul_f64(0.5 + jitter / 2.0).max(self.min)
-    }
-}
-
-#[cfg(test)]
-mod tests {
-    use super::*;
-
-    #[test]
-    fn pauses_double_up_to_the_limit_and_start_again() {
-        let (min, max) = (Duration::from_millis(50), Duration::from_secs(2));
-        let mut backoff = Backoff::new(min, max);
-        for expected in [50, 100, 200, 400, 800, 1600, 2000, 2000] {
-            let expected = Duration::from_millis(expected);
-            let found = backoff.next();
-            assert!(found >= min && found >= expected / 2 && found <= expected, "{found:?} for {expected:?}");
-        }
-        backoff.reset();
-        assert_eq!(backoff.next(), min);
-    }
 }

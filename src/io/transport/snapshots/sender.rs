@@ -10,14 +10,16 @@ use tokio::io::{split, ReadHalf, WriteHalf};
 use tokio::sync::{mpsc, watch};
 use tokio::time::{sleep, sleep_until, timeout, Instant};
 
+use crate::backoff::Backoff;
 use crate::engine::{GroupId, NodeId, FIRST_GROUP};
 use crate::messages::handshake::{decode_refusal, RefusalCode, Role};
 use crate::messages::wire::{FrameKind, WireError, HANDSHAKE_BYTES_MAX, HEADER_LEN};
 use crate::mutants::{self, Mutant};
 use crate::storage::snapshot::SnapshotFile;
+use crate::system::nonces::jitter_seed;
 use crate::transport::common::sockets::configure_for_files;
 use crate::transport::framing::frames::read_frame;
-use crate::transport::peer::dialer::{self, Backoff};
+use crate::transport::peer::dialer;
 use crate::transport::peer::peers::Peers;
 use crate::transport::peer::traffic::TrafficCounters;
 use crate::transport::snapshots::frames::{decode_offset, encode_begin, encode_data, PIECE_HEADER_LEN};
@@ -104,7 +106,7 @@ struct Sender {
 
 impl Sender {
     async fn send_with_retries(&self, reverse_streams: &mut mpsc::Receiver<VersionedStream>) -> Result<(), String> {
-        let mut backoff = Backoff::new(self.peers.options.redial_min, self.peers.options.redial_max);
+        let mut backoff = Backoff::new(self.peers.options.redial_min, self.peers.options.redial_max, jitter_seed());
         loop {
             let before = self.progressed_at.get();
             match self.attempt(reverse_streams).await {
@@ -130,7 +132,7 @@ impl Sender {
                     if self.progressed_at.get() > before {
                         backoff.reset();
                     }
-                    sleep(backoff.next()).await;
+                    sleep(backoff.next_pause()).await;
                 }
             }
         }

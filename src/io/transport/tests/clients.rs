@@ -25,9 +25,10 @@ impl Client {
             silence_timeout: DEADLINE,
             ..ClientDialer::new("test".into(), tls)
         };
-        let reached = with_deadline("a connection", dialling.dial(&Address::Tcp(node.address()))).await.unwrap();
+        let (reached, duplex) =
+            with_deadline("a connection", dialling.dial(&Address::Tcp(node.address()))).await.unwrap();
         assert_eq!(reached.host, node.id);
-        Self(reached.duplex)
+        Self(duplex)
     }
 
     /// Sends one frame.

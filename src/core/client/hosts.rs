@@ -2,11 +2,9 @@
 
 use std::time::Duration;
 
-use tokio::time::Instant;
-
-use super::options::Address;
+use crate::backoff::Backoff;
 use crate::engine::NodeId;
-use crate::transport::Backoff;
+use crate::messages::Address;
 
 /// Bounds of the backoff after all addresses were tried and no node was reached.
 const BACKOFF_MIN: Duration = Duration::from_millis(50);
@@ -32,7 +30,7 @@ const ADDRESSES_MAX: usize = 64;
 /// of the cluster's members, as its last host has reported them.
 const ROUNDS_BEFORE_MEMBERS: usize = 10;
 
-/// The nodes that a client knows.
+/// The nodes that a client knows. All times are those of [`ClockReading::uptime`](crate::node::ClockReading::uptime).
 pub struct Hosts {
     /// The addresses that the application has given, then those that nodes have sent, oldest first.
     addresses: Vec<Address>,
@@ -43,28 +41,29 @@ pub struct Hosts {
     /// Failed attempts to connect since the last host was lost.
     failed_attempts: usize,
     backoff: Backoff,
-    due: Instant,
+    due: Duration,
     /// The leader and its address, if the client should switch to the leader.
     leader: Option<(NodeId, Address)>,
     leader_backoff: Backoff,
-    leader_due: Instant,
+    leader_due: Duration,
     /// The node whose application hung, and until when it is avoided.
-    avoided: Option<(NodeId, Instant)>,
+    avoided: Option<(NodeId, Duration)>,
     /// How many applications have hung, each while the one before was avoided.
     hangs: u32,
 }
 
 impl Hosts {
-    pub fn new(addresses: Vec<Address>, now: Instant) -> Self {
+    /// `seed` decides the jitter of the pauses.
+    pub fn new(addresses: Vec<Address>, seed: u64, now: Duration) -> Self {
         Self {
             given_count: addresses.len(),
             addresses,
             next: 0,
             failed_attempts: 0,
-            backoff: Backoff::new(BACKOFF_MIN, BACKOFF_MAX),
+            backoff: Backoff::new(BACKOFF_MIN, BACKOFF_MAX, seed),
             due: now,
             leader: None,
-            leader_backoff: Backoff::new(LEADER_BACKOFF_MIN, LEADER_BACKOFF_MAX),
+            leader_backoff: Backoff::new(LEADER_BACKOFF_MIN, LEADER_BACKOFF_MAX, !seed),
             leader_due: now,
             avoided: None,
             hangs: 0,
@@ -72,7 +71,7 @@ impl Hosts {
     }
 
     /// When to dial the next address.
-    pub fn next_dial_at(&self) -> Instant {
+    pub fn next_dial_at(&self) -> Duration {
         self.due
     }
 
@@ -116,30 +115,30 @@ impl Hosts {
     }
 
     /// Records a failed attempt. After a round in which all addresses have failed, begins a pause and returns true.
-    pub fn record_failure(&mut self, now: Instant) -> bool {
+    pub fn record_failure(&mut self, now: Duration) -> bool {
         self.failed_attempts += 1;
         let is_round_over = self.failed_attempts % self.addresses.len().max(1) == 0;
         if is_round_over {
-            self.due = now + self.backoff.next();
+            self.due = now + self.backoff.next_pause();
         }
         is_round_over
     }
 
     /// Records the loss of a host that was connected since the time `since`.
-    pub fn record_host_lost(&mut self, since: Instant, now: Instant) {
+    pub fn record_host_lost(&mut self, since: Duration, now: Duration) {
         self.failed_attempts = 0;
-        if now.duration_since(since) >= STABLE_CONNECTION_MIN {
+        if now.saturating_sub(since) >= STABLE_CONNECTION_MIN {
             self.backoff.reset();
             self.due = now;
         } else {
-            self.due = now + self.backoff.next();
+            self.due = now + self.backoff.next_pause();
         }
     }
 
     /// Sets the leader that the client should switch to, and its address; `None` if the client should keep its host.
-    pub fn set_leader(&mut self, leader: Option<(NodeId, Address)>, now: Instant) {
+    pub fn set_leader(&mut self, leader: Option<(NodeId, Address)>, now: Duration) {
         if self.leader != leader {
-            let is_leader = |avoided: &(NodeId, Instant)| leader.as_ref().is_some_and(|(id, _)| *id == avoided.0);
+            let is_leader = |avoided: &(NodeId, Duration)| leader.as_ref().is_some_and(|(id, _)| *id == avoided.0);
             let avoided_until = self.avoided.filter(is_leader).map(|(_, until)| until);
             self.leader_backoff.reset();
             // Two nodes may each name the other as the leader. The backoff limits how often the client switches.
@@ -150,18 +149,18 @@ impl Hosts {
     }
 
     /// Records that the application of a node hangs. For a while, the client does not switch to it as the leader.
-    pub fn avoid(&mut self, host: NodeId, now: Instant) {
+    pub fn avoid(&mut self, host: NodeId, now: Duration) {
         self.hangs = (self.recent_hangs(now) + 1).min(HANG_DOUBLINGS_MAX);
         self.avoided = Some((host, now + AVOID_DURATION));
     }
 
     /// After how long an application counts as hung: `first`, doubled for each that has hung lately. A slow query would
     /// otherwise go from node to node, block each, and never be answered.
-    pub fn hang_timeout(&self, first: Duration, now: Instant) -> Duration {
+    pub fn hang_timeout(&self, first: Duration, now: Duration) -> Duration {
         first * (1 << self.recent_hangs(now))
     }
 
-    fn recent_hangs(&self, now: Instant) -> u32 {
+    fn recent_hangs(&self, now: Duration) -> u32 {
         self.avoided.filter(|(_, until)| now < *until).map_or(0, |_| self.hangs)
     }
 
@@ -171,14 +170,14 @@ impl Hosts {
     }
 
     /// When to dial [`Self::leader`]; `None` if the client should keep its host.
-    pub fn next_leader_dial_at(&self) -> Option<Instant> {
+    pub fn next_leader_dial_at(&self) -> Option<Duration> {
         self.leader.as_ref().map(|_| self.leader_due)
     }
 
     /// The leader's address, if an attempt to reach it is due. Schedules the next attempt.
-    pub fn leader_to_dial(&mut self, now: Instant) -> Option<Address> {
+    pub fn leader_to_dial(&mut self, now: Duration) -> Option<Address> {
         let (_, leader) = self.leader.clone().filter(|_| now >= self.leader_due)?;
-        self.leader_due = now + self.leader_backoff.next();
+        self.leader_due = now + self.leader_backoff.next_pause();
         Some(leader)
     }
 }
@@ -187,8 +186,8 @@ impl Hosts {
 mod tests {
     use super::*;
 
-    fn hosts(count: usize, now: Instant) -> Hosts {
-        Hosts::new((0..count).map(|at| Address::Tcp(at.to_string())).collect(), now)
+    fn hosts(count: usize, now: Duration) -> Hosts {
+        Hosts::new((0..count).map(|at| Address::Tcp(at.to_string())).collect(), 1, now)
     }
 
     fn tcp(name: &str) -> Option<Address> {
@@ -197,7 +196,7 @@ mod tests {
 
     #[test]
     fn new_addresses_take_the_place_of_old_ones_but_not_of_given_ones() {
-        let mut hosts = hosts(2, Instant::now());
+        let mut hosts = hosts(2, Duration::ZERO);
         hosts.add_addresses((2..100).map(|at| Address::Tcp(at.to_string())));
         let known = (0..ADDRESSES_MAX).filter_map(|_| hosts.next_address(None)).collect::<Vec<_>>();
         let expected = [0, 1].into_iter().chain(38..100).filter_map(|at| tcp(&at.to_string())).collect::<Vec<_>>();
@@ -206,7 +205,7 @@ mod tests {
 
     #[test]
     fn a_redirect_to_given_addresses_is_followed_at_once_and_no_address_loses_its_turn() {
-        let mut hosts = hosts(5, Instant::now());
+        let mut hosts = hosts(5, Duration::ZERO);
         assert_eq!(hosts.next_address(None), tcp("0"));
         hosts.follow_redirect(["9", "4", "0", "3"].into_iter().filter_map(tcp).collect());
         assert_eq!([(); 6].map(|()| hosts.next_address(None)), ["3", "4", "1", "2", "9", "0"].map(tcp));
@@ -214,7 +213,7 @@ mod tests {
 
     #[test]
     fn other_members_are_tried_at_once_if_one_was_reached() {
-        let now = Instant::now();
+        let now = Duration::ZERO;
         let mut hosts = hosts(1, now);
         let rounds = |hosts: &mut Hosts| (1..).find(|_| hosts.record_failure(now) && hosts.needs_members());
         assert_eq!(rounds(&mut hosts), Some(ROUNDS_BEFORE_MEMBERS));
@@ -225,7 +224,7 @@ mod tests {
 
     #[test]
     fn all_addresses_are_tried_in_turn_before_a_backoff() {
-        let now = Instant::now();
+        let now = Duration::ZERO;
         let mut hosts = hosts(3, now);
         for name in ["0", "1", "2"] {
             assert_eq!((hosts.next_address(None), hosts.next_dial_at()), (tcp(name), now));
@@ -238,7 +237,7 @@ mod tests {
 
     #[test]
     fn a_short_lived_connection_is_followed_by_a_backoff() {
-        let now = Instant::now();
+        let now = Duration::ZERO;
         let mut hosts = hosts(1, now);
         hosts.record_host_lost(now, now + STABLE_CONNECTION_MIN / 2);
         assert!(hosts.next_dial_at() > now + STABLE_CONNECTION_MIN / 2);
@@ -249,7 +248,7 @@ mod tests {
 
     #[test]
     fn each_application_that_hangs_gives_the_next_one_more_time() {
-        let (now, first) = (Instant::now(), Duration::from_secs(2));
+        let (now, first) = (Duration::ZERO, Duration::from_secs(2));
         let mut hosts = hosts(3, now);
         for expected_s in [2, 4, 8, 16, 32, 32] {
             assert_eq!(hosts.hang_timeout(first, now).as_secs(), expected_s);
@@ -260,7 +259,7 @@ mod tests {
 
     #[test]
     fn a_leader_that_is_not_reached_is_tried_less_and_less() {
-        let now = Instant::now();
+        let now = Duration::ZERO;
         let mut hosts = hosts(1, now);
         assert_eq!((hosts.next_leader_dial_at(), hosts.leader_to_dial(now)), (None, None));
         let leader = |id: NodeId| tcp(&id.to_string()).map(|address| (id, address));

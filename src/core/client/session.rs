@@ -1,28 +1,25 @@
-//! The client's loop. Each round takes calls from the application, sends them to the host (the node that serves this
-//! client), and passes the results on.
+//! The rounds of a client's loop. Each takes calls from the application, sends them to the host (the node that serves
+//! this client), and passes the results on.
 
-use std::future::poll_fn;
-use std::sync::Arc;
 use std::time::Duration;
-
-use tokio::sync::Notify;
-use tokio::time::{sleep_until, timeout, Instant};
 
 use super::answers::locks_unsupported;
 use super::calls::{Calls, PendingCall, Question};
 use super::deliveries::Deliveries;
 use super::hosts::Hosts;
 use super::in_flight::InFlight;
-use super::link::{connection_error_reason, Link, LinkEvent, Links};
-use super::options::{Address, ClientOptions};
+use super::link::{Connection, DialError, Link, LinkEvent, LinkId, Links, ReachedNode};
 use super::proposals::{PendingProposal, Proposals};
+use super::settings::ClientSettings;
+use super::status::ClientStatus;
 use crate::engine::command::CommandKind;
 use crate::engine::NodeId;
+use crate::log_limiter::LogLimiter;
 use crate::messages::client::{request_bytes_max, ClientRead, ClientRequest};
-use crate::port::{CallEnd, Completion, Failure, Fatal, InboxBatch, Leadership, Port, Proposal, Request, Token};
-use crate::system::clock::now_ns;
-use crate::transport::client::dialer::{ConnectError, HostConnection};
-use crate::transport::LogLimiter;
+use crate::messages::Address;
+use crate::mutants::{self, Mutant};
+use crate::node::ClockReading;
+use crate::port::{CallEnd, Completion, Failure, Fatal, Leadership, Proposal, Request, Status, Token};
 
 /// The call number of heartbeats, which ask for the host's status. The application's calls have other numbers.
 pub const HEARTBEAT: u64 = 0;
@@ -33,15 +30,18 @@ const HEARTBEATS_PER_TIMEOUT: u32 = 3;
 /// Only urgent proposals are encoded while at least this many bytes are unsent.
 const UNSENT_BYTES_MAX: usize = 1 << 20;
 
-/// How long a closing client tries to close its session on the host.
-const CLOSE_SESSION_TIMEOUT: Duration = Duration::from_millis(200);
-
-/// A client.
-pub struct Client {
-    pub(super) options: ClientOptions,
-    pub(super) application: ApplicationPort,
+/// A client, whose connections have the type `C`. Its environment repeats these steps:
+///
+/// 1. It runs a [`round`](Self::round), and dials the address that the round returns.
+/// 2. It passes the [status](Self::update_status) to the application, and then the [completions](Self::completions).
+/// 3. If the client [is over](Self::is_over), it calls [`finish`](Self::finish), repeats step 2, and ends.
+/// 4. It waits for a call, for the [next timer](Self::next_timer), for the [end of the dial](Self::handle_dialled), or
+///    for an [event](Self::handle_link) on a [connection](Self::connection).
+pub struct Client<C> {
+    pub(super) settings: ClientSettings,
+    pub(super) status: ClientStatus,
     pub(super) session: SessionState,
-    pub(super) links: Links,
+    pub(super) links: Links<C>,
     pub(super) hosts: Hosts,
     pub(super) proposals: Proposals,
     pub(super) calls: Calls,
@@ -54,16 +54,11 @@ pub struct Client {
     is_close_announced: bool,
     pub(super) fatal: Option<Fatal>,
     /// When the current requests of the application, or answers of the host, have arrived.
+    pub(super) now: Duration,
+    /// The same moment on the clock of the calls' deadlines.
     pub(super) now_ns: u64,
     /// Whether there may be more requests than one round sends.
     has_more: bool,
-}
-
-/// The client's end of the queues to its application.
-pub(super) struct ApplicationPort {
-    pub port: Port,
-    pub wake: Arc<Notify>,
-    pub inbox: InboxBatch,
 }
 
 /// The session of this client.
@@ -92,17 +87,22 @@ pub(super) struct DialFailures {
     pub consecutive_refusals: usize,
     /// Why the last attempt to reach a node has failed.
     pub last_error: Option<String>,
-    pub log_limiter: LogLimiter,
+    pub log_limiter: LogLimiter<Duration>,
 }
 
-impl Client {
-    pub fn new(options: ClientOptions, port: Port, wake: Arc<Notify>) -> Self {
+impl<C: Connection> Client<C> {
+    /// A client without a connection. `seed` decides the jitter of its pauses between attempts to connect.
+    pub fn new(settings: ClientSettings, seed: u64, now: ClockReading) -> Self {
+        let fatal = settings.addresses.is_empty().then(|| {
+            let message = "a client needs the address of at least one node".to_owned();
+            Fatal { is_misconfigured: true, ..Fatal::new(message) }
+        });
         Self {
-            hosts: Hosts::new(options.addresses.clone(), Instant::now()),
-            options,
-            application: ApplicationPort { port, wake, inbox: InboxBatch::default() },
+            hosts: Hosts::new(settings.addresses.clone(), seed, now.uptime),
+            settings,
+            status: ClientStatus::default(),
             session: SessionState::default(),
-            links: Links::default(),
+            links: Links { host: None, next_host: None, dialling: None },
             proposals: Proposals::default(),
             calls: Calls::default(),
             deliveries: Deliveries::default(),
@@ -110,66 +110,77 @@ impl Client {
             failures: DialFailures::default(),
             close_deadline_ns: None,
             is_close_announced: false,
-            fatal: None,
-            now_ns: 0,
+            fatal,
+            now: now.uptime,
+            now_ns: now.clock.boottime_ns,
             has_more: false,
         }
     }
 
-    /// Runs until the client is closed. Returns the reason if it cannot start, or if its group was removed.
-    pub async fn run(mut self) -> Option<Fatal> {
-        if self.options.addresses.is_empty() {
-            let message = "a client needs the address of at least one node".to_owned();
-            return Some(Fatal { is_misconfigured: true, ..Fatal::new(message) });
+    /// Takes the application's new calls, ends those that have timed out, and sends what may be sent. The application
+    /// has yet to process `unapplied_bytes` of results. Returns an address to dial, if an attempt begins now.
+    #[must_use]
+    pub fn round(
+        &mut self,
+        now: ClockReading,
+        proposals: impl IntoIterator<Item = Proposal>,
+        requests: impl IntoIterator<Item = Request>,
+        unapplied_bytes: usize,
+    ) -> Option<Address> {
+        self.set_time(now);
+        for Proposal { token, command, deadline_ns } in proposals {
+            self.proposals.push(token, command, deadline_ns.unwrap_or(u64::MAX), self.now_ns);
         }
-        loop {
-            self.take_inbox();
-            self.fail_timed_out_calls();
-            self.fail_hopeless_calls();
-            self.check_hosts(Instant::now());
-            self.send();
-            self.deliver();
-            if self.fatal.is_some() || self.is_drained() {
-                break;
-            }
-            match self.wait().await {
-                LinkEvent::Woken => {}
-                LinkEvent::Host(polled) => self.handle_host(polled),
-                LinkEvent::NextHost(polled) => self.handle_next_host(polled),
-                LinkEvent::Dialled(address, dialled) => self.handle_dialled(address, *dialled),
-            }
+        for request in requests {
+            self.take_request(request);
         }
-        self.shut_down().await
+        self.fail_timed_out_calls();
+        self.fail_hopeless_calls();
+        self.check_hosts(self.now, self.is_reading(unapplied_bytes));
+        let is_dial_due = self.next_dial_at().is_some_and(|due| self.now >= due);
+        let address = if is_dial_due { self.dial(self.now) } else { None };
+        self.send();
+        address
     }
 
-    async fn wait(&mut self) -> LinkEvent {
-        let (until, wake, is_reading) = (self.next_timer(), Arc::clone(&self.application.wake), self.is_reading());
-        tokio::select! {
-            biased;
-            event = poll_fn(|context| self.links.poll(is_reading, context)) => event,
-            () = tokio::task::yield_now(), if self.has_more => LinkEvent::Woken,
-            () = wake.notified() => LinkEvent::Woken,
-            () = sleep_until(until) => LinkEvent::Woken,
+    /// A connection, and whether the environment may read from it while the application has yet to process
+    /// `unapplied_bytes` of results.
+    pub fn connection(&mut self, id: LinkId, unapplied_bytes: usize) -> Option<(&mut C, bool)> {
+        let is_reading = self.is_reading(unapplied_bytes) || id == LinkId::NextHost;
+        self.links.get_mut(id).map(|link| (&mut link.connection, is_reading || !link.host.is_open))
+    }
+
+    /// Handles an event on a connection.
+    pub fn handle_link(&mut self, now: ClockReading, id: LinkId, event: LinkEvent) {
+        self.set_time(now);
+        let Some(Link { host, .. }) = self.links.get_mut(id) else { return };
+        let received = match event {
+            LinkEvent::Written => {
+                // The heartbeat waits behind a long request, which the host is reading. A new connection would only
+                // send that request again.
+                host.unanswered_since = host.unanswered_since.and(Some(now.uptime));
+                return;
+            }
+            LinkEvent::Received => {
+                (host.unanswered_since, host.quiet_since) = (None, None);
+                Ok(())
+            }
+            LinkEvent::Ended(reason) => Err(reason),
+        };
+        match id {
+            LinkId::Host => self.handle_host(received),
+            LinkId::NextHost => self.handle_next_host(received),
         }
+    }
+
+    fn set_time(&mut self, now: ClockReading) {
+        (self.now, self.now_ns) = (now.uptime, now.clock.boottime_ns);
     }
 
     /// Whether to read from the host: not while the application has too many results to process. The application wakes
     /// the client once it has caught up.
-    fn is_reading(&self) -> bool {
-        self.application.port.completions.unapplied_bytes() <= self.options.max_unapplied_bytes
-    }
-
-    fn take_inbox(&mut self) {
-        let mut inbox = std::mem::take(&mut self.application.inbox);
-        self.application.port.inbox.take(&mut inbox);
-        self.now_ns = now_ns();
-        for Proposal { token, command, deadline_ns } in inbox.proposals.drain(..) {
-            self.proposals.push(token, command, deadline_ns.unwrap_or(u64::MAX), self.now_ns);
-        }
-        for request in inbox.requests.drain(..) {
-            self.take_request(request);
-        }
-        self.application.inbox = inbox;
+    fn is_reading(&self, unapplied_bytes: usize) -> bool {
+        unapplied_bytes <= self.settings.max_unapplied_bytes
     }
 
     fn take_request(&mut self, request: Request) {
@@ -220,9 +231,10 @@ impl Client {
                 self.is_close_announced = true;
                 return;
             }
-            Request::Client(client) => return client.start(),
+            // The environment starts other clients.
+            Request::Client(_) => return,
             Request::Close { drain } => {
-                let until = now_ns().saturating_add(u64::try_from(drain.as_nanos()).unwrap_or(u64::MAX));
+                let until = self.now_ns.saturating_add(u64::try_from(drain.as_nanos()).unwrap_or(u64::MAX));
                 self.close_deadline_ns = Some(self.close_deadline_ns.map_or(until, |earlier| earlier.min(until)));
                 return;
             }
@@ -238,9 +250,10 @@ impl Client {
             if let Some(link) = self.links.host.as_mut().filter(|link| link.host.is_open && is_sent) {
                 link.put(&ClientRequest::GiveUp { number });
             }
-            let failure = match attempts {
-                0 => Failure::TimedOutUnsent { reason: self.obstacle() },
-                _ => Failure::TimedOut,
+            let is_forgotten = self.links.host.is_none() && mutants::on(Mutant::ClientForgetsLostHost);
+            let failure = match attempts == 0 || is_forgotten {
+                true => Failure::TimedOutUnsent { reason: self.obstacle() },
+                false => Failure::TimedOut,
             };
             self.fail(token, failure);
         }
@@ -257,14 +270,21 @@ impl Client {
     /// whole cluster closes, they have closed before.
     fn fail_hopeless_calls(&mut self) {
         let is_unreachable = self.links.host.is_none() && self.hosts.have_all_failed();
-        if self.is_close_announced && self.options.group.is_some() && is_unreachable {
+        if self.is_close_announced && self.settings.group.is_some() && is_unreachable {
             self.fail_all_as_closed();
         }
     }
 
     fn fail_all_as_closed(&mut self) {
         for (_, PendingProposal { token, attempts, .. }) in self.proposals.take_where(|_| true) {
-            self.fail(token, if attempts == 0 { Failure::ClosedUnsent } else { Failure::Closed });
+            self.fail(
+                token,
+                if attempts == 0 || mutants::on(Mutant::ClientCloseMeansNotCommitted) {
+                    Failure::ClosedUnsent
+                } else {
+                    Failure::Closed
+                },
+            );
         }
         for (_, PendingCall { token, .. }) in self.calls.take_where(|_| true) {
             self.fail(token, Failure::ClosedUnsent);
@@ -281,15 +301,14 @@ impl Client {
         }
     }
 
-    fn set_status_obstacle(&self) {
-        let obstacle = Some(self.obstacle());
-        self.application.port.status.lock().obstacle = obstacle;
+    fn set_status_obstacle(&mut self) {
+        self.status.edit().obstacle = Some(self.obstacle());
     }
 
-    /// Closes silent connections, sends heartbeats, and dials the next host if one is needed.
-    fn check_hosts(&mut self, now: Instant) {
-        let (timeout, is_reading) = (self.options.dialling.silence_timeout, self.is_reading());
-        let is_silent = |link: &Link| link.host.silence_deadline(timeout).is_some_and(|end| now >= end);
+    /// Closes silent connections, and sends heartbeats.
+    fn check_hosts(&mut self, now: Duration, is_reading: bool) {
+        let timeout = self.settings.silence_timeout;
+        let is_silent = |link: &Link<C>| link.host.silence_deadline(timeout).is_some_and(|end| now >= end);
         if self.links.next_host.as_ref().is_some_and(is_silent) {
             self.handle_next_host(Err(format!("it did not open a session within {timeout:?}: is there a leader?")));
         }
@@ -305,12 +324,9 @@ impl Client {
             _ => {}
         }
         self.send_heartbeat_if_due(now, is_reading);
-        if self.next_dial_at().is_some_and(|due| now >= due) {
-            self.dial(now);
-        }
     }
 
-    fn send_heartbeat_if_due(&mut self, now: Instant, is_reading: bool) {
+    fn send_heartbeat_if_due(&mut self, now: Duration, is_reading: bool) {
         let Some(link) = self.links.host.as_mut().filter(|link| link.host.is_open) else { return };
         let host = &mut link.host;
         let frees_budget = !host.is_heartbeat_pending
@@ -321,7 +337,7 @@ impl Client {
         if !std::mem::replace(&mut host.is_heartbeat_pending, true) {
             self.calls.in_flight().chain([&mut self.proposals.in_flight]).for_each(InFlight::record_heartbeat_sent);
         }
-        host.next_heartbeat = now + self.options.dialling.silence_timeout / HEARTBEATS_PER_TIMEOUT;
+        host.next_heartbeat = now + self.settings.silence_timeout / HEARTBEATS_PER_TIMEOUT;
         host.quiet_since = None;
         if is_reading {
             host.unanswered_since.get_or_insert(now);
@@ -330,7 +346,7 @@ impl Client {
     }
 
     /// When to dial the next host, if one is needed.
-    fn next_dial_at(&self) -> Option<Instant> {
+    fn next_dial_at(&self) -> Option<Duration> {
         if self.links.dialling.is_some() || self.links.next_host.is_some() {
             return None;
         }
@@ -342,7 +358,7 @@ impl Client {
         }
     }
 
-    fn dial(&mut self, now: Instant) {
+    fn dial(&mut self, now: Duration) -> Option<Address> {
         let host = self.links.host.as_ref().map(|link| &link.host);
         let address = match host {
             Some(host) if !host.needs_replacement() => self.hosts.leader_to_dial(now),
@@ -352,38 +368,39 @@ impl Client {
             // The client needs another host, but knows no other address.
             self.add_member_addresses(host.map(|host| host.id));
             self.hosts.record_failure(now);
-            return;
+            return None;
         };
-        let (dialling, target) = (self.options.dialling.clone(), address.clone());
-        self.links.dialling = Some((address, Box::pin(async move { dialling.dial(&target).await })));
+        self.links.dialling = Some(address.clone());
+        Some(address)
     }
 
     /// Adds the addresses of the members that the last host has reported, except for `host`. Adds none if the client
     /// was given only local sockets.
     fn add_member_addresses(&mut self, host: Option<NodeId>) {
-        if !self.options.addresses.iter().any(|given| matches!(given, Address::Tcp(_))) {
+        if !self.settings.addresses.iter().any(|given| matches!(given, Address::Tcp(_))) {
             return;
         }
-        let status = self.application.port.status.lock();
-        let others = status.peers.iter().filter(|peer| Some(peer.id) != host && !peer.address.is_empty());
+        let others = self.status.peers().iter().filter(|peer| Some(peer.id) != host && !peer.address.is_empty());
         self.hosts.add_addresses(others.map(|peer| Address::Tcp(peer.address.clone())));
     }
 
-    fn handle_dialled(&mut self, address: Address, dialled: Result<HostConnection, ConnectError>) {
-        let now = Instant::now();
+    /// Handles the end of the attempt to connect that a [`round`](Self::round) has begun.
+    pub fn handle_dialled(&mut self, now: ClockReading, dialled: Result<(ReachedNode, C), DialError>) {
+        self.set_time(now);
+        let (now, Some(address)) = (self.now, self.links.dialling.take()) else { return };
         let hung_host = self.links.host.as_ref().filter(|link| link.host.health.is_hung).map(|link| link.host.id);
         match dialled {
-            Ok(reached) if Some(reached.host) == hung_host => {
+            Ok((reached, _)) if Some(reached.host) == hung_host => {
                 self.handle_dial_failure(&address, "it is the node whose application hangs", now);
             }
-            Ok(reached) if self.options.group.is_some() && !reached.serves_groups => {
+            Ok((reached, _)) if self.settings.group.is_some() && !reached.serves_groups => {
                 let reason = format!("clients of node {} cannot use groups: upgrade it", reached.host);
                 self.handle_dial_failure(&address, &reason, now);
             }
-            Ok(reached) => {
+            Ok((reached, connection)) => {
                 self.hosts.add_addresses([address.clone()]);
                 self.check_recoveries(reached.recoveries, reached.lineage);
-                let mut link = Link::new(reached, address, self.options.dialling.silence_timeout, now);
+                let mut link = Link::new(reached, connection, address, self.settings.silence_timeout, now);
                 self.request_session(&mut link);
                 self.failures.consecutive_refusals = 0;
                 match &self.links.host {
@@ -394,12 +411,12 @@ impl Client {
                     Some(_) => self.links.next_host = Some(link),
                 }
             }
-            Err(error) => {
+            Err(DialError { reason, is_misconfiguration }) => {
                 self.failures.consecutive_refusals =
-                    if error.is_misconfiguration() { self.failures.consecutive_refusals + 1 } else { 0 };
-                self.handle_dial_failure(&address, &error.to_string(), now);
-                if !self.session.has_started && self.failures.consecutive_refusals >= self.options.addresses.len() {
-                    let message = format!("all nodes have refused this client; {address}: {error}");
+                    if is_misconfiguration { self.failures.consecutive_refusals + 1 } else { 0 };
+                self.handle_dial_failure(&address, &reason, now);
+                if !self.session.has_started && self.failures.consecutive_refusals >= self.settings.addresses.len() {
+                    let message = format!("all nodes have refused this client; {address}: {reason}");
                     self.fatal = Some(Fatal { is_misconfigured: true, ..Fatal::new(message) });
                 }
             }
@@ -407,17 +424,17 @@ impl Client {
     }
 
     /// Requests the client's session, or a new one if it has none.
-    pub(super) fn request_session(&mut self, link: &mut Link) {
-        let ttl_ns = u64::try_from(self.options.session_ttl.as_nanos()).unwrap_or(u64::MAX);
-        (link.host.session, link.host.since) = (self.session.id, Instant::now());
-        link.put(&match self.options.group {
+    pub(super) fn request_session(&mut self, link: &mut Link<C>) {
+        let ttl_ns = u64::try_from(self.settings.session_ttl.as_nanos()).unwrap_or(u64::MAX);
+        (link.host.session, link.host.since) = (self.session.id, self.now);
+        link.put(&match self.settings.group {
             None => ClientRequest::Open { session: self.session.id, ttl_ns },
             Some(group) => ClientRequest::OpenGroup { session: self.session.id, ttl_ns, group },
         });
     }
 
     /// Handles a failed attempt to make a node the host: it was not reached, or it opened no session.
-    fn handle_dial_failure(&mut self, address: &Address, reason: &str, now: Instant) {
+    fn handle_dial_failure(&mut self, address: &Address, reason: &str, now: Duration) {
         let needs_host = self.links.host.as_ref().is_none_or(|link| link.host.needs_replacement());
         let is_round_over = needs_host && self.hosts.record_failure(now);
         if needs_host {
@@ -442,26 +459,26 @@ impl Client {
         }
     }
 
-    fn handle_host(&mut self, polled: Result<(), String>) {
+    fn handle_host(&mut self, received: Result<(), String>) {
         let Some(mut link) = self.links.host.take() else { return };
-        match polled.and_then(|()| self.handle_answers(&mut link)) {
+        match received.and_then(|()| self.handle_answers(&mut link)) {
             Ok(()) => self.links.host = Some(link),
             Err(reason) => self.handle_host_lost(&link, &reason),
         }
     }
 
-    fn handle_next_host(&mut self, polled: Result<(), String>) {
+    fn handle_next_host(&mut self, received: Result<(), String>) {
         let Some(mut link) = self.links.next_host.take() else { return };
-        match polled.and_then(|()| self.handle_answers(&mut link)) {
+        match received.and_then(|()| self.handle_answers(&mut link)) {
             // Calls that the former host has not answered are sent again.
             Ok(()) if link.host.is_open || self.session.id == 0 => self.links.host = Some(link),
             Ok(()) => self.links.next_host = Some(link),
-            Err(reason) => self.handle_dial_failure(&link.host.address, &reason, Instant::now()),
+            Err(reason) => self.handle_dial_failure(&link.host.address, &reason, self.now),
         }
     }
 
-    fn handle_host_lost(&mut self, link: &Link, reason: &str) {
-        let (now, id, address) = (Instant::now(), link.host.id, &link.host.address);
+    fn handle_host_lost(&mut self, link: &Link<C>, reason: &str) {
+        let (now, id, address) = (self.now, link.host.id, &link.host.address);
         if !link.host.is_open {
             return self.handle_dial_failure(address, reason, now);
         }
@@ -483,13 +500,13 @@ impl Client {
     fn send(&mut self) {
         self.has_more = false;
         let Some(link) = self.links.host.as_mut() else { return };
-        let is_free = |link: &Link| link.duplex.unsent_bytes() < UNSENT_BYTES_MAX;
+        let is_free = |link: &Link<C>| link.connection.unsent_bytes() < UNSENT_BYTES_MAX;
         let (mut refused, mut too_long) = (Vec::new(), Vec::new());
         let request_bytes_max = request_bytes_max(link.host.payload_bytes_max);
         if link.host.is_open {
             let (floor, now_ns) = (self.proposals.floor(), self.now_ns);
             // To save a frame, the floor is sent only together with other requests.
-            if link.duplex.unsent_bytes() > 0 {
+            if link.connection.unsent_bytes() > 0 {
                 link.put_floor(floor);
             }
             while let Some((number, proposal)) = self.proposals.send_next(is_free(link), now_ns) {
@@ -508,20 +525,20 @@ impl Client {
                 is_free(link).then(|| link.put(request)).is_some()
             });
             let is_awaited = self.proposals.len() > 0 || self.calls.in_flight().any(|it| it.is_awaited());
-            link.host.quiet_since = is_awaited.then(|| link.host.quiet_since.unwrap_or_else(Instant::now));
-        } else if !self.session.has_started && self.options.group.is_none() {
+            link.host.quiet_since = is_awaited.then(|| link.host.quiet_since.unwrap_or(self.now));
+        } else if !self.session.has_started && self.settings.group.is_none() {
             // A session needs a majority, and a stale query does not. Once the client has had a session, its queries
             // wait for it: the host then has caught up with all that this client has seen.
             let after = link.host.stale_sent_through;
             link.host.stale_sent_through = self.calls.send_stale_queries(after, |request| link.put(request));
         }
         let (id, limit) = (link.host.id, link.host.payload_bytes_max);
-        let (is_cut_short, flushed) = (!is_free(link), link.duplex.flush());
+        let (is_cut_short, flushed) = (!is_free(link), link.connection.flush());
         // A refused proposal has used the budget until now.
         self.has_more = is_cut_short && matches!(flushed, Ok(true)) || !refused.is_empty();
         if let Some(link) = self.links.next_host.as_mut() {
-            // An error is handled when the connection is polled.
-            let _ = link.duplex.flush();
+            // An error is handled when the environment writes the rest.
+            let _ = link.connection.flush();
         }
         for (number, bytes) in refused {
             let reason =
@@ -535,15 +552,16 @@ impl Client {
             );
             self.fail(token, Failure::TooLong { reason });
         }
-        if let Err(error) = flushed {
-            self.handle_host(Err(connection_error_reason(&error)));
+        if let Err(reason) = flushed {
+            self.handle_host(Err(reason));
         }
     }
 
     /// Fails a proposal that the host has refused.
     pub(super) fn fail_refused_proposal(&mut self, number: u64, is_unsent: bool, refused: Failure) {
         let Some(PendingProposal { token, attempts, .. }) = self.proposals.take(number, self.now_ns) else { return };
-        let failure = match (is_unsent && attempts <= 1, refused) {
+        let is_first_attempt = attempts <= 1 || mutants::on(Mutant::ClientTrustsLastRefusal);
+        let failure = match (is_unsent && is_first_attempt, refused) {
             // The outcome is unknown: this host or an earlier one may have proposed the command already.
             (false, Failure::Refused { reason } | Failure::TooLong { reason }) => Failure::Unknown { reason },
             (_, refused) => refused,
@@ -560,26 +578,28 @@ impl Client {
         self.deliveries.push_completion(completion);
     }
 
-    /// Passes all results and completions to the application.
-    fn deliver(&mut self) {
-        let through = self.deliveries.through();
-        let completions = self.deliveries.completions_mut();
-        if completions.is_empty() {
-            return;
-        }
-        {
-            let mut status = self.application.port.status.lock();
-            status.pending_proposals = self.proposals.len() as u64;
-            status.applied = status.applied.max(through);
-            status.commit = status.commit.max(through);
-        }
-        self.application.port.completions.push(completions);
+    /// Copies what has changed into the status that the application reads. `lock` returns that status, and is called
+    /// only if there is a change.
+    pub fn update_status<S: std::ops::DerefMut<Target = Status>>(&mut self, lock: impl FnOnce() -> S) {
+        let has_completions = !self.deliveries.completions_mut().is_empty();
+        let progress = has_completions.then(|| (self.proposals.len() as u64, self.deliveries.through()));
+        self.status.publish(progress, lock);
     }
 
-    /// When the next round is due without an event.
-    fn next_timer(&self) -> Instant {
-        let (now, now_ns) = (Instant::now(), now_ns());
-        let timeout = self.options.dialling.silence_timeout;
+    /// All results and completions for the application. The caller must empty the list.
+    pub fn completions(&mut self) -> &mut Vec<Completion> {
+        self.deliveries.completions_mut()
+    }
+
+    /// Whether the next round is due at once, because the last one has not sent all that it may.
+    pub fn has_more(&self) -> bool {
+        self.has_more
+    }
+
+    /// When the next round is due without an event, as a [`ClockReading::uptime`].
+    pub fn next_timer(&self) -> Duration {
+        let (now, now_ns) = (self.now, self.now_ns);
+        let timeout = self.settings.silence_timeout;
         let deadline_ns = self.proposals.next_deadline_ns().min(self.calls.next_deadline_ns());
         let deadline_ns = deadline_ns.min(self.close_deadline_ns.unwrap_or(u64::MAX));
         // Without a deadline, `deadline_ns` is `u64::MAX`. The limit keeps the sum with `now` from overflowing.
@@ -587,32 +607,37 @@ impl Client {
         let mut until = now + Duration::from_nanos(deadline_ns.saturating_sub(now_ns)).min(WAIT_MAX);
         for link in self.links.host.iter().chain(&self.links.next_host) {
             let heartbeat = Some(link.host.heartbeat_at()).filter(|_| link.host.is_open);
-            until = heartbeat.into_iter().chain(link.host.silence_deadline(timeout)).fold(until, Instant::min);
+            until = heartbeat.into_iter().chain(link.host.silence_deadline(timeout)).fold(until, Duration::min);
         }
         self.next_dial_at().map_or(until, |due| until.min(due))
+    }
+
+    /// Whether the client has stopped by itself, or has closed.
+    pub fn is_over(&self) -> bool {
+        self.fatal.is_some() || self.is_drained()
     }
 
     /// Whether the client is closing, and has all expected answers or no time left.
     fn is_drained(&self) -> bool {
         // `close_deadline_ns` is checked first, so that a client that is not closing does not scan its calls.
         self.close_deadline_ns
-            .is_some_and(|until| now_ns() >= until || !(self.proposals.len() > 0 || self.calls.expects_answers()))
+            .is_some_and(|until| self.now_ns >= until || !(self.proposals.len() > 0 || self.calls.expects_answers()))
     }
 
-    async fn shut_down(mut self) -> Option<Fatal> {
-        if self.fatal.is_some() {
-            // The application fails its pending calls with this reason.
-            return self.fatal;
+    /// Ends a client that [is over](Self::is_over): fails its pending calls, and closes its session. Returns the
+    /// connection to the host, whose unsent bytes the environment should write. If that fails, the session expires.
+    ///
+    /// # Errors
+    /// The client cannot start, or its group was removed. The application fails its pending calls with this reason.
+    pub fn finish(&mut self) -> Result<Option<C>, Fatal> {
+        if let Some(fatal) = self.fatal.take() {
+            return Err(fatal);
         }
         self.fail_all_as_closed();
-        self.deliver();
-        if let Some(mut link) = self.links.host.take().filter(|link| link.host.is_open) {
-            if !self.session.outlives_client {
-                link.put(&ClientRequest::Close);
-            }
-            // If this fails, the session expires.
-            let _ = timeout(CLOSE_SESSION_TIMEOUT, link.disconnect()).await;
+        let Some(mut link) = self.links.host.take().filter(|link| link.host.is_open) else { return Ok(None) };
+        if !self.session.outlives_client {
+            link.put(&ClientRequest::Close);
         }
-        None
+        Ok(Some(link.connection))
     }
 }

@@ -2,9 +2,10 @@
 
 use std::time::Duration;
 
+use crate::client::ClientSettings;
 use crate::engine::GroupId;
-pub use crate::messages::Address;
-pub use crate::transport::client::dialer::ClientDialer;
+use crate::messages::Address;
+use crate::transport::client::dialer::ClientDialer;
 
 /// The options of a client.
 #[derive(Clone, Debug)]
@@ -34,5 +35,11 @@ impl ClientOptions {
             self.addresses.insert(0, reached);
         }
         Self { group: Some(group), ..self }
+    }
+
+    pub(super) fn settings(&self) -> ClientSettings {
+        let Self { session_ttl, group, max_unapplied_bytes, .. } = *self;
+        let (addresses, silence_timeout) = (self.addresses.clone(), self.dialling.silence_timeout);
+        ClientSettings { addresses, silence_timeout, session_ttl, group, max_unapplied_bytes }
     }
 }

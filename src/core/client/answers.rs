@@ -1,25 +1,26 @@
 //! Handles the answers of the host, the node that serves this client.
 
 use prost::Message as _;
-use tokio::time::Instant;
 
 use super::calls::{PendingCall, Question};
 use super::in_flight::InFlight;
-use super::link::{Host, Link};
-use super::options::Address;
+use super::link::{Connection, Host, Link};
 use super::session::{Client, HEARTBEAT};
 use crate::engine::command::{Command, CommandKind};
-use crate::engine::NodeId;
+use crate::engine::{epoch, NodeId};
 use crate::messages::admin::{ListedPeer, LockList, Status};
 use crate::messages::client::answers::{decode_claims, decode_range};
-use crate::messages::client::{read_answers, ClientRequest, ReadFailure, Reply, ANSWERS_BYTES_MAX};
-use crate::messages::handshake::decode_refusal;
-use crate::messages::wire::{printable, FrameKind, WireError};
+use crate::messages::client::{read_answers, ClientRequest, ReadFailure, Reply};
+use crate::messages::wire::printable;
+use crate::messages::Address;
+use crate::mutants::{self, Mutant};
 use crate::port::{AppliedCommand, CallEnd, ClaimAnswer, Completion, Failure, Fatal, Leadership, PeerStatus, Token};
-use crate::system::clock::now_ns;
 
 /// The reason with which a call fails if its answer cannot be decoded.
 const UNDECODABLE_REASON: &str = "the answer cannot be decoded: does the node run another version of aioraft?";
+
+/// Why a session ends by rule N1.
+const RECOVERED_CAUSE: &str = "the cluster was recovered or restored";
 
 /// The failure of a call that lists the holders of locks, if the host's version lacks that request. The call is not
 /// sent, because such a host would close the connection.
@@ -28,28 +29,17 @@ pub(super) fn locks_unsupported(host: NodeId) -> Failure {
     Failure::Refused { reason }
 }
 
-impl Client {
+impl<C: Connection> Client<C> {
     /// Handles all answers that have arrived.
     ///
     /// # Errors
     /// The reason to close the connection.
-    pub(super) fn handle_answers(&mut self, link: &mut Link) -> Result<(), String> {
-        let Link { duplex, host } = link;
+    pub(super) fn handle_answers(&mut self, link: &mut Link<C>) -> Result<(), String> {
+        let Link { connection, host } = link;
         let was_open = host.is_open;
-        self.now_ns = now_ns();
-        while let Some((header, body)) = duplex.next_frame(ANSWERS_BYTES_MAX).map_err(|error| error.to_string())? {
-            match header.kind {
-                FrameKind::ClientAnswer => {
-                    for answer in read_answers(body) {
-                        self.handle_answer(answer.map_err(|error| error.to_string())?, host)?;
-                    }
-                }
-                FrameKind::Refuse => {
-                    let refusal = decode_refusal(body).map_err(|error| error.to_string())?;
-                    return Err(format!("it refuses this client: {refusal}"));
-                }
-                FrameKind::Goodbye => return Err("it is closing its connections".to_owned()),
-                other => return Err(WireError::Unexpected(other).to_string()),
+        while let Some(body) = connection.next_answers()? {
+            for answer in read_answers(body) {
+                self.handle_answer(answer.map_err(|error| error.to_string())?, host)?;
             }
         }
         if was_open && !host.is_open || !was_open && host.session != self.session.id {
@@ -67,6 +57,7 @@ impl Client {
                 if !is_requested || session == 0 || host.is_open {
                     return Err("it opened a session that this client has not requested".to_owned());
                 }
+                host.is_resumed = self.session.id != 0;
                 (self.session.id, host.session, host.is_heartbeat_pending) = (session, session, false);
                 (host.is_open, host.payload_bytes_max, host.floor) = (true, payload_bytes_max, 0);
                 self.on_session_opened(host, applied);
@@ -129,7 +120,10 @@ impl Client {
                 }
             }
             Reply::Applied(index) => self.deliveries.advance(index),
-            Reply::Leadership { term, leader, address } => self.handle_leadership(term, leader, address, host),
+            Reply::Leadership { term, leader, address } => {
+                self.check_epoch(term, host);
+                self.handle_leadership(term, leader, address, host);
+            }
         }
         Ok(())
     }
@@ -140,11 +134,9 @@ impl Client {
         self.calls.mark_all_unsent();
         self.in_flight().for_each(|it| *it = InFlight::new(host.keepalive_interval));
         self.deliveries.advance(applied);
-        {
-            let mut status = self.application.port.status.lock();
-            (status.id, status.obstacle) = (self.session.id, None);
-            status.host_address = Some(host.address.clone());
-        }
+        let status = self.status.edit();
+        (status.id, status.obstacle) = (self.session.id, None);
+        status.host_address = Some(host.address.clone());
         let (id, address) = (host.id, &host.address);
         tracing::info!(host = id, %address, "connected to node {id} at {address}, which forwards this client's calls");
         if !std::mem::replace(&mut self.session.has_started, true) {
@@ -155,7 +147,7 @@ impl Client {
     /// Called when the session has expired. Commands that were sent may or may not have been applied, and the client's
     /// locks are released.
     fn on_session_expired(&mut self) {
-        let ttl = self.options.session_ttl;
+        let ttl = self.settings.session_ttl;
         self.end_session(&format!(
             "no node has received anything from it for {ttl:?}, or an operator has released one of its locks"
         ));
@@ -173,9 +165,22 @@ impl Client {
                 "the cluster was restored from an older backup, and its indexes have gone back: connect again";
             self.fatal = Some(Fatal::new(message.to_owned()));
         }
-        if recoveries > known && self.session.id != 0 {
+        if recoveries > known && self.session.id != 0 && !mutants::on(Mutant::ClientIgnoresRecovery) {
             self.links.host = None;
-            self.end_session("the cluster was recovered or restored");
+            self.end_session(RECOVERED_CAUSE);
+        }
+    }
+
+    /// The same for a new member, which knew of no recovery in its handshake. It has caught up before it opened the
+    /// session, and sends its term next.
+    fn check_epoch(&mut self, term: u64, host: &mut Host) {
+        if epoch::of_term(term) <= self.session.recoveries {
+            return;
+        }
+        self.session.recoveries = epoch::of_term(term);
+        if host.is_resumed {
+            host.is_open = false;
+            self.end_session(RECOVERED_CAUSE);
         }
     }
 
@@ -185,7 +190,8 @@ impl Client {
         // Claims (requests for locks) end with their session, so repeating a command about a claim does no harm. Such
         // commands stay pending, and are proposed again in the next session.
         let is_claim = |command: &Command| CommandKind::Coordination.is_kind_of(command.as_bytes());
-        for (_, proposal) in self.proposals.take_where(|it| it.attempts > 0 && !is_claim(&it.command)) {
+        let repeats_all = mutants::on(Mutant::ClientRepeatsInNextSession);
+        for (_, proposal) in self.proposals.take_where(|it| it.attempts > 0 && !is_claim(&it.command) && !repeats_all) {
             let reason = format!("this client's session has expired, because {cause}");
             self.fail(proposal.token, Failure::Unknown { reason });
         }
@@ -256,7 +262,7 @@ impl Client {
         let is_tcp = matches!(host.address, Address::Tcp(_));
         let target = leader.filter(|_| is_other_node && is_tcp);
         let target = target.map(|leader| (leader, Address::Tcp(printable(address))));
-        self.hosts.set_leader(target, Instant::now());
+        self.hosts.set_leader(target, self.now);
     }
 
     fn in_flight(&mut self) -> impl Iterator<Item = &mut InFlight> {
@@ -286,7 +292,7 @@ impl Client {
     /// and answers no query. Heartbeats do not time out then, because the host's driver still answers them. The host
     /// may even be the leader.
     fn check_application(&mut self, host: &mut Host, status: &Status) {
-        let (now, applied_index) = (Instant::now(), status.application_applied);
+        let (now, applied_index) = (self.now, status.application_applied);
         let has_work = applied_index < status.commit || self.calls.awaits_query(status.leader != 0);
         let stuck_at = host.health.stuck_at.filter(|(before, _)| *before == applied_index && has_work);
         let Some((_, since)) = stuck_at else {
@@ -294,7 +300,7 @@ impl Client {
             return;
         };
         let is_waiting = self.proposals.len() > 0 || !self.calls.is_empty() || self.session.is_following;
-        let is_overdue = now.duration_since(since) >= self.hosts.hang_timeout(host.hang_timeout, now);
+        let is_overdue = now.saturating_sub(since) >= self.hosts.hang_timeout(host.hang_timeout, now);
         if is_overdue && is_waiting && !host.health.is_hung {
             let id = host.id;
             tracing::warn!(
@@ -309,7 +315,7 @@ impl Client {
     /// Looks for another host if this one has had no leader for a while: it may be cut off from the majority. If the
     /// client stayed, its session would expire, and its locks with it.
     fn check_leader(&self, host: &mut Host, status: &Status) {
-        let (now, timeout) = (Instant::now(), self.options.dialling.silence_timeout);
+        let (now, timeout) = (self.now, self.settings.silence_timeout);
         if host.health.note_leader(status.leader != 0, now, timeout) {
             let id = host.id;
             tracing::warn!(host = id, "node {id} has had no leader for {timeout:?}, looking for another node");
@@ -318,8 +324,8 @@ impl Client {
 
     /// Shows in the status that there is no host. Clears the leader too, because the last host's report may be
     /// outdated.
-    pub(super) fn set_status_disconnected(&self) {
-        let mut status = self.application.port.status.lock();
+    pub(super) fn set_status_disconnected(&mut self) {
+        let status = self.status.edit();
         status.leader = None;
         status.peers.iter_mut().for_each(|peer| peer.connected = false);
     }
@@ -329,7 +335,7 @@ impl Client {
         let others = from.peers.into_iter().map(|ListedPeer { id, address, .. }| peer(id, address));
         let mut peers: Vec<_> = others.chain([peer(host, from.address)]).collect();
         peers.sort_by_key(|peer| peer.id);
-        let mut status = self.application.port.status.lock();
+        let status = self.status.edit();
         status.id = self.session.id;
         status.term = from.term;
         status.leader = Some(from.leader).filter(|leader| *leader != 0);

@@ -35,6 +35,8 @@ pub struct Cluster {
     pub leader: RefCell<(NodeId, String)>,
     /// The term that hosts report in their handshakes.
     pub term: Cell<u64>,
+    /// The epoch of the term that hosts report with their leader.
+    pub epoch: Cell<u64>,
     /// The peers that each host lists in its status.
     pub peers: RefCell<Vec<ListedPeer>>,
 }
@@ -195,7 +197,8 @@ impl Host {
     pub fn send_leader(&self) {
         let leader = self.cluster.leader.borrow();
         for connection in self.open.borrow().keys() {
-            let answer = Reply::Leadership { term: leader.0, leader: leader.0, address: &leader.1 };
+            let term = crate::engine::epoch::term(self.cluster.epoch.get(), leader.0);
+            let answer = Reply::Leadership { term, leader: leader.0, address: &leader.1 };
             self.network.borrow().send_to_client(*connection, answer);
         }
         self.network.borrow_mut().flush();

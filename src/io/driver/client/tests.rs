@@ -415,6 +415,22 @@ fn n1_a_client_gives_its_session_up_at_a_host_that_has_yet_to_apply_its_recovery
 }
 
 #[test]
+fn n1_a_client_gives_its_session_up_at_a_new_member_that_learns_of_the_recovery_after_the_handshake() {
+    run(async {
+        let cluster = Rc::new(Cluster::default());
+        let [one, two] = [1, 2].map(|id| Host::start(id, &cluster, NetworkOptions::default()));
+        let mut app = App::started(options(vec![address_of_host(&one), address_of_host(&two)])).await;
+        cluster.epoch.set(1);
+        one.kill();
+        with_deadline("the resumed session", two.until(|host| host.clients() == 1)).await;
+        two.send_leader();
+        with_deadline("a second session", two.until(|_| cluster.sessions.get() == 2)).await;
+        app.propose([1], None);
+        app.wait_for_results(1).await;
+    });
+}
+
+#[test]
 fn sent_commands_of_an_expired_session_have_an_unknown_outcome_and_the_client_continues() {
     run(async {
         let cluster = Rc::new(Cluster::default());

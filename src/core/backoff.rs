@@ -1,0 +1,49 @@
+//! The pauses between attempts to connect.
+
+use std::time::Duration;
+
+/// Exponential backoff: pauses double up to a limit. Each is shortened at random (jitter), so that nodes do not dial at
+/// the same time.
+pub struct Backoff {
+    min: Duration,
+    max: Duration,
+    next: Duration,
+    rng: fastrand::Rng,
+}
+
+impl Backoff {
+    /// Pauses from `min` up to `max`. `seed` decides the jitter.
+    pub fn new(min: Duration, max: Duration, seed: u64) -> Self {
+        Self { min, max: max.max(min), next: min, rng: fastrand::Rng::with_seed(seed) }
+    }
+
+    /// Starts again with the shortest pause.
+    pub fn reset(&mut self) {
+        self.next = self.min;
+    }
+
+    /// Returns the next pause: between half and all of the current length, but at least `min`. Then doubles the length.
+    pub fn next_pause(&mut self) -> Duration {
+        let pause = self.next;
+        self.next = (pause * 2).min(self.max);
+        pause.mul_f64(0.5 + self.rng.f64() / 2.0).max(self.min)
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn pauses_double_up_to_the_limit_and_start_again() {
+        let (min, max) = (Duration::from_millis(50), Duration::from_secs(2));
+        let mut backoff = Backoff::new(min, max, 1);
+        for expected in [50, 100, 200, 400, 800, 1600, 2000, 2000] {
+            let expected = Duration::from_millis(expected);
+            let found = backoff.next_pause();
+            assert!(found >= min && found >= expected / 2 && found <= expected, "{found:?} for {expected:?}");
+        }
+        backoff.reset();
+        assert_eq!(backoff.next_pause(), min);
+    }
+}

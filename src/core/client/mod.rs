@@ -1,0 +1,33 @@
+//! A client: a process that is not a node, but uses the cluster as a node does.
+//!
+//! This is a state machine: calls, answers and the time go in, and dials, requests and completions come out. One node of
+//! the cluster, the client's *host*, proposes the client's commands, and the host's application computes the results.
+//! The client keeps each call until it has an outcome. If the host changes, the client sends all pending calls to the new
+//! one, in order. Replicas know the client's session and skip repeated commands.
+//!
+//! | file | content |
+//! |---|---|
+//! | `settings`, `status` | the client's settings, and its status |
+//! | `session` | [`Client`], and the rounds of its loop |
+//! | `answers` | handles the host's answers |
+//! | `deliveries` | the results and other completions for the application |
+//! | `link` | connections to hosts |
+//! | `hosts` | which node to dial next, and when |
+//! | `proposals`, `calls` | pending proposals, and other pending calls |
+//! | `in_flight` | how many of them may be sent |
+
+mod answers;
+mod calls;
+mod deliveries;
+mod hosts;
+mod in_flight;
+mod link;
+mod proposals;
+mod session;
+mod settings;
+mod status;
+
+pub use self::link::{Connection, DialError, LinkEvent, LinkId, ReachedNode};
+pub use self::session::Client;
+pub use self::settings::ClientSettings;
+pub use self::status::initial_status;

@@ -1,0 +1,164 @@
+//! Runs a [`Client`] on real clocks and sockets. The application talks to it through the same kind of queues ([`Port`])
+//! as to a node.
+//!
+//! | file | content |
+//! |---|---|
+//! | `options` | the client's options |
+//! | `connection` | its connections to nodes |
+
+mod connection;
+mod options;
+#[cfg(test)]
+mod tests;
+
+use std::future::{poll_fn, Future};
+use std::pin::Pin;
+use std::sync::Arc;
+use std::task::{Context, Poll};
+use std::time::Duration;
+
+use tokio::sync::Notify;
+use tokio::time::{sleep_until, timeout, Instant};
+
+use self::connection::HostConnection;
+pub use self::options::ClientOptions;
+use super::thread::{self, SpawnError, SpawnOptions, Spawned};
+use crate::client::{initial_status, Client, DialError, LinkEvent, LinkId, ReachedNode};
+pub use crate::messages::Address;
+use crate::node::ClockReading;
+use crate::port::{Fatal, InboxBatch, Port, Request, UnstartedClient, Wake};
+use crate::system::clock;
+use crate::system::nonces::jitter_seed;
+pub use crate::transport::client::dialer::ClientDialer;
+
+/// How long a closing client tries to close its session on the host.
+const CLOSE_SESSION_TIMEOUT: Duration = Duration::from_millis(200);
+
+/// Starts a client on a new thread. When the client has a session, the application gets
+/// [`Listening`](crate::port::Completion::Listening). Until then the client continues to try. It stops by itself only
+/// if all nodes refuse its first session because the client is misconfigured, or if its group was removed
+/// ([`Stopped`](crate::port::Completion::Stopped)).
+///
+/// # Errors
+/// The operating system cannot start a thread.
+pub fn spawn(options: ClientOptions, application: Box<dyn Wake>) -> Result<Spawned, SpawnError> {
+    let start = SpawnOptions {
+        what: "client",
+        name: "aioraft-client".to_owned(),
+        dispatch: options.dispatch.clone(),
+        applied: 0,
+        status: initial_status(),
+        application,
+    };
+    thread::spawn(start, |port, wake| ClientDriver::new(options, port, wake).run())
+}
+
+/// As [`spawn`], but for the thread of a node or of another client. The caller must send the [`UnstartedClient`] to
+/// that thread.
+pub fn create_unstarted(options: ClientOptions, application: Box<dyn Wake>) -> (Port, UnstartedClient) {
+    thread::create_unstarted(initial_status(), application, |port, wake| ClientDriver::new(options, port, wake).run())
+}
+
+type Dialled = Result<(ReachedNode, HostConnection), DialError>;
+
+/// The loop of a client.
+struct ClientDriver {
+    client: Client<HostConnection>,
+    port: Port,
+    wake: Arc<Notify>,
+    inbox: InboxBatch,
+    dialer: ClientDialer,
+    /// The current attempt to connect.
+    dialling: Option<Pin<Box<dyn Future<Output = Dialled>>>>,
+    /// The moment from which [`ClockReading::uptime`] counts.
+    started: Instant,
+}
+
+impl ClientDriver {
+    fn new(options: ClientOptions, port: Port, wake: Arc<Notify>) -> Self {
+        let started = Instant::now();
+        let client = Client::new(options.settings(), jitter_seed(), read_clocks(started));
+        Self { client, port, wake, inbox: InboxBatch::default(), dialer: options.dialling, dialling: None, started }
+    }
+
+    /// Runs until the client is closed. Returns the reason if it cannot start, or if its group was removed.
+    async fn run(mut self) -> Option<Fatal> {
+        loop {
+            self.round();
+            self.deliver();
+            if self.client.is_over() {
+                break;
+            }
+            self.wait().await;
+        }
+        let host = match self.client.finish() {
+            Ok(host) => host,
+            Err(fatal) => return Some(fatal),
+        };
+        self.deliver();
+        if let Some(connection) = host {
+            // If this fails, the session expires.
+            let _ = timeout(CLOSE_SESSION_TIMEOUT, connection.disconnect()).await;
+        }
+        None
+    }
+
+    fn round(&mut self) {
+        self.port.inbox.take(&mut self.inbox);
+        let requests = self.inbox.requests.drain(..).filter_map(|request| match request {
+            Request::Client(other) => {
+                other.start();
+                None
+            }
+            request => Some(request),
+        });
+        let (now, unapplied_bytes) = (read_clocks(self.started), self.port.completions.unapplied_bytes());
+        if let Some(address) = self.client.round(now, self.inbox.proposals.drain(..), requests, unapplied_bytes) {
+            self.dialling = Some(Box::pin(HostConnection::dial(self.dialer.clone(), address)));
+        }
+    }
+
+    /// Passes the status, and all results and completions, to the application.
+    fn deliver(&mut self) {
+        self.client.update_status(|| self.port.status.lock());
+        self.port.completions.push(self.client.completions());
+    }
+
+    /// Waits until the next round is due.
+    async fn wait(&mut self) {
+        let until = self.started + self.client.next_timer();
+        let (wake, has_more) = (Arc::clone(&self.wake), self.client.has_more());
+        tokio::select! {
+            biased;
+            () = poll_fn(|context| self.poll_network(context)) => {}
+            () = tokio::task::yield_now(), if has_more => {}
+            () = wake.notified() => {}
+            () = sleep_until(until) => {}
+        }
+    }
+
+    /// Ready when the client has handled an event of a connection or the end of a dial, or may send more.
+    fn poll_network(&mut self, context: &mut Context<'_>) -> Poll<()> {
+        let unapplied_bytes = self.port.completions.unapplied_bytes();
+        for id in LinkId::ALL {
+            let Some((connection, may_read)) = self.client.connection(id, unapplied_bytes) else { continue };
+            let (has_written, polled) = connection.poll(may_read, context);
+            if has_written {
+                self.client.handle_link(read_clocks(self.started), id, LinkEvent::Written);
+            }
+            if let Poll::Ready(event) = polled {
+                self.client.handle_link(read_clocks(self.started), id, event);
+                return Poll::Ready(());
+            }
+        }
+        let Some(dial) = &mut self.dialling else { return Poll::Pending };
+        dial.as_mut().poll(context).map(|dialled| {
+            self.dialling = None;
+            self.client.handle_dialled(read_clocks(self.started), dialled);
+        })
+    }
+}
+
+fn read_clocks(started: Instant) -> ClockReading {
+    ClockReading { uptime: started.elapsed(), clock: clock::now() }
+}
