@@ -183,7 +183,7 @@ pub fn plan_recovery(dir: &Path, opened: &OpenLog, wall_ns: u64) -> Result<(Writ
         let founders = info.founders.iter().map(|founder| (*founder, 0)).collect();
         let stored = opened.groups.get(&group).cloned();
         // The lost members may have committed another entry at this index, and given the same id to another group. This
-        // node has no data of the group, so the recovery removes it (rule N1).
+        // node has no data of the group, so the recovery creates it again, under a new id (rule N1).
         if stored.is_none() && epoch::plain(group) > commit {
             groups_without_copy.push((info.kind.clone(), info.name.clone()));
             doubtful.push(group);
@@ -238,8 +238,8 @@ struct Beginning {
     wall_ns: u64,
 }
 
-/// Returns the entries to append to the log of a group. They carry the boot number of `record`, and remove the
-/// `doubtful` groups.
+/// Returns the entries to append to the log of a group. They carry the boot number of `record`, and give the
+/// `doubtful` groups new ids.
 fn recovery_write(
     record: &NodeRecord,
     group: GroupId,
@@ -296,9 +296,16 @@ fn recovery_write(
     let repetitions = (replicated.membership.recoveries() + 1..epoch).map(|_| (CommandKind::Membership, again.clone()));
     let groups_lost = (group == FIRST_GROUP).then(|| (CommandKind::Group, TableAction::GroupsLost.encode()));
     let removals = doubtful.iter().map(|group| (CommandKind::Group, TableAction::Remove { group: *group }.encode()));
-    let commands = repetitions.chain(removals).chain(groups_lost).zip(3..).map(|((kind, payload), number)| {
-        (EntryType::EntryNormal, command(kind, &payload, (record.id, record.boot, number)))
+    let kept = doubtful.iter().filter(|group| !replicated.groups.is_being_removed(**group));
+    let creations = kept.filter_map(|group| replicated.groups.get(*group)).map(|group| {
+        let replicas = group.placement.as_ref().map_or(0, |placement| placement.replicas);
+        let action = TableAction::Create { kind: group.kind.clone(), name: group.name.clone(), replicas };
+        (CommandKind::Group, action.encode())
     });
+    let commands =
+        repetitions.chain(removals).chain(groups_lost).chain(creations).zip(3..).map(|((kind, payload), number)| {
+            (EntryType::EntryNormal, command(kind, &payload, (record.id, record.boot, number)))
+        });
     let entries = [(EntryType::EntryNormal, raise)].into_iter().chain(changes).chain(commands);
     let entries = entries.zip(state.last_index + 1..).map(|((kind, data), index)| Entry {
         entry_type: kind as i32,
