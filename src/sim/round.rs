@@ -25,6 +25,9 @@ use crate::port::{Completion, Exclusion, Request};
 /// The state is hashed once in this many rounds.
 const ROUNDS_PER_DIGEST: u64 = 32;
 
+/// It is also hashed in each round in which the node has this many pending calls of clients.
+const BURST_CALLS_MIN: u64 = 64;
+
 /// Why a process ends.
 pub(super) enum Halt {
     /// A scheduled crash.
@@ -274,18 +277,19 @@ impl World {
                     }
                     process.queues.completions.push(ToApplication::Completion(group, completion));
                 }
-                Output::SendToClient { connection, answer } => self.answer_remote(process, connection, answer),
+                Output::SendToClient { connection, answer } => self.answer_remote(process, connection, &answer),
+                Output::AnswerStatus { group, connection, call } => {
+                    self.answer_heartbeat(process, group, connection, call)
+                }
+                Output::RedirectClients => self.redirect_remotes(process.pid),
                 Output::AnswerTool(caller, answer) => {
                     if let ToTool::Backup(name) = &answer {
                         self.machines[machine].storage.snapshots.open(name).expect("a backup has a file");
                     }
                     process.network.tool_answers.push((caller, answer));
                 }
-                // The simulator's clients ask for no status, leave on their own, and are too few for any limit.
-                Output::AnswerStatus { .. }
-                | Output::RefuseClient { .. }
-                | Output::RedirectClients
-                | Output::LimitReached(_) => {}
+                // The simulator's clients are too few for any limit.
+                Output::RefuseClient { .. } | Output::LimitReached(_) => {}
                 Output::SendSnapshot { name, message } => self.send_snapshot(process, &name, message),
                 Output::Capture { group, marker } => {
                     process.queues.completions.push(ToApplication::Capture(group, marker))
@@ -442,7 +446,9 @@ impl World {
         }
         process.reported.followers = followers;
         self.report_members(machine, process);
-        if process.rounds % ROUNDS_PER_DIGEST != 0 {
+        // A client's burst can be over within a few rounds, and the checker of memory must see it.
+        let is_in_burst = process.node.client_metrics().1 >= BURST_CALLS_MIN;
+        if process.rounds % ROUNDS_PER_DIGEST != 0 && !is_in_burst {
             return;
         }
         // Once the cluster is formed, the hash changes only when an entry is applied, so it is computed only then.

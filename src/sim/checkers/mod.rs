@@ -11,7 +11,7 @@
 //! | `linearizability`, `linearizable` | the history of each object, and the search for a linearization of it |
 //! | `digests`, `commits`, `time` | equal state on all replicas, `commits()`, and the timestamps of entries |
 //! | `pace` | those timestamps are neither early nor late |
-//! | `members`, `incarnations` | membership changes, and `aioraft recover` |
+//! | `members`, `incarnations`, `sessions` | membership changes, `aioraft recover`, and clients' sessions after it |
 //! | `locks`, `groups` | locks and timers, and the Raft groups besides the cluster's own log |
 //! | `backups` | a backup has everything that was applied before its request |
 //! | `entries`, `drain`, `idle`, `log_bytes` | costs: of a command, of an overload, of idle groups, and of the log |
@@ -47,6 +47,7 @@ mod outcomes;
 mod pace;
 mod recovery;
 mod safety;
+mod sessions;
 mod stops;
 mod time;
 mod voters;
@@ -210,6 +211,7 @@ impl Checkers {
             ("the cluster recovers", Box::new(recovery::Recovery::new(plan.nodes))),
             ("linearizability", Box::<linearizability::Linearizability>::default()),
             ("one holder at a time", Box::new(locks::LocksChecker::new(plan))),
+            ("a recovery ends sessions", Box::<sessions::Sessions>::default()),
             ("groups are isolated", Box::<groups::GroupsChecker>::default()),
             ("backups are not stale", Box::<backups::Backups>::default()),
             ("one entry for a command", Box::new(entries::Entries::new(plan))),
