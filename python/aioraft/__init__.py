@@ -18,6 +18,7 @@ Start reading at `_node`. `Node` passes most of its work to the core: the class 
 | module | what |
 |---|---|
 | `_node`, `_client`, `_groups` | `Node`; `Client`; groups, which are further logs on the same nodes |
+| `_session` | how a client, or a process without a copy of a group, uses a node that has one |
 | `_calls`, `_changes` | the methods that `Node`, `Client` and `Group` share; those of `Node` that change the members |
 | `_config`, `_start` | settings, and checks of arguments; how a node binds its address and gets its id |
 | `_entries`, `_leadership`, `_status`, `_metrics` | turn the core's futures and raw data into the results of methods |

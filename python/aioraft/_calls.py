@@ -650,7 +650,7 @@ class ReplicaCalls(Calls[R]):
     """`Calls`, and the methods that need a local copy of the log: for a `Node`, or a `Group` with a replica here."""
 
     _state_machine: StateMachine[R]
-    _is_group: ClassVar = False
+    _is_group: ClassVar[bool] = False
     _replay: ReplayCheck | None = None
     """Set if the state is checked after a restart. It must not be shown before."""
 

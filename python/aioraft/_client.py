@@ -9,18 +9,16 @@ from collections.abc import Callable, Iterable, Mapping
 from typing import TYPE_CHECKING, Any, Final, TypeVar
 
 from . import _core, _outcomes
-from ._calls import Calls, wait_uninterrupted
+from ._calls import Calls
 from ._config import Config, check_cluster, check_socket_path, check_timeout, parse_address
-from ._core import Entry
-from ._entries import APPLICATION
 from ._errors import ConfigError, NodeClosedError, RaftError, ReadTimeoutError, safe_repr
 from ._metrics import Metrics
 from ._pacing import paced_calls
+from ._session import Session
 from .coordination._holders import check_seconds
-from .objects._remote import Remote
 from .objects._replicated import Replicated
 
-__all__ = ["Client", "ResultDecoder", "connect", "query_host"]
+__all__ = ["Client", "connect"]
 
 if TYPE_CHECKING:
     from ._groups import ClientGroups, RemoteGroup
@@ -102,7 +100,7 @@ class Client(Calls[Any]):
         self._session_ttl = check_seconds("session_ttl", session_ttl, least=5, most=86_400)
         self._cluster = check_cluster(cluster)
         self._timeout = check_timeout(timeout)
-        self._remote = Remote(self._config, {} if objects is None else objects)
+        self._session = Session(self._config, self._cluster, self._session_ttl, {} if objects is None else objects)
         self._groups: list[ClientGroups[Any]] = []
 
     async def start(self) -> None:
@@ -116,14 +114,13 @@ class Client(Calls[Any]):
             raise NodeClosedError(f"{self._display_name} is closed: connect() makes another one")
         if self._running is not None:
             raise RaftError(f"{self._display_name} has been started already: start it once, or use `async with` alone")
-        core = self._make_core()
+        core = self._running = self._session.make_core(self._addresses)
         try:
             await self._connect(core)
-            self._address = ", ".join(self._addresses)  # the client may use any of them
-            self._remote.attach(core)
+            self._address = self._session.attach(core)
         except BaseException:
-            self._closing = self._remote.has_ended = True
-            await wait_uninterrupted(core.close(0))
+            self._closing = True
+            await self._session.abandon(core)
             raise
 
     def _start_for_stale_queries(self) -> asyncio.Future[str]:
@@ -131,22 +128,11 @@ class Client(Calls[Any]):
 
         The returned future ends when the client has a session, or cannot get one.
         """
-        core = self._make_core()
+        core = self._running = self._session.make_core(self._addresses)
         started = core.start()
         started.add_done_callback(lambda done: done.cancelled() or done.exception())
-        self._remote.attach(core)
+        self._session.attach(core)
         return started
-
-    def _make_core(self) -> _core.Core:
-        core = self._running = _core.Core.connect(
-            loop=asyncio.get_running_loop(),
-            addresses=self._addresses,
-            cluster=self._cluster,
-            session_ttl=self._session_ttl,
-            config=self._config,
-            state_machine=ResultDecoder(),
-        )
-        return core
 
     async def _connect(self, core: _core.Core) -> None:
         try:
@@ -168,7 +154,7 @@ class Client(Calls[Any]):
         the client closes. For a task that holds a lock itself, see `Node.aclose`.
         """
         own_locks, began = self._release_own_locks(), time.monotonic()
-        self._remote.has_ended = True
+        self._session.remote.has_ended = True
         try:
             if self._groups:
                 from ._groups import close_all
@@ -193,7 +179,7 @@ class Client(Calls[Any]):
     @property
     def objects(self) -> Mapping[str, Replicated]:
         """The replicated objects that were used so far, by their names."""
-        return self._remote.targets
+        return self._session.remote.targets
 
     def groups(self, kind: str, make: Callable[[], S]) -> ClientGroups[S]:
         """Return the groups of this kind, as with `Node.groups`.
@@ -212,7 +198,7 @@ class Client(Calls[Any]):
         for groups in self._groups:
             if (groups._kind, groups._make) == (kind, make):
                 return groups
-        created = ClientGroups(self, kind, make)
+        created = ClientGroups(self, self._addresses, kind, make)
         self._groups.append(created)
         return created
 
@@ -229,24 +215,10 @@ class Client(Calls[Any]):
         return f"the client of {' and '.join(self._addresses)}"
 
     def _find_object(self, kind: type[T], name: str) -> Replicated:
-        return self._remote.find(kind, name)
+        return self._session.remote.find(kind, name)
 
     async def _query(self, question: bytes, seconds: float | None, *, stale: bool) -> Any:
-        return await query_host(self._running_core(), question, seconds, stale=stale)
-
-
-async def query_host(core: _core.Core, question: bytes, seconds: float | None, *, stale: bool) -> Any:
-    """Query the state machine of the host, the node that `core` is connected to, and return its answer."""
-    return await _outcomes.await_query(core.query(question, APPLICATION, stale, seconds))
-
-
-class ResultDecoder:
-    """Replaces the state machine in a client's core: decodes the results and answers that the connected node sends."""
-
-    def apply(self, entry: Entry) -> Any:
-        if entry.kind == APPLICATION:
-            return _outcomes.decode(entry.data)
-        return entry.index, _outcomes.unwrap_result(entry.data)  # the replicated object knows the type, and decodes it
+        return await self._session.query(self._running_core(), question, seconds, stale=stale)
 
 
 def _check_addresses(addresses: str | Iterable[str]) -> list[str]:

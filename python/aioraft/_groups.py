@@ -5,6 +5,7 @@ the process's commands and answer its queries.
 
 from __future__ import annotations
 
+import abc
 import asyncio
 import contextlib
 import dataclasses
@@ -12,15 +13,15 @@ import functools
 import logging
 from collections.abc import AsyncGenerator, Callable, Iterator, Mapping
 from types import TracebackType
-from typing import TYPE_CHECKING, Any, Final, Generic, NamedTuple, Never, TypeVar, cast
+from typing import TYPE_CHECKING, Any, Final, Generic, NamedTuple, Never, Protocol, TypeVar, cast
 from weakref import WeakValueDictionary
 
 from . import _core
-from ._calls import Calls, ReplicaCalls, wait_uninterrupted
+from ._calls import Calls, ReplicaCalls
 from ._changes import members_from_status
-from ._client import ResultDecoder, query_host
-from ._comparison import ComparedMachine, StateComparison
-from ._config import DEFAULT_TIMEOUT, Timeout, check_text, resolve_timeout
+from ._compared_machine import ComparedMachine
+from ._comparison import StateComparison
+from ._config import DEFAULT_TIMEOUT, Config, Timeout, check_text, resolve_timeout
 from ._entries import OBJECT
 from ._errors import (
     AppliedWithoutResultError,
@@ -35,19 +36,18 @@ from ._errors import (
 from ._metrics import GroupMetrics
 from ._outcomes import WHY_STOPPED, msgpack
 from ._pacing import JobQueue, paced_calls
+from ._session import Session
 from ._state_machine import StateMachine, _overrides, claim, has_batch, has_snapshot, is_claimed
 from ._status import ORDERS, GroupInfo, GroupOrder, group_info_from_core
 from .coordination._holders import Leftovers
 from .objects._objects import Objects
-from .objects._remote import Remote
+from .objects._replica import Replica
 from .objects._replicated import UNATTACHED, Replicated
 
 if TYPE_CHECKING:
     from ._changes import MemberInfo
-    from ._client import Client
     from ._core import Core
     from ._memory import Budget
-    from ._node import Node
     from ._replay import ReplayCheck
 
 __all__ = [
@@ -81,6 +81,31 @@ _OBSTACLE_POLL_S: Final = 0.1
 _log = logging.getLogger("aioraft.groups")
 
 
+class _Home(Protocol):
+    """What a group needs of the node or client that has opened it."""
+
+    _is_process_ending: bool
+
+    @property
+    def config(self) -> Config: ...
+    @property
+    def cluster(self) -> str: ...
+    @property
+    def _core(self) -> Core: ...
+    def _running_core(self) -> Core: ...
+
+
+class _Node(_Home, Replica, Protocol):
+    """What the groups of a node need of it."""
+
+    @property
+    def address(self) -> str: ...
+    def _not_running_error(self) -> NodeClosedError: ...
+    def _new_replay_check(
+        self, wrapper: Objects | ComparedMachine, machine: StateMachine[Any], group: str | None
+    ) -> ReplayCheck | None: ...
+
+
 class Group(ReplicaCalls[Any], Generic[S]):
     """One group: a log with its own leader, state, locks, elections and timers. Made by `Groups.open`.
 
@@ -96,18 +121,14 @@ class Group(ReplicaCalls[Any], Generic[S]):
 
     _is_group = True
 
-    def __init__(self, node_groups: NodeGroups, group_id: int, kind: str, name: str, state: S) -> None:
+    def __init__(self, home: _Home, group_id: int, kind: str, name: str, state: S) -> None:
         """See `Groups.open`."""
-        node = node_groups.node
-        super().__init__(node.config)
-        self._node = node
-        self._node_groups = node_groups
+        super().__init__(home.config)
+        self._cluster = home.cluster
         self._group_id = group_id
-        self._cluster = node.cluster
         self._kind = kind
         self._name = name
         self._state = state
-        self._state_machine = _machine_of(cast(Any, state))
 
     async def start(self) -> None:
         """Do nothing: a group starts with its node."""
@@ -138,12 +159,36 @@ class Group(ReplicaCalls[Any], Generic[S]):
         return self._state
 
     @property
+    @abc.abstractmethod
     def id(self) -> int:
         """The id of this node, as in `Status.leader`."""
+
+    @abc.abstractmethod
+    def members(self) -> dict[int, MemberInfo]:
+        """Return the nodes that have a copy of the group, as `Node.members` does for the cluster."""
+
+    def __repr__(self) -> str:
+        return f"<aioraft.Group {self._name!r} of {self._kind!r}: {self._repr_state()}>"
+
+    @property
+    def _display_name(self) -> str:
+        return f"group {self._name!r} of {self._kind!r}"
+
+
+class LocalGroup(Group[S]):
+    """This node's copy of a group."""
+
+    def __init__(self, node_groups: NodeGroups, group_id: int, kind: str, name: str, state: S) -> None:
+        super().__init__(node_groups.node, group_id, kind, name, state)
+        self._node = node_groups.node
+        self._node_groups = node_groups
+        self._state_machine = _machine_of(cast(Any, state))
+
+    @property
+    def id(self) -> int:
         return self._node.id
 
     def members(self) -> dict[int, MemberInfo]:
-        """Return the nodes that have a copy of the group, as `Node.members` does for the cluster."""
         cluster, group = self._node.members(), members_from_status(self.status())
         if not any(member.votes for member in group.values()):
             return cluster  # the group was just created, and its status has no voters yet
@@ -159,9 +204,6 @@ class Group(ReplicaCalls[Any], Generic[S]):
     def _leads(self) -> bool:
         return self._core.leads
 
-    def __repr__(self) -> str:
-        return f"<aioraft.Group {self._name!r} of {self._kind!r}: {self._repr_state()}>"
-
     def _nodes_below(self, level: int) -> list[int]:
         return self._node._nodes_below(level)
 
@@ -170,10 +212,6 @@ class Group(ReplicaCalls[Any], Generic[S]):
 
     def _unreachable_nodes(self) -> set[int]:
         return {peer.id for peer in self._node.status().peers if not peer.connected}
-
-    @property
-    def _display_name(self) -> str:
-        return f"group {self._name!r} of {self._kind!r}"
 
 
 @paced_calls
@@ -192,7 +230,7 @@ class Groups(Generic[S]):
         """The ids of groups whose copies are moving away from this node. `open` does not return these copies: a call
         would fail when the move ends."""
         self._connections: Connections[S] | None = None
-        self._open: dict[str, Group[S]] = {}
+        self._open: dict[str, LocalGroup[S]] = {}
         self._uninitialized_ids: dict[str, int] = {}
         """The ids of groups whose state is not made yet, by their names. States are made a few at a time, because a
         node may start with thousands of groups."""
@@ -330,7 +368,7 @@ class Groups(Generic[S]):
         if group_id is None:
             return
         try:
-            group = Group(self._node_groups, group_id, self._kind, name, make_state(self._make))
+            group = LocalGroup(self._node_groups, group_id, self._kind, name, make_state(self._make))
             self._open[name] = self._node_groups.start(group, group_id)
         except (NodeClosedError, FatalError):
             pass  # the node has ended: its next call raises the error
@@ -361,7 +399,7 @@ class _TableRow(NamedTuple):
 class NodeGroups:
     """All groups of a node, of all kinds."""
 
-    def __init__(self, node: Node[Any]) -> None:
+    def __init__(self, node: _Node) -> None:
         self.node = node
         self._core: _core.Groups | None = None
         self._slices: JobQueue | None = None
@@ -419,7 +457,7 @@ class NodeGroups:
         self._make_states([job for group_id, row in rows for job in groups._record(group_id, row)])
         return groups
 
-    def start(self, group: Group[S], group_id: int) -> Group[S]:
+    def start(self, group: LocalGroup[S], group_id: int) -> LocalGroup[S]:
         """Start this node's copy of `group`: its state applies the log."""
         machine = group._state_machine
         if self.before_start is not None:
@@ -593,7 +631,7 @@ class RemoteGroup(Group[S]):
 
     def __init__(
         self,
-        home: Calls[Any],
+        home: _Home,
         session_ttl: float,
         kind: str,
         name: str,
@@ -602,37 +640,25 @@ class RemoteGroup(Group[S]):
         forget: Callable[[RemoteGroup[S]], None],
     ) -> None:
         """The group uses the thread and credentials of `home`, a node or client. It calls `forget` when it closes."""
-        super(Group, self).__init__(home.config)  # skips `Group.__init__`, which sets up a state machine
+        super().__init__(home, group_id, kind, name, state)
         self._home = home
-        self._cluster = home.cluster
-        self._kind = kind
-        self._name = name
-        self.group_id = group_id
         self._session_ttl = session_ttl  # the session's end frees all its locks, so no lease may be longer
-        self._state = state
         self._forget = forget
         self.obstacle: str | None = None
         """Why `connect` has not ended, if a copy of the group has stopped."""
-        self._remote = Remote(self._config, {STATE: state} if isinstance(state, Replicated) else {})
+        objects = {STATE: state} if isinstance(state, Replicated) else {}
+        self._session = Session(self._config, self._cluster, session_ttl, objects)
 
     async def connect(self, addresses: list[str]) -> None:
         """Open a session in the group, on one of the nodes at `addresses`."""
-        core = self._running = _core.Core.connect(
-            loop=asyncio.get_running_loop(),
-            addresses=addresses,
-            cluster=self._cluster,
-            session_ttl=self._session_ttl,
-            config=self._config,
-            state_machine=ResultDecoder(),
-            group=(self._home._core, self.group_id, self._display_name),
-        )
+        group = (self._home._core, self._group_id, self._display_name)
+        core = self._running = self._session.make_core(addresses, group)
         try:
             await self._start(core)
-            self._address = ", ".join(addresses)
-            self._remote.attach(core)
+            self._address = self._session.attach(core)
         except BaseException:
             self._closing = True
-            await wait_uninterrupted(core.close(0))
+            await self._session.abandon(core)
             raise
 
     async def _start(self, core: Core) -> None:
@@ -650,7 +676,7 @@ class RemoteGroup(Group[S]):
                 self.obstacle = f"{core.obstacle}: the log of that node says why"
                 if not isinstance(self._home, ReplicaCalls):
                     with contextlib.suppress(RaftError, ValueError):  # the first release does not know the question
-                        question = WHY_STOPPED + b"%d" % self.group_id
+                        question = WHY_STOPPED + b"%d" % self._group_id
                         _, answer = await self._home._core.query(question, OBJECT, True, None)
                         self.obstacle = msgpack().decode(answer) or self.obstacle
                 return
@@ -688,7 +714,7 @@ class RemoteGroup(Group[S]):
 
     @property
     def objects(self) -> Mapping[str, Replicated]:
-        return self._remote.targets
+        return self._session.remote.targets
 
     @property
     def id(self) -> int:
@@ -698,25 +724,22 @@ class RemoteGroup(Group[S]):
     def members(self) -> dict[int, MemberInfo]:
         raise self._no_copy_error("members()")
 
-    def _leftovers(self) -> None:
-        """Return None: the claims end with the session."""
-
     def _no_copy_error(self, what: str) -> ConfigError:
         return ConfigError(
             f"{what}: this process has no copy of {self._display_name}; call query(), or ask a node that has one"
         )
 
     def _find_object(self, kind: type[T], name: str) -> Replicated:
-        return self._remote.find(kind, name)
+        return self._session.remote.find(kind, name)
 
     async def _query(self, question: bytes, seconds: float | None, *, stale: bool) -> Any:
-        return await query_host(self._running_core(), question, seconds, stale=stale)
+        return await self._session.query(self._running_core(), question, seconds, stale=stale)
 
 
 class Connections(Generic[S]):
     """The connections of a node or client to the remote groups of one kind."""
 
-    def __init__(self, home: Calls[Any], session_ttl: float, kind: str, make: Callable[[], S]) -> None:
+    def __init__(self, home: _Home, session_ttl: float, kind: str, make: Callable[[], S]) -> None:
         """The connections use the thread and credentials of `home`, a node or client."""
         self._home = home
         self._ttl = session_ttl
@@ -750,7 +773,7 @@ class Connections(Generic[S]):
         """
         async with self._opening.setdefault(name, asyncio.Lock()):
             group = self.get_open(name)
-            if group is None or group.group_id < group_id:  # a lower id belongs to a removed or lost group
+            if group is None or group._group_id < group_id:  # a lower id belongs to a removed or lost group
                 state = make_state(self._make)
                 check_state(state)
                 group = RemoteGroup(self._home, self._ttl, self._kind, name, group_id, state, self.forget)
@@ -788,9 +811,10 @@ async def close_all(groups: list[RemoteGroup[Any]]) -> list[str]:
 class ClientGroups(Generic[S]):
     """The groups of one kind, for a client. Made by `Client.groups`."""
 
-    def __init__(self, client: Client, kind: str, make: Callable[[], S]) -> None:
+    def __init__(self, client: Calls[Any], addresses: list[str], kind: str, make: Callable[[], S]) -> None:
         """See `Client.groups`."""
         self._client = client
+        self._addresses = addresses
         self._kind = check_text("kind", kind)
         self._make = make
         self._connections = Connections(client, client._session_ttl, kind, make)
@@ -811,7 +835,7 @@ class ClientGroups(Generic[S]):
                     return group
                 with contextlib.suppress(AppliedWithoutResultError):
                     group_id = check_group_id(await _core.Groups(core).create(self._kind, name))
-                    group = await self._connections.get(name, group_id, self._client._addresses)
+                    group = await self._connections.get(name, group_id, self._addresses)
                     if group is not None:
                         return group
 

@@ -13,7 +13,7 @@ from typing import Any, Never, Required, TypedDict, TypeVar, Unpack, overload
 
 from ._calls import ReplicaCalls, wait_uninterrupted
 from ._changes import ChangesMembers, check_metadata
-from ._comparison import ComparedMachine
+from ._compared_machine import ComparedMachine
 from ._config import Config, check_cluster, check_data_dir, check_id, check_members, check_reachable, check_socket_path
 from ._core import Core, Faults
 from ._errors import ConfigError, NodeClosedError, RaftError, WrongLoopError

@@ -52,8 +52,7 @@ from ._metrics import (
     SnapshotProgress,
 )
 from ._node import Node
-from ._snapshots import SnapshotData
-from ._state_machine import StateMachine
+from ._state_machine import SnapshotData, StateMachine
 from ._status import GroupCounts, GroupInfo, GroupOrder, MemoryStatus, PeerState, PeerStatus, Role, Status
 from .objects import Replicated, command, migration, query
 

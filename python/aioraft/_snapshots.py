@@ -17,22 +17,15 @@ import logging
 import threading
 import time
 from collections.abc import AsyncIterable, Awaitable, Callable, Coroutine, Iterable, Iterator, Mapping
-from typing import TYPE_CHECKING, Any, Final, TypeAlias
+from typing import TYPE_CHECKING, Any, Final
 
 from ._errors import describe_type, safe_repr
 
 if TYPE_CHECKING:
     from ._core import Capture, Chunks, Core
-    from ._state_machine import StateMachine
+    from ._state_machine import Chunk, StateMachine
 
-__all__ = ["OBJECTS_MAGIC", "Chunk", "SnapshotData", "restore", "take"]
-
-Chunk: TypeAlias = bytes | bytearray | memoryview
-"""A part of a state. `bytes` are used as they are; the others, which may change, are copied."""
-
-SnapshotData: TypeAlias = Chunk | Iterable[Chunk] | Callable[[], Chunk | Iterable[Chunk]]
-"""What `StateMachine.snapshot` returns: the whole state, its chunks, or a function that returns either, called in a
-thread."""
+__all__ = ["OBJECTS_MAGIC", "restore", "take"]
 
 OBJECTS_MAGIC: Final = b"aioraft.objects 1\n"
 """The beginning of the snapshots of a node with replicated objects, or without a state machine. Any other snapshot

@@ -6,18 +6,19 @@ import abc
 import inspect
 import typing
 import weakref
-from collections.abc import Callable, Sequence
-from typing import TYPE_CHECKING, Any, Final, Generic, TypeVar
+from collections.abc import Callable, Iterable, Sequence
+from typing import TYPE_CHECKING, Any, Final, Generic, TypeAlias, TypeVar
 
 from ._core import Entry
 from ._errors import ConfigError, FatalError, safe_repr
-from ._snapshots import SnapshotData
 
 if TYPE_CHECKING:
     from ._core import Entry
 
 __all__ = [
     "LOCAL_ERRORS",
+    "Chunk",
+    "SnapshotData",
     "StateMachine",
     "already_claimed_error",
     "check_factory",
@@ -31,6 +32,13 @@ __all__ = [
 ]
 
 R = TypeVar("R")
+
+Chunk: TypeAlias = bytes | bytearray | memoryview
+"""A part of a state. `bytes` are used as they are; the others, which may change, are copied."""
+
+SnapshotData: TypeAlias = Chunk | Iterable[Chunk] | Callable[[], Chunk | Iterable[Chunk]]
+"""What `StateMachine.snapshot` returns: the whole state, its chunks, or a function that returns either, called in a
+thread."""
 
 LOCAL_ERRORS: Final = (OSError, MemoryError, RecursionError)
 """Errors that may occur on one replica only. If `apply` raises one, the node stops."""
@@ -169,9 +177,7 @@ def check_state_machine(machine: StateMachine[Any]) -> None:
         raise ConfigError(
             f"state_machine = {machine.__name__}: it must be an instance, such as {machine.__name__}(), not the class"
         )
-    from .objects._replicated import Replicated  # not at the top, because it imports this module
-
-    if isinstance(machine, Replicated):
+    if _is_replicated(type(machine)):
         raise ConfigError(
             f"state_machine = {safe_repr(machine)}: it is {_REPLICATED_HINT.format(type(machine).__name__)}"
         )
@@ -195,16 +201,19 @@ def check_state_machine(machine: StateMachine[Any]) -> None:
 
 
 def check_factory(factory: Callable[[], StateMachine[Any]]) -> None:
-    from .objects._replicated import Replicated
-
-    if isinstance(factory, Replicated) or not callable(factory):
+    if _is_replicated(type(factory)) or not callable(factory):
         raise ConfigError(
             f"factory = {safe_repr(factory)}: each node needs a state machine of its own, so give a factory, such "
             "as the class"
         )
     origin = typing.get_origin(factory) or factory
-    if isinstance(origin, type) and issubclass(origin, Replicated):
+    if isinstance(origin, type) and _is_replicated(origin):
         raise ConfigError(f"factory = {origin.__name__}: each call makes {_REPLICATED_HINT.format(origin.__name__)}")
+
+
+def _is_replicated(kind: type) -> bool:
+    """Whether `kind` is a subclass of `Replicated`."""
+    return hasattr(kind, "_is_replicated_class")
 
 
 def has_batch(machine: StateMachine[Any]) -> bool:

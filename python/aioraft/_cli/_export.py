@@ -138,7 +138,7 @@ class _BackupObjects:
 
         The class is recognised by its commands: `versions` must list exactly those of one of its releases.
         """
-        from aioraft.objects._caller import Methods
+        from aioraft.objects._methods import Methods
         from aioraft.objects._stored_types import GENERATION
 
         # Each migration of a value's type lists all commands again, with higher versions.

@@ -11,9 +11,10 @@ from collections.abc import Mapping
 from typing import Any
 
 from .._errors import ConfigError, MemoryLimitError, safe_repr
-from ._caller import Caller, Method, Methods
+from ._caller import Caller
 from ._gate import to_client
 from ._growth import check_decodable
+from ._methods import Method, Methods
 from ._remote import OTHER_GENERATION, Admission
 from ._replicated import Replicated
 from ._stored_types import GENERATION, types_of

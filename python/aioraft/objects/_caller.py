@@ -10,8 +10,8 @@ from __future__ import annotations
 import asyncio
 import contextlib
 import copy
-from collections.abc import Container, Iterable, Mapping, Sequence
-from typing import TYPE_CHECKING, Any, Final, TypeAlias
+from collections.abc import Container, Iterable, Sequence
+from typing import TYPE_CHECKING, Any, Final
 
 from .._config import DEFAULT_TIMEOUT, Timeout, check_timeout
 from .._entries import NOTE, OBJECT, wait_for_room
@@ -27,112 +27,21 @@ from .._outcomes import Encoded
 from .._pacing import UNREACHABLE_INDEX, Deadline, paced_call, pause_after_failures
 from .._status import why_no_leader
 from ._gate import Gate
-from ._growth import SHORT_BYTES, growth_of
 from ._levels import level_of
 from ._logged_types import LoggedTypes
-from ._stored_types import GENERATION, types_of
-from ._values import command_header, decoder, encoder
+from ._methods import Method, Methods, Versions
+from ._stored_types import GENERATION
+from ._values import decoder, encoder
 
 if TYPE_CHECKING:
-    from collections.abc import Container, Mapping
+    from collections.abc import Container
 
     from .._core import Core
-    from .._groups import Group
-    from .._node import Node
     from ._fields import InitialFields
-    from ._replicated import Replicated, Signature
+    from ._replica import Replica
+    from ._replicated import Replicated
 
-__all__ = [
-    "CHECK_AGAIN_S",
-    "Caller",
-    "KnownCommands",
-    "Method",
-    "Methods",
-    "Versions",
-    "describe_unknown_version",
-    "not_sent_error",
-]
-
-
-class Method:
-    """A command of one object, in one version."""
-
-    __slots__ = (
-        "command",
-        "declared_version",
-        "generation",
-        "growth",
-        "head",
-        "is_former",
-        "short_bytes",
-        "short_growth_bytes",
-        "signature",
-        "target",
-        "version",
-    )
-
-    def __init__(
-        self,
-        target: Replicated,
-        command: str,
-        version: int,
-        signature: Signature,
-        generation: int,
-        *,
-        is_former: bool = False,
-    ) -> None:
-        self.target = target
-        self.command = command
-        self.declared_version, self.generation = version, generation
-        self.version = version + generation * GENERATION
-        """The version that entries and notes name."""
-        self.is_former = is_former
-        """Whether the arguments in its entries need migrations."""
-        self.signature = signature
-        self.head = command_header(target._name, command, self.version)
-        self.growth = growth = growth_of(signature.function)
-        self.short_bytes = SHORT_BYTES if growth.has_fixed_rows else 0
-        self.short_growth_bytes = growth.most_bytes(SHORT_BYTES)
-        """What an entry of at most `short_bytes` counts for. Most entries are that short."""
-
-    def encode(self, args: tuple[Any, ...], kwargs: dict[str, Any]) -> bytes:
-        """Encode a call as the data of a log entry. Raises TypeError if the command does not take these arguments."""
-        if self.is_former and self.signature.has_migrations:
-            raise TypeError(f"{self.signature.what} takes a type that cannot be written in its former version")
-        return self.head + self.signature.encode(args, kwargs)
-
-
-class Methods:
-    """All commands of a node's objects, each in all its versions."""
-
-    def __init__(self, targets: Mapping[str, Replicated]) -> None:
-        self.by_head: dict[bytes, Method] = {}
-        self._newest_first: dict[tuple[str, str], list[Method]] = {}
-        for name, target in targets.items():
-            own = types_of(target._schema()).generation
-            for command, versions in target._schema().commands.items():
-                methods = [
-                    Method(target, command, version, signature, generation, is_former=generation < own)
-                    for generation in range(own, -1, -1)
-                    for version, signature in versions.items()
-                ]
-                self._newest_first[name, command] = methods
-                self.by_head |= {method.head: method for method in methods}
-
-    def newest_first(self, target: Replicated, command: str) -> list[Method]:
-        """Return all versions of a command, the newest first."""
-        return self._newest_first[target._name, command]
-
-    def versions(self) -> Versions:
-        """Return the commands of this node, as a note lists them."""
-        found: Versions = {}
-        for (name, command), methods in self._newest_first.items():
-            found.setdefault(name, {})[command] = {method.version: method.signature.count for method in methods}
-        return found
-
-
-Versions: TypeAlias = dict[str, dict[str, dict[int, int]]]
-"""The number of arguments of each command, by the name of the object, the name of the command, and the version."""
+__all__ = ["CHECK_AGAIN_S", "Caller", "KnownCommands", "describe_unknown_version", "not_sent_error"]
 
 
 class KnownCommands:
@@ -208,9 +117,7 @@ CHECK_AGAIN_S: Final = 0.5
 class Caller:
     """Proposes the commands of a running node, and runs its queries."""
 
-    def __init__(
-        self, node: Node[Any] | Group[Any], core: Core, methods: Methods, known_commands: KnownCommands
-    ) -> None:
+    def __init__(self, node: Replica, core: Core, methods: Methods, known_commands: KnownCommands) -> None:
         """Write the note of this node into the log."""
         self._node = node
         self._core = core

@@ -4,7 +4,7 @@ from __future__ import annotations
 
 import asyncio
 from collections.abc import Iterable, Sequence
-from typing import TYPE_CHECKING, Any, Final
+from typing import TYPE_CHECKING, Final
 
 from .._errors import MemoryLimitError, NotCommittedError, ProposalTimeoutError
 from .._memory import Size, Verdict
@@ -13,9 +13,8 @@ from ._growth import ENTRY_COPIES, SMALL_BYTES
 
 if TYPE_CHECKING:
     from .._core import Entry
-    from .._groups import Group
-    from .._node import Node
-    from ._caller import Method
+    from ._methods import Method
+    from ._replica import Replica
     from ._replicated import Replicated
 
 __all__ = ["Gate", "from_node", "to_client"]
@@ -27,7 +26,7 @@ _RETRY_S: Final = 0.005
 class Gate:
     """Counts the tables of a log's objects, and decides whether a command may enter that log."""
 
-    def __init__(self, node: Node[Any] | Group[Any], targets: Iterable[Replicated]) -> None:
+    def __init__(self, node: Replica, targets: Iterable[Replicated]) -> None:
         self.budget, self.is_common = node._budget_for_log()
         self._node = node
         self._targets = list({id(target): target for target in targets}.values())  # an object can have several names

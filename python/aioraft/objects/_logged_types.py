@@ -15,7 +15,7 @@ from ._conversion import TypeChanged
 from ._stored_types import Described, generation_of, types_of, upgrade_of
 
 if TYPE_CHECKING:
-    from ._caller import Method
+    from ._methods import Method
     from ._replicated import Replicated
 
 __all__ = ["LoggedTypes"]

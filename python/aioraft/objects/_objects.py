@@ -14,25 +14,31 @@ from .._core import Entry
 from .._entries import OBJECT, TIME
 from .._errors import ConfigError, NodeClosedError, RaftError, ReentrantCallError, safe_repr
 from .._outcomes import Encoded
-from .._snapshots import SnapshotData
-from .._state_machine import LOCAL_ERRORS, StateMachine, _overrides, check_state_machine, has_batch, has_snapshot
+from .._state_machine import (
+    LOCAL_ERRORS,
+    SnapshotData,
+    StateMachine,
+    _overrides,
+    check_state_machine,
+    has_batch,
+    has_snapshot,
+)
 from ._answers import Answers
-from ._caller import Caller, KnownCommands, Method, Methods
+from ._caller import Caller, KnownCommands
 from ._conversion import TypeChanged
 from ._digests import ObjectDigests
 from ._fields import InitialFields, read_fields, write_fields
 from ._logged_types import LoggedTypes
+from ._methods import Method, Methods
 from ._replicated import Replicated, check_objects, check_target
 from ._snapshot_codec import SnapshotCodec
 from ._values import split_header
 
 if TYPE_CHECKING:
     from .._core import Core
-    from .._groups import Group
-    from .._node import Node
     from .._replay import ReplayCheck
     from .._state_machine import StateMachine
-    from ._remote import Remote
+    from ._replica import Replica
 
 __all__ = [
     "Objects",
@@ -82,7 +88,7 @@ class Objects(StateMachine[Any]):
         self.is_frozen = False
         """Whether changes of the state are refused. True from the node's start on, except while the node applies
         entries or restores a snapshot."""
-        self.remote: Remote | None = None
+        self.remote = None
         self._core: Core | None = None
         self._is_applying = False
         self._alarm: float | None = None
@@ -110,7 +116,7 @@ class Objects(StateMachine[Any]):
         self.copies.migrated = self._snapshot_codec.migrated
         self._load({name: read_fields(target, write_fields(target)) for name, target in self.targets.items()})
 
-    def attach(self, node: Node[Any] | Group[Any], core: Core) -> None:
+    def attach(self, node: Replica, core: Core) -> None:
         self._core = core
         self.caller = self.open_caller = Caller(node, core, self._methods, self._known_commands)
         self.is_frozen = True

@@ -31,9 +31,10 @@ from .._errors import (
 )
 from .._outcomes import await_query
 from .._pacing import Deadline, paced_call, pause_after_failures
-from ._caller import CHECK_AGAIN_S, Method, describe_unknown_version, not_sent_error
+from ._caller import CHECK_AGAIN_S, describe_unknown_version, not_sent_error
 from ._gate import from_node
 from ._hints import parameters
+from ._methods import Method
 from ._raised import revive
 from ._replicated import check_object_name, check_objects, check_target, schema_of
 from ._stored_types import types_of

@@ -53,17 +53,17 @@ if TYPE_CHECKING:
     import asyncio
     from collections.abc import Callable
 
-    from .._calls import Calls
     from .._core import Core
-    from ..sync import _names as blocking
-    from ._remote import Remote
+    from ..sync import _blocking as blocking
 
 __all__ = [
     "UNATTACHED",
     "Command",
     "CommandCall",
+    "Connection",
     "Home",
     "Local",
+    "Polling",
     "Query",
     "QueryCall",
     "Replicated",
@@ -86,7 +86,7 @@ class Home(Protocol):
     """The entry that is being applied, or was applied last."""
 
     @property
-    def remote(self) -> Remote | None:
+    def remote(self) -> Connection | None:
         """The client's connection, for an object whose state is on the nodes. None on a node."""
         ...
 
@@ -112,6 +112,32 @@ class Home(Protocol):
     def refusal(self, what: str) -> RaftError:
         """Return the error for a call of `what` while `open_caller` is None."""
         ...
+
+
+class Connection(Protocol):
+    """How an object on a client waits for changes of its state, which is on the nodes: a `Remote`."""
+
+    async def until(self, target: Replicated, name: str) -> None:
+        """Wait until the query `name` returns true."""
+        ...
+
+    def poll(self) -> Polling:
+        """Return a `Poll`, which repeats a query whenever the node has applied an entry."""
+        ...
+
+
+class Polling(Protocol):
+    """What objects need of a `Poll`."""
+
+    async def query(self, target: Replicated, name: str, *args: Any) -> tuple[int, Any]:
+        """Return the index of the last entry that the node had applied, and the result of the query."""
+        ...
+
+
+class Owner(Protocol):
+    """A node, client or group: any `aioraft.Calls`."""
+
+    def _find_object(self, kind: type[Replicated], name: str) -> Replicated | None: ...
 
 
 class Unattached:
@@ -198,6 +224,8 @@ class Replicated:
 
     __slots__ = ("__dict__", "__orig_class__", "__weakref__", "_alarm", "_checked", "_home", "_name")
 
+    _is_replicated_class = True  # for `_state_machine`, which this module imports
+
     if TYPE_CHECKING:  # hidden at run time, where these annotations would declare replicated state
         _alarm: float | None
         _home: Home
@@ -236,7 +264,7 @@ class Replicated:
         return self
 
     @classmethod
-    def on(cls, node: Calls[Any], name: str) -> Self:
+    def on(cls, node: Owner, name: str) -> Self:
         """Return the object called `name` of a node or client. Raises `ConfigError` if the node has none of this class.
 
         A client returns an object for any name, whose first call fails if the nodes have no such object. It returns
@@ -303,7 +331,7 @@ class Replicated:
         """Called before `load` if the restored snapshot was written with other types."""
 
 
-def find_on(kind: Any, node: Calls[Any], name: str) -> Any:
+def find_on(kind: Any, node: Owner, name: str) -> Any:
     """Do what `Replicated.on` does. `kind` may have type parameters."""
     cls: Any = typing.get_origin(kind) or kind
     found = node._find_object(kind, name)

@@ -8,8 +8,9 @@ from typing import TYPE_CHECKING, Any, cast
 
 from .._core import Entry
 from .._errors import ConfigError, safe_repr
-from .._snapshots import _CHUNK, OBJECTS_MAGIC, SnapshotData, _as_bytes, _as_iterator, _is
+from .._snapshots import _CHUNK, OBJECTS_MAGIC, _as_bytes, _as_iterator, _is
 from .._state_machine import (
+    SnapshotData,
     StateMachine,
 )
 from ._caller import KnownCommands

@@ -20,8 +20,7 @@ from .._errors import NodeClosedError
 from .._pacing import paced_call
 
 if TYPE_CHECKING:
-    from ._remote import Remote
-    from ._replicated import Replicated
+    from ._replicated import Connection, Replicated
     from ._table import Table
 
 __all__ = [
@@ -290,7 +289,7 @@ class RemoteChanges(Generic[V]):
 
     has_begun = True
 
-    def __init__(self, remote: Remote, owner: Replicated) -> None:
+    def __init__(self, remote: Connection, owner: Replicated) -> None:
         """`owner` has the query `_changed`."""
         self._owner = owner
         self._poll = remote.poll()

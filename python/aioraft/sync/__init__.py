@@ -23,8 +23,8 @@ Calls have these deadlines. If a call takes `timeout`, None removes its deadline
 a thread of its own.
 """
 
+from ._blocking import Blocking
 from ._names import (
-    Blocking,
     Calls,
     Client,
     ClientGroups,

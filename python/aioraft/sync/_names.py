@@ -19,8 +19,6 @@ from typing import (
     Generic,
     Literal,
     Never,
-    ParamSpec,
-    Protocol,
     Self,
     TypeVar,
     Unpack,
@@ -39,11 +37,13 @@ from .._state_machine import StateMachine
 from ..coordination import Grant, _lock, _timer
 from ..objects._hints import fill_in
 from ..objects._replicated import Replicated, find_on
+from ._blocking import Blocking
 from ._wrapping import (
     WAIT_S,
     ContextManagerProxy,
     PerProcess,
     Proxy,
+    Returning,
     Steps,
     blocking,
     iterating,
@@ -56,10 +56,8 @@ from ._wrapping import (
 )
 
 __all__ = [
-    "Blocking",
     "Calls",
     "Client",
-    "CommandCall",
     "Commits",
     "Counter",
     "Dict",
@@ -71,7 +69,6 @@ __all__ = [
     "Lock",
     "Map",
     "Node",
-    "QueryCall",
     "Queue",
     "Set",
     "Term",
@@ -80,6 +77,7 @@ __all__ = [
     "connect",
     "without_blocking",
 ]
+
 
 B = TypeVar("B", bound="Blocking")
 G = TypeVar("G")
@@ -206,7 +204,7 @@ def _give_up(election: _lock.Election) -> None:
 # Clients and nodes
 
 
-class Calls(Proxy, Generic[R]):
+class Calls(Proxy, Returning[R]):
     """What `Client` and `Node` have in common, as `aioraft.Calls`. Any number of threads may use one."""
 
     def __init__(self, per_process: PerProcess) -> None:
@@ -509,57 +507,6 @@ class Node(_ReplicaCalls[R]):
     update_member = blocking(ChangesMembers.update_member)
     replace = blocking(ChangesMembers.replace)
     change_members = blocking(ChangesMembers.change_members)
-
-
-P = ParamSpec("P")
-R_co = TypeVar("R_co", covariant=True)
-
-
-class Blocking:
-    """Marks a class of replicated objects whose commands and queries block and return results, not coroutines.
-
-    Type checkers need it for classes of your own:
-
-    ```python
-    class Stock(aioraft.Replicated): ...  # as the nodes have it
-
-
-    class BlockingStock(aioraft.sync.Blocking, Stock): ...
-
-
-    stock = cluster.object(BlockingStock, "stock")
-    ```
-
-    For the ready-made classes there are `aioraft.sync.Dict` and so on. `Blocking` changes only the types of commands
-    and queries, so these classes declare blocking versions of their other methods, such as `Dict.watch`.
-    """
-
-    def __new__(cls, *_args: Any, **_kwargs: Any) -> Self:
-        """Raise `ConfigError`: a node needs an instance of the class without the base `Blocking`."""
-        raise ConfigError(
-            f"{cls.__name__} is what object() returns: give a node the class that it is made from, such as those of "
-            "aioraft.objects"
-        )
-
-
-class CommandCall(Protocol[P, R_co]):
-    """A blocking command. `timeout`: seconds, by default `Config.propose_timeout`; None waits for ever."""
-
-    @overload
-    def __call__(self, *args: P.args, **kwargs: P.kwargs) -> R_co: ...
-    @overload
-    def __call__(self, *args: Any, timeout: Timeout, **kwargs: Any) -> R_co: ...
-
-
-class QueryCall(Protocol[P, R_co]):
-    """A blocking query; see `aioraft.objects.QueryCall`."""
-
-    @overload
-    def __call__(self, *args: P.args, **kwargs: P.kwargs) -> R_co: ...
-    @overload
-    def __call__(self, *args: Any, stale: bool, timeout: Timeout = ..., **kwargs: Any) -> R_co: ...
-    @overload
-    def __call__(self, *args: Any, timeout: Timeout, **kwargs: Any) -> R_co: ...
 
 
 class Counter(Blocking, objects.Counter):

@@ -7,13 +7,10 @@ import os
 import sys
 import threading
 from collections.abc import Callable
-from typing import TYPE_CHECKING, Final, Generic, TypeVar
+from typing import Final, Generic, Protocol, TypeVar
 
 from .._core import notice_fork
 from .._errors import ConfigError
-
-if TYPE_CHECKING:
-    from ._wrapping import LoopThread
 
 __all__ = ["KeyedCache", "check_threads", "is_process_ending", "process_state", "register_multiprocessing_exit"]
 
@@ -23,12 +20,19 @@ _EXIT_PRIORITY: Final = 20
 """The priority of our finalizer in multiprocessing. It runs before those of queues (10) and pools (15)."""
 
 
+class _Thread(Protocol):
+    """What the exit needs of a `LoopThread`."""
+
+    def close_soon(self) -> object: ...
+    def close(self) -> None: ...
+
+
 class _ProcessState:
     """The state of this process. Each forked child has its own."""
 
     def __init__(self) -> None:
         self.creation_lock = threading.RLock()  # reentrant, because a signal handler may make a call as well
-        self.open_threads: set[LoopThread] = set()
+        self.open_threads: set[_Thread] = set()
         self.is_ending = False
 
 

@@ -31,7 +31,6 @@ from ._process import KeyedCache, check_threads, is_process_ending, process_stat
 
 if TYPE_CHECKING:
     from .._core import Core
-    from ._names import Calls
 
 __all__ = [
     "WAIT_S",
@@ -39,6 +38,7 @@ __all__ = [
     "LoopThread",
     "PerProcess",
     "Proxy",
+    "Returning",
     "Steps",
     "blocking",
     "iterating",
@@ -65,10 +65,14 @@ class WrappedMethod(Protocol[P, T_co]):
     def __get__(self, proxy: object, kind: type, /) -> Callable[P, T_co]: ...
 
 
+class Returning(Generic[T]):
+    """Marks a proxy whose state machine returns `T`, for type checkers."""
+
+
 class Proposing(Protocol[P]):
     """The type of a wrapped method that returns the result of the state machine, for type checkers."""
 
-    def __get__(self, proxy: Calls[T], kind: type, /) -> Callable[P, T]: ...
+    def __get__(self, proxy: Returning[T], kind: type, /) -> Callable[P, T]: ...
 
 
 # A client or a node, and its thread

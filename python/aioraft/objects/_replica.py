@@ -1,0 +1,34 @@
+"""`Replica`: what objects need of the node, or its copy of a group, that applies their commands."""
+
+from __future__ import annotations
+
+from collections.abc import Container
+from typing import TYPE_CHECKING, ClassVar, Protocol
+
+if TYPE_CHECKING:
+    from .._changes import MemberInfo
+    from .._config import Timeout
+    from .._core import Core
+    from .._memory import Budget
+    from .._replay import ReplayCheck
+    from .._status import Status
+
+__all__ = ["Replica"]
+
+
+class Replica(Protocol):
+    """A `Node` or a `LocalGroup`, which describe these members."""
+
+    _is_group: ClassVar[bool]
+    _propose_timeout: float | None
+    _replay: ReplayCheck | None
+
+    @property
+    def id(self) -> int: ...
+    def members(self) -> dict[int, MemberInfo]: ...
+    def status(self) -> Status: ...
+    async def read_barrier(self, *, timeout: Timeout = ...) -> int: ...
+    def _running_core(self) -> Core: ...
+    def _unreachable_nodes(self) -> Container[int]: ...
+    def _nodes_below(self, level: int) -> list[int]: ...
+    def _budget_for_log(self) -> tuple[Budget, bool]: ...
