@@ -41,7 +41,7 @@ from ._files import LineError, decode_text
 if TYPE_CHECKING:
     from aioraft.objects import Dict, Update
 
-__all__ = ["COMMANDS", "Record", "from_json", "ready_made_classes", "records", "to_hashable", "to_json"]
+__all__ = ["COMMANDS", "Record", "from_json", "records", "to_hashable", "to_json"]
 
 _PAGE_SIZE = 1000
 """How many keys one query returns at most."""
@@ -264,14 +264,6 @@ Record: TypeAlias = dict[str, Any]
 _TAG_PREFIX: Final = "$"
 
 _TAGS: Final = ("$bytes", "$dict", "$float", "$time")
-
-
-def ready_made_classes() -> dict[str, Any]:
-    """Return the ready-made classes of replicated objects by their names."""
-    from aioraft import objects  # most commands do not need it
-
-    ready_made = (objects.Counter, objects.Dict, objects.List, objects.Map, objects.Queue, objects.Set)
-    return {kind.__name__: kind for kind in ready_made}
 
 
 def to_json(value: Any) -> Any:

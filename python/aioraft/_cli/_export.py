@@ -5,8 +5,8 @@ from __future__ import annotations
 import argparse
 import json
 import sys
-from collections.abc import Callable, Iterator
-from typing import TYPE_CHECKING, Any, ClassVar, Final
+from collections.abc import Iterator
+from typing import TYPE_CHECKING, Any
 
 from aioraft import _core
 from aioraft._errors import RaftError
@@ -22,16 +22,14 @@ from ._command import (
     require_modules,
     write_notice,
 )
-from ._content import Record, ready_made_classes, to_json
+from ._content import Record, to_json
 from ._files import progress, temporary_path
+from ._kinds import KINDS, Stored, ready_made_class
 
 if TYPE_CHECKING:
     from aioraft.objects import Replicated
 
 __all__ = ["COMMANDS"]
-
-_LATER_COMMANDS: Final = {"Dict": {"increment", "delete_prefix"}, "Queue": {"_put_exported"}}
-"""The commands that ready-made classes lack on nodes of the first release. Their state is the same there."""
 
 
 def _export_arguments(parser: argparse.ArgumentParser) -> None:
@@ -143,10 +141,10 @@ class _BackupObjects:
 
         # Each migration of a value's type lists all commands again, with higher versions.
         versions = {name: {at: it for at, it in known.items() if at < GENERATION} for name, known in versions.items()}
-        for kind_name, kind in ready_made_classes().items():
-            target = kind()
+        for kind_name, kind in KINDS.items():
+            target = ready_made_class(kind_name)()
             now = Methods({"": target}).versions()[""]
-            first = {command: it for command, it in now.items() if command not in _LATER_COMMANDS.get(kind_name, ())}
+            first = {command: it for command, it in now.items() if command not in kind.later_commands}
             if versions in (now, first):
                 target._name = name
                 self.targets[name] = target
@@ -171,7 +169,7 @@ class _BackupObjects:
         if name not in self.targets:
             return
         target, kind = self.targets[name], type(self.targets[name]).__name__
-        for record in self._items[kind](self, target):
+        for record in KINDS[kind].records(Stored(target, self._now, self._changed_fields.get(name, set()))):
             # Lines that the first format can express have no number, so that earlier releases import them.
             number = {"format": 2} if record.keys() & {"attempts", "failed", "limits"} else {}
             try:
@@ -179,39 +177,6 @@ class _BackupObjects:
                 yield {"object": name, "kind": kind, **number, **fields}
             except TypeError as error:
                 raise CommandError(f"{name!r} cannot be exported: {error}", ExitStatus.REFUSED) from error
-
-    def _dict_records(self, target: Any) -> Iterator[Record]:
-        for key, value in target._items.items():
-            ttl = {"ttl": self._remaining_s(target._ends[key])} if key in target._ends else {}
-            yield {"key": key, "value": value, **ttl}
-
-    def _queue_records(self, target: Any) -> Iterator[Record]:
-        """Return the items of a queue. Items that a worker has leased are included, since they are not done yet."""
-        for number in sorted(target._items):
-            priority, item = target._items[number]
-            delay = {"delay": self._remaining_s(target._ends[number])} if number in target._delayed else {}
-            attempts = {"attempts": target._returns[number]} if number in target._returns else {}
-            yield {"value": item, "priority": priority, **delay, **attempts}
-        for priority, item in target._failed.values():
-            yield {"value": item, "priority": priority, "failed": True}
-        # Initial limits belong to the program. Those that `set_limits` has changed are state.
-        if self._changed_fields.get(target._name, set()) & {"_maxsize", "_attempts_max"}:
-            yield {"limits": {"maxsize": target._maxsize, "attempts": target._attempts_max}}
-
-    def _remaining_s(self, deadline: float) -> float:
-        return max(deadline - self._now, 0.001)
-
-    _items: ClassVar[dict[str, Callable[[_BackupObjects, Any], Iterator[Record]]]] = {
-        "Counter": lambda _, target: iter([{"value": target.total}]),
-        "Dict": _dict_records,
-        "List": lambda _, target: (
-            {"value": target._items[target._first + index]} for index in range(len(target._items))
-        ),
-        "Map": lambda _, target: ({"key": key, "value": value} for key, value in target._items.values()),
-        "Queue": _queue_records,
-        "Set": lambda _, target: ({"value": element} for element in target.elements),
-    }
-    """Functions that return the items of an object, by its class."""
 
 
 _EXPORT = Subcommand(

@@ -15,7 +15,7 @@ import math
 import secrets
 import sys
 from collections.abc import AsyncGenerator, Callable, Iterator
-from typing import Any, Final, TypeAlias, cast
+from typing import Any, Final, cast
 
 from aioraft import _client
 from aioraft._config import Config
@@ -34,8 +34,9 @@ from ._command import (
     seconds,
     tls_from_arguments,
 )
-from ._content import Record, from_json, ready_made_classes, records, to_hashable
+from ._content import Record, from_json, records, to_hashable
 from ._files import LineError, progress
+from ._kinds import KINDS, Call, is_whole, ready_made_class
 
 __all__ = ["COMMANDS"]
 
@@ -49,16 +50,6 @@ _BATCH_LEVELS_MAX: Final = 90
 _BATCH_LINES_MAX: Final = 500
 _BATCH_CHARACTERS_MAX: Final = 64 * 1024
 """How many lines and characters one command contains at most, unless a single line is longer."""
-
-_KEYS_BY_KIND: Final = {
-    "Counter": ("value",),
-    "Dict": ("key", "value", "ttl?"),
-    "List": ("value",),
-    "Map": ("key", "value"),
-    "Queue": ("value", "priority?", "delay?", "attempts?", "failed?"),
-    "Set": ("value",),
-}
-"""The JSON keys of a line, by the class of its object. Keys that end with ? are optional."""
 
 
 def _import_arguments(parser: argparse.ArgumentParser) -> None:
@@ -82,11 +73,12 @@ class _Line:
         self.object, self.kind = record.pop("object", None), record.pop("kind", None)
         if not isinstance(self.object, str):
             raise LineError(number, "it does not say which object it belongs to: see `aioraft export`")
-        if not isinstance(self.kind, str) or self.kind not in _KEYS_BY_KIND:
-            raise LineError(number, f"its kind is {self.kind!r}, and must be one of {', '.join(_KEYS_BY_KIND)}")
+        if not isinstance(self.kind, str) or self.kind not in KINDS:
+            raise LineError(number, f"its kind is {self.kind!r}, and must be one of {', '.join(KINDS)}")
         if (found := record.pop("format", 1)) not in range(1, _FORMAT + 1):
             raise LineError(number, f"it has format {found!r}, and this aioraft reads up to {_FORMAT}: upgrade it")
-        allowed_keys = ("limits",) if self.kind == "Queue" and "limits" in record else _KEYS_BY_KIND[self.kind]
+        kind = KINDS[self.kind]
+        allowed_keys = (kind.settings_key,) if kind.settings_key and kind.settings_key in record else kind.keys
         if not {it for it in allowed_keys if it[-1] != "?"} <= record.keys() <= {it.rstrip("?") for it in allowed_keys}:
             raise LineError(
                 number, f"a line of a {self.kind} has object, kind, {', '.join(allowed_keys)} (? marks an optional key)"
@@ -97,20 +89,18 @@ class _Line:
             self.characters = len(json.dumps(record))
             is_deep = _has_more_levels(list(record.values()), _BATCH_LEVELS_MAX)
             self.needs_own_command = (
-                self.kind in ("Counter", "Queue") or "ttl" in self.decoded or is_deep or not _is_hashable(self.key)
+                kind.put_many is None or "ttl" in self.decoded or is_deep or not _is_hashable(self.key)
             )
             """Whether this line needs a separate command, because it cannot be batched with others."""
         except (ValueError, TypeError) as error:
             raise LineError(number, error) from error
         except RecursionError as error:
             raise LineError(number, "its values are nested too deeply") from error
-        if self.kind == "Dict" and not isinstance(self.decoded["key"], str):
-            raise LineError(number, "a key of a Dict must be a string: use a Map for other keys")
+        if (problem := kind.problem(self.decoded)) is not None:
+            raise LineError(number, problem)
         for key, (is_valid, expected) in _RULES.items():
             if key in self.decoded and not is_valid(self.decoded[key]):
                 raise LineError(number, f"its {key} must be {expected}")
-        if self.kind == "Counter" and not _is_whole(self.decoded["value"], -(2**63)):
-            raise LineError(number, "the value of a Counter must be a whole number of 64 bits")
 
 
 def _has_more_levels(values: list[Any], levels: int) -> bool:
@@ -122,23 +112,19 @@ def _has_more_levels(values: list[Any], levels: int) -> bool:
     return True
 
 
-def _is_whole(value: object, least: int) -> bool:
-    return type(value) is int and least <= value < 2**63
-
-
 def _is_seconds(value: object) -> bool:
-    return (type(value) is float and 0 < value < math.inf) or _is_whole(value, 1)
+    return (type(value) is float and 0 < value < math.inf) or is_whole(value, 1)
 
 
 def _are_limits(value: object) -> bool:
     limits = cast("dict[str, object]", value) if isinstance(value, dict) else {}
-    return limits.keys() == {"maxsize", "attempts"} and all(_is_whole(it, -(2**63)) for it in limits.values())
+    return limits.keys() == {"maxsize", "attempts"} and all(is_whole(it, -(2**63)) for it in limits.values())
 
 
 _RULES: Final[dict[str, tuple[Callable[[Any], bool], str]]] = {
     "ttl": (lambda it: it is None or _is_seconds(it), "a number of seconds above 0"),
     "delay": (lambda it: it == 0 or _is_seconds(it), "a number of seconds, 0 or more"),
-    "attempts": (lambda it: _is_whole(it, 0), "a whole number, 0 or more"),
+    "attempts": (lambda it: is_whole(it, 0), "a whole number, 0 or more"),
     "failed": (lambda it: isinstance(it, bool), "true or false"),
     "limits": (_are_limits, 'such as {"maxsize": 100, "attempts": 3}'),
 }
@@ -153,33 +139,15 @@ def _is_hashable(key: object) -> bool:
     return True
 
 
-_Call: TypeAlias = tuple[str, dict[str, Any]]
-"""The name of a command, and its arguments."""
-
-
-def _call_for(batch: list[_Line]) -> _Call:
+def _call_for(batch: list[_Line]) -> Call:
     """Return the command that puts these lines into their object.
 
     One line gets the command for one item, so that the largest and deepest value that it takes can be imported.
     """
-    rows = [line.decoded for line in batch]
-    row, values = rows[0], [it.get("value") for it in rows]
-    match batch[0].kind, len(batch) > 1:
-        case "Counter", _:
-            return "set", {"total": row["value"]}
-        case "Dict" | "Map", True:
-            return "update", {"items": {line.key: line.decoded["value"] for line in batch}}
-        case "List", is_batch:
-            return ("extend", {"items": values}) if is_batch else ("append", {"item": row["value"]})
-        case "Set", is_batch:
-            return ("update", {"elements": values}) if is_batch else ("add", {"element": row["value"]})
-        case "Queue", _ if "limits" in row:
-            return "set_limits", row["limits"]
-        case "Queue", _:
-            arguments = {"item" if key == "value" else key: it for key, it in row.items()}
-            return "_put_exported" if row.keys() & {"attempts", "failed"} else "put", arguments
-        case _:
-            return "put", row
+    kind = KINDS[batch[0].kind]
+    if len(batch) > 1 and kind.put_many is not None:
+        return kind.put_many([(line.key, line.decoded["value"]) for line in batch])
+    return kind.put(batch[0].decoded)
 
 
 def _run_import(arguments: argparse.Namespace) -> ExitStatus:
@@ -236,7 +204,7 @@ async def _put_lines(
 ) -> None:
     group: tuple[str, str] | None = arguments.group
     targets: dict[str, Any] = (
-        {name: ready_made_classes()[kind]() for name, kind in kind_by_object.items()} if group is None else {}
+        {name: ready_made_class(kind)() for name, kind in kind_by_object.items()} if group is None else {}
     )
     timeout, tls = arguments.timeout, tls_from_arguments(arguments)
     try:
@@ -248,7 +216,7 @@ async def _put_lines(
                 await _check_on_nodes(targets, batches, done)
             else:
                 [(name, kind)] = kind_by_object.items()
-                groups = client.groups(group[0], ready_made_classes()[kind])
+                groups = client.groups(group[0], ready_made_class(kind))
                 async with _temporary_state(groups) as state:
                     await _check_on_nodes({name: state}, batches, done)
                 targets[name] = (await groups.open(group[1])).state
@@ -310,7 +278,7 @@ async def _check_on_nodes(targets: dict[str, Any], batches: list[list[_Line]], d
 
 async def _check_empty(name: str, kind: str, target: Any, batches: list[list[_Line]]) -> None:
     """Refuse to append to a `List` or `Queue`: a second import of the same file would add all items once more."""
-    size = await target.size() if kind in ("List", "Queue") else 0
+    size = await target.size() if KINDS[kind].appends else 0
     if any(batch[0].object == name and batch[0].decoded.get("failed") for batch in batches):
         size += len(await target.failed())
     if size:

@@ -20,6 +20,7 @@ from aioraft._config import is_loopback, parse_address
 from aioraft._errors import safe_repr
 
 from ._command import CommandError, ExitStatus, Subcommand, node_id, require_modules
+from ._kinds import KINDS
 
 __all__ = [
     "COMMANDS",
@@ -89,7 +90,7 @@ COMMANDS = (_SERVE,)
 KEYS: Final = "keys"
 """The name of the dictionary that every node of `aioraft serve` has: `Dict[str].on(client, "keys")`."""
 
-OBJECTS: Final = ("Counter", "Dict", "List", "Queue", "Set")
+OBJECTS: Final = tuple(name for name, kind in KINDS.items() if kind.served_with is not None)
 """The classes of `aioraft.objects` that the section `objects` may name."""
 
 VARIABLE_PREFIX: Final = "AIORAFT_SERVE_"

@@ -27,13 +27,14 @@ from aioraft._memory import check_spare
 from aioraft._start import bind
 from aioraft._web._admin import has_token
 from aioraft.aiohttp import hand_over
-from aioraft.objects import Counter, Dict, List, Queue, Replicated, Set
+from aioraft.objects import Dict, Replicated
 from aioraft.objects._replicated import Signature
 from aioraft.objects._values import plain_types
 
 from ._command import CommandError, ExitStatus, printable
 from ._content import to_json
 from ._files import decode_text
+from ._kinds import make_served
 from ._openapi import INT_MAX, INT_MIN, PAGE_MAX, describe, duration_arguments, public_methods
 from ._serve import KEYS, VARIABLE_PREFIX, Http, example, lists_members_or_seeds, read_settings, with_toml_names
 
@@ -472,21 +473,13 @@ def key_routes(keys: Dict[str]) -> web.RouteTableDef:
 
 # The other objects
 
-_FACTORIES: Final[Mapping[str, Callable[[], Replicated]]] = {
-    "Counter": Counter,
-    "Dict": Dict[Any],
-    "List": List[Any],
-    "Queue": Queue[Any],
-    "Set": Set[str],
-}
-
 _JSON_WHITESPACE: Final = b" \t\r\n"
 """White space that JSON allows around a value."""
 
 
 def make_objects(kinds: Mapping[str, str]) -> dict[str, Replicated]:
     """Return the objects of the node: the keys, and those that its settings name."""
-    return {KEYS: Dict[str](), **{name: _FACTORIES[kind]() for name, kind in kinds.items()}}
+    return {KEYS: Dict[str](), **{name: make_served(kind) for name, kind in kinds.items()}}
 
 
 def object_routes(objects: Mapping[str, Replicated]) -> web.RouteTableDef:

@@ -1,6 +1,5 @@
-"""The ready-made objects `Dict`, `Counter`, `Set`, `List` and `Map`. A new class must also be listed in
-`_content.py`, `_export.py`, `_import.py` and `_serve_node.py` of `_cli`. A command that adds data needs the mark
-`@grows`.
+"""The ready-made objects `Dict`, `Counter`, `Set`, `List` and `Map`. For the command line, a new class needs a row in
+`_cli/_kinds.py`. A command that adds data needs the mark `@grows`.
 """
 
 from __future__ import annotations

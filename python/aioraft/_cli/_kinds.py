@@ -1,0 +1,165 @@
+"""`KINDS`: all that `aioraft export`, `import` and `serve` know about each ready-made class of replicated objects."""
+
+from __future__ import annotations
+
+import dataclasses
+from collections.abc import Callable, Iterable, Iterator
+from typing import TYPE_CHECKING, Any, Final, NamedTuple, TypeAlias
+
+if TYPE_CHECKING:
+    from aioraft.objects import Replicated
+
+    from ._content import Record
+
+__all__ = ["KINDS", "Call", "Kind", "Stored", "is_whole", "make_served", "ready_made_class"]
+
+Call: TypeAlias = tuple[str, dict[str, Any]]
+"""The name of a command, and its arguments."""
+
+
+class Stored(NamedTuple):
+    """An object, as a backup has it."""
+
+    target: Any
+    now: float
+    """The replicated time of the backup, in seconds."""
+    changed_fields: set[str]
+    """The fields that do not have their initial values."""
+
+    def remaining_s(self, deadline: float) -> float:
+        return max(deadline - self.now, 0.001)
+
+
+@dataclasses.dataclass(frozen=True, kw_only=True)
+class Kind:
+    """A ready-made class. A *line* is a line of JSON, which `aioraft export` writes for each item."""
+
+    keys: tuple[str, ...]
+    """The JSON keys of a line. Keys that end with ? are optional."""
+    settings_key: str | None = None
+    """The only key of a line that has settings of the object, not an item."""
+    records: Callable[[Stored], Iterable[Record]]
+    """Returns the lines of an object."""
+    problem: Callable[[Record], str | None] = lambda _: None
+    """Returns why a line cannot be imported, if it cannot."""
+    put: Callable[[Record], Call]
+    """Returns the command that imports one line."""
+    put_many: Callable[[list[tuple[Any, Any]]], Call] | None = None
+    """Returns the command that imports the keys and values of several lines."""
+    appends: bool = False
+    """Whether a second import of a line would add its item once more."""
+    served_with: tuple[Any, ...] | None
+    """Its type arguments in `aioraft serve`; None if that does not offer it."""
+    later_commands: tuple[str, ...] = ()
+    """The commands that it lacks on nodes of the first release. Its state is the same there."""
+
+
+def is_whole(value: object, least: int) -> bool:
+    return type(value) is int and least <= value < 2**63
+
+
+def _counter_problem(row: Record) -> str | None:
+    return None if is_whole(row["value"], -(2**63)) else "the value of a Counter must be a whole number of 64 bits"
+
+
+def _dict_problem(row: Record) -> str | None:
+    return None if isinstance(row["key"], str) else "a key of a Dict must be a string: use a Map for other keys"
+
+
+def _dict_records(stored: Stored) -> Iterator[Record]:
+    target = stored.target
+    for key, value in target._items.items():
+        ttl = {"ttl": stored.remaining_s(target._ends[key])} if key in target._ends else {}
+        yield {"key": key, "value": value, **ttl}
+
+
+def _list_records(stored: Stored) -> Iterator[Record]:
+    target = stored.target
+    return ({"value": target._items[target._first + index]} for index in range(len(target._items)))
+
+
+def _queue_records(stored: Stored) -> Iterator[Record]:
+    """Return the items of a queue. Items that a worker has leased are included, since they are not done yet."""
+    target = stored.target
+    for number in sorted(target._items):
+        priority, item = target._items[number]
+        delay = {"delay": stored.remaining_s(target._ends[number])} if number in target._delayed else {}
+        attempts = {"attempts": target._returns[number]} if number in target._returns else {}
+        yield {"value": item, "priority": priority, **delay, **attempts}
+    for priority, item in target._failed.values():
+        yield {"value": item, "priority": priority, "failed": True}
+    # Initial limits belong to the program. Those that `set_limits` has changed are state.
+    if stored.changed_fields & {"_maxsize", "_attempts_max"}:
+        yield {"limits": {"maxsize": target._maxsize, "attempts": target._attempts_max}}
+
+
+def _queue_put(row: Record) -> Call:
+    if "limits" in row:
+        return "set_limits", row["limits"]
+    arguments = {"item" if key == "value" else key: it for key, it in row.items()}
+    return "_put_exported" if row.keys() & {"attempts", "failed"} else "put", arguments
+
+
+KINDS: Final = {
+    "Counter": Kind(
+        keys=("value",),
+        records=lambda stored: [{"value": stored.target.total}],
+        problem=_counter_problem,
+        put=lambda row: ("set", {"total": row["value"]}),
+        served_with=(),
+    ),
+    "Dict": Kind(
+        keys=("key", "value", "ttl?"),
+        records=_dict_records,
+        problem=_dict_problem,
+        put=lambda row: ("put", row),
+        put_many=lambda items: ("update", {"items": dict(items)}),
+        served_with=(Any,),
+        later_commands=("increment", "delete_prefix"),
+    ),
+    "List": Kind(
+        keys=("value",),
+        records=_list_records,
+        put=lambda row: ("append", {"item": row["value"]}),
+        put_many=lambda items: ("extend", {"items": [value for _, value in items]}),
+        appends=True,
+        served_with=(Any,),
+    ),
+    "Map": Kind(
+        keys=("key", "value"),
+        records=lambda stored: ({"key": key, "value": value} for key, value in stored.target._items.values()),
+        put=lambda row: ("put", row),
+        put_many=lambda items: ("update", {"items": dict(items)}),
+        served_with=None,
+    ),
+    "Queue": Kind(
+        keys=("value", "priority?", "delay?", "attempts?", "failed?"),
+        settings_key="limits",
+        records=_queue_records,
+        put=_queue_put,
+        appends=True,
+        served_with=(Any,),
+        later_commands=("_put_exported",),
+    ),
+    "Set": Kind(
+        keys=("value",),
+        records=lambda stored: ({"value": element} for element in stored.target.elements),
+        put=lambda row: ("add", {"element": row["value"]}),
+        put_many=lambda items: ("update", {"elements": [value for _, value in items]}),
+        served_with=(str,),
+    ),
+}
+"""The classes, by their names in `aioraft.objects`."""
+
+
+def ready_made_class(name: str) -> Any:
+    from aioraft import objects  # most commands do not need it
+
+    return getattr(objects, name)
+
+
+def make_served(name: str) -> Replicated:
+    """Return a new object of the class `name`, as `aioraft serve` has it."""
+    cls, arguments = ready_made_class(name), KINDS[name].served_with
+    made: Replicated = (cls[arguments] if arguments else cls)()
+    return made
