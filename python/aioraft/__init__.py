@@ -26,6 +26,7 @@ Start reading at `_node`. `Node` passes most of its work to the core: the class 
 | `_pacing` | keeps calls from blocking the event loop; cancels the body of an `async with` |
 | `_state_machine` | the base class of an application's state |
 | `_comparison`, `_replay` | compare its copies on different nodes; check that a replay gives the same state |
+| `_compared_machine` | a state machine without replicated objects, as the core sees it |
 | `_snapshots`, `_outcomes` | called by the core: take and restore snapshots; encode results for clients |
 | `_errors`, `_admin` | the public exceptions; the exception of operators' requests |
 

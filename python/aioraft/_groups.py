@@ -5,7 +5,6 @@ the process's commands and answer its queries.
 
 from __future__ import annotations
 
-import abc
 import asyncio
 import contextlib
 import dataclasses
@@ -159,13 +158,13 @@ class Group(ReplicaCalls[Any], Generic[S]):
         return self._state
 
     @property
-    @abc.abstractmethod
     def id(self) -> int:
         """The id of this node, as in `Status.leader`."""
+        raise NotImplementedError
 
-    @abc.abstractmethod
     def members(self) -> dict[int, MemberInfo]:
         """Return the nodes that have a copy of the group, as `Node.members` does for the cluster."""
+        raise NotImplementedError
 
     def __repr__(self) -> str:
         return f"<aioraft.Group {self._name!r} of {self._kind!r}: {self._repr_state()}>"

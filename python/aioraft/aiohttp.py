@@ -33,7 +33,11 @@ from ._config import warn_if_milliseconds
 from ._errors import RaftError, safe_repr
 from ._node import Node
 from ._status import Status
-from ._web._admin import RETRY_AFTER_S, SLOW_READER_S, Admin, Recorder, Request, member_urls, refusal_for
+from ._web._admin import Admin
+from ._web._messages import SLOW_READER_S, Request
+from ._web._origins import member_urls
+from ._web._recorder import Recorder
+from ._web._refusals import RETRY_AFTER_S, refusal_for
 from ._web._shutdown import SIGNALS, GracefulShutdown, hand_over, interruptible, running
 
 try:

@@ -21,7 +21,10 @@ from typing import Any, TypeAlias, TypeVar
 from ._calls import Calls
 from ._config import warn_if_milliseconds
 from ._errors import RaftError
-from ._web._admin import SLOW_READER_S, Admin, Answer, Recorder, Request, refusal_for
+from ._web._admin import Admin
+from ._web._messages import SLOW_READER_S, Answer, Request
+from ._web._recorder import Recorder
+from ._web._refusals import refusal_for
 from ._web._shutdown import hand_over, handle_signals_first, interruptible, running
 
 __all__ = ["admin", "hand_over", "lifespan"]

@@ -1,10 +1,17 @@
 """The command line tool `aioraft`, which manages data directories and clusters.
 
-Each module lists its commands in `COMMANDS`, and is imported when one of them is called. `_MODULES` says which module
-has which command. `_command` also has what all commands share, such as how they connect to a cluster. `_serve` reads
-the settings of `aioraft serve`; `_serve_node` has its process and HTTP routes, and is imported only to run a node;
-`_openapi` describes the routes. `_locked_command` runs the command of `aioraft lock`, and `_files` has what commands
-that read or write data share.
+Each module lists its commands in `COMMANDS`, and is imported when one of them is called. `_index` says which module
+has which command. These modules have none:
+
+| module | what |
+|---|---|
+| `_command`, `_parser`, `_output` | what a command is and how it ends; parsing of arguments; tables and notices |
+| `_connect` | the options with which a command reaches a cluster, and its calls |
+| `_files`, `_content`, `_kinds` | for commands that read or write data: files; values as JSON; the ready-made classes |
+| `_locked_command` | runs the command of `aioraft lock` |
+| `_serve_settings`, `_serve_node` | the settings of `aioraft serve`; its process, imported only to run a node |
+| `_serve_app`, `_serve_requests` | its web application; how that reads parameters and bodies |
+| `_serve_keys`, `_serve_objects`, `_openapi` | its routes for keys and for other objects; their description |
 
 A command writes its result to standard output, as a table or, with `--json`, for scripts. If it fails, it raises a
 `CommandError`: one sentence for standard error, and an exit status that says what kind of error it is.
@@ -13,49 +20,22 @@ A command writes its result to standard output, as a table or, with `--json`, fo
 from __future__ import annotations
 
 import argparse
-import importlib
 import io
 import os
 import signal
 import sys
 import warnings
 from collections.abc import Sequence
-from typing import Final, NoReturn
+from typing import NoReturn
 
 import aioraft
 
-from ._command import CommandError, ExitStatus, Parser, Subcommand, did_you_mean, hide_dashes, write_notice
+from ._command import CommandError, ExitStatus, Subcommand
+from ._index import MODULES, commands
+from ._output import write_notice
+from ._parser import Parser, did_you_mean, hide_dashes
 
-__all__ = ["commands", "main", "run"]
-
-_MODULES: Final = {
-    "_data_dir": ("inspect", "recover"),
-    "_backup": ("backup", "restore"),
-    "_members": ("status", "members", "add", "promote", "demote", "remove", "transfer", "snapshot", "groups"),
-    "_repair": ("repair", "replay"),
-    "_top": ("top",),
-    "_locks": ("lock", "elect", "locks", "clients"),
-    "_bench": ("bench",),
-    "_serve": ("serve",),
-    "_content": ("get", "put", "delete", "watch"),
-    "_export": ("export",),
-    "_import": ("import",),
-    "_command": ("completion",),
-}
-"""The modules, and the commands of each, in the order of `aioraft --help`."""
-
-
-def commands(arguments: Sequence[str] = ()) -> list[Subcommand]:
-    """Import the module of the command that `arguments` begins with, and return its commands.
-
-    If `arguments` begins with no known command, return all commands. Scripts and probes call `aioraft` often, and
-    importing all modules takes several times as long as running most commands.
-    """
-    matching = [module for module, names in _MODULES.items() if arguments and arguments[0] in names]
-    result: list[Subcommand] = []
-    for module in matching or _MODULES:
-        result += importlib.import_module(f".{module}", __name__).COMMANDS
-    return result
+__all__ = ["MODULES", "commands", "main", "run"]
 
 
 def run() -> NoReturn:
@@ -121,7 +101,7 @@ def main(arguments: Sequence[str] | None = None) -> int:
 
 
 def _parse_arguments(arguments: list[str]) -> argparse.Namespace:
-    parser, names = _parser(arguments), [name for names in _MODULES.values() for name in names]
+    parser, names = _parser(arguments), [name for names in MODULES.values() for name in names]
     if arguments and not arguments[0].startswith("-") and arguments[0] not in names:
         parser.typed = arguments[:1]  # otherwise `error` would report an unknown option instead of the command
         parser.error(

@@ -16,22 +16,14 @@ from typing import Final, TypedDict, cast
 
 from aioraft import _core
 from aioraft._config import check_cluster
-from aioraft._errors import ConfigError, RaftError
+from aioraft._errors import ConfigError, RaftError, format_bytes
 
-from ._command import (
-    CommandError,
-    ExitStatus,
-    Subcommand,
-    add_node_arguments,
-    call_cluster,
-    check_argument,
-    format_bytes,
-    node_id,
-    printable,
-    write_notice,
-)
+from ._command import CommandError, ExitStatus, Subcommand
+from ._connect import add_node_arguments, call_cluster
 from ._data_dir import _format_groups
 from ._files import progress, temporary_path
+from ._output import printable, write_notice
+from ._parser import check_argument, node_id
 
 __all__ = ["COMMANDS", "Backup", "Checked", "Restored", "describe_download"]
 

@@ -23,7 +23,9 @@ from typing import TYPE_CHECKING, Any, NoReturn, TypeAlias, TypedDict, cast
 
 import aioraft
 
-from ._command import CommandError, ExitStatus, Subcommand, columns, count, seconds, sections
+from ._command import CommandError, ExitStatus, Subcommand
+from ._output import columns, sections
+from ._parser import count, seconds
 
 if TYPE_CHECKING:
     import pathlib

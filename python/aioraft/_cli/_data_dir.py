@@ -13,18 +13,12 @@ from collections.abc import Iterator
 from typing import Final, Literal, TypedDict, cast
 
 from aioraft import _core
-from aioraft._errors import RaftError
+from aioraft._errors import RaftError, format_bytes
 
-from ._command import (
-    CommandError,
-    ExitStatus,
-    Subcommand,
-    add_group_argument,
-    columns,
-    did_you_mean,
-    format_bytes,
-    sections,
-)
+from ._command import CommandError, ExitStatus, Subcommand
+from ._connect import add_group_argument
+from ._output import columns, sections
+from ._parser import did_you_mean
 
 __all__ = [
     "COMMANDS",

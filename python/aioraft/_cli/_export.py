@@ -12,19 +12,12 @@ from aioraft import _core
 from aioraft._errors import RaftError
 
 from ._backup import describe_download
-from ._command import (
-    CommandError,
-    ExitStatus,
-    Subcommand,
-    add_group_argument,
-    add_node_arguments,
-    call_cluster,
-    require_modules,
-    write_notice,
-)
+from ._command import CommandError, ExitStatus, Subcommand, require_modules
+from ._connect import add_group_argument, add_node_arguments, call_cluster
 from ._content import Record, to_json
 from ._files import progress, temporary_path
 from ._kinds import KINDS, Stored, ready_made_class
+from ._output import write_notice
 
 if TYPE_CHECKING:
     from aioraft.objects import Replicated

@@ -21,22 +21,13 @@ from aioraft import _client
 from aioraft._config import Config
 from aioraft._errors import AppliedWithoutResultError, ConfigError, Outcome, ProposalTooLargeError, RaftError
 
-from ._command import (
-    CommandError,
-    ExitStatus,
-    Subcommand,
-    add_cluster_arguments,
-    add_group_argument,
-    client_addresses,
-    exit_status_of,
-    printable,
-    require_modules,
-    seconds,
-    tls_from_arguments,
-)
+from ._command import CommandError, ExitStatus, Subcommand, require_modules
+from ._connect import add_cluster_arguments, add_group_argument, client_addresses, exit_status_of, tls_from_arguments
 from ._content import Record, from_json, records, to_hashable
 from ._files import LineError, progress
 from ._kinds import KINDS, Call, is_whole, ready_made_class
+from ._output import printable
+from ._parser import seconds
 
 __all__ = ["COMMANDS"]
 

@@ -15,7 +15,7 @@ import time
 from collections.abc import Callable, Generator, Mapping
 from typing import Final, NoReturn
 
-from ._command import printable
+from ._output import printable
 
 __all__ = ["LockedCommand", "forward_signals"]
 

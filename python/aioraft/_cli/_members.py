@@ -8,31 +8,17 @@ import argparse
 import dataclasses
 import json
 import sys
-from collections.abc import Callable, Iterator, Sequence
+from collections.abc import Callable, Iterable, Iterator, Sequence
 from typing import TYPE_CHECKING, NamedTuple, TypeAlias, TypedDict, cast
 
 from aioraft._admin import AdminError
+from aioraft._errors import format_bytes
 from aioraft._status import ORDERS, GroupInfo, GroupRow, MemoryStatus, failures_tolerated, group_info_from_core
 
-from ._command import (
-    CommandError,
-    ExitStatus,
-    Subcommand,
-    add_group_argument,
-    add_node_arguments,
-    admin_client_factory,
-    call_cluster,
-    columns,
-    count,
-    exit_status_of_admin,
-    format_bytes,
-    member,
-    node_address,
-    node_id,
-    printable,
-    resolve_member_ids,
-    sections,
-)
+from ._command import CommandError, ExitStatus, Subcommand
+from ._connect import add_group_argument, add_node_arguments, admin_client_factory, call_cluster, exit_status_of_admin
+from ._output import columns, printable, sections
+from ._parser import count, member, node_address, node_id
 
 if TYPE_CHECKING:
     from aioraft import _core
@@ -46,6 +32,7 @@ __all__ = [
     "NodeStatus",
     "Peer",
     "StatusAnswer",
+    "resolve_member_ids",
     "role_of",
 ]
 
@@ -615,6 +602,32 @@ for what is not known, such as the leader of a group that has none.
     add_arguments=_groups_arguments,
     run=_show_groups,
 )
+
+
+def resolve_member_ids(arguments: argparse.Namespace, ids_or_names: Iterable[int | str]) -> list[int]:
+    """Return the ids of members that are given by id or name. Raises CommandError."""
+    wanted = list(dict.fromkeys(ids_or_names))
+    if all(isinstance(it, int) for it in wanted):
+        return cast("list[int]", wanted)
+    membership = cast(
+        "Members", call_cluster(arguments, lambda client, timeout: client.members(timeout), changes=False)
+    )
+    by_name: dict[str, list[int]] = {}
+    for entry in membership["members"]:
+        if "name" in entry["metadata"]:
+            by_name.setdefault(entry["metadata"]["name"], []).append(entry["id"])
+    ids: list[int] = []
+    for it in wanted:
+        matching_ids = [it] if isinstance(it, int) else by_name.get(it, [])
+        if not matching_ids:
+            names = f"their names are {', '.join(by_name)}" if by_name else "none of them has a name"
+            raise CommandError(f"{it!r} is not a member's id or name: {names}", ExitStatus.REFUSED)
+        if len(matching_ids) > 1:
+            raise CommandError(
+                f"nodes {' and '.join(map(str, matching_ids))} have the name {it!r}: give an id", ExitStatus.REFUSED
+            )
+        ids += matching_ids
+    return list(dict.fromkeys(ids))
 
 
 COMMANDS = (

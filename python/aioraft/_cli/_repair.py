@@ -14,24 +14,16 @@ from typing import TYPE_CHECKING, Final, NamedTuple, TypedDict, cast
 from aioraft import _core
 from aioraft._errors import RaftError
 
-from ._command import (
-    CommandError,
-    ExitStatus,
-    Subcommand,
-    add_group_argument,
-    add_node_arguments,
-    call_cluster,
-    count,
-    member,
-    node_id,
-    printable,
-    resolve_member_ids,
-)
+from ._command import CommandError, ExitStatus, Subcommand
+from ._connect import add_group_argument, add_node_arguments, call_cluster
 from ._data_dir import describe_log, read_report
+from ._output import printable
+from ._parser import count, member, node_id
 
 if TYPE_CHECKING:
     from ._data_dir import Replay, Report
     from ._members import Members
+from ._members import resolve_member_ids
 
 __all__ = ["COMMANDS", "Repaired"]
 

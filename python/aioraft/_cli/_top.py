@@ -18,17 +18,10 @@ from typing import TYPE_CHECKING, Final, Literal, TypeAlias, cast
 from aioraft._admin import AdminError
 from aioraft._core import AdminClient
 
-from ._command import (
-    CommandError,
-    ExitStatus,
-    Subcommand,
-    add_node_arguments,
-    admin_client_factory,
-    columns,
-    printable,
-    require_modules,
-)
+from ._command import CommandError, ExitStatus, Subcommand, require_modules
+from ._connect import add_node_arguments, admin_client_factory
 from ._members import role_of
+from ._output import columns, printable
 
 if TYPE_CHECKING:
     from rich.console import Group

@@ -20,7 +20,7 @@ from typing import Any, Final
 from .._calls import Calls
 from .._errors import ConfigError, FatalError, NodeClosedError, RaftError
 from .._node import Node
-from ._admin import Recorder
+from ._recorder import Recorder
 
 __all__ = ["SIGNALS", "GracefulShutdown", "hand_over", "handle_signals_first", "interruptible", "running"]
 

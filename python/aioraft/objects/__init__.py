@@ -8,13 +8,13 @@ async with aioraft.Node(..., objects={"stock": stock}):
 
 Needs `pip install 'aioraft[objects]'`. docs/objects.md has the guarantees, and says how a class may change later.
 
-Inside, `_objects` applies log entries: it finds the command that an entry names, and decodes the arguments (`_values`)
-by the types that the class declares (`_replicated`). `_snapshot_codec` takes and restores snapshots of the tables and
-the fields (`_fields`). `_caller` proposes a node's commands. If a command has several versions, it proposes the newest
-one that every voter knows. `_remote` sends a client's commands, and `_answers` checks them on the node. `_ready_made`
-and `_queue` have the ready-made objects, and `_waiting` has `Waiters`, `Deadlines` and `Watch`. `_digests` serves the
-comparison of the nodes' copies, and the check of a replay. `_gate` refuses commands for which a voter has no memory, by
-the estimates of `_growth`.
+Inside, `_objects` applies log entries: it finds the command (`_methods`) that an entry names (`_headers`), and decodes
+the arguments (`_values`) by the types that the class declares (`_replicated`). `_snapshot_codec` takes and restores
+snapshots of the tables and the fields (`_fields`). `_caller` proposes the commands of a node, which this package knows
+only as a `_replica`. If a command has several versions, it proposes the newest one that every voter knows. `_remote`
+sends a client's commands, and `_answers` checks them on the node. `_ready_made` and `_queue` have the ready-made
+objects, and `_waiting` has `Waiters`, `Deadlines` and `Watch`. `_digests` serves the comparison of the nodes' copies,
+and the check of a replay. `_gate` refuses commands for which a voter has no memory, by the estimates of `_growth`.
 
 `_table` has `Table`. `_hints` reads annotations, `_shapes` describes the types in them, and `_composite` encodes those
 that msgspec does not. `_raised` brings declared exceptions to clients. When types change, `_stored_types` and

@@ -14,11 +14,12 @@ from .._errors import ConfigError, MemoryLimitError, safe_repr
 from ._caller import Caller
 from ._gate import to_client
 from ._growth import check_decodable
+from ._headers import command_header, split_header
 from ._methods import Method, Methods
 from ._remote import OTHER_GENERATION, Admission
 from ._replicated import Replicated
 from ._stored_types import GENERATION, types_of
-from ._values import command_header, decoder, split_header
+from ._values import decoder
 
 __all__ = ["Answers"]
 

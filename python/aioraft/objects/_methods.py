@@ -6,8 +6,8 @@ from collections.abc import Mapping
 from typing import TYPE_CHECKING, Any, TypeAlias
 
 from ._growth import SHORT_BYTES, growth_of
+from ._headers import command_header
 from ._stored_types import GENERATION, types_of
-from ._values import command_header
 
 if TYPE_CHECKING:
     from collections.abc import Mapping

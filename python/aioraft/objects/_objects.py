@@ -28,11 +28,11 @@ from ._caller import Caller, KnownCommands
 from ._conversion import TypeChanged
 from ._digests import ObjectDigests
 from ._fields import InitialFields, read_fields, write_fields
+from ._headers import split_header
 from ._logged_types import LoggedTypes
 from ._methods import Method, Methods
 from ._replicated import Replicated, check_objects, check_target
 from ._snapshot_codec import SnapshotCodec
-from ._values import split_header
 
 if TYPE_CHECKING:
     from .._core import Core

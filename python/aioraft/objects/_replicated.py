@@ -33,21 +33,12 @@ from .._errors import ConfigError, MemoryLimitError, NodeClosedError, RaftError,
 from .._outcomes import Encoded
 from .._pacing import raise_paced
 from ._growth import SMALL_BYTES, check_decodable
+from ._headers import ObjectCommand, command_header
 from ._hints import fill_in, hints_of, parameters, signature_of
 from ._raised import Raises, check_raises
 from ._shapes import shape_of
 from ._table import Table, frozen_state_error
-from ._values import (
-    ARGUMENT_LEVELS_MAX,
-    ObjectCommand,
-    check_encodable,
-    checked_decoder,
-    command_header,
-    decoder,
-    encoder,
-    plain_types,
-    writer,
-)
+from ._values import ARGUMENT_LEVELS_MAX, check_encodable, checked_decoder, decoder, encoder, plain_types, writer
 
 if TYPE_CHECKING:
     import asyncio

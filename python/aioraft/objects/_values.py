@@ -14,7 +14,7 @@ import types
 from collections.abc import Callable, Iterable, Iterator, Set
 from typing import Any, Final, Union, cast, get_args, get_origin
 
-from .._errors import ConfigError, safe_repr
+from .._errors import ConfigError
 from ._composite import Lowering, Reading, lower_untyped, native_decoder
 from ._hints import is_model, msgspec
 from ._shapes import form, shape_of
@@ -22,20 +22,18 @@ from ._shapes import form, shape_of
 __all__ = [
     "ARGUMENT_LEVELS_MAX",
     "PLAIN",
-    "ObjectCommand",
     "can_nest_deeply",
     "check_encodable",
     "checked_decoder",
-    "command_header",
     "decoder",
     "encoder",
     "form",
     "has_floats",
     "plain_types",
     "raw",
-    "split_header",
     "writer",
 ]
+
 
 PLAIN: Final[frozenset[type]] = frozenset({bool, bytes, float, int, str, type(None)})
 """Immutable types whose values are the same after encoding and decoding. So results of these types need no copy."""
@@ -228,27 +226,3 @@ def _fields(value: Any) -> Iterable[Any]:
         return cast("dict[str, Any]", lower_untyped(value)).values()
     names: Iterable[str] = getattr(value, "__struct_fields__", ()) or getattr(value, "__dataclass_fields__", ())
     return [getattr(value, name, None) for name in names or (one.name for one in getattr(value, "__attrs_attrs__", ()))]
-
-
-_HEAD_BYTES_MAX: Final = 255
-
-
-class ObjectCommand(bytes):
-    """The data of an entry of the kind `OBJECT`."""
-
-    __slots__ = ()
-
-
-def command_header(name: str, command: str, version: int) -> bytes:
-    """Return the beginning of an entry: a length in one byte, then "object/command/version"."""
-    text = f"{name}/{command}/{version}".encode()
-    if len(text) > _HEAD_BYTES_MAX:
-        raise ConfigError(
-            f"the object {safe_repr(name)} has too long a name for its command {command}: {len(text)} bytes"
-        )
-    return bytes([len(text)]) + text
-
-
-def split_header(data: bytes) -> tuple[bytes, bytes]:
-    end = data[0] + 1 if data else 0
-    return data[:end], data[end:]

@@ -2,7 +2,8 @@
 
 The pytest fixtures `raft_cluster` and `raft_simulation` make them: see `aioraft.testing.plugin`.
 
-Inside, `_cluster` and `_simulation` have these classes, and `_replicas` checks that the simulated replicas agree.
+Inside, `_cluster` and `_simulation` have these classes, and `_replicas` checks that the simulated replicas agree, by
+`_texts`. `_clocks` and `_sets` let them differ as on several machines, and `_round_trips` checks their snapshots.
 """
 
 TYPE_CHECKING = False  # type checkers treat it as True

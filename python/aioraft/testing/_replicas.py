@@ -1,105 +1,38 @@
 """The replicas of a simulated state machine, and the checks that they agree, after each entry and each snapshot. The
 replicas differ as they would on several machines: in local clocks and the order of sets.
-
-The order of a set depends on the size of its hash table, which grows with the largest number of elements that it has
-ever had, and on the order in which colliding elements were added. Both differ after a restore from a snapshot.
 """
 
 from __future__ import annotations
 
-import contextlib
-import ctypes
 import dataclasses
-import datetime
-import enum
-import gc
-import hashlib
 import random
-import re
-import sys
-import threading
-import time
-import types
 from collections import deque
-from collections.abc import Callable, Generator, Iterable, Iterator, Mapping, Sequence, Set
-from typing import Any, Final, TypeVar, cast
+from collections.abc import Iterable, Sequence
+from typing import Any, Final, TypeVar
 
 from .._core import Entry
 from .._entries import APPLICATION, OBJECT, TIME
 from .._snapshots import _as_bytes, _as_iterator
-from .._state_machine import LOCAL_ERRORS, StateMachine, has_batch, has_snapshot
+from .._state_machine import StateMachine, has_batch, has_snapshot
+from ..objects._headers import ObjectCommand, split_header
 from ..objects._objects import Objects
-from ..objects._values import ObjectCommand, split_header
+from ._clocks import Clock, Clocks
 from ._lost_changes import LostChange, find_lost_changes
+from ._sets import reorder_sets
+from ._texts import format_difference, format_result
 
 __all__ = [
+    "BYTES_TYPES",
+    "LIKELY_CAUSES",
     "AgreementChecker",
-    "Clock",
-    "Clocks",
     "Disagreement",
     "Record",
     "Replica",
     "as_command",
-    "check_snapshots",
-    "digest",
-    "reorder_sets",
+    "chunks_of",
+    "compare_outcome",
+    "snapshot_bytes",
 ]
-
-PLAIN_TYPES: Final = frozenset({bool, bytes, bytearray, complex, float, int, str, type(None)})
-BRACKETS: Final[dict[type, tuple[str, str]]] = {dict: ("{", "}"), list: ("[", "]"), tuple: ("(", ")"), set: ("{", "}")}
-FIELD_MARKERS: Final = ("__dataclass_fields__", "__struct_fields__", "__attrs_attrs__", "__pydantic_fields__")
-"""The attributes that mark classes with declared fields: dataclasses, and classes of msgspec, attrs and pydantic."""
-ADDRESS: Final = re.compile(r" at 0x[0-9a-fA-F]+")
-RESULT_CHARACTERS_MAX: Final = 400
-
-
-def format_result(value: object, error: BaseException | None) -> str:
-    """Return a text for what `apply` returned or raised, which is the same for equal results."""
-    text = format_value(value) if error is None else f"raised {format_value(error)}"
-    if len(text) > RESULT_CHARACTERS_MAX:
-        start = text[:RESULT_CHARACTERS_MAX]
-        return f"{start}... ({len(text)} characters, digest {digest(text.encode(errors='replace'))})"
-    return text
-
-
-def format_value(value: object, ancestors: frozenset[int] = frozenset()) -> str:
-    """Return a text for a value, which is the same for equal values.
-
-    Numbers, strings and bytes are shown by their `repr`. Sets and mappings are sorted, because equal ones may differ in
-    their order. Exceptions, objects with declared fields and those without a `repr` of their own are shown by their
-    type and content, and all others by their `repr` without memory addresses.
-    """
-    kind = type(value)
-    if kind in PLAIN_TYPES:
-        return repr(value)
-    if id(value) in ancestors:
-        return "..."
-    visited = ancestors | {id(value)}
-    name = kind.__qualname__
-    if isinstance(value, enum.Enum):
-        return f"{name}.{value.name}"
-    opening, closing = BRACKETS.get(kind, (f"{name}(", ")"))
-    if isinstance(value, Mapping):
-        mapping = cast("dict[Any, Any]", value)
-        items = sorted(f"{format_value(key, visited)}: {format_value(item, visited)}" for key, item in mapping.items())
-        return f"{opening}{', '.join(items)}{closing}"
-    if isinstance(value, Set):
-        members = cast("Iterable[Any]", value)
-        return f"{opening}{', '.join(sorted(format_value(item, visited) for item in members))}{closing}"
-    if isinstance(value, list | tuple):
-        items = [format_value(item, visited) for item in cast("Iterable[Any]", value)]
-        return f"{opening}{', '.join(items)}{closing}"
-    if isinstance(value, BaseException):
-        return f"{name}({', '.join(format_value(item, visited) for item in value.args)})"
-    if any(hasattr(kind, mark) for mark in FIELD_MARKERS) or getattr(kind, "__repr__", None) is object.__repr__:
-        slots = (slot for one in kind.__mro__ for slot in getattr(one, "__slots__", ()) if isinstance(slot, str))
-        fields = {slot: getattr(value, slot) for slot in slots if hasattr(value, slot)} | getattr(value, "__dict__", {})
-        return f"{name}({', '.join(f'{key}={format_value(fields[key], visited)}' for key in sorted(fields))})"
-    return ADDRESS.sub("", repr(value))
-
-
-def digest(data: bytes) -> str:
-    return hashlib.blake2b(data, digest_size=8).hexdigest()
 
 
 ENTRIES_PER_TIME_ENTRY: Final = 16
@@ -141,8 +74,6 @@ BYTES_PER_ENTRY: Final = 4096
 OBJECTS_PER_ENTRY: Final = 10
 """The sets in a state with fewer objects than this are reordered before every entry, and those in larger ones less
 often."""
-
-SHOWN_BYTES: Final = 200
 
 BYTES_TYPES: Final = (bytes, bytearray, memoryview)
 
@@ -238,16 +169,6 @@ def compare_outcome(record: Record, outcome: str, where: str) -> None:
         )
 
 
-def format_difference(state: bytes, other: bytes) -> str:
-    """Return the part of a state in which it differs from another one."""
-    first_difference = next((at for at, (one, two) in enumerate(zip(state, other, strict=False)) if one != two), None)
-    begin = max(0, (min(len(state), len(other)) if first_difference is None else first_difference) - SHOWN_BYTES // 4)
-    part = state[begin : begin + SHOWN_BYTES]
-    if part == state:
-        return repr(state)
-    return f"{part!r} from byte {begin} of {len(state)} (digest {digest(state)})"
-
-
 class Replica(StateMachine[R]):
     """The state machine of a node in the simulated cluster."""
 
@@ -338,371 +259,3 @@ def snapshot_bytes(machine: StateMachine[Any], entry: Entry) -> bytes:
 
 def chunks_of(snapshot: object) -> Iterable[bytes]:
     return (_as_bytes(snapshot),) if isinstance(snapshot, BYTES_TYPES) else map(_as_bytes, _as_iterator(snapshot))
-
-
-# The check that `restore` reproduces the state that `snapshot` has returned
-
-SNAPSHOTS_PER_CLUSTER: Final = 6
-"""How many snapshots are checked for each simulated cluster."""
-
-ENTRIES_AFTER_RESTORE: Final = 32
-"""How many later entries a restored state machine applies at least, unless the log ends first."""
-
-
-class Replayer:
-    """Applies the log to a state machine, and compares the outcomes."""
-
-    def __init__(self, machine: StateMachine[Any], log: list[Record], where: str, position: int = 0) -> None:
-        self.machine = machine
-        self.position = position
-        self._log = log
-        self._where = where
-        self._is_batch = has_batch(machine)
-
-    def step(self) -> None:
-        """Apply the next entry, if there is one, which must have the same outcome as before."""
-        if self.position < len(self._log):
-            record = self._log[self.position]
-            self.position += 1
-            compare_outcome(record, self._outcome(record.entry), self._where)
-
-    def advance_to(self, position: int) -> None:
-        while self.position < min(position, len(self._log)):
-            self.step()
-
-    def _outcome(self, entry: Entry) -> str:
-        value: object = None
-        try:
-            value = self.machine.apply_batch([entry])[0] if self._is_batch else self.machine.apply(entry)
-        except LOCAL_ERRORS:
-            raise
-        except Exception as error:
-            return format_result(None, error)
-        return (
-            format_result(None, value)
-            if isinstance(value, Exception) and self._is_batch
-            else format_result(value, None)
-        )
-
-
-def check_snapshots(factory: Callable[[], StateMachine[Any]], log: list[Record], rng: random.Random) -> int:
-    """Take snapshots after random entries of a log and restore them. Return how many. Raises `Disagreement`."""
-    if not log:
-        return 0
-    replayer = Replayer(factory(), log, "a replica that applied the log again")
-    if not has_snapshot(replayer.machine):
-        return 0
-    positions = sorted({rng.randint(1, len(log)) for _ in range(SNAPSHOTS_PER_CLUSTER)})
-    checked = 0
-    for position in positions:
-        if position < replayer.position:  # the check of an earlier snapshot went further
-            continue
-        try:
-            replayer.advance_to(position)
-            _round_trip(replayer, factory, log, rng)
-        except LOCAL_ERRORS:
-            break
-        checked += 1
-    return checked
-
-
-def _round_trip(
-    replayer: Replayer, factory: Callable[[], StateMachine[Any]], log: list[Record], rng: random.Random
-) -> None:
-    position = replayer.position
-    entry = log[position - 1].entry
-    expected = snapshot_bytes(replayer.machine, entry)
-    chunks, is_single_chunk = _take_interleaved_snapshot(replayer, entry)
-    if (found := b"".join(chunks)) != expected:
-        raise Disagreement(
-            "a snapshot does not observe later entries",
-            entry,
-            f"The snapshot was taken after this entry. Read at once it is\n  {format_difference(expected, found)};\n"
-            f"with entries applied before and between its chunks it is\n  {format_difference(found, expected)}.\n"
-            "Copy what `snapshot` returns, or what it is made of, before it returns.",
-        )
-    # A node that lags behind has an older state, which `restore` must replace. A faulty `restore` keeps data that later
-    # entries have removed. A short lag detects this best.
-    restored = factory()
-    lag = rng.choice(
-        [position, 1 + rng.randrange(position), *(1 + rng.randrange(min(position, max_lag)) for max_lag in (8, 32))]
-    )
-    Replayer(restored, log, "").advance_to(position - lag)
-    try:
-        restored.restore(chunks[0] if is_single_chunk else iter(chunks))
-    except LOCAL_ERRORS:
-        raise
-    except NotImplementedError as error:
-        raise _restore_failure(entry, "There is a snapshot(), and no restore().", error) from error
-    except Exception as error:
-        raise _restore_failure(entry, f"restore() raised {error!r}.", error) from error
-    has_equality = type(restored).__eq__ is not object.__eq__
-    if not has_equality and (restored_state := snapshot_bytes(restored, entry)) != expected:
-        raise _restore_failure(
-            entry, _state_mismatch_text(expected, restored_state, "in the replica", "in the restored one")
-        )
-    restored_replayer = Replayer(
-        restored, log, f"a state machine restored from a snapshot after the entry at index {entry.index}", position
-    )
-    end = max(replayer.position, position + ENTRIES_AFTER_RESTORE)
-    restored_replayer.advance_to(end)
-    replayer.advance_to(end)
-    if has_equality and restored != replayer.machine:
-        raise _restore_failure(entry, "By its own == the restored state machine differs from the replica.")
-
-
-def _take_interleaved_snapshot(replayer: Replayer, entry: Entry) -> tuple[list[bytes], bool]:
-    """Take a snapshot, and apply entries before and between its chunks. Return the chunks, and whether the snapshot
-    was a single bytes value.
-    """
-    try:
-        snapshot = replayer.machine.snapshot()
-        replayer.step()
-        if callable(snapshot):
-            snapshot = snapshot()
-        if isinstance(snapshot, BYTES_TYPES):
-            return [bytes(cast("bytes", snapshot))], True
-        chunks: list[bytes] = []
-        for chunk in chunks_of(snapshot):
-            chunks.append(chunk)
-            replayer.step()
-        return chunks, False
-    except (Disagreement, *LOCAL_ERRORS):
-        raise
-    except Exception as error:
-        text = f"It raised {error!r} when entries were applied before and between its chunks."
-        raise Disagreement("a snapshot does not observe later entries", entry, text, error) from error
-
-
-def _state_mismatch_text(one: bytes, other: bytes, where: str, other_where: str) -> str:
-    return (
-        f"snapshot() returned\n  {format_difference(one, other)}  {where},\n"
-        f"  {format_difference(other, one)}  {other_where}.\n"
-        "`restore` does not replace the whole state, or " + LIKELY_CAUSES.partition("or\n")[2]
-    )
-
-
-def _restore_failure(entry: Entry, details: str, cause: BaseException | None = None) -> Disagreement:
-    return Disagreement(
-        "restore brings back what snapshot took", entry, f"The snapshot was taken after this entry. {details}", cause
-    )
-
-
-TICK_NS: Final = 1_000_003
-CLOCK_FUNCTIONS: Final = ("time", "monotonic", "perf_counter", "clock_gettime")
-REAL_FUNCTIONS: Final = {
-    name: getattr(time, name)
-    for name in (
-        *CLOCK_FUNCTIONS,
-        *(f"{name}_ns" for name in CLOCK_FUNCTIONS),
-        *("localtime", "gmtime", "ctime", "asctime", "strftime"),
-    )
-}
-
-
-class Clock:
-    """The clock of one node. It follows simulated time at its own speed, and advances at each reading."""
-
-    __slots__ = ("_base_ns", "_ns", "_speed")
-
-    def __init__(self, seconds: float, speed: int = 1) -> None:
-        self._base_ns = self._ns = int(seconds * 1e9)
-        self._speed = speed
-
-    def set(self, now: int) -> None:
-        """Advance to this simulated time, in nanoseconds."""
-        self._ns = max(self._ns, self._base_ns + self._speed * now)
-
-    def read_ns(self) -> int:
-        self._ns += TICK_NS
-        return self._ns
-
-
-class Clocks:
-    """Lets the code of a state machine read a node's clock instead of this machine's.
-
-    This replaces `datetime.now`, `utcnow` and the functions in the module `time`. In the modules that define the state
-    machine and its bases, it also replaces functions of `time` that were imported by name. Other threads still read
-    this machine's clock.
-    """
-
-    def __init__(self) -> None:
-        self.current: Clock | None = None
-        self._thread = threading.get_ident()
-        self._replaced: list[tuple[dict[str, Any], str, Any]] = []
-
-    @contextlib.contextmanager
-    def installed(self, *machines: object) -> Generator[None, None, None]:
-        """Let the code of `machines` read the clock in `current`, or this machine's if that is None."""
-        substitutes = self._substitutes()
-        try:
-            for name, real in REAL_FUNCTIONS.items():
-                self._replace(time.__dict__, name, substitutes[id(real)])
-            for name, substitute in self._datetime_substitutes().items():
-                self._replace(_writable_attributes(datetime.datetime), name, classmethod(substitute))
-            _invalidate_type_cache(datetime.datetime)
-            for names in _globals(type(machine) for machine in machines):
-                for name, value in list(names.items()):
-                    if id(value) in substitutes and names is not time.__dict__:
-                        self._replace(names, name, substitutes[id(value)])
-            yield
-        finally:
-            self.current = None
-            while self._replaced:
-                names, name, real = self._replaced.pop()
-                names[name] = real
-            _invalidate_type_cache(datetime.datetime)
-
-    @contextlib.contextmanager
-    def at(self, clock: Clock) -> Generator[None, None, None]:
-        before, self.current = self.current, clock
-        try:
-            yield
-        finally:
-            self.current = before
-
-    def _replace(self, names: dict[str, Any], name: str, substitute: object) -> None:
-        self._replaced.append((names, name, names[name]))
-        names[name] = substitute
-
-    def _read_ns(self) -> int | None:
-        clock = self.current
-        return None if clock is None or threading.get_ident() != self._thread else clock.read_ns()
-
-    def _read_seconds(self) -> float | None:
-        ns = self._read_ns()
-        return None if ns is None else ns / 1e9
-
-    def _substitutes(self) -> dict[int, Any]:
-        """Return the substitutes for the functions of `time`, by the `id` of each real function."""
-        found: dict[int, Any] = {}
-        for name, real in REAL_FUNCTIONS.items():
-            if name in ("localtime", "gmtime", "ctime"):
-                found[id(real)] = self._seconds_substitute(real)
-            elif name in ("asctime", "strftime"):
-                found[id(real)] = self._struct_time_substitute(real, takes_format=name == "strftime")
-            else:
-                found[id(real)] = self._clock_substitute(real, nanoseconds=name.endswith("_ns"))
-        return found
-
-    def _datetime_substitutes(self) -> dict[str, Callable[..., Any]]:
-        """Return substitutes for the methods of `datetime`. `today` needs none, because it calls `time.time`."""
-        real_now, real_utcnow = (_writable_attributes(datetime.datetime)[name] for name in ("now", "utcnow"))
-
-        def now(kind: type[datetime.datetime], tz: datetime.tzinfo | None = None) -> datetime.datetime:
-            seconds = self._read_seconds()
-            return real_now.__get__(None, kind)(tz) if seconds is None else kind.fromtimestamp(seconds, tz)
-
-        def utcnow(kind: type[datetime.datetime]) -> datetime.datetime:
-            seconds = self._read_seconds()
-            if seconds is None:
-                return cast("datetime.datetime", real_utcnow.__get__(None, kind)())
-            return kind.fromtimestamp(seconds, datetime.UTC).replace(tzinfo=None)
-
-        return {"now": now, "utcnow": utcnow}
-
-    def _clock_substitute(self, real: Callable[..., Any], *, nanoseconds: bool) -> Callable[..., Any]:
-        def read(*arguments: Any) -> Any:
-            ns = self._read_ns()
-            if ns is None:
-                return real(*arguments)
-            return ns if nanoseconds else ns / 1e9
-
-        return read
-
-    def _seconds_substitute(self, real: Callable[..., Any]) -> Callable[..., Any]:
-        def convert(seconds: float | None = None) -> Any:
-            return real(self._read_seconds() if seconds is None else seconds)
-
-        return convert
-
-    def _struct_time_substitute(self, real: Callable[..., Any], *, takes_format: bool) -> Callable[..., Any]:
-        def convert(*arguments: Any) -> Any:
-            seconds = self._read_seconds() if len(arguments) == takes_format else None
-            return real(*arguments) if seconds is None else real(*arguments, REAL_FUNCTIONS["localtime"](seconds))
-
-        return convert
-
-
-def _globals(kinds: Iterable[type]) -> Iterable[dict[str, Any]]:
-    """Return the global variables of the modules that define the state machines and their bases."""
-    found: dict[int, dict[str, Any]] = {}
-    for one in (one for kind in kinds for one in kind.__mro__):
-        for value in vars(one).values():
-            names = getattr(getattr(value, "__wrapped__", value), "__globals__", None)
-            if names is not None and not str(names.get("__name__", "")).startswith(("aioraft.", "abc", "typing")):
-                found[id(names)] = names
-    return found.values()
-
-
-def _writable_attributes(kind: type) -> dict[str, Any]:
-    """Return the writable attribute dict of a class that is written in C, and therefore refuses `setattr`.
-
-    Call `_invalidate_type_cache` after a change. Replacing the class by a subclass would not work: decoders compare
-    classes by identity.
-    """
-    [found] = gc.get_referents(vars(kind))  # `vars` returns a read-only view
-    return cast("dict[str, Any]", found)
-
-
-def _invalidate_type_cache(kind: type) -> None:
-    """Make the interpreter look up the attributes of `kind` again."""
-    ctypes.pythonapi.PyType_Modified(ctypes.py_object(kind))
-
-
-SEARCHED_OBJECTS_MAX: Final = 10_000
-"""How many objects of one state are searched for sets, at most."""
-
-FILLER_COUNTS: Final = (0, 0, 5, 20, 100, 400)
-OPAQUE_TYPES: Final[tuple[type, ...]] = (
-    type,
-    types.ModuleType,
-    types.FunctionType,
-    types.MethodType,
-    types.BuiltinFunctionType,
-    random.Random,
-)
-LEAF_TYPES: Final = frozenset({bool, bytes, complex, float, int, str, type(None), frozenset})
-
-
-def reorder_sets(state: object, rng: random.Random) -> int:
-    """Reorder every set in the state. Return how many objects were searched."""
-    visited_count = [0]
-    for found_set in list(_find_sets(state, visited_count)):
-        elements = list(found_set)
-        rng.shuffle(elements)
-        # The dict stores the hashes, so refilling the emptied set calls no `__hash__` of the application, which could
-        # raise.
-        shuffled = dict.fromkeys(elements)
-        fillers = [object() for _ in range(rng.choice(FILLER_COUNTS))]
-        found_set.clear()
-        found_set.update(fillers)
-        found_set.update(shuffled)
-        for filler in fillers:  # one by one, which does not shrink the table
-            found_set.discard(filler)
-    return visited_count[0]
-
-
-def _find_sets(state: object, visited_count: list[int]) -> Iterator[set[Any]]:
-    waiting: deque[object] = deque([state])
-    seen: set[int] = set()
-    while waiting and visited_count[0] < SEARCHED_OBJECTS_MAX:
-        value = waiting.popleft()
-        kind = type(value)
-        visited_count[0] += 1
-        if kind in LEAF_TYPES or id(value) in seen or isinstance(value, OPAQUE_TYPES):
-            continue
-        seen.add(id(value))
-        if kind is set:
-            yield value  # type: ignore[misc]
-        elif isinstance(value, dict):
-            waiting.extend(cast("Mapping[Any, Any]", value).values())
-        elif isinstance(value, list | tuple | deque):
-            waiting.extend(cast("list[Any]", value))
-        elif kind.__module__.partition(".")[0] not in sys.stdlib_module_names:
-            waiting.extend(getattr(value, "__dict__", {}).values())
-            for base in kind.__mro__:
-                slots = base.__dict__.get("__slots__", ())
-                for slot in (slots,) if isinstance(slots, str) else slots:
-                    if not slot.startswith("__") and hasattr(value, slot):
-                        waiting.append(getattr(value, slot))

@@ -16,17 +16,10 @@ from .._core import Entry, World
 from .._errors import RaftError, safe_repr
 from .._state_machine import StateMachine, already_claimed_error, check_factory, check_state_machine, has_snapshot
 from ..objects._objects import Objects
-from ._replicas import (
-    AgreementChecker,
-    Clock,
-    Clocks,
-    Disagreement,
-    Record,
-    Replica,
-    as_command,
-    check_snapshots,
-    digest,
-)
+from ._clocks import Clock, Clocks
+from ._replicas import AgreementChecker, Disagreement, Record, Replica, as_command
+from ._round_trips import check_snapshots
+from ._texts import digest
 
 __all__ = ["Simulation", "SimulationError", "SimulationReport"]
 

@@ -13,7 +13,7 @@ import pytest
 import aioraft
 from aioraft import _cli
 from aioraft import _comparison as _copies
-from aioraft._web._admin import report
+from aioraft._web._report import report
 from aioraft.objects import Counter, Dict, Objects, Queue, Set, Table
 from aioraft.testing import Cluster
 from machines import Adder, BatchAdder, Kept

@@ -15,7 +15,7 @@ from fastapi.responses import PlainTextResponse, StreamingResponse
 import aioraft
 import aioraft.aiohttp
 import aioraft.asgi
-from aioraft._web._admin import STATUSES
+from aioraft._web._refusals import STATUSES
 from processes import DEADLINE_S, reserved_addresses
 from test_admin import alone
 from web_servers import running, running_on_uvicorn

@@ -22,7 +22,8 @@ import aioraft.sync
 from aioraft import MemoryLimitError
 from aioraft._cli._command import ExitStatus
 from aioraft._memory import _budget, _system
-from aioraft._web._admin import refusal_for, report
+from aioraft._web._refusals import refusal_for
+from aioraft._web._report import report
 from aioraft.objects import Counter, Dict, List, Map, Objects, Queue, Set, Table
 from aioraft.prometheus import RaftCollector
 from aioraft.testing import TEST_CONFIG, Cluster

@@ -21,8 +21,8 @@ from cryptography.hazmat.primitives.serialization import Encoding, PrivateFormat
 
 import aioraft
 from aioraft import _cli
-from aioraft._cli._serve import Http, read_settings
-from aioraft._web._admin import report
+from aioraft._cli._serve_settings import Http, read_settings
+from aioraft._web._report import report
 from aioraft.testing import TEST_CONFIG, Cluster
 from certificates import Authority
 from core_help import DEADLINE

@@ -20,8 +20,9 @@ from yarl import URL
 
 import aioraft
 from aioraft._cli import _serve_node
-from aioraft._cli._serve import Http
-from aioraft._cli._serve_node import _encode_result, make_app, make_objects
+from aioraft._cli._serve_app import make_app
+from aioraft._cli._serve_objects import _encode_result, make_objects
+from aioraft._cli._serve_settings import Http
 from aioraft.objects import Dict
 from aioraft.testing import TEST_CONFIG
 from processes import make_random, reserved_addresses

@@ -12,7 +12,8 @@ from typing import Any
 import pytest
 
 import aioraft
-from aioraft._web._admin import STATUSES, Recorder
+from aioraft._web._recorder import Recorder
+from aioraft._web._refusals import STATUSES
 from aioraft.testing import TEST_CONFIG
 from documents import ROOT, blocks, commands
 from machines import Kept

@@ -18,7 +18,7 @@ import pytest
 
 import aioraft
 from aioraft import _cli
-from aioraft._cli import _data_dir, _locks, _members
+from aioraft._cli import _clients, _data_dir, _members
 from aioraft._cli._command import CommandError
 from aioraft._cli._command import ExitStatus as Status
 
@@ -59,15 +59,15 @@ def test_each_help_and_the_documentation_say_what_the_exit_statuses_mean() -> No
 
 def test_a_command_is_found_without_loading_the_other_command_modules() -> None:
     everything = [it.name for it in _cli.commands()]
-    for module, names in _cli._MODULES.items():
+    for module, names in _cli.MODULES.items():
         for name in names:
             assert tuple(it.name for it in _cli.commands([name, "--help"])) == names, module
-    assert everything == [name for names in _cli._MODULES.values() for name in names]
+    assert everything == [name for names in _cli.MODULES.values() for name in names]
 
 
 def test_the_reference_has_all_types_of_the_json() -> None:
     page = OPERATIONS.with_name("reference").joinpath("json.md").read_text()
-    for module in (_data_dir, _locks, _members):
+    for module in (_clients, _data_dir, _members):
         for name, kind in vars(module).items():
             if is_typeddict(kind) and kind.__module__ == module.__name__:
                 assert f".. autoclass:: {module.__name__}.{name}\n" in page

@@ -21,7 +21,7 @@ import pytest
 import aioraft
 from aioraft import _cli, _core
 from aioraft._admin import AdminError
-from aioraft._cli import _command as _table
+from aioraft._cli import _output
 from aioraft._cli._command import ExitStatus as Status
 from aioraft._cli._members import Members, StatusAnswer
 from aioraft.testing import TEST_CONFIG
@@ -247,9 +247,9 @@ async def test_redirects_are_limited_and_the_error_names_a_leader_that_refuses(
 
 
 async def test_tables_escape_control_characters() -> None:
-    (line,) = _table.columns([(1, "a\x1b[2Jb\nc", "ä")])
+    (line,) = _output.columns([(1, "a\x1b[2Jb\nc", "ä")])
     assert line == "1  a\\x1b[2Jb\\nc  ä"
-    assert _table.sections([("one", ["a\rb"])]) == "one  a\\rb\n"
+    assert _output.sections([("one", ["a\rb"])]) == "one  a\\rb\n"
 
 
 async def test_snapshot_is_taken_on_the_node_that_is_asked(raft_cluster: RaftCluster) -> None:

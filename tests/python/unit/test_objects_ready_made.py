@@ -15,8 +15,8 @@ import pytest_asyncio
 
 import aioraft
 from aioraft.objects import Counter, Dict, Job, List, Map, Objects, Queue, Set, _waiting
+from aioraft.objects._headers import command_header
 from aioraft.objects._table import Table
-from aioraft.objects._values import command_header
 from aioraft.testing import Cluster
 from replicas import Replicas, alone, snapshot
 from stub_core import settle

@@ -12,7 +12,15 @@ import pytest
 
 import aioraft
 from aioraft._cli._command import ExitStatus as Status
-from aioraft._cli._serve import SECTIONS, Http, Log, example, lists_members_or_seeds, read_settings, with_toml_names
+from aioraft._cli._serve_settings import (
+    SECTIONS,
+    Http,
+    Log,
+    example,
+    lists_members_or_seeds,
+    read_settings,
+    with_toml_names,
+)
 from test_cli import command
 
 NODE = '[node]\nid = 1\nmembers = {1 = "127.0.0.1:7401"}\ndata_dir = "data/{id}"\n'

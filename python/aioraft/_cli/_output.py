@@ -1,0 +1,47 @@
+"""Formats results and notices for people."""
+
+from __future__ import annotations
+
+import sys
+from collections.abc import Iterable, Sequence
+from typing import TYPE_CHECKING
+
+if TYPE_CHECKING:
+    pass
+
+__all__ = ["columns", "printable", "sections", "write_notice"]
+
+
+def columns(rows: Iterable[Sequence[object]]) -> list[str]:
+    """Align rows of the same length in columns, with numbers to the right."""
+    rows = [[cell if isinstance(cell, int) else printable(str(cell)) for cell in row] for row in rows]
+    widths = [max(len(str(cell)) for cell in column) for column in zip(*rows, strict=True)]
+    lines: list[str] = []
+    for row in rows:
+        cells = [
+            str(cell).rjust(width) if isinstance(cell, int) else str(cell).ljust(width)
+            for cell, width in zip(row, widths, strict=True)
+        ]
+        lines.append("  ".join(cells).rstrip())
+    return lines
+
+
+def sections(parts: Iterable[tuple[str, Sequence[str]]]) -> str:
+    """Put lines to the right of their titles; a title without lines is left out."""
+    parts = [(title, lines) for title, lines in parts if lines]
+    width = max(len(title) for title, _ in parts)
+    text = ""
+    for title, lines in parts:
+        for number, line in enumerate(lines):
+            text += f"{title if number == 0 else '':{width}}  {printable(line)}\n"
+    return text
+
+
+def printable(text: str) -> str:
+    """Escape control characters: text from outside could contain commands for the terminal."""
+    return "".join(letter if letter.isprintable() else ascii(letter)[1:-1] for letter in text)
+
+
+def write_notice(source: str, text: object) -> None:
+    """Write one line to standard error. `source` is "aioraft", with the command's name if it is known."""
+    sys.stderr.write(f"{source}: {printable(str(text))}\n")

@@ -1,0 +1,167 @@
+"""`Parser`, which parses the command line, and the types of arguments that many commands have."""
+
+from __future__ import annotations
+
+import argparse
+import math
+import os
+from collections.abc import Callable, Sequence
+from typing import TYPE_CHECKING, Any, Final, NoReturn, TypeVar
+
+from aioraft._config import check_id, is_utf8, parse_address
+from aioraft._errors import ConfigError, contains_pem, safe_repr
+
+from ._output import printable
+
+if TYPE_CHECKING:
+    pass
+
+__all__ = [
+    "Parser",
+    "check_argument",
+    "count",
+    "did_you_mean",
+    "hide_dashes",
+    "member",
+    "node_address",
+    "node_id",
+    "seconds",
+]
+
+
+_SECONDS_MAX = 1e6
+
+
+def count(text: str) -> int:
+    if text.isascii() and text.isdigit() and int(text) > 0:
+        return int(text)
+    raise argparse.ArgumentTypeError(f"{text!r} is not a whole number of 1 or more")
+
+
+def seconds(text: str, most: float = _SECONDS_MAX) -> float:
+    try:
+        value = float(text)
+    except ValueError:
+        value = math.nan
+    if not 0 < value < math.inf:
+        raise argparse.ArgumentTypeError(f"{text!r} is not a number of seconds above 0")
+    if value > most:
+        raise argparse.ArgumentTypeError(f"{text!r} is too long: give {most:.0f} seconds at most")
+    return value
+
+
+_WIDTH_MAX: Final = 80
+
+
+class _HelpFormatter(argparse.RawDescriptionHelpFormatter):
+    """Wraps the text of descriptions, and keeps indented lines separate."""
+
+    def __init__(self, prog: str) -> None:
+        import shutil  # as argparse does it
+
+        super().__init__(prog, width=min(_WIDTH_MAX, shutil.get_terminal_size().columns) - 1)
+
+    def _fill_text(self, text: str, width: int, indent: str) -> str:
+        import textwrap  # as argparse does it
+
+        paragraphs: list[str] = []
+        for line in text.strip("\n").splitlines():
+            # A line continues the paragraph of the line before, unless one of the two is indented or empty.
+            if line[:1].strip() and paragraphs and paragraphs[-1][:1].strip():
+                paragraphs[-1] += f" {line}"
+            else:
+                paragraphs.append(line)
+        wrapped = [
+            textwrap.fill(
+                line,
+                width,
+                initial_indent=indent,
+                subsequent_indent=indent + ("     " if line.startswith(" ") else ""),
+                break_long_words=False,
+                break_on_hyphens=False,
+            )
+            for line in paragraphs
+        ]
+        return "".join(f"{line}\n" for line in wrapped)
+
+
+_HIDDEN_DASHES: Final = "\0--"  # no argument of a process contains a zero byte
+_ANY_BYTES: Final = ("COMMAND", "DATA_DIR", "DIR", "FILE")
+"""The arguments that go to the operating system, and so need not be UTF-8."""
+
+
+class Parser(argparse.ArgumentParser):
+    """Parses the command line. Its errors suggest the nearest known name, and never show a private key."""
+
+    typed: Sequence[str] = ()
+    """The arguments that are being parsed."""
+
+    def __init__(self, **settings: Any) -> None:
+        """Accept only the full names of options: in the next version an abbreviation may mean another option."""
+        # Newer versions of Python pass more settings to subparsers, such as `color` since 3.14.
+        super().__init__(**settings, formatter_class=_HelpFormatter, allow_abbrev=False)
+
+    def _get_value(self, action: argparse.Action, arg_string: str) -> Any:
+        """Convert one argument. Every argument passes through here, including defaults from the environment."""
+        if action.nargs != argparse.PARSER:  # the command's own parser gets these later
+            arg_string = "--" if arg_string == _HIDDEN_DASHES else arg_string
+            if action.metavar not in _ANY_BYTES and not is_utf8(arg_string):
+                reason = f"{safe_repr(os.fsencode(arg_string))[1:]} is not UTF-8: convert it, for example with iconv"
+                raise argparse.ArgumentError(action, reason)
+        return super()._get_value(action, arg_string)
+
+    def error(self, message: str) -> NoReturn:
+        """Print the error and the usage, and exit with status 2."""
+        typed = list(self.typed)
+        own_arguments = typed[: typed.index("--")] if "--" in typed else typed
+        if any(contains_pem(word) for word in own_arguments):
+            message = "the text of a key or certificate is among the arguments: give the path of its file"
+        else:
+            known = self._option_string_actions
+            options = [word.partition("=")[0] for word in own_arguments if word.startswith("--")]
+            unknown = next((option for option in options if option not in known), None)
+            if unknown is not None:
+                message = f"there is no option {unknown}{did_you_mean(unknown, known)}"
+        super().error(printable(message.replace(_HIDDEN_DASHES, "--")))
+
+
+def hide_dashes(arguments: Sequence[str]) -> list[str]:
+    """Replace each `--` that is a value, since argparse would drop it. `Parser` restores them."""
+    end = arguments.index("--") + 1 if "--" in arguments else len(arguments)
+    own = [f"{it[:-2]}{_HIDDEN_DASHES}" if it[:2] == "--" and it.partition("=")[2] == "--" else it for it in arguments]
+    return own[:end] + [_HIDDEN_DASHES if it == "--" else it for it in arguments[end:]]
+
+
+def did_you_mean(word: str, known: Sequence[str] | dict[str, argparse.Action]) -> str:
+    """Return a "did you mean" hint with the word of `known` that is closest to `word`, or "" if none is close."""
+    import difflib  # only error messages need it
+
+    matches = difflib.get_close_matches(word, known, 1)
+    return f": did you mean {matches[0]}?" if matches else ""
+
+
+T = TypeVar("T")
+
+
+def node_address(text: str) -> str:
+    """Check an argument "host:port", and return it."""
+    return check_argument(lambda: parse_address("HOST:PORT", text) and text)
+
+
+def node_id(text: str) -> int:
+    if not text.isascii() or not text.isdigit():
+        raise argparse.ArgumentTypeError(f"{text!r} is not a node's id, which is a whole number from 1 on")
+    return check_argument(lambda: check_id("ID", int(text)))
+
+
+def member(text: str) -> int | str:
+    """Parse the id or the name of a member."""
+    return node_id(text) if text.lstrip("+-").isdigit() or not text else text
+
+
+def check_argument(check: Callable[[], T]) -> T:
+    """Return the result of `check`. Its `ConfigError` becomes an error about an argument."""
+    try:
+        return check()
+    except ConfigError as error:
+        raise argparse.ArgumentTypeError(str(error)) from error

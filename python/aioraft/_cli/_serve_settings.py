@@ -1,0 +1,299 @@
+"""The settings of `aioraft serve`, from a file and from the environment. `_serve_example.toml` explains them."""
+
+from __future__ import annotations
+
+import dataclasses
+import difflib
+import pathlib
+import re
+import tomllib
+from collections.abc import Iterable, Mapping
+from typing import Any, Final, Literal, cast
+
+import aioraft
+from aioraft._config import is_loopback, parse_address
+from aioraft._errors import safe_repr
+
+from ._kinds import KINDS
+
+__all__ = [
+    "KEYS",
+    "OBJECTS",
+    "SECTIONS",
+    "VARIABLE_PREFIX",
+    "Http",
+    "Log",
+    "ServeSettings",
+    "example",
+    "lists_members_or_seeds",
+    "read_settings",
+    "with_toml_names",
+]
+
+
+KEYS: Final = "keys"
+"""The name of the dictionary that every node of `aioraft serve` has: `Dict[str].on(client, "keys")`."""
+
+OBJECTS: Final = tuple(name for name, kind in KINDS.items() if kind.served_with is not None)
+"""The classes of `aioraft.objects` that the section `objects` may name."""
+
+VARIABLE_PREFIX: Final = "AIORAFT_SERVE_"
+"""The prefix of environment variables, before the section and the key."""
+
+
+@dataclasses.dataclass(frozen=True, slots=True, kw_only=True)
+class Http:
+    """The section `http`. Raises `ConfigError`."""
+
+    listen: str = "127.0.0.1:8000"
+    url: str | None = None
+    token: str | None = dataclasses.field(default=None, repr=False)
+    insecure: bool = False
+
+    def __post_init__(self) -> None:
+        from aioraft._web._origins import origin  # `aioraft --help` does not need it
+
+        parse_address("http.listen", self.listen, least_port=0)
+        if self.url is not None and not (isinstance(self.url, str) and origin(self.url)):
+            raise aioraft.ConfigError(f'http.url = {safe_repr(self.url)}: it must be such as "https://node-1.example"')
+        if self.token is not None and not (isinstance(self.token, str) and self.token.isascii() and self.token.strip()):
+            raise aioraft.ConfigError("http.token must be an ASCII string: a long one that cannot be guessed")
+        if not isinstance(self.insecure, bool):
+            raise aioraft.ConfigError(f"http.insecure = {safe_repr(self.insecure)}: it must be true or false")
+        if not (self.insecure or self.token or self.is_local):
+            raise aioraft.ConfigError(
+                f"http.listen = {self.listen!r}: other machines could read and change the keys there: listen on "
+                "127.0.0.1, set http.token, or http.insecure = true if the network itself is trusted"
+            )
+
+    @property
+    def is_local(self) -> bool:
+        """Whether only this machine can connect."""
+        host, _ = parse_address("http.listen", self.listen, least_port=0)
+        return host == "localhost" or is_loopback(host)
+
+
+@dataclasses.dataclass(frozen=True, slots=True, kw_only=True)
+class Log:
+    """The section `log`. Raises `ConfigError`."""
+
+    level: Literal["debug", "info", "warning", "error"] = "info"
+
+    def __post_init__(self) -> None:
+        if self.level not in ("debug", "info", "warning", "error"):
+            raise aioraft.ConfigError(f"log.level = {safe_repr(self.level)}: it must be debug, info, warning or error")
+
+
+@dataclasses.dataclass(frozen=True, slots=True, kw_only=True)
+class ServeSettings:
+    node: dict[str, Any]
+    """The arguments of `aioraft.Node`, except its objects and its `Config`."""
+    config: aioraft.Config
+    http: Http
+    log: Log
+    objects: dict[str, str]
+    """For the name of each object, one of `OBJECTS`."""
+
+
+def _field_names(kind: type[Any]) -> tuple[str, ...]:
+    return tuple(field.name for field in dataclasses.fields(kind))
+
+
+SECTIONS: Final[Mapping[str, tuple[str, ...]]] = {
+    "node": (
+        *("members", "id", "name", "seeds", "bootstrap_expect"),
+        *("data_dir", "cluster", "listen", "advertise", "client_socket"),
+    ),
+    "http": _field_names(Http),
+    "log": _field_names(Log),
+    "tls": _field_names(aioraft.TLS),
+    "config": tuple(name for name in _field_names(aioraft.Config) if name != "tls"),
+}
+"""The keys that each section of the file may have. The section `objects` is left out: users choose its keys."""
+
+_ALL_SECTIONS: Final = (*SECTIONS, "objects")
+
+_KUBERNETES_VARIABLE: Final = re.compile(r".*_(SERVICE_(HOST|PORT(_.+)?)|PORT(_\d+_(TCP|UDP|SCTP)(_.+)?)?)")
+"""Kubernetes sets such variables in pods, for a Service whose name begins with "aioraft-serve". They are ignored."""
+
+_OBJECT_NAME: Final = re.compile(r"[A-Za-z0-9_-]+")
+"""Names of objects, which are parts of URLs."""
+
+_OPTIONAL_CONFIG_KEYS: Final = frozenset(
+    field.name for field in dataclasses.fields(aioraft.Config) if "None" in str(field.type)
+)
+"""The keys of `Config` that may be None. TOML has no null, so `false` stands for None there."""
+
+
+def example() -> str:
+    """Return the example file, which explains all sections."""
+    return pathlib.Path(__file__).with_name("_serve_example.toml").read_text(encoding="utf-8")
+
+
+def lists_members_or_seeds(environment: Mapping[str, str]) -> bool:
+    """Whether environment variables list the members or the seeds. Then no settings file is needed."""
+    return any(f"{VARIABLE_PREFIX}NODE_{key}" in environment for key in ("MEMBERS", "SEEDS"))
+
+
+def read_settings(
+    text: str, *, id: int | None = None, name: str | None = None, environment: Mapping[str, str] | None = None
+) -> ServeSettings:
+    """Return the settings in the text of a file. The environment overrides them, and `id` and `name` override both."""
+    sections = _parse(text)
+    for section, values in _parse_environment(environment or {}).items():
+        sections[section] = sections[section] | values
+    node = sections["node"]
+    node |= {key: value for key, value in (("id", id), ("name", name)) if value is not None}
+    if "data_dir" not in node:
+        raise aioraft.ConfigError("[node] has no data_dir: name a directory for this node only")
+    if "id" not in node and "name" not in node:
+        raise aioraft.ConfigError("it does not say which node this is: add --id or --name, or set one in [node]")
+    placeholders = {key: node.get(key) for key in ("id", "name")}
+    filled = {section: _fill_placeholders(values, placeholders) for section, values in sections.items()}
+    return ServeSettings(
+        node=_node_arguments(filled["node"]),
+        config=_make_config(filled["config"], filled["tls"]),
+        http=_make_http(filled["http"]),
+        log=Log(**filled["log"]),
+        objects=_check_objects(filled["objects"]),
+    )
+
+
+def with_toml_names(error: Exception | str) -> str:
+    """Return the text of an error or warning, with the Python names of settings replaced by their names in the TOML
+    file.
+    """
+    text = str(error)
+    for python, toml in (
+        ("Config(tls=...)", "the section [tls]"),
+        ("Config(insecure=True)", "insecure = true in [config]"),
+        ("Config.", "config."),
+        ("TLS.", "tls."),
+    ):
+        text = text.replace(python, toml)
+    text = re.sub(r"TLS\((\w+)=(\"[^\"]*\")\)", r"tls.\1 = \2", text)
+    return re.sub(r"\b(True|False|None)\b", lambda found: "true" if found[0] == "True" else "false", text)
+
+
+# Parsing
+
+
+def _parse(text: str) -> dict[str, dict[str, Any]]:
+    """Return the settings of each section. The error for an unknown name suggests a similar, known one."""
+    try:
+        document = tomllib.loads(text)
+    except tomllib.TOMLDecodeError as error:
+        raise aioraft.ConfigError(f"it is not TOML: {error}") from error
+    for section, values in document.items():
+        if section not in _ALL_SECTIONS:
+            raise aioraft.ConfigError(f"there is no section [{section}]: {_suggestion(section, _ALL_SECTIONS)}")
+        if not isinstance(values, dict):
+            raise aioraft.ConfigError(f"{section} is a section: write [{section}], and its keys below")
+        for key in cast("dict[str, Any]", values):
+            if section in SECTIONS and key not in SECTIONS[section]:
+                correct_section = next((other for other in SECTIONS if key in SECTIONS[other]), None)
+                hint = (
+                    _suggestion(key, SECTIONS[section])
+                    if correct_section is None
+                    else f"it belongs in [{correct_section}]"
+                )
+                raise aioraft.ConfigError(f"[{section}] has no key {key}: {hint}")
+    return {section: document.get(section, {}) for section in _ALL_SECTIONS}
+
+
+def _parse_environment(environment: Mapping[str, str]) -> dict[str, dict[str, Any]]:
+    """Return the settings from the environment, by section as in `_parse`. Raises `ConfigError` for unknown
+    variables.
+    """
+    sections: dict[str, dict[str, Any]] = {}
+    for variable, text in environment.items():
+        section, _, key = variable.removeprefix(VARIABLE_PREFIX).lower().partition("_")
+        if not variable.startswith(VARIABLE_PREFIX) or _KUBERNETES_VARIABLE.fullmatch(variable):
+            continue
+        if section not in _ALL_SECTIONS or not key or (section in SECTIONS and key not in SECTIONS[section]):
+            known = [
+                f"{VARIABLE_PREFIX}{section_name}_{key}".upper()
+                for section_name, keys in SECTIONS.items()
+                for key in keys
+            ]
+            near = difflib.get_close_matches(variable, known, 1, 0.85)
+            hint = (
+                f"did you mean {near[0]}?" if near else f"it must be {VARIABLE_PREFIX}, a section and a key of the file"
+            )
+            raise aioraft.ConfigError(f"the environment has {variable}: {hint}")
+        sections.setdefault(section, {})[key] = _read_variable(section, key, text)
+    return sections
+
+
+def _read_variable(section: str, key: str, text: str) -> Any:
+    """Parse the value of a variable, in which strings need no quotes."""
+    if key == "token":
+        return text
+    text = text.strip()
+    if key == "seeds":
+        return [part.strip() for part in text.split(",")]
+    if key == "members":
+        return {number.strip(): address.strip() for number, _, address in (it.partition("=") for it in text.split(","))}
+    if section == "config" or key in ("id", "bootstrap_expect", "insecure"):
+        is_flag = text.lower() in ("true", "false")
+        try:
+            return tomllib.loads(f"value = {text.lower() if is_flag else text}")["value"]
+        except tomllib.TOMLDecodeError:
+            pass  # keep it as a string: if the key needs another type, its own check reports that
+    return text
+
+
+def _suggestion(word: str, known: Iterable[str]) -> str:
+    near = difflib.get_close_matches(word, known, 1)
+    return f"did you mean {near[0]}?" if near else f"there are {', '.join(known)}"
+
+
+def _fill_placeholders(section: dict[str, Any], placeholders: Mapping[str, object]) -> dict[str, Any]:
+    """Replace `{id}` and `{name}` in the strings of a section by the node's id and name."""
+    filled = dict(section)
+    for key, value in section.items():
+        for name, replacement in placeholders.items():
+            if isinstance(value, str) and f"{{{name}}}" in value:
+                if replacement is None:
+                    text = f"{key} = {safe_repr(value)}" if key != "token" else key
+                    raise aioraft.ConfigError(f"{text} has a {{{name}}}, and this node has no {name}")
+                filled[key] = filled[key].replace(f"{{{name}}}", str(replacement))
+    return filled
+
+
+def _node_arguments(node: dict[str, Any]) -> dict[str, Any]:
+    members = node.get("members")
+    if isinstance(members, dict):  # TOML keys are strings, but ids are numbers
+        by_text = cast("dict[str, Any]", members)
+        node["members"] = {int(key) if key.isdecimal() else key: address for key, address in by_text.items()}
+    return node
+
+
+def _make_http(http: dict[str, Any]) -> Http:
+    if isinstance(http.get("token"), str):
+        from aioraft._web._commands import strip_token  # `aioraft --help` does not need it
+
+        http["token"] = strip_token("http.token", http["token"])
+    return Http(**http)
+
+
+def _check_objects(objects: dict[str, Any]) -> dict[str, str]:
+    for name, kind in objects.items():
+        if name == KEYS:
+            raise aioraft.ConfigError(
+                f"objects.{KEYS} is reserved for the built-in dictionary of strings: choose another name"
+            )
+        if not _OBJECT_NAME.fullmatch(name):
+            raise aioraft.ConfigError(f"objects has the name {safe_repr(name)}: use letters, digits, '-' and '_'")
+        if kind not in OBJECTS:
+            raise aioraft.ConfigError(f"objects.{name} = {safe_repr(kind)}: {_suggestion(str(kind), OBJECTS)}")
+    return objects
+
+
+def _make_config(config: dict[str, Any], tls: dict[str, Any]) -> aioraft.Config:
+    if tls and "ca" not in tls:
+        raise aioraft.ConfigError("[tls] has no ca: name the file with the certificates of the CA")
+    given: dict[str, Any] = {
+        key: None if value is False and key in _OPTIONAL_CONFIG_KEYS else value for key, value in config.items()
+    }
+    return aioraft.Config(**given, tls=aioraft.TLS(**tls) if tls else None)

@@ -1,0 +1,157 @@
+"""*Commands* are the requests that change the leader or the members, or take a snapshot. They need the secret `token`
+of `Admin`. It is sent in a header that no browser adds by itself, and is not accepted in a cookie. So a page of another
+site, open in the same browser, cannot send commands.
+"""
+
+from __future__ import annotations
+
+import hmac
+import json
+import warnings
+from collections.abc import Awaitable, Callable, Mapping
+from typing import Any, Final, cast
+
+from .._calls import Calls
+from .._changes import AddLearner, Change, Demote, Promote, Remove, UpdateMember
+from .._config import caller_stacklevel
+from .._errors import (
+    ConfigError,
+    MembershipError,
+    RaftError,
+    SnapshotError,
+    TransferError,
+    safe_repr,
+)
+from .._node import Node
+from ._messages import IS_CLIENT_MESSAGE, Answer, Request, json_answer, text_answer
+
+__all__ = ["COMMANDS", "answer_command", "check_token", "has_token", "strip_token"]
+
+
+_BODY_MAX: Final = 64 * 1024
+
+
+def check_token(token: str | None) -> str | None:
+    """Return the token, or raise `ConfigError` if it is easily guessed."""
+    if token is not None:
+        token = strip_token("token", token)
+    if token is not None and len(token) < 16:
+        raise ConfigError(
+            f"the token has {len(token)} characters: it must have 16 or more, such as secrets.token_urlsafe() gives"
+        )
+    return token
+
+
+def has_token(headers: Mapping[str, str], token: str) -> bool:
+    """Whether a request has the token. The comparison takes constant time."""
+    kind, _, given = headers.get("authorization", "").partition(" ")
+    return kind.lower() == "bearer" and hmac.compare_digest(_encoded(given.strip()), _encoded(token))
+
+
+async def answer_command(node: Calls[Any], request: Request, token: str | None) -> Answer:
+    """Carry out the command `request.path`, one of `COMMANDS`, if the request has the token."""
+    if token is None:
+        return text_answer(403, "commands are off here: give the admin application a token= to turn them on")
+    if not has_token(request.headers, token):
+        return text_answer(401, "send the token in the header 'Authorization: Bearer TOKEN'", WWW_Authenticate="Bearer")
+    if not isinstance(node, Node):
+        return text_answer(409, IS_CLIENT_MESSAGE)
+    try:
+        arguments = await _read_arguments(request)
+        return json_answer(200, await COMMANDS[request.path](node, arguments))
+    except ValueError as error:  # this includes ConfigError and invalid JSON
+        return text_answer(400, str(error))
+    except RecursionError:  # raised by the JSON parser, or by the checks of the parsed value
+        return text_answer(400, "the body's lists or objects are nested too deeply")
+    except TimeoutError as error:
+        return _failed_command(504, error)
+    except (MembershipError, TransferError, SnapshotError) as error:
+        return _failed_command(409, error)
+    except RaftError as error:
+        return _failed_command(503, error)
+
+
+async def _transfer(node: Node[Any], arguments: dict[str, Any]) -> dict[str, Any]:
+    return {"leader": await node.transfer_leader(**_allow_only(arguments, "to"))}
+
+
+async def _snapshot(node: Node[Any], arguments: dict[str, Any]) -> dict[str, Any]:
+    return {"index": await node.snapshot(timeout=node.config.membership_timeout, **_allow_only(arguments))}
+
+
+async def _change_members(node: Node[Any], arguments: dict[str, Any]) -> dict[str, Any]:
+    if not isinstance(_allow_only(arguments, "changes", "force").get("changes"), list):
+        raise ConfigError('the body must have the form {"changes": [{"promote": 4}, ...]}')
+    if not isinstance(force := arguments.get("force", False), bool):
+        raise ConfigError("force must be true or false")
+    done = await node.change_members(map(_parse_change, arguments["changes"]), force=force)
+    return {"index": done.index, "ids": done.ids, "members": sorted(done.members)}
+
+
+COMMANDS: Final[Mapping[str, Callable[[Node[Any], dict[str, Any]], Awaitable[dict[str, Any]]]]] = {
+    "leader": _transfer,
+    "members": _change_members,
+    "snapshot": _snapshot,
+}
+"""Requests that change something, by their paths. They need POST."""
+
+
+def _parse_change(change: Any) -> Change:
+    """Parse a change of a member. Unknown keys are an error."""
+    match change:
+        case {"add": id, "address": address, **rest} if rest.keys() <= {"metadata"}:
+            return AddLearner(id, address, change.get("metadata"))
+        case {"update": id, **rest} if rest.keys() <= {"address", "metadata"}:
+            return UpdateMember(id, change.get("address"), change.get("metadata"))
+        case {"promote": id, **rest} if not rest:
+            return Promote(id)
+        case {"demote": id, **rest} if not rest:
+            return Demote(id)
+        case {"remove": id, **rest} if not rest:
+            return Remove(id)
+        case _:
+            raise ConfigError(
+                f'{safe_repr(change)} is not a change: {{"add": id, "address": "host:port"}}, {{"promote": id}}, '
+                '{"demote": id}, {"remove": id} and {"update": id, "address": "host:port"} are; '
+                '"add" and "update" take "metadata" too'
+            )
+
+
+async def _read_arguments(request: Request) -> dict[str, Any]:
+    body = b""
+    async for part in request.body:
+        body += part
+        if len(body) > _BODY_MAX:
+            raise ConfigError(f"the body is longer than {_BODY_MAX} bytes")
+    arguments: Any = json.loads(body or b"{}")
+    if not isinstance(arguments, dict):
+        raise ConfigError("the body must be a JSON object, or empty")
+    return cast("dict[str, Any]", arguments)
+
+
+def _allow_only(arguments: dict[str, Any], *names: str) -> dict[str, Any]:
+    unknown = sorted(set(arguments) - set(names))
+    if unknown:
+        raise ConfigError(f"{', '.join(unknown)}: this command takes {' and '.join(names) or 'no arguments'}")
+    return arguments
+
+
+def _failed_command(status: int, error: BaseException) -> Answer:
+    outcome = error.outcome if isinstance(error, RaftError) else None
+    return json_answer(status, {"error": str(error), "outcome": None if outcome is None else outcome.value})
+
+
+def _encoded(text: str) -> bytes:
+    return text.encode("utf-8", "surrogateescape")
+
+
+def strip_token(what: str, token: str) -> str:
+    """Return `token` without white space around it, and warn if there was any: files and secrets often end with a
+    newline.
+    """
+    if token.strip() != token:
+        warnings.warn(
+            f"{what} begins or ends with white space, which no client can send: that space is ignored",
+            stacklevel=caller_stacklevel(),
+        )
+    return token.strip()

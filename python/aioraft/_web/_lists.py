@@ -1,0 +1,70 @@
+"""The answers with a node's locks, groups and metrics."""
+
+from __future__ import annotations
+
+import dataclasses
+from collections.abc import Mapping
+from typing import Any, Final, cast
+
+from .._calls import Calls
+from .._errors import (
+    ConfigError,
+    RaftError,
+)
+from .._node import Node
+from .._status import GroupOrder
+from ._messages import IS_CLIENT_MESSAGE, Answer, json_answer, text_answer
+from ._report import with_holder_text
+
+__all__ = ["answer_groups", "answer_locks", "answer_metrics"]
+
+
+_SEARCHED_MAX: Final = 10_000
+"""The maximum number of locks that one search reads. Reading that many blocks the event loop for some milliseconds."""
+_SHOWN_MAX: Final = 100
+
+
+async def answer_locks(node: Calls[Any], search: str) -> Answer:
+    """Return the lock holders with `search` in their `kind`, `name`, `who` or `note`, and how many there are."""
+    try:
+        held = await node.locks(limit=_SEARCHED_MAX)
+    except RaftError as error:
+        return json_answer(503, {"error": str(error)})
+    wanted = search.casefold()
+    found = [it for it in held if wanted in f"{it.kind} {it.name} {it.who} {it.note}".casefold()]
+    shown_locks = with_holder_text(dataclasses.asdict(it) for it in found[:_SHOWN_MAX])
+    return json_answer(
+        200, {"locks": shown_locks, "found": len(found), "held": len(held), "more": len(held) == _SEARCHED_MAX}
+    )
+
+
+async def answer_groups(node: Calls[Any], query: Mapping[str, str]) -> Answer:
+    """Return up to `_SHOWN_MAX` groups with `search` in the name, as this node knows them, and how many match."""
+    if not isinstance(node, Node):
+        return text_answer(409, IS_CLIENT_MESSAGE)
+    order = cast("GroupOrder", query.get("order", "name"))
+    try:
+        groups, found = await node._groups.list_groups(
+            query.get("kind") or None, query.get("search", ""), order, _SHOWN_MAX
+        )
+    except ConfigError as error:
+        return text_answer(400, str(error))
+    except RaftError as error:
+        return json_answer(503, {"error": str(error)})
+    listed = [{**dataclasses.asdict(it), "size_bytes": it.size_bytes} for it in groups]
+    return json_answer(200, {"groups": listed, "found": found})
+
+
+def answer_metrics(node: Calls[Any], accept: str) -> Answer:
+    """Return the metrics in a format that the scraper accepts, or an error that says what to install."""
+    try:
+        from ..prometheus import RaftCollector  # first, because its ImportError says what to install
+    except ImportError as error:
+        return text_answer(501, str(error))
+    from prometheus_client import CollectorRegistry
+    from prometheus_client.exposition import choose_encoder
+
+    registry = CollectorRegistry()
+    registry.register(RaftCollector(node))
+    encode, content_type = choose_encoder(accept)
+    return Answer(200, encode(registry), {"Content-Type": content_type, "Cache-Control": "no-store"})

@@ -1,0 +1,52 @@
+"""`Request` and `Answer`, which are independent of the web framework."""
+
+from __future__ import annotations
+
+import dataclasses
+import json
+from collections.abc import AsyncIterator, Mapping
+from typing import Any, Final
+
+__all__ = ["IS_CLIENT_MESSAGE", "SLOW_READER_S", "Answer", "Request", "json_answer", "text_answer"]
+
+
+IS_CLIENT_MESSAGE: Final = "this process is a client of the cluster: ask a process that runs a node"
+
+
+SLOW_READER_S: Final = 5.0
+"""A client that takes longer than this to accept a part of an answer is disconnected."""
+
+
+@dataclasses.dataclass(frozen=True, slots=True, kw_only=True)
+class Request:
+    method: str
+    """The HTTP method in upper case."""
+    mount: str
+    """Where the application is mounted, with a slash at its end."""
+    path: str
+    """The rest of the path after `mount`."""
+    headers: Mapping[str, str]
+    """The headers, by their names in lower case."""
+    body: AsyncIterator[bytes]
+    """The parts of the body, as they arrive."""
+    query: Mapping[str, str] = dataclasses.field(default_factory=dict[str, str])
+    """The parameters after the "?"."""
+
+
+@dataclasses.dataclass(frozen=True, slots=True)
+class Answer:
+    status: int
+    body: bytes | AsyncIterator[bytes]
+    """The whole body, or a stream, which is sent until it ends or the client disconnects."""
+    headers: dict[str, str]
+
+
+def text_answer(status: int, text: str, **headers: str) -> Answer:
+    """Answer with a sentence. `headers`: an underscore stands for a hyphen."""
+    named = {name.replace("_", "-"): value for name, value in headers.items()}
+    body = f"{text}\n".encode(errors="backslashreplace")  # an error may quote a lone surrogate from JSON
+    return Answer(status, body, {"Content-Type": "text/plain; charset=utf-8", **named})
+
+
+def json_answer(status: int, value: Any) -> Answer:
+    return Answer(status, json.dumps(value).encode() + b"\n", {"Content-Type": "application/json"})

@@ -1,0 +1,88 @@
+"""`refusal_for` turns an error of aioraft that a handler of the web application has not caught into an HTTP answer. The
+status gives the outcome of the failed call. 503 means that the call has changed nothing, and a later attempt may
+succeed. 504 means that it may have changed something, or may still do so. The text goes to the web application's
+clients, so it names no node and no address. Only the error itself, which is logged, names them.
+"""
+
+from __future__ import annotations
+
+import dataclasses
+import logging
+from typing import Final
+
+from .._errors import (
+    AppliedWithoutResultError,
+    Compacted,
+    FatalError,
+    LockLostError,
+    LockTimeoutError,
+    MembershipError,
+    MembershipTimeoutError,
+    MemoryLimitError,
+    NodeClosedError,
+    NotCommittedError,
+    Outcome,
+    OutcomeUnknownError,
+    ProposalTooLargeError,
+    RaftError,
+    ReadTimeoutError,
+    SnapshotError,
+    SnapshotTimeoutError,
+    TransferError,
+    TransferTimeoutError,
+)
+
+__all__ = ["RETRY_AFTER_S", "STATUSES", "refusal_for"]
+
+
+RETRY_AFTER_S: Final = 1
+"""The value of Retry-After. An election takes about as long."""
+
+_log: Final = logging.getLogger("aioraft.web")
+
+_TRY_AGAIN: Final = "the cluster cannot answer this at the moment: try again"
+_CHECK_FIRST: Final = "it is not known yet whether this was done: check before you repeat it"
+
+STATUSES: Final[tuple[tuple[type[RaftError], int, str], ...]] = (
+    (OutcomeUnknownError, 504, _CHECK_FIRST),
+    (LockLostError, 504, _CHECK_FIRST),
+    (SnapshotTimeoutError, 504, _CHECK_FIRST),
+    (TransferTimeoutError, 504, _CHECK_FIRST),
+    (ProposalTooLargeError, 413, "this is larger than the cluster accepts"),
+    (MemoryLimitError, 507, "the cluster has no room for this data"),
+    (Compacted, 410, "these entries are no longer stored: read the current state, then continue from there"),
+    (MembershipTimeoutError, 503, _TRY_AGAIN),
+    (AppliedWithoutResultError, 409, "this was done already, and its result is not known here"),
+    (SnapshotError, 409, "a snapshot cannot be taken now"),
+    (TransferError, 409, "no other node can lead now"),
+    (MembershipError, 409, "the members cannot be changed like that now"),
+    (LockTimeoutError, 503, "a lock that this request needs is held: try again"),
+    (NotCommittedError, 503, _TRY_AGAIN),
+    (ReadTimeoutError, 503, _TRY_AGAIN),
+    (NodeClosedError, 503, _TRY_AGAIN),
+    (FatalError, 503, _TRY_AGAIN),
+)
+"""The status and the text for each error. The first class that matches counts, except that an unknown outcome is always
+504. Any other error is a mistake of the application: for that the web server answers 500, and logs the traceback."""
+
+
+@dataclasses.dataclass(frozen=True, slots=True)
+class Refusal:
+    """The answer to an error, independent of the web framework."""
+
+    status: int
+    text: str
+    """One sentence and a newline."""
+    headers: dict[str, str]
+
+
+def refusal_for(error: RaftError) -> Refusal | None:
+    """Return the answer for an error that no handler has caught, and log the error. None if the web server must handle
+    it.
+    """
+    found = next(((status, text) for kind, status, text in STATUSES if isinstance(error, kind)), None)
+    if found is None:
+        return None
+    status, text = (504, _CHECK_FIRST) if error.outcome is Outcome.UNKNOWN else found
+    _log.warning("a request was answered with %d: %s: %s", status, type(error).__name__, error)
+    return Refusal(status, f"{text}\n", {"Retry-After": str(RETRY_AFTER_S)} if status == 503 else {})

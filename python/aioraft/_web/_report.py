@@ -1,0 +1,101 @@
+"""What a node reports about itself: its state, whether it is ready, and the holders of locks."""
+
+from __future__ import annotations
+
+import asyncio
+import dataclasses
+from collections.abc import Iterable
+from typing import Any, Final
+
+from .. import __version__
+from .._calls import Calls
+from .._errors import (
+    RaftError,
+    ReadTimeoutError,
+)
+from .._status import Status, describe_disconnected_peers, why_no_leader
+
+__all__ = ["lock_holders", "report", "why_not_ready", "with_holder_text"]
+
+
+# By default load balancers and Kubernetes wait a second for a probe. `readyz` should answer within that time, also
+# when it has to say why the node is not ready.
+_READY_TIMEOUT_S: Final = 0.5
+_HOLDERS_MAX: Final = 100
+"""The maximum number of lock holders in the state that is sent to the dashboard every second."""
+
+
+def report(node: Calls[Any]) -> dict[str, Any]:
+    """Return the figures of `Status`, and what `aioraft status` adds to them. Never waits; raises `NodeClosedError`."""
+    status = node.status()
+    obstacle = node._core.obstacle if status.role == "client" else None
+    if obstacle is not None:  # the figures are from the node that served this client before
+        peers = tuple(dataclasses.replace(peer, connected=False) for peer in status.peers)
+        status = dataclasses.replace(status, leader=None, peers=peers)
+    troubles = describe_disconnected_peers(status)
+    # Only the most urgent trouble is reported.
+    trouble = (
+        (obstacle and f"no node serves this client: {obstacle}")
+        or _why_unavailable(status)
+        or (status.difference and f"the copies of the state differ: {status.difference}")
+        or (troubles and f"node {status.id} is not connected to {troubles}")
+        or status.memory_trouble
+        or status.out_of_reach
+        or status.certificates_trouble
+    )
+    return {
+        "cluster": node.cluster,
+        "version": __version__,
+        "trouble": trouble,
+        **dataclasses.asdict(status),
+        "voters": status.voters,
+        "voters_connected": status.voters_connected,
+        "failures_tolerated": status.failures_tolerated,
+    }
+
+
+async def lock_holders(node: Calls[Any]) -> list[dict[str, Any]]:
+    """Return up to `_HOLDERS_MAX` holders of locks in the cluster, as far as the node knows."""
+    try:
+        async with asyncio.timeout(_READY_TIMEOUT_S):
+            return [dataclasses.asdict(held) for held in await node.locks(limit=_HOLDERS_MAX)]
+    except (RaftError, TimeoutError):  # the node is not started, or has ended; or a client is not connected
+        return []
+
+
+async def why_not_ready(node: Calls[Any]) -> str | None:
+    """Return why a node should get no requests; None if a leader has confirmed that the node has caught up."""
+    try:
+        reason = _why_unavailable(node.status())
+        if reason is None:
+            await node.ready(timeout=_READY_TIMEOUT_S)
+        return reason
+    except ReadTimeoutError:
+        return _why_read_timed_out(node.status())
+    except RaftError as error:  # not started, closed, or stopped
+        return str(error)
+
+
+def _why_unavailable(status: Status) -> str | None:
+    if status.role in ("closed", "stopped"):
+        return f"node {status.id} is {status.role}"
+    if status.leader is None:
+        who = "this client" if status.role == "client" else f"node {status.id}"
+        return f"{who} knows of no leader: {why_no_leader(status)}"
+    return None
+
+
+def _why_read_timed_out(status: Status) -> str:
+    behind = status.commit - status.python_applied
+    if behind > 0:
+        return f"node {status.id} has not caught up: {behind} committed entries wait to be applied"
+    return _why_unavailable(status) or (
+        f"node {status.id} got no answer from the leader, node {status.leader}, within {_READY_TIMEOUT_S:g} s"
+    )
+
+
+def with_holder_text(locks: Iterable[dict[str, Any]]) -> list[dict[str, Any]]:
+    """Add each holder's id as a string. JavaScript rounds integers above 2^53, so that several clients could
+    get the same id.
+    """
+    return [{**lock, "holder_text": str(lock["holder"])} for lock in locks]

@@ -1,0 +1,176 @@
+"""The clocks of simulated nodes, which the code of a state machine reads instead of this machine's."""
+
+from __future__ import annotations
+
+import contextlib
+import ctypes
+import datetime
+import gc
+import threading
+import time
+from collections.abc import Callable, Generator, Iterable
+from typing import Any, Final, cast
+
+__all__ = ["Clock", "Clocks"]
+
+
+TICK_NS: Final = 1_000_003
+CLOCK_FUNCTIONS: Final = ("time", "monotonic", "perf_counter", "clock_gettime")
+REAL_FUNCTIONS: Final = {
+    name: getattr(time, name)
+    for name in (
+        *CLOCK_FUNCTIONS,
+        *(f"{name}_ns" for name in CLOCK_FUNCTIONS),
+        *("localtime", "gmtime", "ctime", "asctime", "strftime"),
+    )
+}
+
+
+class Clock:
+    """The clock of one node. It follows simulated time at its own speed, and advances at each reading."""
+
+    __slots__ = ("_base_ns", "_ns", "_speed")
+
+    def __init__(self, seconds: float, speed: int = 1) -> None:
+        self._base_ns = self._ns = int(seconds * 1e9)
+        self._speed = speed
+
+    def set(self, now: int) -> None:
+        """Advance to this simulated time, in nanoseconds."""
+        self._ns = max(self._ns, self._base_ns + self._speed * now)
+
+    def read_ns(self) -> int:
+        self._ns += TICK_NS
+        return self._ns
+
+
+class Clocks:
+    """Lets the code of a state machine read a node's clock instead of this machine's.
+
+    This replaces `datetime.now`, `utcnow` and the functions in the module `time`. In the modules that define the state
+    machine and its bases, it also replaces functions of `time` that were imported by name. Other threads still read
+    this machine's clock.
+    """
+
+    def __init__(self) -> None:
+        self.current: Clock | None = None
+        self._thread = threading.get_ident()
+        self._replaced: list[tuple[dict[str, Any], str, Any]] = []
+
+    @contextlib.contextmanager
+    def installed(self, *machines: object) -> Generator[None, None, None]:
+        """Let the code of `machines` read the clock in `current`, or this machine's if that is None."""
+        substitutes = self._substitutes()
+        try:
+            for name, real in REAL_FUNCTIONS.items():
+                self._replace(time.__dict__, name, substitutes[id(real)])
+            for name, substitute in self._datetime_substitutes().items():
+                self._replace(_writable_attributes(datetime.datetime), name, classmethod(substitute))
+            _invalidate_type_cache(datetime.datetime)
+            for names in _globals(type(machine) for machine in machines):
+                for name, value in list(names.items()):
+                    if id(value) in substitutes and names is not time.__dict__:
+                        self._replace(names, name, substitutes[id(value)])
+            yield
+        finally:
+            self.current = None
+            while self._replaced:
+                names, name, real = self._replaced.pop()
+                names[name] = real
+            _invalidate_type_cache(datetime.datetime)
+
+    @contextlib.contextmanager
+    def at(self, clock: Clock) -> Generator[None, None, None]:
+        before, self.current = self.current, clock
+        try:
+            yield
+        finally:
+            self.current = before
+
+    def _replace(self, names: dict[str, Any], name: str, substitute: object) -> None:
+        self._replaced.append((names, name, names[name]))
+        names[name] = substitute
+
+    def _read_ns(self) -> int | None:
+        clock = self.current
+        return None if clock is None or threading.get_ident() != self._thread else clock.read_ns()
+
+    def _read_seconds(self) -> float | None:
+        ns = self._read_ns()
+        return None if ns is None else ns / 1e9
+
+    def _substitutes(self) -> dict[int, Any]:
+        """Return the substitutes for the functions of `time`, by the `id` of each real function."""
+        found: dict[int, Any] = {}
+        for name, real in REAL_FUNCTIONS.items():
+            if name in ("localtime", "gmtime", "ctime"):
+                found[id(real)] = self._seconds_substitute(real)
+            elif name in ("asctime", "strftime"):
+                found[id(real)] = self._struct_time_substitute(real, takes_format=name == "strftime")
+            else:
+                found[id(real)] = self._clock_substitute(real, nanoseconds=name.endswith("_ns"))
+        return found
+
+    def _datetime_substitutes(self) -> dict[str, Callable[..., Any]]:
+        """Return substitutes for the methods of `datetime`. `today` needs none, because it calls `time.time`."""
+        real_now, real_utcnow = (_writable_attributes(datetime.datetime)[name] for name in ("now", "utcnow"))
+
+        def now(kind: type[datetime.datetime], tz: datetime.tzinfo | None = None) -> datetime.datetime:
+            seconds = self._read_seconds()
+            return real_now.__get__(None, kind)(tz) if seconds is None else kind.fromtimestamp(seconds, tz)
+
+        def utcnow(kind: type[datetime.datetime]) -> datetime.datetime:
+            seconds = self._read_seconds()
+            if seconds is None:
+                return cast("datetime.datetime", real_utcnow.__get__(None, kind)())
+            return kind.fromtimestamp(seconds, datetime.UTC).replace(tzinfo=None)
+
+        return {"now": now, "utcnow": utcnow}
+
+    def _clock_substitute(self, real: Callable[..., Any], *, nanoseconds: bool) -> Callable[..., Any]:
+        def read(*arguments: Any) -> Any:
+            ns = self._read_ns()
+            if ns is None:
+                return real(*arguments)
+            return ns if nanoseconds else ns / 1e9
+
+        return read
+
+    def _seconds_substitute(self, real: Callable[..., Any]) -> Callable[..., Any]:
+        def convert(seconds: float | None = None) -> Any:
+            return real(self._read_seconds() if seconds is None else seconds)
+
+        return convert
+
+    def _struct_time_substitute(self, real: Callable[..., Any], *, takes_format: bool) -> Callable[..., Any]:
+        def convert(*arguments: Any) -> Any:
+            seconds = self._read_seconds() if len(arguments) == takes_format else None
+            return real(*arguments) if seconds is None else real(*arguments, REAL_FUNCTIONS["localtime"](seconds))
+
+        return convert
+
+
+def _globals(kinds: Iterable[type]) -> Iterable[dict[str, Any]]:
+    """Return the global variables of the modules that define the state machines and their bases."""
+    found: dict[int, dict[str, Any]] = {}
+    for one in (one for kind in kinds for one in kind.__mro__):
+        for value in vars(one).values():
+            names = getattr(getattr(value, "__wrapped__", value), "__globals__", None)
+            if names is not None and not str(names.get("__name__", "")).startswith(("aioraft.", "abc", "typing")):
+                found[id(names)] = names
+    return found.values()
+
+
+def _writable_attributes(kind: type) -> dict[str, Any]:
+    """Return the writable attribute dict of a class that is written in C, and therefore refuses `setattr`.
+
+    Call `_invalidate_type_cache` after a change. Replacing the class by a subclass would not work: decoders compare
+    classes by identity.
+    """
+    [found] = gc.get_referents(vars(kind))  # `vars` returns a read-only view
+    return cast("dict[str, Any]", found)
+
+
+def _invalidate_type_cache(kind: type) -> None:
+    """Make the interpreter look up the attributes of `kind` again."""
+    ctypes.pythonapi.PyType_Modified(ctypes.py_object(kind))
