@@ -12,7 +12,7 @@ import math
 import time
 from collections.abc import Container, Iterable, Mapping
 from types import TracebackType
-from typing import Any, ClassVar, Generic, Literal, Self, TypeVar, overload
+from typing import Any, Generic, Literal, Self, TypeVar, overload
 
 from . import _core
 from ._config import DEFAULT_TIMEOUT, Config, Timeout, check_id, check_timeout, resolve_timeout
@@ -650,7 +650,7 @@ class ReplicaCalls(Calls[R]):
     """`Calls`, and the methods that need a local copy of the log: for a `Node`, or a `Group` with a replica here."""
 
     _state_machine: StateMachine[R]
-    _is_group: ClassVar[bool] = False
+    _is_group: bool = False
     _replay: ReplayCheck | None = None
     """Set if the state is checked after a restart. It must not be shown before."""
 

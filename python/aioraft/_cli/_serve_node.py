@@ -16,7 +16,6 @@ from typing import Any, Never
 from aiohttp import web
 
 import aioraft
-import aioraft.aiohttp
 from aioraft._start import bind
 from aioraft.aiohttp import hand_over
 

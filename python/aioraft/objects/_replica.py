@@ -3,7 +3,7 @@
 from __future__ import annotations
 
 from collections.abc import Container
-from typing import TYPE_CHECKING, ClassVar, Protocol
+from typing import TYPE_CHECKING, Protocol
 
 if TYPE_CHECKING:
     from .._changes import MemberInfo
@@ -19,10 +19,11 @@ __all__ = ["Replica"]
 class Replica(Protocol):
     """A `Node` or a `LocalGroup`, which describe these members."""
 
-    _is_group: ClassVar[bool]
     _propose_timeout: float | None
     _replay: ReplayCheck | None
 
+    @property
+    def _is_group(self) -> bool: ...
     @property
     def id(self) -> int: ...
     def members(self) -> dict[int, MemberInfo]: ...
