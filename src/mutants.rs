@@ -210,12 +210,14 @@ pub enum Mutant {
     GroupsReuseIndexes,
     /// A node frees the locks of its earlier run, although work under them goes on (rule L4).
     FreeEarlierLocks,
+    /// A copy of a group that has moved away and back numbers its claims from 1 again (rule N1).
+    NumberClaimsAnew,
 }
 
 #[cfg(feature = "mutants")]
 impl Mutant {
     /// All bugs.
-    pub const ALL: [Self; 94] = [
+    pub const ALL: [Self; 95] = [
         Self::AcknowledgeBeforeFsync,
         Self::AnswerEmptyReadyAtOnce,
         Self::PersistOutOfOrder,
@@ -308,6 +310,7 @@ impl Mutant {
         Self::RemoveWithoutSeal,
         Self::GroupsReuseIndexes,
         Self::FreeEarlierLocks,
+        Self::NumberClaimsAnew,
         Self::SnapshotBeforeCheck,
         Self::RepairGoesBack,
     ];

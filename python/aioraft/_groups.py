@@ -12,7 +12,7 @@ import functools
 import logging
 from collections.abc import AsyncGenerator, Callable, Iterator, Mapping
 from types import TracebackType
-from typing import TYPE_CHECKING, Any, Final, Generic, NamedTuple, Never, Protocol, TypeVar, cast
+from typing import TYPE_CHECKING, Any, Final, Generic, Never, Protocol, TypeVar, cast
 from weakref import WeakValueDictionary
 
 from . import _core
@@ -20,7 +20,7 @@ from ._calls import Calls, ReplicaCalls
 from ._changes import members_from_status
 from ._compared_machine import ComparedMachine
 from ._comparison import StateComparison
-from ._config import DEFAULT_TIMEOUT, Config, Timeout, check_text, resolve_timeout
+from ._config import DEFAULT_TIMEOUT, Config, Timeout, check_text, is_utf8, resolve_timeout
 from ._entries import OBJECT
 from ._errors import (
     AppliedWithoutResultError,
@@ -198,7 +198,8 @@ class LocalGroup(Group[S]):
         }
 
     def _leftovers(self) -> Leftovers | None:
-        return self._node_groups.leftovers.setdefault(self._group_id, Leftovers())
+        numbers_for_copy = functools.partial(self._node_groups.routes.claims_for_copy, self._group_id)
+        return self._node_groups.leftovers.setdefault(self._group_id, Leftovers(numbers_for_copy))
 
     def _leads(self) -> bool:
         return self._core.leads
@@ -223,11 +224,7 @@ class Groups(Generic[S]):
         self._kind = kind
         self._make = make
         self._replicas = replicas
-        self._remote_ids: dict[str, int] = {}
-        """The ids of groups of which only other nodes have copies, by their names."""
-        self._leaving_ids: dict[str, int] = {}
-        """The ids of groups whose copies are moving away from this node. `open` does not return these copies: a call
-        would fail when the move ends."""
+        self._routes = node_groups.routes
         self._connections: Connections[S] | None = None
         self._open: dict[str, LocalGroup[S]] = {}
         self._uninitialized_ids: dict[str, int] = {}
@@ -262,8 +259,7 @@ class Groups(Generic[S]):
                 core = self._node_groups.core  # raises if the node has ended, also for a group that exists
                 if self._replicas:
                     await self._node_groups.catch_up()
-                group = None if name in self._leaving_ids else self._get(name)
-                if group is not None or (group := await self._get_remote(name)) is not None:
+                if (group := await self._find(name)) is not None:
                     if group._replay is not None and not group._replay.is_passed:
                         await _wait_for_replay(group._replay)
                     return group
@@ -307,13 +303,15 @@ class Groups(Generic[S]):
 
     def __iter__(self) -> Iterator[str]:
         """Iterate over the names of all groups of this kind that this node knows."""
-        return iter([*self._open, *self._uninitialized_ids, *self._remote_ids])
+        return iter([name for _, name, _ in self._routes.of_kind(self._kind) if name not in self._failed])
 
     def __len__(self) -> int:
-        return len(self._open) + len(self._uninitialized_ids) + len(self._remote_ids)
+        return max(0, self._routes.count(self._kind) - len(self._failed))  # another thread may see a removal half done
 
     def __contains__(self, name: object) -> bool:
-        return name in self._open or name in self._uninitialized_ids or name in self._remote_ids
+        if not isinstance(name, str) or not is_utf8(name) or name in self._failed:
+            return False
+        return self._routes.route(self._kind, name) is not None
 
     def __repr__(self) -> str:
         return f"<aioraft.Groups {self._kind!r}: {len(self)}>"
@@ -325,35 +323,25 @@ class Groups(Generic[S]):
         self._make_state(name)
         return self._open.get(name)
 
-    async def _get_remote(self, name: str) -> Group[S] | None:
-        """Connect to a group of which this node keeps no copy. Return None if there is no such group."""
-        group_id = self._remote_ids.get(name) or self._leaving_ids.get(name)
-        if group_id is None:
+    async def _find(self, name: str) -> Group[S] | None:
+        """Return this node's copy of a group, or a connection to it. Return None if there is no such group."""
+        if (route := self._routes.route(self._kind, name)) is None:
             return None
+        group_id, is_remote, is_here_first = route
+        if not is_remote:
+            return self._get(name)
         node = self._node_groups.node
         if self._connections is None:
             self._connections = Connections(node, _SESSION_TTL_S, self._kind, self._make)
         addresses = [peer.address for peer in node.status().peers]
-        if name in self._leaving_ids and (own := node.members().get(node.id)) is not None:
-            addresses.insert(0, own.address)  # this node first: the group's new copies may still lag
+        if is_here_first and (own := node.members().get(node.id)) is not None:
+            addresses.insert(0, own.address)
         return await self._connections.get(name, group_id, [address for address in addresses if address])
 
-    def _record(self, group_id: int, row: _TableRow) -> list[Callable[[], None]]:
-        """Record a group, and whether this node has a copy. Return the jobs that make its state."""
-        name = row.name
-        if not row.has_copy:
-            self._forget(name)
-            self._remote_ids[name] = group_id
-            return []
-        self._remote_ids.pop(name, None)
-        if row.is_leaving:
-            self._leaving_ids[name] = group_id
-        else:
-            self._leaving_ids.pop(name, None)
-        if name in self._open or name in self._failed:
-            return []
+    def _add_copy(self, group_id: int, name: str) -> Callable[[], None]:
+        """Record that this node has got a copy of a group. Return the job that makes its state."""
         self._uninitialized_ids[name] = group_id
-        return [functools.partial(self._make_state, name)]
+        return functools.partial(self._make_state, name)
 
     def _all_open(self) -> list[Group[S]]:
         return [*self._open.values(), *self._remote()]
@@ -380,19 +368,6 @@ class Groups(Generic[S]):
             self._node_groups.copies.forget_group(f"{self._kind}/{name}")
         self._uninitialized_ids.pop(name, None)
         self._failed.pop(name, None)
-        self._remote_ids.pop(name, None)
-        self._leaving_ids.pop(name, None)
-
-
-class _TableRow(NamedTuple):
-    """A group in the cluster's table."""
-
-    kind: str
-    name: str
-    has_copy: bool
-    """Whether this node has a copy."""
-    is_leaving: bool
-    """Whether that copy is moving to another node."""
 
 
 class NodeGroups:
@@ -403,8 +378,8 @@ class NodeGroups:
         self._core: _core.Groups | None = None
         self._slices: JobQueue | None = None
         self._kinds: dict[str, Groups[Any]] = {}
-        self._table: dict[int, _TableRow] = {}
-        """This node's view of the cluster's table of groups, by their ids."""
+        self.routes = _core.GroupRoutes()
+        """This node's view of the cluster's table of groups."""
         self.leftovers: dict[int, Leftovers] = {}
         """For the groups in which this node has used locks, by their ids."""
         self._has_caught_up = False
@@ -452,8 +427,8 @@ class NodeGroups:
         if self._core is not None:
             with contextlib.suppress(NodeClosedError, FatalError):
                 self._core.offer(kind, groups._replicas)
-        rows = [(group_id, row) for group_id, row in self._table.items() if row.kind == kind]
-        self._make_states([job for group_id, row in rows for job in groups._record(group_id, row)])
+        known = self.routes.of_kind(kind)
+        self._make_states([groups._add_copy(group_id, name) for group_id, name, has_copy in known if has_copy])
         return groups
 
     def start(self, group: LocalGroup[S], group_id: int) -> LocalGroup[S]:
@@ -497,8 +472,8 @@ class NodeGroups:
 
     def why_stopped(self, group_id: int) -> str | None:
         """Return why this node's copy of a group has stopped, if it has."""
-        row = self._table.get(group_id)
-        group = self._kinds[row.kind]._open.get(row.name) if row is not None and row.kind in self._kinds else None
+        found = self.routes.name_of(group_id) if 0 <= group_id < 2**64 else None  # a client has sent the id
+        group = self._kinds[found[0]]._open.get(found[1]) if found is not None and found[0] in self._kinds else None
         error = None if group is None else group._core.stopped
         return None if error is None else f"on node {self.node.id}, {error}"
 
@@ -531,14 +506,18 @@ class NodeGroups:
         self, group_id: int, kind: str | None, name: str | None, has_copy: bool, is_leaving: bool
     ) -> None:
         """Called by the core when a group was created or removed, or when its copy moves here or away."""
-        if kind is not None and name is not None:
-            self._table[group_id] = _TableRow(kind, name, has_copy, is_leaving)
-            if kind in self._kinds:
-                self._make_states(self._kinds[kind]._record(group_id, self._table[group_id]))
+        if kind is None or name is None:
+            self.leftovers.pop(group_id, None)
+            if (removed := self.routes.remove(group_id)) is not None and removed[0] in self._kinds:
+                self._kinds[removed[0]]._forget(removed[1])
             return
-        self.leftovers.pop(group_id, None)
-        if (row := self._table.pop(group_id, None)) is not None and row.kind in self._kinds:
-            self._kinds[row.kind]._forget(row.name)
+        must_open = self.routes.record(group_id, kind, name, has_copy, is_leaving)
+        if must_open is None or kind not in self._kinds:
+            return
+        if must_open:
+            self._make_states([self._kinds[kind]._add_copy(group_id, name)])
+        else:
+            self._kinds[kind]._forget(name)
 
 
 async def _wait_for_replay(replay: ReplayCheck) -> None:

@@ -12,6 +12,7 @@ use super::operator::FIRST_TOKEN as FIRST_CHANGE_TOKEN;
 use super::state::ApplicationState;
 use super::trace::{hash_of, hash_pair};
 use super::world::{ScheduledEvent, World};
+use crate::caller::CopyChange;
 use crate::engine::{AppliedCommand, CallEnd, Failure, GroupId, SnapshotMarker, Token, BOOTSTRAP, FIRST_GROUP};
 use crate::port::{self, Completion, Request};
 use crate::storage::snapshot::{Head, SnapshotFile, SnapshotForm, SnapshotName, SnapshotStore};
@@ -82,15 +83,17 @@ impl World {
     fn handle_completion(&mut self, machine: MachineId, process: &mut Process, completion: Completion) {
         match completion {
             completion if self.end_table_call(&completion) => {}
-            Completion::GroupAdded { group, is_here: true, .. } if process.groups.applications.contains_key(&group) => {
+            Completion::GroupAdded { group, kind, name, is_here, is_leaving } => {
+                match process.groups.routes.record(group, &kind, &name, is_here, is_leaving) {
+                    Some(CopyChange::Open) => self.open_group_application(machine, process, group, &name),
+                    Some(CopyChange::Close) => self.close_group_application(machine, process, group),
+                    None => {}
+                }
             }
-            Completion::GroupAdded { group, name, is_here: true, .. } => {
-                self.open_group_application(machine, process, group, name)
-            }
-            Completion::GroupAdded { group, .. } => self.close_group_application(process, group),
             Completion::GroupRemoved { group } => {
                 self.report(machine, &MachineEvent::GroupGone { group });
-                self.close_group_application(process, group)
+                process.groups.routes.remove(group);
+                self.close_group_application(machine, process, group)
             }
             Completion::Apply { entries, through, bytes } => {
                 let applied_count = self.apply_to_guest(machine, &entries);
@@ -132,10 +135,10 @@ impl World {
                 self.end_change(token, &change_outcome_of(failure));
             }
             Completion::Ended(token, CallEnd::Answered { answer, .. }) => {
-                self.handle_lock_answer(machine, process, token, &answer)
+                self.handle_lock_answer(machine, process, FIRST_GROUP, token, &answer)
             }
             Completion::Ended(token, CallEnd::Failed(ref failure))
-                if self.handle_lock_failure(machine, process, token, failure) => {}
+                if self.handle_lock_failure(machine, process, FIRST_GROUP, token, failure) => {}
             Completion::Ended(token, CallEnd::Changed { .. }) if process.node.exclusion().is_some() => {
                 self.end_change(token, &ChangeOutcome::SelfRemoved);
             }

@@ -9,17 +9,26 @@ use fastrand::Rng;
 
 use super::clock::{Time, MS, SECOND};
 use super::event::{CallOutcome, MachineEvent};
+use super::lockers::ApplicationLocks;
 use super::machine::Process;
 use super::network::MachineId;
 use super::plan::{Plan, LAST_CALLS};
-use super::trace::hash_pair;
+use super::trace::{hash_of, hash_pair};
 use super::world::{ScheduledEvent, World};
+use crate::caller::{GroupRoutes, Route};
 use crate::engine::command::{Command, CommandKind};
 use crate::engine::coordination::ClaimAnswer;
 use crate::engine::group_table::TableAction;
 use crate::engine::{CallEnd, GroupId, Token};
 use crate::port::results::Results;
-use crate::port::{ApplicationAnswer, Completion, Cursor, Proposal};
+use crate::port::{ApplicationAnswer, Completion, Cursor, Proposal, Request};
+
+/// The kind of all groups.
+const KIND: &str = "sim";
+
+/// The name of the group that is removed by force. That would also end the wait of a removal without force, so each
+/// name gets only one kind of removal.
+const FORCED_NAME: &str = "group-1";
 
 /// The first token of calls that create and remove groups.
 const FIRST_TABLE_TOKEN: Token = 1 << 50;
@@ -46,6 +55,7 @@ pub struct GroupApplication {
     pub has_withheld: bool,
     /// The results of clients' commands.
     pub results: Arc<Results>,
+    pub locks: ApplicationLocks,
 }
 
 impl GroupApplication {
@@ -72,13 +82,21 @@ impl GroupApplication {
 #[derive(Default)]
 pub struct ProcessGroups {
     pub applications: BTreeMap<GroupId, GroupApplication>,
-    /// The groups by name.
-    names: BTreeMap<String, GroupId>,
+    pub routes: GroupRoutes,
     /// Calls since the last round (one pass of the node's loop).
     pub inbox: Vec<(GroupId, Proposal)>,
+    pub requests: Vec<(GroupId, Request)>,
     /// What the applications have answered since the last round. An empty list only signals that the application has
     /// room for more entries.
     pub answers: BTreeMap<GroupId, Vec<ApplicationAnswer>>,
+}
+
+impl ProcessGroups {
+    /// Whether a caller that opens this group now gets this node's copy.
+    pub fn is_routed_to_copy(&self, group: GroupId) -> bool {
+        let route = self.routes.name_of(group).and_then(|(kind, name)| self.routes.route(kind, name));
+        route == Some((group, Route::Copy))
+    }
 }
 
 /// The clients of groups.
@@ -154,7 +172,9 @@ impl World {
         let removes = self.callers.group_clients.rng.u32(0..one_in) == 0;
         let deadline_ns = Some(self.machines[machine].clock.now(self.now).boottime_ns + timeout);
         let Some(mut process) = self.machines[machine].process.take() else { return };
-        let known = process.groups.names.get(&name).copied();
+        // This client has opened the group earlier, so it uses even a copy that is moving away.
+        let known = process.groups.routes.route(KIND, &name).map(|(group, _)| group);
+        let known = known.filter(|group| process.groups.applications.contains_key(group));
         match known {
             Some(group) if !removes => {
                 let token = self.callers.group_clients.next_number();
@@ -173,9 +193,8 @@ impl World {
                 let action = match known {
                     Some(_) if self.plan.edition >= 29 => {
                         self.report(machine, &MachineEvent::GroupRemovalByName { name: &name });
-                        let (kind, name) = ("sim".into(), name.clone());
-                        // A removal by force would also end the wait of one without, so each name gets only one kind.
-                        if name == "group-1" {
+                        let (kind, name) = (KIND.into(), name.clone());
+                        if name == FORCED_NAME {
                             TableAction::ForceRemoval { kind, name }
                         } else {
                             self.callers.group_clients.removals.insert(token);
@@ -187,7 +206,7 @@ impl World {
                         TableAction::Remove { group }
                     }
                     None => {
-                        TableAction::Create { kind: "sim".into(), name: name.clone(), replicas: self.plan.replicas }
+                        TableAction::Create { kind: KIND.into(), name: name.clone(), replicas: self.plan.replicas }
                     }
                 };
                 self.trace.note(self.now, &[51, machine as u64], || format!("machine {machine}: {action:?} ({name})"));
@@ -207,25 +226,28 @@ impl World {
         machine: MachineId,
         process: &mut Process,
         group: GroupId,
-        name: String,
+        name: &str,
     ) {
-        self.report(machine, &MachineEvent::GroupAdded { group, name: &name });
+        self.report(machine, &MachineEvent::GroupAdded { group, name });
         let cursor = Arc::new(Cursor::at(0));
         let (results, takes_snapshots) = (Arc::<Results>::default(), self.plan.takes_snapshots);
         // This fails if the group was removed meanwhile.
         if process.node.open_group(group, cursor.clone(), results.clone(), takes_snapshots).is_ok() {
+            // After a removal by force, the next group of this name may grant the same locks.
+            let lineage = if name == FORCED_NAME { group } else { hash_of(name.as_bytes()) >> 8 };
+            let locks = ApplicationLocks::of_copy(process.groups.routes.claims_for_copy(group), lineage);
             let application =
-                GroupApplication { cursor, applied: Vec::new(), unapplied_bytes: 0, has_withheld: false, results };
+                GroupApplication { cursor, applied: Vec::new(), unapplied_bytes: 0, has_withheld: false, results, locks };
             process.groups.applications.insert(group, application);
-            process.groups.names.insert(name, group);
             self.wake_soon(machine);
         }
     }
 
     /// The application of the first group learns that a group was removed, or has no replica here.
-    pub(super) fn close_group_application(&mut self, process: &mut Process, group: GroupId) {
-        process.groups.applications.remove(&group);
-        process.groups.names.retain(|_, known| *known != group);
+    pub(super) fn close_group_application(&mut self, machine: MachineId, process: &mut Process, group: GroupId) {
+        if let Some(application) = process.groups.applications.remove(&group) {
+            self.end_locks_of_copy(machine, process, &application.locks);
+        }
     }
 
     /// Ends a call that creates or removes a group. Returns whether the completion belongs to such a call.
@@ -285,6 +307,11 @@ impl World {
                 let (through, digest) = application.final_state();
                 self.report(machine, &MachineEvent::GroupAppliedThrough { group, through, digest });
             }
+            Completion::Ended(token, CallEnd::Answered { answer, .. }) => {
+                self.handle_lock_answer(machine, process, group, token, &answer)
+            }
+            Completion::Ended(token, CallEnd::Failed(ref failure))
+                if self.handle_lock_failure(machine, process, group, token, failure) => {}
             Completion::Ended(token, CallEnd::Failed(failure)) => {
                 self.end_group_call(token, super::application::call_outcome_of(&failure))
             }

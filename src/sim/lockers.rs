@@ -1,8 +1,10 @@
 //! Applications that use locks. Each waits for a lock, works under it for a while, and releases it. An application
-//! renews its leases while its event loop runs. It relies on a lease for as long as `aioraft.coordination` does, by a
+//! renews its leases while its event loop runs. It decides by [`crate::caller`], as `aioraft.coordination` does, with a
 //! clock that drifts (rule L1). A claim is one request for a lock: it first waits for the lock, and then holds it.
+//!
+//! In some runs applications also use locks in their copies of groups, which move.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 
 use super::clock::{Time, MS, SECOND};
 use super::event::MachineEvent;
@@ -10,8 +12,11 @@ use super::machine::Process;
 use super::network::{MachineId, ProcessId};
 use super::plan::HEALED_AT;
 use super::world::{ScheduledEvent, World};
+pub(super) use crate::caller::lease::length_ns as lease;
+use crate::caller::lease::{initial_margin_ns, renewal_due_ns};
+use crate::caller::ClaimNumbers;
 use crate::engine::command::{Command, CommandKind};
-use crate::engine::{Failure, Token, WatchUntil};
+use crate::engine::{Failure, GroupId, Token, WatchUntil, FIRST_GROUP};
 use crate::port::{ClaimAnswer, ClaimId, CoordinationAction, Proposal, Request};
 
 /// A `Token` identifies a call. Calls about locks have tokens in this range. Clients' calls have lower tokens. Calls
@@ -32,24 +37,42 @@ const LAST_CLAIM_DELAY: Time = 4 * SECOND;
 /// How many locks one application holds or waits for at the same time.
 const CLAIMS_MAX: usize = 2;
 
-/// For how long a node or a client relies on its lock, in thousandths of the lock's time to live. A tenth is reserved
-/// for ending the work, and four thousandths for the drift between two clocks.
-const LEASE_PER_MILLE: u64 = 1000 - 100 - 4;
+/// The checkers know the locks in a group by numbers from this one on.
+const FIRST_GROUP_LOCK: u64 = 1 << 62;
 
-/// The locks that one application holds or waits for.
+/// The locks that one application holds or waits for in one group.
 #[derive(Default)]
 pub struct ApplicationLocks {
-    last_claim: ClaimId,
+    numbers: ClaimNumbers,
+    /// The number of the first of the group's shared locks.
+    first_name: u64,
     claims: BTreeMap<ClaimId, Claim>,
     /// When the newest command that has renewed the leases was sent, by the machine's own clock.
     renewed_ns: u64,
+    /// When the last renewal was sent.
+    renewal_sent_ns: u64,
     pending: BTreeMap<Token, LockCall>,
 }
 
 impl ApplicationLocks {
+    /// The locks of a node's new copy of a group. Groups with the same `lineage` share their locks (rule G7).
+    pub fn of_copy(numbers: ClaimNumbers, lineage: u64) -> Self {
+        Self { numbers, first_name: FIRST_GROUP_LOCK | (lineage * SHARED_LOCKS), ..Self::default() }
+    }
+
     /// How many commands are pending.
     pub fn open_calls(&self) -> usize {
         self.pending.values().filter(|call| !matches!(call, LockCall::Watch { .. })).count()
+    }
+}
+
+impl Process {
+    /// The locks in a group that has an application in this process.
+    fn locks(&mut self, group: GroupId) -> &mut ApplicationLocks {
+        match group {
+            FIRST_GROUP => &mut self.application.locks,
+            _ => &mut self.groups.applications.get_mut(&group).expect("the group is open").locks,
+        }
     }
 }
 
@@ -87,29 +110,17 @@ enum LockCall {
     Watch { claim: ClaimId },
     Renew { sent_ns: u64 },
     Tick { name: u64 },
-    Release,
+    Release { claim: ClaimId },
 }
 
 impl World {
     /// The application renews, releases and requests locks. Then it schedules its next turn.
     pub(super) fn maintain_locks(&mut self, pid: ProcessId) {
-        let Some(ttl) = self.plan.lock_ttl else { return };
-        let now_ns = self.machines[pid.machine].clock.now(self.now).boottime_ns;
         let runs = self.with_process(pid, |world, process| {
-            world.release_finished_locks(pid.machine, process, now_ns, ttl);
-            let locks = &process.application.locks;
-            let is_renewing = locks.pending.values().any(|call| matches!(call, LockCall::Renew { .. }));
-            if !locks.claims.is_empty() && !is_renewing && now_ns >= locks.renewed_ns + ttl / 3 {
-                world.propose_lock_action(process, LockCall::Renew { sent_ns: now_ns }, &CoordinationAction::Renew);
-            }
-            let may_begin = !process.node.is_closing()
-                && world.now < HEALED_AT + LAST_CLAIM_DELAY
-                && world.plan.idle_period(world.now).is_none();
-            if may_begin
-                && process.application.locks.claims.len() < CLAIMS_MAX
-                && world.callers.locks.rng.u32(0..4) == 0
-            {
-                world.request_lock(pid.machine, process, now_ns, ttl);
+            world.maintain_locks_in(pid.machine, process, FIRST_GROUP);
+            if world.plan.group_lock_ttl.is_some() {
+                let groups = process.groups.applications.keys().copied().collect::<Vec<_>>();
+                groups.into_iter().for_each(|group| world.maintain_locks_in(pid.machine, process, group));
             }
         });
         if runs.is_some() {
@@ -119,47 +130,104 @@ impl World {
         }
     }
 
-    fn request_lock(&mut self, machine: MachineId, process: &mut Process, now_ns: u64, ttl_ns: u64) {
-        let locks = &mut process.application.locks;
-        let mut name = self.callers.locks.rng.u64(0..SHARED_LOCKS);
-        if self.plan.loses_answers && self.callers.locks.rng.bool() {
+    fn maintain_locks_in(&mut self, machine: MachineId, process: &mut Process, group: GroupId) {
+        let (now_ns, ttl) = (self.machines[machine].clock.now(self.now).boottime_ns, self.lock_ttl(group));
+        for claim in process.locks(group).numbers.take_left_over() {
+            self.release_claim(process, group, claim);
+        }
+        self.release_finished_locks(machine, process, group, now_ns);
+        let locks = process.locks(group);
+        if !locks.claims.is_empty() && now_ns >= renewal_due_ns(ttl, 0, locks.renewed_ns, locks.renewal_sent_ns) {
+            locks.renewal_sent_ns = now_ns;
+            self.propose_lock_action(process, group, LockCall::Renew { sent_ns: now_ns }, &CoordinationAction::Renew);
+        }
+        let may_begin = !process.node.is_closing()
+            && self.now < HEALED_AT + LAST_CLAIM_DELAY
+            && self.plan.idle_period(self.now).is_none()
+            && (group == FIRST_GROUP || process.groups.is_routed_to_copy(group));
+        if may_begin && process.locks(group).claims.len() < CLAIMS_MAX && self.callers.locks.rng.u32(0..4) == 0 {
+            self.request_lock(machine, process, group, now_ns);
+        }
+    }
+
+    fn lock_ttl(&self, group: GroupId) -> Time {
+        if group == FIRST_GROUP { self.plan.lock_ttl } else { self.plan.group_lock_ttl }.unwrap_or(0)
+    }
+
+    fn request_lock(&mut self, machine: MachineId, process: &mut Process, group: GroupId, now_ns: u64) {
+        let locks = process.locks(group);
+        let mut name = locks.first_name + self.callers.locks.rng.u64(0..SHARED_LOCKS);
+        if group == FIRST_GROUP && self.plan.loses_answers && self.callers.locks.rng.bool() {
             name = FIRST_SINGLE_USE_LOCK + self.callers.locks.next_number();
         }
         if locks.claims.values().any(|claim| claim.name == name) {
             return;
         }
-        locks.last_claim += 1;
-        let claim = locks.last_claim;
+        let (claim, ttl_ns) = (locks.numbers.next_claim(), self.lock_ttl(group));
         locks.claims.insert(claim, Claim { name, held: None });
         self.report(machine, &MachineEvent::RequestsLock { name });
-        self.trace_lock(machine, name, || format!("waits with claim {claim}"));
+        self.trace_lock(machine, name, || format!("waits with claim {claim} in group {group}"));
         let action =
             CoordinationAction::Acquire { claim, name: name.to_string(), permits: 1, ttl_ns, note: String::new() };
-        self.propose_lock_action(process, LockCall::Acquire { claim, sent_ns: now_ns }, &action);
+        self.propose_lock_action(process, group, LockCall::Acquire { claim, sent_ns: now_ns }, &action);
     }
 
     /// Releases locks whose work is done or whose lease has ended. A simulated application never stops waiting for a
     /// lock.
-    fn release_finished_locks(&mut self, machine: MachineId, process: &mut Process, now_ns: u64, ttl: Time) {
-        let locks = &process.application.locks;
-        let is_lost = now_ns >= locks.renewed_ns + lease(ttl);
+    fn release_finished_locks(&mut self, machine: MachineId, process: &mut Process, group: GroupId, now_ns: u64) {
+        let locks = process.locks(group);
+        let is_lost = now_ns >= locks.renewed_ns + lease(self.lock_ttl(group));
         let gap = self.plan.idle_period(self.now);
         let is_done = |held: &HeldLock| gap.map_or(held.until <= self.now, |gap| !gap.keeps_locks);
         let is_over = |claim: &Claim| claim.held.as_ref().is_some_and(|held| is_lost || is_done(held));
         let over = locks.claims.iter().filter(|(_, claim)| is_over(claim)).map(|(id, claim)| (*id, claim.name));
         for (claim, name) in over.collect::<Vec<_>>() {
-            process.application.locks.claims.remove(&claim);
+            process.locks(group).claims.remove(&claim);
             self.report(machine, &MachineEvent::LeavesLock { name });
             self.trace_lock(machine, name, || format!("releases claim {claim}{}", if is_lost { ", lost" } else { "" }));
-            self.propose_lock_action(process, LockCall::Release, &CoordinationAction::Release { claim });
+            self.release_claim(process, group, claim);
         }
     }
 
-    fn propose_lock_action(&mut self, process: &mut Process, call: LockCall, action: &CoordinationAction) {
+    fn release_claim(&mut self, process: &mut Process, group: GroupId, claim: ClaimId) {
+        self.propose_lock_action(process, group, LockCall::Release { claim }, &CoordinationAction::Release { claim });
+    }
+
+    /// A copy of a group has ended. The work under its locks is cancelled, and its claims are left to the next copy.
+    pub(super) fn end_locks_of_copy(&mut self, machine: MachineId, process: &mut Process, locks: &ApplicationLocks) {
+        process.groups.inbox.retain(|(_, proposal)| !locks.pending.contains_key(&proposal.token));
+        for (claim, Claim { name, .. }) in &locks.claims {
+            locks.numbers.leave_over(*claim);
+            self.report(machine, &MachineEvent::LeavesLock { name: *name });
+            self.trace_lock(machine, *name, || format!("leaves claim {claim} over"));
+        }
+        for call in locks.pending.values() {
+            if let LockCall::Release { claim } = call {
+                locks.numbers.leave_over(*claim);
+            }
+        }
+    }
+
+    /// The run ends. A group without a majority cannot grant locks, so its applications stop waiting.
+    pub(super) fn give_up_locks_in(&mut self, lost_groups: &BTreeSet<GroupId>) {
+        for machine in 0..self.machines.len() {
+            let applications = self.machines[machine].process.iter().flat_map(|process| &process.groups.applications);
+            let lost = applications.filter(|(group, _)| lost_groups.contains(group));
+            for name in lost.flat_map(|(_, it)| it.locks.claims.values().map(|claim| claim.name)).collect::<Vec<_>>() {
+                self.report(machine, &MachineEvent::LeavesLock { name });
+            }
+        }
+    }
+
+    fn propose_lock_action(&mut self, process: &mut Process, group: GroupId, call: LockCall, action: &CoordinationAction) {
         let token = self.next_lock_token();
-        process.application.locks.pending.insert(token, call);
+        process.locks(group).pending.insert(token, call);
         let command = Command::of(CommandKind::Coordination, &action.encode());
-        process.queues.inbox.proposals.push(Proposal { token, command, deadline_ns: None });
+        let proposal = Proposal { token, command, deadline_ns: None };
+        match group {
+            FIRST_GROUP => process.queues.inbox.proposals.push(proposal),
+            _ => process.groups.inbox.push((group, proposal)),
+        }
     }
 
     fn next_lock_token(&mut self) -> Token {
@@ -170,22 +238,22 @@ impl World {
     pub(super) fn handle_lock_answer(
         &mut self,
         machine: MachineId,
-        process: &mut Process,
+        process: &mut Process, group: GroupId,
         token: Token,
         answer: &ClaimAnswer,
     ) {
-        let Some(call) = process.application.locks.pending.remove(&token) else { return };
+        let Some(call) = process.locks(group).pending.remove(&token) else { return };
         match (call, answer) {
             (LockCall::Acquire { claim, sent_ns }, answer) => {
-                self.handle_renewal(machine, process, sent_ns);
-                self.handle_claim_answer(machine, process, claim, answer);
+                self.handle_renewal(machine, process, group, sent_ns);
+                self.handle_claim_answer(machine, process, group, claim, answer);
             }
-            (LockCall::Watch { claim }, answer) => self.handle_claim_answer(machine, process, claim, answer),
-            (LockCall::Renew { sent_ns }, _) => self.handle_renewal(machine, process, sent_ns),
+            (LockCall::Watch { claim }, answer) => self.handle_claim_answer(machine, process, group, claim, answer),
+            (LockCall::Renew { sent_ns }, _) => self.handle_renewal(machine, process, group, sent_ns),
             (LockCall::Tick { name }, ClaimAnswer::Tick { tick, is_claimed: true, .. }) => {
                 self.report(machine, &MachineEvent::ClaimedTick { name, at_ns: tick.at_ns, token: tick.token });
             }
-            (LockCall::Tick { .. } | LockCall::Release, _) => {}
+            (LockCall::Tick { .. } | LockCall::Release { .. }, _) => {}
         }
     }
 
@@ -193,20 +261,20 @@ impl World {
     pub(super) fn handle_lock_failure(
         &mut self,
         machine: MachineId,
-        process: &mut Process,
+        process: &mut Process, group: GroupId,
         token: Token,
         failure: &Failure,
     ) -> bool {
         if matches!(failure, Failure::AppliedWithoutResult { .. }) {
             // The node has installed a snapshot that contains the command, so the answer is lost. After an `Acquire`,
             // `Waits` makes the application watch its claim, and so learn the claim's state.
-            self.handle_lock_answer(machine, process, token, &ClaimAnswer::Waits);
+            self.handle_lock_answer(machine, process, group, token, &ClaimAnswer::Waits);
         }
         (FIRST_TOKEN..END_TOKEN).contains(&token)
     }
 
-    fn handle_claim_answer(&mut self, machine: MachineId, process: &mut Process, claim: ClaimId, answer: &ClaimAnswer) {
-        let Some(claim_state) = process.application.locks.claims.get_mut(&claim) else { return };
+    fn handle_claim_answer(&mut self, machine: MachineId, process: &mut Process, group: GroupId, claim: ClaimId, answer: &ClaimAnswer) {
+        let Some(claim_state) = process.locks(group).claims.get_mut(&claim) else { return };
         let name = claim_state.name;
         match answer {
             ClaimAnswer::Holds(token) => {
@@ -215,26 +283,31 @@ impl World {
                 claim_state.held = Some(HeldLock { token: *token, until });
                 self.trace_lock(machine, name, || format!("holds claim {claim} with token {token}"));
                 let now_ns = self.machines[machine].clock.now(self.now).boottime_ns;
-                if now_ns >= process.application.locks.renewed_ns + lease(self.plan.lock_ttl.unwrap_or(0)) {
-                    // The lease has already ended: the lock will be released unused.
+                let ttl = self.lock_ttl(group);
+                if now_ns + initial_margin_ns(ttl, 0, 0) >= process.locks(group).renewed_ns + lease(ttl) {
+                    // Too little of the lease is left. The lock is used only if a renewal comes in time.
                     return;
                 }
-                self.report_leases(machine, process);
+                self.report_leases(machine, process, group);
                 let at_ns = self.now / SECOND * SECOND;
                 let keep_ns = if self.plan.loses_answers { 5 * SECOND } else { 0 };
                 let action = CoordinationAction::Tick { claim, at_ns, is_replicated: false, is_done: false, keep_ns };
-                self.propose_lock_action(process, LockCall::Tick { name }, &action);
+                self.propose_lock_action(process, group, LockCall::Tick { name }, &action);
             }
             ClaimAnswer::Waits => {
-                if name >= FIRST_SINGLE_USE_LOCK {
+                if (FIRST_SINGLE_USE_LOCK..FIRST_GROUP_LOCK).contains(&name) {
                     self.report(machine, &MachineEvent::RefusedLock { name });
                 }
                 let token = self.next_lock_token();
-                process.application.locks.pending.insert(token, LockCall::Watch { claim });
-                process.queues.inbox.requests.push(Request::WatchClaim { token, claim, until: WatchUntil::Holds });
+                process.locks(group).pending.insert(token, LockCall::Watch { claim });
+                let request = Request::WatchClaim { token, claim, until: WatchUntil::Holds };
+                match group {
+                    FIRST_GROUP => process.queues.inbox.requests.push(request),
+                    _ => process.groups.requests.push((group, request)),
+                }
             }
             _ => {
-                process.application.locks.claims.remove(&claim);
+                process.locks(group).claims.remove(&claim);
                 self.report(machine, &MachineEvent::LeavesLock { name });
                 self.trace_lock(machine, name, || format!("claim {claim} has expired"));
             }
@@ -247,25 +320,20 @@ impl World {
     }
 
     /// The command that was sent at `sent_ns` is applied: it has renewed all claims that had not expired.
-    fn handle_renewal(&mut self, machine: MachineId, process: &mut Process, sent_ns: u64) {
+    fn handle_renewal(&mut self, machine: MachineId, process: &mut Process, group: GroupId, sent_ns: u64) {
         let now_ns = self.machines[machine].clock.now(self.now).boottime_ns;
-        self.release_finished_locks(machine, process, now_ns, self.plan.lock_ttl.unwrap_or(0));
-        let locks = &mut process.application.locks;
+        self.release_finished_locks(machine, process, group, now_ns);
+        let locks = process.locks(group);
         locks.renewed_ns = locks.renewed_ns.max(sent_ns);
-        self.report_leases(machine, process);
+        self.report_leases(machine, process, group);
     }
 
-    fn report_leases(&mut self, machine: MachineId, process: &Process) {
-        let locks = &process.application.locks;
-        let ends_ns = locks.renewed_ns + lease(self.plan.lock_ttl.unwrap_or(0));
+    fn report_leases(&mut self, machine: MachineId, process: &mut Process, group: GroupId) {
+        let locks = process.locks(group);
+        let ends_ns = locks.renewed_ns + lease(self.lock_ttl(group));
         let until = self.machines[machine].clock.time_of(ends_ns);
         for (name, token) in locks.claims.values().filter_map(|claim| Some((claim.name, claim.held.as_ref()?.token))) {
             self.report(machine, &MachineEvent::HoldsLock { name, token, until });
         }
     }
-}
-
-/// For how long the holder of a lock relies on it after a renewal.
-pub(super) fn lease(ttl: Time) -> Time {
-    ttl / 1000 * LEASE_PER_MILLE
 }

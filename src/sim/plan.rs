@@ -284,6 +284,8 @@ pub struct Plan {
     pub group_pause: Time,
     /// How many members have a replica of each of these groups; 0 for all.
     pub replicas: u64,
+    /// The time to live of locks in these groups; `None` if applications use none there.
+    pub group_lock_ttl: Option<Time>,
     /// The faults, sorted by time.
     pub faults: Vec<ScheduledFault>,
 }
@@ -291,7 +293,7 @@ pub struct Plan {
 /// The edition of the rules by which plans are drawn now. A change that draws something new must increase it, and draw
 /// from a random generator of its own: then a seed in the corpus (`tests/corpus.txt`, seeds that once failed) still
 /// stands for the plan with which it failed.
-pub const EDITION: u32 = 30;
+pub const EDITION: u32 = 31;
 
 impl Plan {
     /// The plan of `seed`.
@@ -464,6 +466,9 @@ impl Plan {
             }
         }
         plan.checks_replays = plan.takes_snapshots && plan.idle_periods.is_empty() && rare(30, 0x30, 2).is_some();
+        if let Some(mut rng) = rare(31, 0x41, 3).filter(|_| plan.groups > 0 && !plan.keeps_leader) {
+            plan.draw_locks_in_moving_groups(&mut rng);
+        }
         // Editions before 4 keep the faults during the cluster's formation in the order in which they were drawn.
         if edition >= 4 {
             plan.sort_faults();
@@ -746,6 +751,21 @@ impl Plan {
         self.faults.retain(|it| !matches!(it.fault, Fault::RollBack { .. } | Fault::Clone { .. }));
     }
 
+    /// Lets applications use locks in groups. One machine after the other is cut off, so that its copies move away, and
+    /// some come back before its claims have expired.
+    fn draw_locks_in_moving_groups(&mut self, rng: &mut Rng) {
+        if self.lock_ttl.is_none() {
+            self.draw_locks(rng);
+        }
+        (self.group_lock_ttl, self.group_pause) = (Some(4 * SECOND), PAUSE);
+        (self.groups, self.replicas) = (3, if self.nodes > 3 { 3 } else { 2 });
+        self.tuning.absence_timeout = Duration::from_millis(500);
+        for at in (6 * SECOND..HEALED_AT - 3 * SECOND).step_by(3 * SECOND as usize) {
+            let (target, lasts) = (Target::Machine(rng.usize(0..self.nodes)), rng.u64(1000..2500) * MS);
+            self.faults.push(scheduled(at, Fault::Isolate { target, lasts }));
+        }
+    }
+
     /// Gives only some nodes a high `max_entry_bytes`, as if an operator had raised it on only a part of the cluster.
     /// So the next leader may permanently refuse a command that one leader accepted.
     fn draw_entry_limits(&mut self, rng: &mut Rng) {
@@ -915,6 +935,7 @@ impl Plan {
             groups: 0,
             group_pause: PAUSE,
             replicas: 0,
+            group_lock_ttl: None,
             session_ttl: 0,
             takes_snapshots: false,
             has_durable_state: false,
@@ -1144,6 +1165,7 @@ mod tests {
         assert_eq!(drawn(28), drawn(25));
         assert_eq!(drawn(29), drawn(25));
         assert_eq!(drawn(30), drawn(25));
-        assert_eq!(EDITION, 30, "a new edition needs a line of its own here");
+        assert_eq!(drawn(31), 0);
+        assert_eq!(EDITION, 31, "a new edition needs a line of its own here");
     }
 }

@@ -147,6 +147,10 @@ impl Environment for RunningProcess<'_> {
             let (node, routes) = process.node_and_routes();
             node.handle_group_requests(group, [proposal], [], &routes)?;
         }
+        for (group, request) in std::mem::take(&mut process.groups.requests) {
+            let (node, routes) = process.node_and_routes();
+            node.handle_group_requests(group, [], [request], &routes)?;
+        }
         Ok(())
     }
 

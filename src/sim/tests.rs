@@ -166,6 +166,7 @@ fn deliberate_bugs_are_found() {
         (Mutant::RemoveWithoutSeal, "groups are isolated"),
         (Mutant::GroupsReuseIndexes, "groups are isolated"),
         (Mutant::FreeEarlierLocks, "one holder at a time"),
+        (Mutant::NumberClaimsAnew, "one holder at a time"),
     ];
     let tried = &expected[..expected.len().min(rounds(5, u64::MAX) as usize)];
     let is_missed =

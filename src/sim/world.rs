@@ -272,6 +272,7 @@ impl World {
         }
         self.now = END;
         let ending = self.final_cluster_state();
+        self.give_up_locks_in(&ending.lost_groups);
         self.checkers.on_end(END, &ending);
         let judged = self.checkers.history_counts();
         (self.figures.histories, self.figures.undecided) = (judged.histories, judged.undecided);

@@ -9,7 +9,7 @@ the node's process has exited (rule L3 in docs/internals.md).
 The node does not know the leader's timestamp. It measures on its own clock, from *before* it sent the last applied
 command. The *lease* is the `ttl` minus two margins: one for clock drift, and one in which the cancelled *body* (the
 code inside the lock's `async with`) can end. So, while its event loop runs, the node treats a lock as lost before
-another node can get it (rule L1).
+another node can get it (rule L1). The margins and the numbers of claims come from `src/core/caller`.
 
 If a virtual machine is suspended or moved, its clock may stop, too. The lease then seems to last, although the claim
 has expired. The table shows that once the node has caught up with the log. So the node also watches the table for each
@@ -27,7 +27,6 @@ import contextlib
 import contextvars
 import dataclasses
 import functools
-import itertools
 import logging
 import math
 import os
@@ -36,6 +35,7 @@ from collections import OrderedDict
 from collections.abc import Callable, Iterable, Iterator
 from typing import TYPE_CHECKING, Any, Final
 
+from .._core import ClaimNumbers, lease_check_pause, lease_initial_margin, lease_length, lease_renewal_due
 from .._errors import (
     AppliedWithoutResultError,
     ConfigError,
@@ -74,15 +74,8 @@ __all__ = [
 
 _log = logging.getLogger("aioraft.locks")
 
-# The longest pause between two checks of the leases. One timer for the end of a lease would fire too late, because
-# timers of the event loop stop while the machine sleeps.
-_CHECK_INTERVAL_S: Final = 0.25
-_CHECKS_PER_TTL: Final = 20
 # The expected delay of this event loop (`_delay_s`) decays by this factor at each check: to half in ten seconds.
 _DELAY_DECAY: Final = 0.983
-# The fraction of `ttl` that must remain when a body begins: with less, the lock could be lost before the next renewal.
-# The fraction is halved each time a claim waits for a renewal, so that a body begins even if all renewals are slow.
-_INITIAL_LEASE_FRACTION: Final = 0.35
 # A claim that needs a renewal waits for the pending renewal if that is at most this old, and otherwise sends a new one.
 # An older renewal may have been lost with its connection.
 _RENEWAL_SHARE_WINDOW_S: Final = 0.01
@@ -90,11 +83,6 @@ _RENEWAL_SHARE_WINDOW_S: Final = 0.01
 # How many holders of a lock an error names, and how long it may take to ask for them.
 _HOLDERS_SHOWN_MAX: Final = 3
 _HOLDERS_TIMEOUT_S: Final = 0.25
-
-# The largest error of a clock's speed. NTP does not slew `_clock.steady`, and quartz clocks are more exact than this.
-_CLOCK_DRIFT_MAX: Final = 0.002
-# The fraction at the end of `ttl` in which the cancelled body can end, before another node can hold the lock.
-_GRACE_FRACTION: Final = 0.1
 
 
 class Lease:
@@ -104,7 +92,7 @@ class Lease:
         """`ttl` is in seconds."""
         self._leases = leases
         self.ttl = ttl
-        self.length_s = ttl * (1 - 2 * _CLOCK_DRIFT_MAX - _GRACE_FRACTION)
+        self.length_s = lease_length(ttl)
         self.claims: dict[int, Claim] = {}
         """The claims in the cluster's table, by their numbers."""
         self.is_expired = False
@@ -255,35 +243,33 @@ class Leftovers:
     They would expire. But if a copy comes back, its renewals keep all claims of the node alive. So it releases these.
     """
 
-    def __init__(self) -> None:
-        self.new_numbers = itertools.count(1)
-        """All copies number their claims in one series, so that no new claim is mistaken for an old one."""
-        self._numbers: set[int] = set()
-        self._table: Table | None = None
+    def __init__(self, numbers_for_copy: Callable[[], ClaimNumbers]) -> None:
+        self._numbers_for_copy = numbers_for_copy
+        self._newest: tuple[ClaimNumbers, Table] | None = None
 
-    def use(self, table: Table) -> None:
-        """Release the claims through a new copy."""
-        self._table = table
-        numbers, self._numbers = self._numbers, set()
-        for number in numbers:
-            self._release(number, table)
+    def use(self, table: Table) -> ClaimNumbers:
+        """Release the claims through a new copy, and return the numbers for its own claims."""
+        numbers = self._numbers_for_copy()
+        self._newest = numbers, table
+        self._release(numbers, table)
+        return numbers
 
-    def add(self, number: int, ended: Table) -> None:
+    def add(self, number: int, ended: ClaimNumbers) -> None:
         """Add a claim that may still be in the cluster's table, and that the copy `ended` can no longer release."""
-        if self._table is None or self._table is ended:
-            self._numbers.add(number)
-        else:
-            self._release(number, self._table)
+        ended.leave_over(number)
+        if self._newest is not None and self._newest[0] is not ended:
+            self._release(*self._newest)
 
-    def _release(self, number: int, table: Table) -> None:
-        try:
-            table.release(number).add_done_callback(functools.partial(self._on_release_done, number, table))
-        except RaftError:
-            self._numbers.add(number)
+    def _release(self, numbers: ClaimNumbers, table: Table) -> None:
+        for number in numbers.take_left_over():
+            try:
+                table.release(number).add_done_callback(functools.partial(self._on_release_done, number, numbers))
+            except RaftError:
+                numbers.leave_over(number)
 
-    def _on_release_done(self, number: int, table: Table, releasing: asyncio.Future[None]) -> None:
+    def _on_release_done(self, number: int, numbers: ClaimNumbers, releasing: asyncio.Future[None]) -> None:
         if not _is_applied(releasing):
-            self.add(number, table)
+            self.add(number, numbers)
 
 
 class Claims:
@@ -304,15 +290,13 @@ class Claims:
         """
         self.table = table
         self._leftovers = leftovers
-        if leftovers is not None:
-            leftovers.use(table)
         self._core = core
         self._answer_timeout = answer_timeout
         self._session_ttl = session_ttl
         self.loop = asyncio.get_running_loop()
         self._slices = JobQueue(self.loop)
         self._losses = JobQueue(self.loop)  # separate, so that losses never wait for other work (rule L1)
-        self._numbers = itertools.count(1) if leftovers is None else leftovers.new_numbers
+        self._numbers = ClaimNumbers() if leftovers is None else leftovers.use(table)
         self._claims: dict[int, Claim] = {}
         self._held = 0  # how many of `_claims` have their lock
         self._lost = 0  # how many locks were lost since the start
@@ -374,7 +358,7 @@ class Claims:
         return f": held by {' and '.join(held)}" if held else ""
 
     def _new_claim(self, what: str, ttl: float, note: str) -> Claim:
-        return Claim(self, what, next(self._numbers), min(ttl, self._session_ttl), note)
+        return Claim(self, what, self._numbers.next_claim(), min(ttl, self._session_ttl), note)
 
     async def _acquire(self, claim: Claim, name: str, permits: int, *, may_wait: bool) -> Claim:
         outcome: asyncio.Future[int] = self.loop.create_future()
@@ -383,14 +367,14 @@ class Claims:
             token = await outcome
             if not token and not may_wait:
                 raise TimeoutError
-            required_s = max(claim.ttl * _INITIAL_LEASE_FRACTION, min(self._delay_s, claim.ttl / 2))
-            while not token or claim.seconds_left() <= required_s:
+            delay_s, renewals = self._delay_s, 0
+            while not token or claim.seconds_left() <= lease_initial_margin(claim.ttl, delay_s, renewals):
                 if token:
                     # Too little of the lease is left, so renew it. The claim may have expired before the renewal: then
                     # `wait_granted` raises `LockLostError`.
                     await self._next_renewal()
                     self._add_to_lease(claim)
-                    required_s /= 2
+                    renewals += 1
                 token = await self.table.wait_granted(claim.number)
             if self._is_closing:
                 raise LockLostError("this node is closed")
@@ -559,7 +543,7 @@ class Claims:
     def _leave_over(self, claim: Claim) -> None:
         """The node or its copy has ended. The claim expires, unless the node's exit, next run or next copy ends it."""
         if self._leftovers is not None:
-            self._leftovers.add(claim.number, self.table)
+            self._leftovers.add(claim.number, self._numbers)
 
     def _finish_if_idle(self) -> None:
         """Let the node's next run free these locks, once no work under them goes on (rule L4)."""
@@ -598,24 +582,14 @@ class Claims:
             return
         if self._unrenewed:
             self._slices.add(self._watch_jobs())
-        if now >= self._renewal_due_at(shortest_ttl):
+        if now >= lease_renewal_due(shortest_ttl, self._delay_s, self._leases.renewed_at, self._renewal_sent_at):
             with contextlib.suppress(RaftError):  # the node has ended, which `_watch_node` handles
                 self._renew()
         self._checked_ttl = shortest_ttl
-        pause_s = min(_CHECK_INTERVAL_S, shortest_ttl / _CHECKS_PER_TTL)
+        pause_s = lease_check_pause(shortest_ttl)
         self._check_at = now + pause_s
         # `_check` logs the losses of all locks, so it must not inherit the context variables of one lock's task.
         self._next_check = self.loop.call_later(pause_s, self._check, context=contextvars.Context())
-
-    def _renewal_due_at(self, shortest_ttl: float) -> float:
-        """Return when to renew: a third of the `ttl` after the newest applied command, or sooner if this event loop
-        runs late.
-
-        Without an answer, the pause before each further renewal doubles, so that few of them are sent during an outage.
-        """
-        renewed_at = self._leases.renewed_at
-        pause_s = max(shortest_ttl / 3 - self._delay_s, shortest_ttl / _CHECKS_PER_TTL)
-        return renewed_at + max(pause_s, 2 * (self._renewal_sent_at - renewed_at))
 
     def _watch_jobs(self) -> Iterator[Callable[[], None]]:
         """Yield a job that starts `Claim.watch` for each claim that was renewed since it got its lock.

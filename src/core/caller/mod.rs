@@ -1,0 +1,15 @@
+//! What the application's side of a node or client decides, on its event loop. The Python package and the simulated
+//! applications both call it.
+//!
+//! | file | what it decides |
+//! |---|---|
+//! | `claim_numbers` | the numbers of claims, and which claims the next copy of a group must release |
+//! | [`lease`] | how long a holder relies on its lock, and when it renews it |
+//! | `group_routes` | whether calls to a group go to this node's copy, or to a host |
+
+mod claim_numbers;
+mod group_routes;
+pub mod lease;
+
+pub use self::claim_numbers::ClaimNumbers;
+pub use self::group_routes::{CopyChange, GroupRoutes, Route};
