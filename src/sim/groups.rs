@@ -205,9 +205,7 @@ impl World {
                         self.report(machine, &MachineEvent::GroupRemoval { group });
                         TableAction::Remove { group }
                     }
-                    None => {
-                        TableAction::Create { kind: KIND.into(), name: name.clone(), replicas: self.plan.replicas }
-                    }
+                    None => TableAction::Create { kind: KIND.into(), name: name.clone(), replicas: self.plan.replicas },
                 };
                 self.trace.note(self.now, &[51, machine as u64], || format!("machine {machine}: {action:?} ({name})"));
                 let command = Command::of(CommandKind::Group, &action.encode());
@@ -236,8 +234,14 @@ impl World {
             // After a removal by force, the next group of this name may grant the same locks.
             let lineage = if name == FORCED_NAME { group } else { hash_of(name.as_bytes()) >> 8 };
             let locks = ApplicationLocks::of_copy(process.groups.routes.claims_for_copy(group), lineage);
-            let application =
-                GroupApplication { cursor, applied: Vec::new(), unapplied_bytes: 0, has_withheld: false, results, locks };
+            let application = GroupApplication {
+                cursor,
+                applied: Vec::new(),
+                unapplied_bytes: 0,
+                has_withheld: false,
+                results,
+                locks,
+            };
             process.groups.applications.insert(group, application);
             self.wake_soon(machine);
         }

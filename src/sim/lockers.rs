@@ -219,7 +219,13 @@ impl World {
         }
     }
 
-    fn propose_lock_action(&mut self, process: &mut Process, group: GroupId, call: LockCall, action: &CoordinationAction) {
+    fn propose_lock_action(
+        &mut self,
+        process: &mut Process,
+        group: GroupId,
+        call: LockCall,
+        action: &CoordinationAction,
+    ) {
         let token = self.next_lock_token();
         process.locks(group).pending.insert(token, call);
         let command = Command::of(CommandKind::Coordination, &action.encode());
@@ -238,7 +244,8 @@ impl World {
     pub(super) fn handle_lock_answer(
         &mut self,
         machine: MachineId,
-        process: &mut Process, group: GroupId,
+        process: &mut Process,
+        group: GroupId,
         token: Token,
         answer: &ClaimAnswer,
     ) {
@@ -261,7 +268,8 @@ impl World {
     pub(super) fn handle_lock_failure(
         &mut self,
         machine: MachineId,
-        process: &mut Process, group: GroupId,
+        process: &mut Process,
+        group: GroupId,
         token: Token,
         failure: &Failure,
     ) -> bool {
@@ -273,7 +281,14 @@ impl World {
         (FIRST_TOKEN..END_TOKEN).contains(&token)
     }
 
-    fn handle_claim_answer(&mut self, machine: MachineId, process: &mut Process, group: GroupId, claim: ClaimId, answer: &ClaimAnswer) {
+    fn handle_claim_answer(
+        &mut self,
+        machine: MachineId,
+        process: &mut Process,
+        group: GroupId,
+        claim: ClaimId,
+        answer: &ClaimAnswer,
+    ) {
         let Some(claim_state) = process.locks(group).claims.get_mut(&claim) else { return };
         let name = claim_state.name;
         match answer {
