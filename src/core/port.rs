@@ -9,6 +9,7 @@ pub mod capture;
 pub mod measures;
 pub mod results;
 
+mod counters;
 mod messages;
 mod status;
 
@@ -19,6 +20,8 @@ use std::time::Duration;
 
 use parking_lot::Mutex;
 
+pub(crate) use self::counters::message_with_counters;
+pub use self::counters::{EngineCounters, LogCounters};
 pub use self::messages::{
     ApplicationAnswer, Completion, Exclusion, Fatal, GroupListing, GroupOrder, Proposal, ReplayRequest, Request,
     UnstartedClient, CLAIM_TEXT_BYTES_MAX, URGENT_TOKEN,

@@ -20,6 +20,7 @@ use crate::messages::admin::groups::{GroupCounts, GroupList, InGroup, ListGroups
 use crate::messages::wire::checked::{put_checksum, reserve_checksum, verify_checksum};
 use crate::messages::wire::{frame, FrameKind, WireError, PROTOCOL_VERSION};
 use crate::messages::MemoryReport;
+use crate::port::message_with_counters;
 use crate::storage::snapshot::SnapshotName;
 
 /// The largest body of an AdminRequest frame. A node can have a lower limit ([`crate::messages::NetworkOptions`]).
@@ -396,101 +397,85 @@ pub enum ProblemKind {
     Forming = 6,
 }
 
-/// A node's status. Times are in nanoseconds. Counters begin at the node's start.
-#[derive(Clone, PartialEq, Message)]
-pub struct Status {
-    /// The cluster's name.
-    #[prost(string, tag = "1")]
-    pub cluster: String,
-    /// The node's id.
-    #[prost(uint64, tag = "2")]
-    pub id: NodeId,
-    /// The address that it advertises to its peers.
-    #[prost(string, tag = "3")]
-    pub address: String,
-    /// The version of aioraft that it runs.
-    #[prost(string, tag = "4")]
-    pub version: String,
-    /// `"leader"`, `"follower"`, `"candidate"`, `"pre-candidate"`, `"learner"` or `"forming"`.
-    #[prost(string, tag = "5")]
-    pub role: String,
-    /// Current term.
-    #[prost(uint64, tag = "6")]
-    pub term: u64,
-    /// The leader; 0 if none is known.
-    #[prost(uint64, tag = "7")]
-    pub leader: NodeId,
-    /// The problems that the node knows of: why there is no leader, why peers cannot reach this node, or what to do
-    /// about its certificates.
-    #[prost(string, optional, tag = "8")]
-    pub trouble: Option<String>,
-    /// How its state differs from that of other nodes, if its application has found a difference.
-    #[prost(string, optional, tag = "27")]
-    pub difference: Option<String>,
-    /// Its memory; `None` from older builds.
-    #[prost(message, optional, tag = "40")]
-    pub memory: Option<MemoryReport>,
-    /// Which voters are short of memory.
-    #[prost(string, optional, tag = "41")]
-    pub memory_trouble: Option<String>,
-    /// The commit index that this node knows.
-    #[prost(uint64, tag = "9")]
-    pub commit: u64,
-    /// The index up to which the engine (the Rust core) has applied the log. The application can be behind it.
-    #[prost(uint64, tag = "10")]
-    pub applied: u64,
-    /// The index up to which the application's state machine has applied the log.
-    #[prost(uint64, tag = "11")]
-    pub application_applied: u64,
-    /// First index in the log.
-    #[prost(uint64, tag = "12")]
-    pub first_index: u64,
-    /// Last index in the log.
-    #[prost(uint64, tag = "13")]
-    pub last_index: u64,
-    /// Index of the newest durable snapshot; 0 without one.
-    #[prost(uint64, tag = "14")]
-    pub snapshot_index: u64,
-    /// Length of that snapshot's file.
-    #[prost(uint64, tag = "15")]
-    pub snapshot_bytes: u64,
-    /// The timestamp that the leader wrote into the last applied entry.
-    #[prost(uint64, tag = "16")]
-    pub timestamp_ns: u64,
-    /// The boot number, which grows each time that the node is started (rule S2).
-    #[prost(uint64, tag = "17")]
-    pub boot: u64,
-    /// Proposals of this node that it has not applied yet.
-    #[prost(uint64, tag = "18")]
-    pub pending_proposals: u64,
-    /// How many times this node has proposed a command again.
-    #[prost(uint64, tag = "19")]
-    pub reproposals: u64,
-    /// Entries that were skipped because their command had been applied before.
-    #[prost(uint64, tag = "20")]
-    pub duplicates_skipped: u64,
-    /// Fsyncs of the log.
-    #[prost(uint64, tag = "21")]
-    pub fsyncs: u64,
-    /// Duration of the last fsync.
-    #[prost(uint64, tag = "22")]
-    pub fsync_last_ns: u64,
-    /// Duration of the longest fsync.
-    #[prost(uint64, tag = "23")]
-    pub fsync_max_ns: u64,
-    /// Bytes of the log's files on disk.
-    #[prost(uint64, tag = "24")]
-    pub log_bytes: u64,
-    /// The groups besides the first one; `None` from older builds.
-    #[prost(message, optional, tag = "28")]
-    pub groups: Option<GroupCounts>,
-    /// The other members.
-    #[prost(message, repeated, tag = "25")]
-    pub peers: Vec<ListedPeer>,
-    /// Whether the node lists the holders of locks for clients. Older builds do not.
-    #[prost(bool, tag = "26")]
-    pub lists_locks: bool,
-}
+crate::counter_table!(message_with_counters {
+    /// A node's status. Times are in nanoseconds. Counters begin at the node's start.
+    #[derive(Clone, PartialEq, Message)]
+    pub struct Status {
+        /// The cluster's name.
+        #[prost(string, tag = "1")]
+        pub cluster: String,
+        /// The node's id.
+        #[prost(uint64, tag = "2")]
+        pub id: NodeId,
+        /// The address that it advertises to its peers.
+        #[prost(string, tag = "3")]
+        pub address: String,
+        /// The version of aioraft that it runs.
+        #[prost(string, tag = "4")]
+        pub version: String,
+        /// `"leader"`, `"follower"`, `"candidate"`, `"pre-candidate"`, `"learner"` or `"forming"`.
+        #[prost(string, tag = "5")]
+        pub role: String,
+        /// Current term.
+        #[prost(uint64, tag = "6")]
+        pub term: u64,
+        /// The leader; 0 if none is known.
+        #[prost(uint64, tag = "7")]
+        pub leader: NodeId,
+        /// The problems that the node knows of: why there is no leader, why peers cannot reach this node, or what to do
+        /// about its certificates.
+        #[prost(string, optional, tag = "8")]
+        pub trouble: Option<String>,
+        /// How its state differs from that of other nodes, if its application has found a difference.
+        #[prost(string, optional, tag = "27")]
+        pub difference: Option<String>,
+        /// Its memory; `None` from older builds.
+        #[prost(message, optional, tag = "40")]
+        pub memory: Option<MemoryReport>,
+        /// Which voters are short of memory.
+        #[prost(string, optional, tag = "41")]
+        pub memory_trouble: Option<String>,
+        /// The commit index that this node knows.
+        #[prost(uint64, tag = "9")]
+        pub commit: u64,
+        /// The index up to which the engine (the Rust core) has applied the log. The application can be behind it.
+        #[prost(uint64, tag = "10")]
+        pub applied: u64,
+        /// The index up to which the application's state machine has applied the log.
+        #[prost(uint64, tag = "11")]
+        pub application_applied: u64,
+        /// First index in the log.
+        #[prost(uint64, tag = "12")]
+        pub first_index: u64,
+        /// Last index in the log.
+        #[prost(uint64, tag = "13")]
+        pub last_index: u64,
+        /// Index of the newest durable snapshot; 0 without one.
+        #[prost(uint64, tag = "14")]
+        pub snapshot_index: u64,
+        /// Length of that snapshot's file.
+        #[prost(uint64, tag = "15")]
+        pub snapshot_bytes: u64,
+        /// The timestamp that the leader wrote into the last applied entry.
+        #[prost(uint64, tag = "16")]
+        pub timestamp_ns: u64,
+        /// The boot number, which grows each time that the node is started (rule S2).
+        #[prost(uint64, tag = "17")]
+        pub boot: u64,
+        /// Proposals of this node that it has not applied yet.
+        #[prost(uint64, tag = "18")]
+        pub pending_proposals: u64,
+        /// The groups besides the first one; `None` from older builds.
+        #[prost(message, optional, tag = "28")]
+        pub groups: Option<GroupCounts>,
+        /// The other members.
+        #[prost(message, repeated, tag = "25")]
+        pub peers: Vec<ListedPeer>,
+        /// Whether the node lists the holders of locks for clients. Older builds do not.
+        #[prost(bool, tag = "26")]
+        pub lists_locks: bool,
+    }
+});
 
 /// What a node knows about a peer.
 #[derive(Clone, PartialEq, Message)]

@@ -1,6 +1,7 @@
 //! The status of a node, with its metrics.
 
 use super::measures::{Histogram, Refusals};
+use super::{EngineCounters, LogCounters};
 use crate::engine::formation::Identity;
 use crate::engine::membership::Metadata;
 use crate::engine::NodeId;
@@ -41,18 +42,10 @@ pub struct Status {
     pub boot: u64,
     /// Proposals of this node that it has not applied yet.
     pub pending_proposals: u64,
-    /// Repeated attempts of this node's proposals.
-    pub reproposals: u64,
-    /// Entries that were skipped because their command had been applied before.
-    pub duplicates_skipped: u64,
-    /// Fsyncs of the log since the start.
-    pub fsyncs: u64,
-    /// Duration of the last fsync in nanoseconds.
-    pub fsync_last_ns: u64,
-    /// Duration of the longest fsync since the start in nanoseconds.
-    pub fsync_max_ns: u64,
-    /// Bytes of the log's files on disk.
-    pub log_bytes: u64,
+    /// The counters of the engine.
+    pub engine_counters: EngineCounters,
+    /// The counters of the log.
+    pub log_counters: LogCounters,
     /// Counts removals of members, and recoveries of the cluster (rule M3).
     pub incarnation: u64,
     /// Whether this node votes.

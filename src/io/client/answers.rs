@@ -325,6 +325,7 @@ impl Client {
     }
 
     fn refresh_status(&mut self, host: NodeId, from: Status) {
+        let log_counters = from.log_counters();
         let peer = |id, address: String| PeerStatus { id, address, connected: id == host, ..PeerStatus::default() };
         let others = from.peers.into_iter().map(|ListedPeer { id, address, .. }| peer(id, address));
         let mut peers: Vec<_> = others.chain([peer(host, from.address)]).collect();
@@ -340,9 +341,7 @@ impl Client {
         status.first_index = from.first_index;
         status.last_index = from.last_index;
         (status.snapshot_index, status.snapshot_bytes) = (from.snapshot_index, from.snapshot_bytes);
-        (status.fsyncs, status.fsync_last_ns, status.fsync_max_ns) =
-            (from.fsyncs, from.fsync_last_ns, from.fsync_max_ns);
-        status.log_bytes = from.log_bytes;
+        status.log_counters = log_counters;
         status.timestamp_ns = from.timestamp_ns;
         status.peers = peers;
     }

@@ -49,12 +49,18 @@ as_dict!(MemoryReport {
     capacity_bytes,
     max_state_bytes
 });
-as_dict!(Status {
+
+macro_rules! status_as_dict {
+    ({ $($fields:tt)* } $($source:ident { $($(#[$meta:meta])* $counter:ident = $tag:tt,)* })*) => {
+        as_dict!(Status { $($fields)* $($($counter,)*)* });
+    };
+}
+
+aioraft_core::counter_table!(status_as_dict {
     cluster, id, address, version, role, term, leader, trouble, difference,
     memory => memory.map(AsDict),
     memory_trouble, commit, applied, application_applied as python_applied, first_index, last_index, snapshot_index,
-    snapshot_bytes, timestamp_ns, boot, pending_proposals, reproposals, duplicates_skipped, fsyncs, fsync_last_ns,
-    fsync_max_ns, log_bytes,
+    snapshot_bytes, timestamp_ns, boot, pending_proposals,
     groups => groups.map(AsDict),
     peers => peers.into_iter().map(AsDict).collect::<Vec<_>>(),
     lists_locks,

@@ -40,7 +40,7 @@ pub fn to_dict<'py>(py: Python<'py>, status: &Status, application: &ApplicationS
     let connected = status.peers.iter().filter(|peer| peer.connected);
     let peers = status.peers.iter().map(|peer| peer_to_dict(py, peer, status.term)).collect::<PyResult<Vec<_>>>()?;
     let qualify = |index| epoch::qualify(index, status.term);
-    Ok(dict!(py, {
+    let dict = dict!(py, {
         id: status.id,
         role: status.role,
         term: status.term,
@@ -66,17 +66,15 @@ pub fn to_dict<'py>(py: Python<'py>, status: &Status, application: &ApplicationS
         metadata: &status.metadata,
         incarnation: status.incarnation,
         pending_proposals: application.pending_proposals,
-        reproposals: status.reproposals,
-        duplicates_skipped: status.duplicates_skipped,
-        fsyncs: status.fsyncs,
-        fsync_last_ns: status.fsync_last_ns,
-        fsync_max_ns: status.fsync_max_ns,
-        log_bytes: status.log_bytes,
         groups: status.groups.map(AsDict),
         longest_drain_ns: application.longest_drain_ns,
         clock_ahead_ns: clock::now().clock_skew_ns(connected.filter_map(|peer| peer.traffic.epoch_ns)),
         peers: peers,
-    }))
+    });
+    for (name, value) in status.engine_counters.named().chain(status.log_counters.named()) {
+        dict.set_item(name, value)?;
+    }
+    Ok(dict)
 }
 
 /// An item of `Core.peers_memory()`.

@@ -4,6 +4,7 @@ use raft::{ProgressState, StateRole};
 
 use super::Engine;
 use crate::engine::NodeId;
+use crate::port::EngineCounters;
 
 /// The status of one group's engine.
 #[derive(Clone, Debug, Default, PartialEq)]
@@ -30,10 +31,8 @@ pub struct EngineStatus {
     pub timestamp_ns: u64,
     /// Proposals of this node not yet applied here.
     pub pending_proposals: u64,
-    /// Proposals sent again while an earlier attempt could still succeed.
-    pub reproposals: u64,
-    /// Log entries that were skipped, mostly because their command was applied before.
-    pub duplicates_skipped: u64,
+    /// The counters that the status of a node shows.
+    pub counters: EngineCounters,
     /// Sessions of clients.
     pub clients: usize,
     /// Proposals of this node that were refused because there was no room for another idempotency key.
@@ -111,8 +110,10 @@ impl Engine {
             last_index: raft.raft_log.last_index(),
             timestamp_ns: self.applier.state.timestamp_ns,
             pending_proposals: self.calls.proposals.len() as u64,
-            reproposals: self.calls.proposals.reproposals,
-            duplicates_skipped: self.applier.skipped_commands,
+            counters: EngineCounters {
+                reproposals: self.calls.proposals.reproposals,
+                duplicates_skipped: self.applier.skipped_commands,
+            },
             clients: self.applier.state.clients.len(),
             key_refusals: self.calls.proposals.key_refusals,
             uncommitted_refusals: self.calls.proposals.uncommitted_refusals,

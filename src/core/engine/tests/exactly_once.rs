@@ -36,9 +36,9 @@ fn s1_a_second_copy_in_the_log_is_skipped_everywhere() {
     world.tick(4);
     assert_eq!(world.agreed_payloads(), [b"x"]);
     for id in 1..=3 {
-        assert_eq!(world.machine(id).engine.status().duplicates_skipped, 1, "node {id}");
+        assert_eq!(world.machine(id).engine.status().counters.duplicates_skipped, 1, "node {id}");
     }
-    assert_eq!(world.machine(2).engine.status().reproposals, 1);
+    assert_eq!(world.machine(2).engine.status().counters.reproposals, 1);
 }
 
 #[test]
@@ -80,7 +80,7 @@ fn a_command_that_the_old_leader_replicated_is_not_proposed_again() {
     world.settle();
     let status = world.machine(2).engine.status();
     assert_eq!(world.machine(2).resolved.len(), 1);
-    assert_eq!((status.reproposals, status.duplicates_skipped), (0, 0));
+    assert_eq!((status.counters.reproposals, status.counters.duplicates_skipped), (0, 0));
 }
 
 #[test]

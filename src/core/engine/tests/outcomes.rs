@@ -43,16 +43,16 @@ fn s4_a_late_refusal_of_another_node_leaves_the_attempt_under_way_alone() {
     world.propose(3, 8, b"y");
     world.poll(3);
     let under_way = world.network.len();
-    let before = world.machine(3).engine.status().reproposals;
+    let before = world.machine(3).engine.status().counters.reproposals;
     world.machine(3).engine.handle_rejection(1, &refusal_of(1, 2));
     world.machine(3).engine.handle_tick();
     world.poll(3);
     assert_eq!(world.network.len(), under_way, "sent once, and not refused by the node that it was sent to");
-    assert_eq!(world.machine(3).engine.status().reproposals, before);
+    assert_eq!(world.machine(3).engine.status().counters.reproposals, before);
     world.settle();
     world.tick(4);
     assert_eq!(world.agreed_payloads().len(), 2);
-    assert_eq!(world.machine(1).engine.status().duplicates_skipped, 0);
+    assert_eq!(world.machine(1).engine.status().counters.duplicates_skipped, 0);
 }
 
 #[test]

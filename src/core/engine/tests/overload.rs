@@ -83,7 +83,7 @@ impl LoadedCluster {
     }
 
     fn duplicates(&self) -> usize {
-        self.sum(|machine| machine.engine.status().duplicates_skipped as usize)
+        self.sum(|machine| machine.engine.status().counters.duplicates_skipped as usize)
     }
 
     fn term(&self) -> u64 {
@@ -132,7 +132,7 @@ fn a_slow_follower_adds_no_duplicates_to_the_log() {
     cluster.run(300, 3);
     assert_eq!(cluster.duplicates(), 0);
     assert!(cluster.pending() < 20, "{} calls are pending", cluster.pending());
-    let sent_again = cluster.sum(|machine| machine.engine.status().reproposals as usize);
+    let sent_again = cluster.sum(|machine| machine.engine.status().counters.reproposals as usize);
     assert!(sent_again as u64 <= cluster.proposed / 100, "{sent_again} commands were sent again");
 }
 

@@ -365,7 +365,7 @@ fn a_second_copy_of_a_command_in_the_snapshot_is_skipped() {
     catch_up(&mut world);
     assert_eq!(world.agreed_payloads(), [payload(1)]);
     assert!(!world.machine(3).restored.is_empty());
-    assert_eq!(world.machine(3).engine.status().duplicates_skipped, 1);
+    assert_eq!(world.machine(3).engine.status().counters.duplicates_skipped, 1);
 }
 
 #[test]

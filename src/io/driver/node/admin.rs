@@ -384,18 +384,13 @@ impl Driver {
             timestamp_ns: status.timestamp_ns,
             boot: status.boot,
             pending_proposals: status.pending_proposals,
-            reproposals: status.reproposals,
-            duplicates_skipped: status.duplicates_skipped,
-            fsyncs: status.fsyncs,
-            fsync_last_ns: status.fsync_last_ns,
-            fsync_max_ns: status.fsync_max_ns,
-            log_bytes: status.log_bytes,
             peers: status.peers.into_iter().map(listed_peer).collect(),
             lists_locks: true,
             difference: status.difference,
             memory: status.memory,
             memory_trouble: status.memory_trouble,
             groups: status.groups,
+            ..Status::default().with_engine_counters(status.engine_counters).with_log_counters(status.log_counters)
         }
     }
 
@@ -416,9 +411,7 @@ impl Driver {
             snapshot_index: engine.snapshot_index,
             snapshot_bytes: engine.snapshot_bytes,
             timestamp_ns: engine.timestamp_ns,
-            reproposals: engine.reproposals,
-            duplicates_skipped: engine.duplicates_skipped,
-            ..status
+            ..status.with_engine_counters(engine.counters)
         }
     }
 

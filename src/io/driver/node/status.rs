@@ -7,7 +7,7 @@ use super::Driver;
 use crate::engine::{EngineStatus, GroupId, NodeId};
 use crate::node::{Replica, Tuning};
 use crate::port::measures::Limit;
-use crate::port::{NodeMetrics, PeerStatus, Status};
+use crate::port::{LogCounters, NodeMetrics, PeerStatus, Status};
 
 /// What the driver adds to the status, and what it remembers of the last published status.
 #[derive(Default)]
@@ -217,12 +217,13 @@ impl Driver {
         status.snapshot_bytes = engine.snapshot_bytes;
         status.timestamp_ns = engine.timestamp_ns;
         status.pending_proposals = engine.pending_proposals;
-        status.reproposals = engine.reproposals;
-        status.duplicates_skipped = engine.duplicates_skipped;
-        status.fsyncs = self.data.figures.fsyncs;
-        status.fsync_last_ns = self.data.figures.last_fsync.as_nanos() as u64;
-        status.fsync_max_ns = self.data.figures.max_fsync.as_nanos() as u64;
-        status.log_bytes = self.data.figures.bytes;
+        status.engine_counters = engine.counters;
+        status.log_counters = LogCounters {
+            fsyncs: self.data.figures.fsyncs,
+            fsync_last_ns: self.data.figures.last_fsync.as_nanos() as u64,
+            fsync_max_ns: self.data.figures.max_fsync.as_nanos() as u64,
+            log_bytes: self.data.figures.bytes,
+        };
         status.measured = self.reported.measured;
         let differences = status.peers.iter().filter_map(|peer| self.reported.differences.get(&peer.id));
         let differences = differences.map(String::as_str).collect::<Vec<_>>();
