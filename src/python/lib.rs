@@ -10,9 +10,9 @@
 //! | [`logging`] | records for Python's `logging` |
 
 #[cfg(any(test, feature = "python"))]
-use aioraft_core::port;
+use aioraft_core::{engine, port};
 #[cfg(feature = "python")]
-use aioraft_core::{caller, engine, ids, messages, node};
+use aioraft_core::{caller, ids, messages, node};
 #[cfg(feature = "python")]
 use aioraft_io::{client, driver, storage, system, transport};
 

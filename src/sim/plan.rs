@@ -1164,7 +1164,7 @@ mod tests {
         assert_eq!(drawn(28), drawn(25));
         assert_eq!(drawn(29), drawn(25));
         assert_eq!(drawn(30), drawn(25));
-        assert_eq!(drawn(31), 0);
+        assert_eq!(drawn(31), 0xaf332370ca1b74e4);
         assert_eq!(EDITION, 31, "a new edition needs a line of its own here");
     }
 }
