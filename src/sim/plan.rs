@@ -757,8 +757,8 @@ impl Plan {
         if self.lock_ttl.is_none() {
             self.draw_locks(rng);
         }
-        (self.group_lock_ttl, self.group_pause) = (Some(4 * SECOND), PAUSE);
-        (self.groups, self.replicas) = (3, if self.nodes > 3 { 3 } else { 2 });
+        (self.group_lock_ttl, self.group_pause) = (Some(7 * SECOND), PAUSE);
+        (self.groups, self.replicas) = (5, if self.nodes > 3 { 3 } else { 2 });
         self.tuning.absence_timeout = Duration::from_millis(500);
         for at in (6 * SECOND..HEALED_AT - 3 * SECOND).step_by(3 * SECOND as usize) {
             let (target, lasts) = (Target::Machine(rng.usize(0..self.nodes)), rng.u64(1000..2500) * MS);
