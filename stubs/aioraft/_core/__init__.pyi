@@ -5,9 +5,9 @@ The extension module behind the `aioraft` package. Private: use `aioraft` instea
 from . import _raw as _raw
 from asyncio import AbstractEventLoop, Future
 from collections.abc import Awaitable, Iterable
-from typing import Any, Final, SupportsIndex, final
+from typing import Any, Final, SupportsFloat, SupportsIndex, final
 
-__all__ = ["AdminClient", "CallQueue", "Capture", "Chunks", "Claims", "Core", "Entry", "Faults", "Groups", "RowDigest", "World", "check_backup", "cluster_of_backup", "inspect", "listeners", "notice_fork", "order_replay", "read_backup", "read_kernel_file", "recorded", "recover", "restore", "weigh_json", "weigh_msgpack", "_raw"]
+__all__ = ["AdminClient", "CallQueue", "Capture", "Chunks", "ClaimNumbers", "Claims", "Core", "Entry", "Faults", "GroupRoutes", "Groups", "RowDigest", "World", "check_backup", "cluster_of_backup", "inspect", "lease_check_pause", "lease_initial_margin", "lease_length", "lease_renewal_due", "listeners", "notice_fork", "order_replay", "read_backup", "read_kernel_file", "recorded", "recover", "restore", "weigh_json", "weigh_msgpack", "_raw"]
 
 @final
 class AdminClient:
@@ -164,6 +164,25 @@ class Chunks:
     def __next__(self, /) -> bytes:
         """
         The next chunk. Raises `FatalError` if the file is damaged, and ValueError once `restore` has returned.
+        """
+
+@final
+class ClaimNumbers:
+    """
+    Numbers the claims of a node, of a client's session, or of one copy of a group. Private.
+    """
+    def __new__(cls, /) -> ClaimNumbers: ...
+    def leave_over(self, /, claim: SupportsIndex) -> None:
+        """
+        Record a claim that may still be in the group's table, and that this copy can no longer release.
+        """
+    def next_claim(self, /) -> int:
+        """
+        Return the number of a new claim.
+        """
+    def take_left_over(self, /) -> list[int]:
+        """
+        Take the claims that earlier copies have left over. This copy must release them.
         """
 
 @final
@@ -589,6 +608,43 @@ class Faults:
         """
 
 @final
+class GroupRoutes:
+    """
+    Where a node's application finds each group. Any thread may use it. Private: use `aioraft.Node.groups`.
+    """
+    def __new__(cls, /) -> GroupRoutes: ...
+    def claims_for_copy(self, /, group: SupportsIndex) -> ClaimNumbers:
+        """
+        Return the numbers for the claims of this node's newest copy of a group. Call this once for each copy.
+        """
+    def count(self, /, kind: str) -> int:
+        """
+        Return how many groups of this kind there are.
+        """
+    def name_of(self, /, group: SupportsIndex) -> tuple[str, str] | None:
+        """
+        Return the kind and name of a group, if it is known.
+        """
+    def of_kind(self, /, kind: str) -> list[tuple[int, str, bool]]:
+        """
+        Return the id and name of each group of this kind, oldest first, and whether this node has a copy.
+        """
+    def record(self, /, group: SupportsIndex, kind: str, name: str, has_copy: bool, is_leaving: bool) -> bool | None:
+        """
+        Record what `Groups.follow` has reported. Return True if this node's copy must be opened, False if it must be
+        closed, and otherwise None.
+        """
+    def remove(self, /, group: SupportsIndex) -> tuple[str, str] | None:
+        """
+        Forget a removed group. Return its kind and name, if it was known.
+        """
+    def route(self, /, kind: str, name: str) -> tuple[int, bool, bool] | None:
+        """
+        Return None if the group is not known. Otherwise return its id, whether its calls go to a session instead of
+        this node's copy, and whether that session tries this node first.
+        """
+
+@final
 class Groups:
     """
     The groups of a cluster besides the first one, for a node or a client. Private: use `aioraft.Node.groups`.
@@ -716,6 +772,28 @@ def inspect(data_dir: "str", group: "tuple[str, str] | None" = None) -> dict[str
 
     Changes nothing, keeps no lock, and releases the GIL while it reads the whole directory. Raises RaftError if it is
     not a data directory or cannot be read; damage is part of the report.
+    """
+
+def lease_check_pause(ttl: SupportsFloat | SupportsIndex) -> float:
+    """
+    Return the seconds between two checks of the leases, of which the shortest has this `ttl`.
+    """
+
+def lease_initial_margin(ttl: SupportsFloat | SupportsIndex, delay: SupportsFloat | SupportsIndex, renewals: SupportsIndex) -> float:
+    """
+    Return how many seconds of a lease must remain when work under it begins. `delay` is the expected delay of the
+    event loop, and `renewals` counts those that the claim has waited for.
+    """
+
+def lease_length(ttl: SupportsFloat | SupportsIndex) -> float:
+    """
+    Return for how many seconds a holder relies on a lock with this `ttl`, from before it sent a renewal.
+    """
+
+def lease_renewal_due(ttl: SupportsFloat | SupportsIndex, delay: SupportsFloat | SupportsIndex, renewed_at: SupportsFloat | SupportsIndex, sent_at: SupportsFloat | SupportsIndex) -> float:
+    """
+    Return when to renew. The newest applied command was sent at `renewed_at`, and the last renewal at `sent_at`. All
+    are in seconds.
     """
 
 def listeners(port: SupportsIndex) -> str:
