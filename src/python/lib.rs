@@ -9,10 +9,10 @@
 //! | [`hints`] | arguments and results whose exact Python types appear in the stubs |
 //! | [`logging`] | records for Python's `logging` |
 
-#[cfg(any(test, feature = "python"))]
-use aioraft_core::{engine, port};
 #[cfg(feature = "python")]
 use aioraft_core::{caller, ids, messages, node};
+#[cfg(any(test, feature = "python"))]
+use aioraft_core::{engine, port};
 #[cfg(feature = "python")]
 use aioraft_io::{client, driver, storage, system, transport};
 

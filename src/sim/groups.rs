@@ -230,7 +230,8 @@ impl World {
         let cursor = Arc::new(Cursor::at(0));
         let (results, takes_snapshots) = (Arc::<Results>::default(), self.plan.takes_snapshots);
         // This fails if the group was removed meanwhile.
-        if process.node.open_group(group, cursor.clone(), results.clone(), takes_snapshots).is_ok() {
+        let (node, routes) = process.node_and_routes();
+        if node.open_group(group, cursor.clone(), results.clone(), takes_snapshots, &routes).is_ok() {
             // After a removal by force, the next group of this name may grant the same locks.
             let lineage = if name == FORCED_NAME { group } else { hash_of(name.as_bytes()) >> 8 };
             let locks = ApplicationLocks::of_copy(process.groups.routes.claims_for_copy(group), lineage);
