@@ -18,6 +18,7 @@ Start reading at `_node`. `Node` passes most of its work to the core: the class 
 | module | what |
 |---|---|
 | `_node`, `_client`, `_groups` | `Node`; `Client`; groups, which are further logs on the same nodes |
+| `_session` | how a client, or a process without a copy of a group, uses a node that has one |
 | `_calls`, `_changes` | the methods that `Node`, `Client` and `Group` share; those of `Node` that change the members |
 | `_config`, `_start` | settings, and checks of arguments; how a node binds its address and gets its id |
 | `_entries`, `_leadership`, `_status`, `_metrics` | turn the core's futures and raw data into the results of methods |
@@ -25,6 +26,7 @@ Start reading at `_node`. `Node` passes most of its work to the core: the class 
 | `_pacing` | keeps calls from blocking the event loop; cancels the body of an `async with` |
 | `_state_machine` | the base class of an application's state |
 | `_comparison`, `_replay` | compare its copies on different nodes; check that a replay gives the same state |
+| `_compared_machine` | a state machine without replicated objects, as the core sees it |
 | `_snapshots`, `_outcomes` | called by the core: take and restore snapshots; encode results for clients |
 | `_errors`, `_admin` | the public exceptions; the exception of operators' requests |
 

@@ -224,6 +224,8 @@ pub enum Mutant {
     RecoverReusesGroupIds,
     /// A node frees the locks of its earlier run, although work under them goes on (rule L4).
     FreeEarlierLocks,
+    /// A copy of a group that has moved away and back numbers its claims from 1 again (rule N1).
+    NumberClaimsAnew,
     /// An operator can release a lock by force before its holder has had it for its time to live (rule L1).
     ReleaseTooEarly,
     /// A backup has what its node has applied, which may lack commands that were acknowledged before the request.
@@ -241,7 +243,7 @@ pub enum Mutant {
 #[cfg(feature = "mutants")]
 impl Mutant {
     /// All bugs.
-    pub const ALL: [Self; 100] = [
+    pub const ALL: [Self; 101] = [
         Self::AcknowledgeBeforeFsync,
         Self::AnswerEmptyReadyAtOnce,
         Self::PersistOutOfOrder,
@@ -340,6 +342,7 @@ impl Mutant {
         Self::GroupsReuseIndexes,
         Self::RecoverReusesGroupIds,
         Self::FreeEarlierLocks,
+        Self::NumberClaimsAnew,
         Self::SnapshotBeforeCheck,
         Self::RepairGoesBack,
         Self::ReleaseTooEarly,

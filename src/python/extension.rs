@@ -13,6 +13,9 @@ pub mod _core {
         bridge::{
             admin::AdminClient,
             call_queue::CallQueue,
+            caller::{
+                lease_check_pause, lease_initial_margin, lease_length, lease_renewal_due, ClaimNumbers, GroupRoutes,
+            },
             capture::Capture,
             chunks::Chunks,
             claims::Claims,

@@ -83,7 +83,7 @@ mod world;
 
 use std::panic::{catch_unwind, AssertUnwindSafe};
 
-use aioraft_core::{client, engine, ids, messages, mutants, node, port};
+use aioraft_core::{caller, client, engine, ids, messages, mutants, node, port};
 use aioraft_io::{driver, storage};
 
 use self::checkers::Violation;

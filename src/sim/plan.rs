@@ -298,6 +298,8 @@ pub struct Plan {
     pub group_pause: Time,
     /// How many members have a replica of each of these groups; 0 for all.
     pub replicas: u64,
+    /// The time to live of locks in these groups; `None` if applications use none there.
+    pub group_lock_ttl: Option<Time>,
     /// The faults, sorted by time.
     pub faults: Vec<ScheduledFault>,
 }
@@ -481,6 +483,9 @@ impl Plan {
             plan.draw_lost_groups(&mut rng);
         }
         plan.checks_replays = plan.takes_snapshots && plan.idle_periods.is_empty() && rare(30, 0x30, 2).is_some();
+@@        if let Some(mut rng) = rare(31, 0x45, 3).filter(|_| plan.groups > 0 && !plan.keeps_leader) {
+            plan.draw_locks_in_moving_groups(&mut rng);
+        }
         if let Some(mut rng) = rare(31, 0x41, 5) {
             (plan.uses_tools, plan.releases_locks_of_clients) = (true, rng.bool());
         }
@@ -791,6 +796,21 @@ impl Plan {
         ];
     }
 
+    /// Lets applications use locks in groups. One machine after the other is cut off, so that its copies move away, and
+    /// some come back before its claims have expired.
+    fn draw_locks_in_moving_groups(&mut self, rng: &mut Rng) {
+        if self.lock_ttl.is_none() {
+            self.draw_locks(rng);
+        }
+        (self.group_lock_ttl, self.group_pause) = (Some(7 * SECOND), PAUSE);
+        (self.groups, self.replicas) = (5, if self.nodes > 3 { 3 } else { 2 });
+        self.tuning.absence_timeout = Duration::from_millis(500);
+        for at in (6 * SECOND..HEALED_AT - 3 * SECOND).step_by(3 * SECOND as usize) {
+            let (target, lasts) = (Target::Machine(rng.usize(0..self.nodes)), rng.u64(1000..2500) * MS);
+            self.faults.push(scheduled(at, Fault::Isolate { target, lasts }));
+        }
+    }
+
     /// Gives only some nodes a high `max_entry_bytes`, as if an operator had raised it on only a part of the cluster.
     /// So the next leader may permanently refuse a command that one leader accepted.
     fn draw_entry_limits(&mut self, rng: &mut Rng) {
@@ -963,6 +983,7 @@ impl Plan {
             groups: 0,
             group_pause: PAUSE,
             replicas: 0,
+            group_lock_ttl: None,
             session_ttl: 0,
             takes_snapshots: false,
             has_durable_state: false,

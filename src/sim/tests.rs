@@ -134,6 +134,7 @@ fn deliberate_bugs_are_found() {
         (Mutant::IgnoreSendBudget, "an overload drains"),
         (Mutant::NeverRest, "idle groups rest"),
         (Mutant::CompactOnlyFirstGroup, "bounded logs"),
+        (Mutant::NumberClaimsAnew, "one holder at a time"),
     ];
     let tried = &expected[..expected.len().min(rounds(5, u64::MAX) as usize)];
     let is_missed =

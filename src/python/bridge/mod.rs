@@ -22,6 +22,7 @@
 //! | [`kernel_file`] | reads a file in /proc or /sys without releasing the GIL |
 //! | [`faults`] | network faults between the nodes of a test |
 //! | [`claims`] | `Claims`: locks, elections and timers |
+//! | [`caller`] | `GroupRoutes`, `ClaimNumbers`, and the margins of leases |
 //! | [`settings`], [`listen_at`], [`payload`], [`changes`] | conversions from Python |
 //! | [`status`], [`metrics`], [`locks`], [`group_rows`], [`dicts`], [`errors`] | conversions to Python |
 //! | [`admin`], [`rare_calls`] | `AdminClient`: an operator's requests to a node; the runtime on which they run |
@@ -41,6 +42,7 @@
 pub mod admin;
 pub mod call_queue;
 pub mod call_stats;
+pub mod caller;
 pub mod calls;
 pub mod capture;
 pub mod changes;
