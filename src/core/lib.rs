@@ -12,6 +12,7 @@
 //! | [`messages`] | what nodes, clients and operators' tools send each other |
 //! | [`port`] | a *port* is the set of queues between the application and its node or client; also the status |
 //! | [`storage`] | the traits and names of the log and of the snapshot files |
+//! | [`former`] | what only old data, or the nodes and clients of former releases, need |
 //! | [`ids`] | ids that all of these share |
 //! | [`backoff`] | the pauses between attempts to connect |
 //! | [`log_limiter`] | limits how often the same message is logged |
@@ -21,6 +22,7 @@ pub mod backoff;
 pub mod caller;
 pub mod client;
 pub mod engine;
+pub mod former;
 pub mod ids;
 pub mod log_limiter;
 pub mod messages;

@@ -11,7 +11,7 @@
 #[cfg(not(any(target_os = "linux", target_os = "android", target_vendor = "apple")))]
 compile_error!("aioraft runs only on Linux and macOS: it needs a clock that advances during sleep and is not slewed");
 
-use aioraft_core::{backoff, client, engine, ids, log_limiter, messages, mutants, node, port};
+use aioraft_core::{backoff, client, engine, former, ids, log_limiter, messages, mutants, node, port};
 
 pub mod driver;
 pub mod storage;

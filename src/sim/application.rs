@@ -227,7 +227,7 @@ impl World {
             None => (process.application.applied, process.application.state.to_bytes()),
         };
         // A group's application has received nothing while the group's log has no entry.
-        let start = process.node.replica.engine.groups().get(group).map_or(index, |row| row.start.log_id().0);
+        let start = process.node.first().engine.groups().get(group).map_or(index, |row| row.start.log_id().0);
         let applied = if applied == 0 { start } else { applied };
         assert_eq!(applied, index, "a snapshot was requested at the wrong index");
         assert!(

@@ -260,7 +260,7 @@ impl World {
         let machine = self.resolve_fixed(target);
         let Some(process) = &self.machines[machine].process else { return };
         let machine_state = &self.machines[machine];
-        let snapshots = process.node.replica.engine.snapshots_in_use();
+        let snapshots = process.node.first().engine.snapshots_in_use();
         let image = StorageImage {
             disk: machine_state.storage.disk.copy(),
             boot: process.node.members.borrow().record.boot,
@@ -347,7 +347,7 @@ impl World {
         if process.network.peers.get(&sender).is_none_or(|peer| peer.route().is_none()) {
             return;
         }
-        let status = process.node.replica.engine.status();
+        let status = process.node.first().engine.status();
         let (term, last) = (status.term, status.last_index);
         let mut message = Message { from: sender, to: process.id, term, ..Default::default() };
         let entry = |index| Entry { index, term, ..Default::default() };
@@ -388,7 +388,7 @@ impl World {
             process
                 .network
                 .events
-                .push(event_of_packet(sender, Packet::Raft(process.node.replica.group, Box::new(message))));
+                .push(event_of_packet(sender, Packet::Raft(process.node.first().group, Box::new(message))));
             self.wake_soon(to);
         }
     }
@@ -408,7 +408,7 @@ impl World {
             return;
         }
         let command = old[self.rng.usize(0..old.len())].clone();
-        process.network.events.push(event_of_packet(sender, Packet::Forward(process.node.replica.group, command)));
+        process.network.events.push(event_of_packet(sender, Packet::Forward(process.node.first().group, command)));
         self.wake_soon(to);
     }
 

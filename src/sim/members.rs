@@ -58,13 +58,13 @@ impl World {
 
     /// Reports the members to the checkers, whenever the engine's state has changed.
     pub(super) fn report_members(&mut self, machine: MachineId, process: &mut Process) {
-        let cursors = process.node.replica.engine.progress();
+        let cursors = process.node.first().engine.progress();
         if process.reported.cursors == Some(cursors) || !process.is_formed() {
             return;
         }
         process.reported.cursors = Some(cursors);
-        let (id, ticks, conf) = (process.id, process.node.ticks(), process.node.replica.engine.conf_state());
-        let view = NodeView { id, ticks, cursors, conf: &conf, membership: process.node.replica.engine.membership() };
+        let (id, ticks, conf) = (process.id, process.node.ticks(), process.node.first().engine.conf_state());
+        let view = NodeView { id, ticks, cursors, conf: &conf, membership: process.node.first().engine.membership() };
         self.report(machine, &MachineEvent::Members(view));
     }
 
@@ -73,7 +73,7 @@ impl World {
     pub(super) fn newest_members(&self) -> NewestMembers {
         let processes =
             self.machines.iter().filter(|machine| !machine.has_old_disk).filter_map(|it| it.process.as_ref());
-        let newest = processes.filter(|process| process.is_formed()).map(|process| &process.node.replica.engine);
+        let newest = processes.filter(|process| process.is_formed()).map(|process| &process.node.first().engine);
         match newest.max_by_key(|engine| engine.membership().version) {
             Some(engine) => NewestMembers { conf: engine.conf_state(), membership: engine.membership().clone() },
             None => {
@@ -112,7 +112,7 @@ impl World {
     pub(super) fn readmit(&mut self, machine: MachineId, process: &Process) {
         let machine_state = &mut self.machines[machine];
         if machine_state.is_written_off && !machine_state.has_old_disk {
-            let known = process.node.replica.engine.membership().members.get(&process.id);
+            let known = process.node.first().engine.membership().members.get(&process.id);
             machine_state.is_written_off =
                 known.is_none_or(|member| member.identity != process.node.members.borrow().record.identity);
         }
@@ -129,7 +129,7 @@ impl World {
         let machines = self.machines[..self.plan.machines()].iter().filter(|machine| !machine.is_written_off);
         let named = machines.filter_map(|machine| machine.process.as_ref()).filter(|process| process.name.is_some());
         let seeking = named.filter(|process| {
-            let member = process.node.replica.engine.membership().members.get(&process.id);
+            let member = process.node.first().engine.membership().members.get(&process.id);
             newest.membership.members.contains_key(&process.id) && member.is_some_and(|member| member.auto_promote)
         });
         seeking.map(|process| process.id).collect()
@@ -141,7 +141,7 @@ impl World {
         let Membership { members, retired, version, .. } = &newest.membership;
         let can_inform = |machine: &MachineId| {
             let machine_state = &self.machines[*machine];
-            let engine = machine_state.process.as_ref().map(|process| &process.node.replica.engine);
+            let engine = machine_state.process.as_ref().map(|process| &process.node.first().engine);
             let votes = engine.is_some_and(|engine| engine.membership().version == *version && engine.is_voter());
             votes && !machine_state.is_written_off && members.contains_key(&machine_state.node)
         };
@@ -172,7 +172,7 @@ pub struct KnownVoters {
 impl KnownVoters {
     pub(super) fn of(process: &Process) -> Self {
         let groups = process.groups.applications.keys().filter_map(|group| process.node.group(*group));
-        let replicas = groups.chain([&process.node.replica]).filter(|_| process.is_formed());
+        let replicas = groups.chain([&process.node.first()]).filter(|_| process.is_formed());
         Self {
             confs: replicas.clone().map(|replica| replica.engine.conf_state()).collect(),
             may_revert: replicas.into_iter().any(|replica| !replica.engine.has_durable_members()),

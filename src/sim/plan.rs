@@ -479,11 +479,14 @@ impl Plan {
                 plan.draw_compacted_calls(&mut rng);
             }
         }
-        if let Some(mut rng) = rare(31, 0x46, 12).filter(|_| is_simple && plan.spares == 0 && !plan.keeps_leader) {
+        let lost_groups = rare(31, 0x46, 12).filter(|_| is_simple && plan.spares == 0 && !plan.keeps_leader);
+        let loses_groups = lost_groups.is_some();
+        if let Some(mut rng) = lost_groups {
             plan.draw_lost_groups(&mut rng);
         }
         plan.checks_replays = plan.takes_snapshots && plan.idle_periods.is_empty() && rare(30, 0x30, 2).is_some();
-@@        if let Some(mut rng) = rare(31, 0x45, 3).filter(|_| plan.groups > 0 && !plan.keeps_leader) {
+        let may_move = plan.groups > 0 && !plan.keeps_leader && !loses_groups;
+        if let Some(mut rng) = rare(31, 0x45, 3).filter(|_| may_move) {
             plan.draw_locks_in_moving_groups(&mut rng);
         }
         if let Some(mut rng) = rare(31, 0x41, 5) {

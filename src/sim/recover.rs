@@ -63,7 +63,7 @@ impl World {
         let is_available = |id| self.is_healthy(id);
         let processes = self.machines.iter().filter_map(|machine| machine.process.as_ref());
         processes.filter(|process| process.is_formed()).any(|process| {
-            let conf = process.node.replica.engine.conf_state();
+            let conf = process.node.first().engine.conf_state();
             let votes = conf.voters.contains(&process.id) || conf.voters_outgoing.contains(&process.id);
             votes && has_quorum(&conf, is_available)
         })

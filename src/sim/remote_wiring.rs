@@ -237,10 +237,10 @@ impl World {
     /// Answers a client's heartbeat with those parts of a node's status on which the client's decisions depend.
     pub(super) fn answer_heartbeat(&mut self, process: &Process, group: GroupId, connection: ConnectionId, call: u64) {
         let (node, routes) = (&process.node, process.routes());
-        let engine = &node.group(group).unwrap_or(&node.replica).engine;
+        let engine = &node.group(group).unwrap_or(&node.first()).engine;
         let application = process.groups.applications.get(&group);
         let index = application.map_or(process.application.applied, |application| application.final_state().0);
-        let others = node.replica.engine.membership().members.keys().filter(|id| **id != process.id);
+        let others = node.first().engine.membership().members.keys().filter(|id| **id != process.id);
         let peer = |id: &_| ListedPeer { id: *id, address: node.address_of(*id, &routes), ..ListedPeer::default() };
         let (leader, term) = engine.leader();
         let status = Status {

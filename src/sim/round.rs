@@ -123,10 +123,10 @@ impl Environment for RunningProcess<'_> {
                 world.report_tool_request(request.number);
             }
             let is_end = matches!(event, messages::NetworkEvent::ProcessEnded { .. });
-            let before = process.node.replica.engine.raft_leader_id();
+            let before = process.node.first().engine.raft_leader_id();
             let (node, routes) = process.node_and_routes();
             node.handle(event, &routes);
-            if is_end && process.node.replica.engine.raft_leader_id() != before {
+            if is_end && process.node.first().engine.raft_leader_id() != before {
                 world.figures.leader_ends_detected += 1;
                 world.trace.note(world.now, &[40, process.id, before], || {
                     format!("node {}: the process of its leader, node {before}, has ended", process.id)
@@ -161,7 +161,7 @@ impl Environment for RunningProcess<'_> {
         self.world.readmit(self.machine, self.process);
         let node = &self.process.node;
         self.world.report_idle_work(self.machine, || {
-            let mut groups = node.replica.engine.groups().iter().map(|(group, _)| group);
+            let mut groups = node.first().engine.groups().iter().map(|(group, _)| group);
             groups.find(|group| node.is_group_awake(*group)).map(IdleWork::Tick)
         });
     }
@@ -359,9 +359,9 @@ impl World {
     }
 
     fn trace_members(&mut self, machine: MachineId, process: &mut Process) {
-        let membership = process.node.replica.engine.membership();
+        let membership = process.node.first().engine.membership();
         self.trace.note(self.now, &[21, machine as u64, membership.version], || {
-            format!("node {}: members {membership:?}, {:?}", process.id, process.node.replica.engine.conf_state())
+            format!("node {}: members {membership:?}, {:?}", process.id, process.node.first().engine.conf_state())
         });
         self.crash_in_change(process);
     }
@@ -372,7 +372,7 @@ impl World {
         // The checkers get only the first request to remove a member. If the member is already leaving its groups
         // (`leaving_since`), an earlier request has caused that. The member may even be gone already, because a new
         // leader may have applied its removal in this same round.
-        let members = &process.node.replica.engine.membership().members;
+        let members = &process.node.first().engine.membership().members;
         let is_leaving = |id: &NodeId| members.get(id).is_none_or(|member| member.leaving_since > 0);
         for change in changes {
             match change {
@@ -444,7 +444,7 @@ impl World {
     }
 
     fn report_state(&mut self, machine: MachineId, process: &mut Process) {
-        let followers = process.node.replica.engine.followers();
+        let followers = process.node.first().engine.followers();
         if let Some((term, last, peers)) = followers.as_ref().filter(|_| followers != process.reported.followers) {
             self.report(machine, &MachineEvent::FollowerProgress { term: *term, last: *last, peers });
         }
@@ -457,16 +457,16 @@ impl World {
         }
         // Once the cluster is formed, the hash changes only when an entry is applied, so it is computed only then.
         if process.reported.digest.0 <= BOOTSTRAP.0
-            || process.reported.digest.0 != process.node.replica.engine.progress().applied
+            || process.reported.digest.0 != process.node.first().engine.progress().applied
         {
-            process.reported.digest = process.node.replica.engine.digest();
+            process.reported.digest = process.node.first().engine.digest();
         }
         let (applied, digest) = process.reported.digest;
         self.report(machine, &MachineEvent::Digest { applied, digest });
         let open_calls = self.callers.workload.open_calls(machine) + self.callers.operator.open_calls(machine);
         let open_calls = open_calls + self.callers.group_clients.open_table_calls(machine);
         let open_calls = open_calls + process.application.locks.open_calls();
-        let sizes = process.node.replica.engine.sizes();
+        let sizes = process.node.first().engine.sizes();
         self.report(machine, &MachineEvent::MemoryUsage { sizes: &sizes, open_calls });
         self.trace.note(self.now, &[4, machine as u64, applied, digest], || {
             format!("node {}: applied through {applied}", process.id)

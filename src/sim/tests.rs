@@ -64,7 +64,7 @@ fn the_leaders_of_busy_groups_go_to_different_nodes() {
         let mut world = World::new(&Plan { groups: 2, group_pause: BUSY_PAUSE, ..plan }, false);
         assert!(world.run().is_ok(), "seed {seed}");
         let node = &world.machines[0].process.as_ref().unwrap().node;
-        let groups = node.replica.engine.groups().iter().map(|(group, _)| group).collect::<Vec<_>>();
+        let groups = node.first().engine.groups().iter().map(|(group, _)| group).collect::<Vec<_>>();
         let preferred = groups.iter().filter_map(|group| preferred_leader(*group, &[1, 2, 3])).collect::<BTreeSet<_>>();
         let leaders = groups.iter().filter_map(|group| node.group(*group)?.engine.leader().0).collect::<BTreeSet<_>>();
         assert_eq!((groups.len(), leaders.len()), (2, 2), "seed {seed}");

@@ -70,7 +70,7 @@ impl Tools {
 
 /// The request for an operation on a group that this process knows.
 pub(super) fn request_for_group(process: &Process, group: GroupId, ask: GroupOperation) -> Option<AdminOperation> {
-    let row = process.node.replica.engine.groups().get(group).filter(|_| group != FIRST_GROUP);
+    let row = process.node.first().engine.groups().get(group).filter(|_| group != FIRST_GROUP);
     (row.is_some() || group == FIRST_GROUP)
         .then(|| ask.into_request(row.map(|row| (row.kind.clone(), row.name.clone()))))
 }
@@ -115,7 +115,7 @@ impl World {
         }
         let Some(process) = &self.machines[machine].process else { return };
         let rng = &mut self.callers.tools.rng;
-        let groups = process.node.replica.engine.groups().iter().map(|(group, _)| group).chain([FIRST_GROUP]);
+        let groups = process.node.first().engine.groups().iter().map(|(group, _)| group).chain([FIRST_GROUP]);
         let groups = groups.collect::<Vec<_>>();
         let group = groups[rng.usize(0..groups.len())];
         let backup = |is_stale| match group {

@@ -399,7 +399,7 @@ impl World {
             Target::LeaderOr(machine) => {
                 let leads = |candidate: MachineId| {
                     let process = self.machines[candidate].process.as_ref()?;
-                    let (leader, term) = process.node.replica.engine.leader();
+                    let (leader, term) = process.node.first().engine.leader();
                     (leader == Some(process.id)).then_some((term, candidate))
                 };
                 // A former leader may not know the newest term.
@@ -436,7 +436,7 @@ impl World {
         let mut on_dead_members = BTreeSet::new();
         let processes = healthy.iter().filter_map(|(machine, _)| self.machines[*machine].process.as_ref());
         for node in processes.map(|process| &process.node) {
-            for (group, row) in node.replica.engine.groups().iter() {
+            for (group, row) in node.first().engine.groups().iter() {
                 if row.placement.iter().flat_map(|placement| &placement.leaving).any(|id| !counts_as_running(*id)) {
                     on_dead_members.insert(group);
                 }
@@ -466,9 +466,9 @@ impl World {
         let healthy = healthy.map(|machine| {
             let process = self.machines[machine].process.as_ref();
             let state = process.map(|process| {
-                let status = process.node.replica.engine.status();
+                let status = process.node.first().engine.status();
                 let (application, sessions) =
-                    (process.application.applied, process.node.replica.engine.sizes().clients);
+                    (process.application.applied, process.node.first().engine.sizes().clients);
                 FinalState { leader: status.leader, engine: status.applied, application, sessions }
             });
             (machine, state)
@@ -487,7 +487,7 @@ impl World {
             0 => healthy.len(),
             replicas => {
                 let processes = healthy.iter().filter_map(|(machine, _)| self.machines[*machine].process.as_ref());
-                processes.filter(|process| process.node.replica.engine.is_voter()).count().min(replicas as usize)
+                processes.filter(|process| process.node.first().engine.is_voter()).count().min(replicas as usize)
             }
         };
         let lost_groups = self.lost_groups(&newest, &healthy);
@@ -511,7 +511,7 @@ impl World {
     /// The members that have a replica of one of these groups, according to the group table of any running node.
     fn members_with_replicas(&self, groups: &BTreeSet<GroupId>, newest: &NewestMembers) -> BTreeSet<NodeId> {
         let processes = self.machines.iter().filter_map(|machine| machine.process.as_ref());
-        let tables = processes.map(|process| process.node.replica.engine.groups());
+        let tables = processes.map(|process| process.node.first().engine.groups());
         let rows = tables.flat_map(|table| groups.iter().filter_map(|group| table.get(*group))).collect::<Vec<_>>();
         newest.membership.members.keys().copied().filter(|id| rows.iter().any(|row| row.has_replica_on(*id))).collect()
     }

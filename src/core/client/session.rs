@@ -427,10 +427,8 @@ impl<C: Connection> Client<C> {
     pub(super) fn request_session(&mut self, link: &mut Link<C>) {
         let ttl_ns = u64::try_from(self.settings.session_ttl.as_nanos()).unwrap_or(u64::MAX);
         (link.host.session, link.host.since) = (self.session.id, self.now);
-        link.put(&match self.settings.group {
-            None => ClientRequest::Open { session: self.session.id, ttl_ns },
-            Some(group) => ClientRequest::OpenGroup { session: self.session.id, ttl_ns, group },
-        });
+        let group = self.settings.group.unwrap_or(crate::ids::FIRST_GROUP);
+        link.put(&ClientRequest::Open { session: self.session.id, ttl_ns, group });
     }
 
     /// Handles a failed attempt to make a node the host: it was not reached, or it opened no session.

@@ -13,26 +13,13 @@ use super::level;
 use super::log_view::LogView;
 use super::membership::{Membership, StoredMembership};
 use super::session::{Sessions, StoredSession};
-use super::{tokens, AppliedCommand, Fault};
+use super::{AppliedCommand, Fault};
+use crate::former::{self, VERSION_OF_FOUNDERS};
 use crate::mutants::{self, Mutant};
 
 /// The newest format, which adds dated fencing tokens, and what is remembered of removed and lost groups. An older
 /// one is written if it can hold the whole state, so that older builds can read it.
 const VERSION: u32 = 8;
-/// Adds placements: the members that have replicas of each group.
-const VERSION_OF_PLACEMENTS: u32 = 7;
-/// Adds groups.
-const VERSION_OF_GROUPS: u32 = 6;
-/// Adds idempotency keys.
-const VERSION_OF_KEYS: u32 = 5;
-/// Adds sessions of clients.
-const VERSION_OF_CLIENTS: u32 = 4;
-/// Adds locks.
-const VERSION_OF_LOCKS: u32 = 3;
-/// Adds the members.
-const VERSION_OF_MEMBERS: u32 = 2;
-/// The first format: it stores no members, so they are the cluster's initial members (its founders).
-const VERSION_OF_FOUNDERS: u32 = 1;
 
 /// The replicated state after one entry.
 #[derive(Clone, Debug, Default, PartialEq)]
@@ -59,7 +46,7 @@ pub struct ReplicatedState {
     /// The table of all other Raft groups. Only the first group, which every cluster has, stores it: in the state of
     /// any other group it is empty.
     pub groups: GroupTable,
-    /// What a fencing token adds to the index, if [`tokens`] are dated; otherwise 0.
+    /// What a fencing token adds to the index, if [`tokens`](super::tokens) are dated; otherwise 0.
     pub dated_offset: u64,
 }
 
@@ -111,7 +98,7 @@ impl ReplicatedState {
     /// The position of the entry at `index`, if that is applied to this state.
     pub fn position(&self, index: u64) -> LogPosition {
         let token_offset = match self.dated_offset {
-            0 => tokens::undated_offset(self.membership.recoveries()),
+            0 => former::undated_offset(self.membership.recoveries()),
             dated => dated,
         };
         LogPosition { index, timestamp_ns: self.timestamp_ns, token_offset }
@@ -135,16 +122,7 @@ impl ReplicatedState {
         let membership = (!self.membership.members.is_empty()).then(|| self.membership.to_stored());
         let coordination = (!self.coordination.is_empty()).then(|| self.coordination.to_stored());
         let stored = StoredState {
-            version: match (&membership, &coordination) {
-                (None, _) => VERSION_OF_FOUNDERS,
-                _ if self.groups.level() >= level::EPOCHS || self.dated_offset > 0 => VERSION,
-                _ if self.groups.has_placements() => VERSION_OF_PLACEMENTS,
-                _ if !self.groups.is_empty() => VERSION_OF_GROUPS,
-                _ if !self.keys.is_empty() => VERSION_OF_KEYS,
-                _ if !self.clients.is_empty() => VERSION_OF_CLIENTS,
-                (Some(_), None) => VERSION_OF_MEMBERS,
-                (Some(_), Some(_)) => VERSION_OF_LOCKS,
-            },
+            version: former::oldest_state_format(self).unwrap_or(VERSION),
             conf_state: Some(self.conf_state.clone()),
             sessions: self.sessions.to_stored(),
             timestamp_ns: self.timestamp_ns,

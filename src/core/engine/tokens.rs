@@ -5,18 +5,14 @@
 //! of them sets the offset such that tokens continue at a number of microseconds: from then on they are *dated*. No log
 //! keeps up a million entries a second, so tokens stay behind the date, and the next such event overtakes them.
 //!
-//! Until its first such event, a cluster has the tokens of older releases, whose offset counts the recoveries.
+//! Until its first such event, a cluster has the tokens of older releases, whose offset counts the recoveries
+//! ([`crate::former::undated_offset`]).
 
-use super::epoch::{self, INDEX_BITS, LOST_ENTRIES};
+use super::epoch::{self, LOST_ENTRIES};
 
 /// The token of [`epoch::FIRST_DATE_S`]. It exceeds the tokens of 15 recoveries that older releases have counted. Through
 /// [`epoch::LAST_DATE_S`], dated tokens stay below 2^53, so that JavaScript and Lua compare them exactly.
 const FIRST_DATED: u64 = 1 << 52;
-
-/// The offset of tokens that are not dated, after this many recoveries.
-pub fn undated_offset(recoveries: u64) -> u64 {
-    recoveries << INDEX_BITS
-}
 
 /// A token that a lost log cannot have reached by this date, if it is known to have reached `known`.
 pub fn beyond_lost_log(known: u64, wall_ns: u64) -> u64 {
@@ -33,6 +29,7 @@ pub fn beyond_lost_log(known: u64, wall_ns: u64) -> u64 {
 mod tests {
     use super::*;
     use crate::engine::epoch::{FIRST_DATE_S, LAST_DATE_S};
+    use crate::former::undated_offset;
 
     const NOW_NS: u64 = (FIRST_DATE_S + 1000) * 1_000_000_000;
 

@@ -15,7 +15,7 @@ use std::path::PathBuf;
 
 use crate::engine::command;
 use crate::engine::coordination::ClaimId;
-use crate::engine::{GroupId, NodeId, WatchUntil};
+use crate::engine::{GroupId, NodeId, WatchUntil, FIRST_GROUP};
 use crate::messages::wire::{put_each, put_string, put_words, Fields, FrameKind, WireError};
 
 /// After a frame has reached this size, another one is started, so that the receiver can already handle the first.
@@ -71,15 +71,7 @@ pub enum ClientRequest<'a> {
         /// The time to live of a new session, measured by the timestamps in the log. The session expires if the cluster
         /// receives nothing from the client for this long.
         ttl_ns: u64,
-    },
-    /// [`ClientRequest::Open`] for a session in a group other than the first group (the one of which every node has a
-    /// replica). It can also be answered by [`Reply::NoGroup`].
-    OpenGroup {
-        /// The client's session in the group, or 0 for a new one.
-        session: u64,
-        /// As in [`ClientRequest::Open`].
-        ttl_ns: u64,
-        /// The group.
+        /// The group. A host that cannot serve it answers [`Reply::NoGroup`].
         group: GroupId,
     },
     /// The client has an outcome for every proposal below this number.
@@ -244,7 +236,7 @@ pub enum Reply<'a> {
     },
     /// The host is closing: the client should connect to another one now.
     HostClosing,
-    /// Answers [`ClientRequest::OpenGroup`]: this host cannot serve the group.
+    /// Answers [`ClientRequest::Open`]: this host cannot serve the group.
     NoGroup {
         /// [`ReadFailure::Elsewhere`] if another host may serve it, otherwise [`ReadFailure::Refused`].
         problem: ReadFailure,
@@ -319,8 +311,9 @@ impl ClientRequest<'_> {
     /// Appends the message to the body of a ClientRequest frame.
     pub fn put(&self, buffer: &mut Vec<u8>) {
         match self {
-            Self::Open { session, ttl_ns } => put(buffer, tag::OPEN, &[*session, *ttl_ns]),
-            Self::OpenGroup { session, ttl_ns, group } => put(buffer, tag::OPEN_GROUP, &[*session, *ttl_ns, *group]),
+            // Every release knows this form.
+            Self::Open { session, ttl_ns, group: FIRST_GROUP } => put(buffer, tag::OPEN, &[*session, *ttl_ns]),
+            Self::Open { session, ttl_ns, group } => put(buffer, tag::OPEN_GROUP, &[*session, *ttl_ns, *group]),
             Self::AnsweredBelow(floor) => put(buffer, tag::ANSWERED_BELOW, &[*floor]),
             Self::Propose { number, kind, payload } => {
                 put(buffer, tag::PROPOSE, &[*number]);
@@ -455,13 +448,11 @@ fn read<'a, M: 'a>(
 fn decode_request<'a>(fields: &mut Fields<'a>) -> Option<ClientRequest<'a>> {
     let tag = fields.u8()?;
     let (call, timeout_ms) = match tag {
-        tag::OPEN => return Some(ClientRequest::Open { session: fields.u64()?, ttl_ns: fields.u64()? }),
+        tag::OPEN => {
+            return Some(ClientRequest::Open { session: fields.u64()?, ttl_ns: fields.u64()?, group: FIRST_GROUP })
+        }
         tag::OPEN_GROUP => {
-            return Some(ClientRequest::OpenGroup {
-                session: fields.u64()?,
-                ttl_ns: fields.u64()?,
-                group: fields.u64()?,
-            });
+            return Some(ClientRequest::Open { session: fields.u64()?, ttl_ns: fields.u64()?, group: fields.u64()? });
         }
         tag::ANSWERED_BELOW => return Some(ClientRequest::AnsweredBelow(fields.u64()?)),
         tag::PROPOSE => {
@@ -606,7 +597,7 @@ mod tests {
     ) -> ClientRequest<'a> {
         let ([a, b, c, d], (payload, name, seen)) = (words, backing);
         let ask = match which {
-            0 => return ClientRequest::Open { session: a, ttl_ns: b },
+            0 => return ClientRequest::Open { session: a, ttl_ns: b, group: FIRST_GROUP },
             1 => return ClientRequest::AnsweredBelow(a),
             2 => return ClientRequest::Propose { number: a, kind, payload },
             3 if a & GIVE_UP_BIT == 0 => return ClientRequest::Cancel { call: a },
@@ -618,7 +609,7 @@ mod tests {
             8 => ClientRead::WatchHolders { name, seen: seen.clone() },
             9 => ClientRead::Query { kind, is_stale: flag, payload },
             10 => return ClientRequest::Follow,
-            11 => return ClientRequest::OpenGroup { session: a, ttl_ns: b, group: c },
+            11 => return ClientRequest::Open { session: a, ttl_ns: b, group: c },
             12 => ClientRead::Locks { most: c, name },
             _ => ClientRead::Status,
         };

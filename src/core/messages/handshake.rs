@@ -11,8 +11,9 @@ use super::wire::{
     frame, printable, put_each, put_string, put_words, truncate_reason, Fields, FrameKind, WireError,
     HANDSHAKE_BYTES_MAX, HANDSHAKE_FORMAT, PROTOCOL_VERSION, PROTOCOL_VERSION_MIN,
 };
-use crate::engine::level::{self, KnownLevels, Level};
+use crate::engine::level::{KnownLevels, Level};
 use crate::engine::NodeId;
+use crate::former;
 use crate::storage::snapshot::SnapshotName;
 
 /// The purpose of a connection.
@@ -100,7 +101,7 @@ pub struct Hello {
 impl Hello {
     /// The level of the node that has sent this.
     pub fn level(&self) -> Level {
-        self.levels.of(self.from).unwrap_or(if self.serves_groups { level::GROUPS } else { level::FIRST })
+        self.levels.of(self.from).unwrap_or_else(|| former::level_of(self))
     }
 
     /// The Hello of a client or tool. It is not a node, and accepts any node.
@@ -353,17 +354,16 @@ pub fn decode_offer(kind: FrameKind, body: &[u8]) -> Result<HandshakeOffer, Wire
             advertise: fields.text()?.to_owned(),
             formation: fields.string()?.to_vec(),
             durable_state: DurableState { term: fields.u64()?, vote: fields.u64()?, last_index: fields.u64()? },
-            // Frames of older builds can end before any of the following fields.
-            earlier_nonces: if fields.rest.is_empty() { Vec::new() } else { fields.words()? },
-            keepalive_interval_ms: if fields.rest.is_empty() { 0 } else { fields.u32()? },
-            max_entry_bytes: if fields.rest.is_empty() { 0 } else { fields.u64()? },
-            serves_groups: !fields.rest.is_empty() && fields.u8()? != 0,
-            found_batches: if fields.rest.is_empty() { Vec::new() } else { fields.words()? },
-            process: match !fields.rest.is_empty() && fields.u8()? != 0 {
+            earlier_nonces: former::added(&mut fields, Fields::words)?,
+            keepalive_interval_ms: former::added(&mut fields, Fields::u32)?,
+            max_entry_bytes: former::added(&mut fields, Fields::u64)?,
+            serves_groups: former::added(&mut fields, Fields::u8)? != 0,
+            found_batches: former::added(&mut fields, Fields::words)?,
+            process: match former::added(&mut fields, Fields::u8)? != 0 {
                 true => Some(ProcessMark { id: fields.u32()?, descriptor: fields.u32()?, nonce: fields.u128()? }),
                 false => None,
             },
-            levels: KnownLevels::from_words(&if fields.rest.is_empty() { Vec::new() } else { fields.words()? }),
+            levels: KnownLevels::from_words(&former::added(&mut fields, Fields::words)?),
         };
         Some(Ok(HandshakeOffer { hello, version_min, version_max }))
     };
@@ -463,6 +463,7 @@ mod tests {
     use proptest::prelude::*;
 
     use super::*;
+    use crate::engine::level;
     use crate::messages::wire::{Header, HEADER_LEN};
 
     fn hello() -> impl Strategy<Value = Hello> {

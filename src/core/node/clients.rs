@@ -234,9 +234,8 @@ impl HostedClients {
         }
         for request in requests.iter() {
             match request {
-                ClientRequest::Open { session, ttl_ns } => self.open_session(context, connection, session, ttl_ns),
                 // `Node::handle_client_requests` has handled it.
-                ClientRequest::OpenGroup { .. } => {}
+                ClientRequest::Open { .. } => {}
                 ClientRequest::AnsweredBelow(floor) => {
                     if let Some(client) = self.connected.get_mut(&connection) {
                         client.floor = client.floor.max(floor);

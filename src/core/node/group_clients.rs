@@ -1,6 +1,5 @@
-//! Clients of Raft groups other than the first group (the cluster's own). A client names its group when it opens its
-//! session there, and waits until this node's application uses the group. In every group, this module also closes the
-//! session of a client whose process has exited (rule L3).
+//! Which group each client uses. A client names its group when it opens its session there, and waits until this node's
+//! application uses the group. This module also closes the session of a client whose process has exited (rule L3).
 
 use std::collections::{BTreeMap, VecDeque};
 use std::time::Duration;
@@ -22,7 +21,7 @@ pub(super) const GROUP_STOPPED_REASON: &str = "the node's copy of the group has 
 /// Which group each client uses.
 #[derive(Default)]
 pub(super) struct GroupClients {
-    /// The group of each connection, unless that is the first group.
+    /// The group of each connection that has opened a session.
     groups: BTreeMap<u64, GroupId>,
     /// The connections that wait for their group.
     pending_opens: BTreeMap<u64, PendingOpen>,
@@ -33,7 +32,7 @@ pub(super) struct GroupClients {
     kinds: BTreeMap<String, u64>,
 }
 
-/// The `OpenGroup` request of a client that waits for its group.
+/// The `Open` request of a client that waits for its group.
 #[derive(Clone, Copy)]
 struct PendingOpen {
     session: NodeId,
@@ -68,22 +67,21 @@ impl Node {
     /// Handles the requests of a client.
     pub(super) fn handle_client_requests(&mut self, connection: u64, requests: &Requests, routes: &dyn Routes) {
         for request in requests.iter() {
-            if let ClientRequest::OpenGroup { session, ttl_ns, group } = request {
+            if let ClientRequest::Open { session, ttl_ns, group } = request {
                 self.hosting.group_clients.pending_opens.insert(connection, PendingOpen { session, ttl_ns, group });
+                self.open_pending_session(connection, routes);
             }
         }
         // A client sends nothing else before its session is open.
-        if self.hosting.group_clients.pending_opens.contains_key(&connection) {
-            return;
-        }
-        let group = self.hosting.group_clients.groups.get(&connection).copied().unwrap_or(self.replica.group);
+        let GroupClients { groups, pending_opens, .. } = &self.hosting.group_clients;
+        let Some(&group) = groups.get(&connection).filter(|_| !pending_opens.contains_key(&connection)) else { return };
         self.with_clients(group, routes, |clients, context| clients.handle_requests(context, connection, requests));
     }
 
     /// A client has disconnected.
     pub(super) fn handle_client_disconnect(&mut self, connection: u64, routes: &dyn Routes) {
         self.hosting.group_clients.pending_opens.remove(&connection);
-        let group = self.hosting.group_clients.groups.remove(&connection).unwrap_or(self.replica.group);
+        let Some(group) = self.hosting.group_clients.groups.remove(&connection) else { return };
         let session = self
             .with_clients(group, routes, |clients, context| clients.handle_disconnect(context, connection))
             .flatten();
@@ -103,24 +101,28 @@ impl Node {
 
     /// Opens the sessions of waiting clients whose groups are ready, and redirects those that this node cannot serve.
     pub(super) fn open_pending_sessions(&mut self, routes: &dyn Routes) {
-        let pending_opens =
-            self.hosting.group_clients.pending_opens.iter().map(|(connection, open)| (*connection, *open));
-        for (connection, PendingOpen { session, ttl_ns, group }) in pending_opens.collect::<Vec<_>>() {
-            match self.access_to(group) {
-                GroupAccess::Pending => continue,
-                GroupAccess::Granted => {
-                    self.hosting.group_clients.groups.insert(connection, group);
-                    self.with_clients(group, routes, |clients, context| {
-                        clients.open_session(context, connection, session, ttl_ns)
-                    });
-                }
-                GroupAccess::Refused(problem, reason, hosts) => {
-                    let answer = ToClient::NoGroup { problem, reason, hosts };
-                    self.push_output(Output::SendToClient { connection, answer });
-                }
-            }
-            self.hosting.group_clients.pending_opens.remove(&connection);
+        for connection in self.hosting.group_clients.pending_opens.keys().copied().collect::<Vec<_>>() {
+            self.open_pending_session(connection, routes);
         }
+    }
+
+    fn open_pending_session(&mut self, connection: u64, routes: &dyn Routes) {
+        let pending = self.hosting.group_clients.pending_opens.get(&connection);
+        let Some(&PendingOpen { session, ttl_ns, group }) = pending else { return };
+        match self.access_to(group) {
+            GroupAccess::Pending => return,
+            GroupAccess::Granted => {
+                self.hosting.group_clients.groups.insert(connection, group);
+                self.with_clients(group, routes, |clients, context| {
+                    clients.open_session(context, connection, session, ttl_ns)
+                });
+            }
+            GroupAccess::Refused(problem, reason, hosts) => {
+                let answer = ToClient::NoGroup { problem, reason, hosts };
+                self.push_output(Output::SendToClient { connection, answer });
+            }
+        }
+        self.hosting.group_clients.pending_opens.remove(&connection);
     }
 
     /// Ends the service for the clients of a group, and sends them the other members that have a replica of it.
@@ -153,6 +155,9 @@ impl Node {
     }
 
     fn access_to(&self, group: GroupId) -> GroupAccess {
+        if group == self.replica.group {
+            return GroupAccess::Granted;
+        }
         let engine = &self.replica.engine;
         let Some(Group { kind, .. }) = engine.groups().get(group).filter(|_| !self.groups.is_sealed(group)) else {
             // A group's id is the index of the entry that created it.

@@ -133,7 +133,7 @@ pub struct Node {
     settings: NodeSettings,
     /// The first group, whose replicated state contains the members, their addresses, the clients' sessions, and the
     /// table of all other groups.
-    pub replica: Replica,
+    replica: Replica,
     /// The other groups.
     groups: GroupReplicas,
     /// The groups that were polled in this round. They may have entries for their applications.
@@ -257,6 +257,20 @@ impl Node {
         self.push_output(Output::Deliver(self.replica.group, completion));
     }
 
+    /// This node's replica of the first group. Only the node itself can change a replica, so the driver and the
+    /// simulator cannot differ in how they drive its engine.
+    pub fn first(&self) -> &Replica {
+        &self.replica
+    }
+
+    /// Proposes a command as a call of this node itself, for tests.
+    #[cfg(feature = "testing")]
+    pub fn propose_unawaited(&mut self, group: GroupId, command: crate::engine::command::Command) {
+        if let Some(engine) = self.engine_of(group) {
+            engine.handle_proposal(members::OWN, command, u64::MAX);
+        }
+    }
+
     /// This node's replica of a group.
     pub fn group(&self, group: GroupId) -> Option<&Replica> {
         match group == self.replica.group {
@@ -286,7 +300,7 @@ impl Node {
     }
 
     /// Returns this node's replica of a group, and wakes it for a call or an event (rule G3).
-    pub fn replica_of(&mut self, group: GroupId) -> Option<&mut Replica> {
+    fn replica_of(&mut self, group: GroupId) -> Option<&mut Replica> {
         match group == self.replica.group {
             true => Some(&mut self.replica),
             false => self.groups.wake(group),
@@ -294,7 +308,7 @@ impl Node {
     }
 
     /// The engine of a group, for a call of an operator's tool; `None` if this node has no replica of it.
-    pub fn engine_of(&mut self, group: GroupId) -> Option<&mut Engine> {
+    fn engine_of(&mut self, group: GroupId) -> Option<&mut Engine> {
         self.replica_of(group).map(|replica| &mut replica.engine)
     }
 

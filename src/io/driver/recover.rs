@@ -25,6 +25,7 @@ use crate::engine::formation::{FormationStage, Identities};
 use crate::engine::group_table::{GroupStart, TableAction};
 use crate::engine::membership::{encode_changes, Change, Member};
 use crate::engine::{epoch, level, tokens, GroupId, InitialState, NodeId, ReplicatedState, FIRST_GROUP};
+use crate::former;
 use crate::mutants::{self, Mutant};
 use crate::node::identity::{self, NodeRecord};
 use crate::storage::{self, GroupState, GroupWrite, LogReader, OpenLog, StorageError, WriteBatch};
@@ -209,7 +210,7 @@ pub fn plan_recovery(dir: &Path, opened: &OpenLog, wall_ns: u64) -> Result<(Writ
         .chain([replicated.dated_token(state.last_index), replicated.groups.former.last_token()])
         .max()
         .filter(|token| *token > 0);
-    let token = tokens::beyond_lost_log(known_token.unwrap_or(tokens::undated_offset(epoch)), wall_ns);
+    let token = tokens::beyond_lost_log(known_token.unwrap_or(former::undated_offset(epoch)), wall_ns);
     let beginning = Beginning { epoch, token, wall_ns };
     let mut groups = vec![recovery_write(&next, FIRST_GROUP, &state, &replicated, beginning, &doubtful)?];
     for (group, truncated, state, replicated) in others {

@@ -238,7 +238,7 @@ fn m4_a_token_after_a_recovery_is_greater_than_any_before() {
     let ClaimAnswer::Holds(before) = log.acquire(1, 1, 1) else { panic!("it is free") };
     log.release(1, 1);
     // After a recovery, the indexes of lost entries are used again.
-    log.position = LogPosition { index: 10, token_offset: crate::engine::tokens::undated_offset(1), ..log.position };
+    log.position = LogPosition { index: 10, token_offset: crate::former::undated_offset(1), ..log.position };
     let ClaimAnswer::Holds(after) = log.acquire(2, 1, 1) else { panic!("it is free") };
     assert!(after > before && after < 1 << 63);
 }

@@ -12,10 +12,8 @@ use crate::engine::leader_state::LeaderState;
 use crate::engine::log_view::LogView;
 use crate::engine::time::Now;
 use crate::engine::{Effect, Fault, NodeId, Rejection, RetryAdvice, Token, FORWARDED_BYTES_MAX};
+use crate::former;
 use crate::mutants::{self, Mutant};
-
-/// Older releases send no [`RetryAdvice`]. Only this reason shows that they have refused a command as too long.
-const LEGACY_TOO_LONG: &str = "the leader's Config.max_entry_bytes is smaller: set it to the same value on all nodes";
 
 impl Engine {
     /// Queues a command that this node's application proposes.
@@ -61,8 +59,7 @@ impl Engine {
     /// `from` did not append commands that this node forwarded to it.
     pub fn handle_rejection(&mut self, from: NodeId, rejection: &Rejection) {
         let Rejection { boot, numbers, reason, advice } = rejection;
-        let advice = if reason == LEGACY_TOO_LONG { RetryAdvice::Never } else { *advice };
-        let advice = match advice {
+        let advice = match former::retry_advice(reason).unwrap_or(*advice) {
             RetryAdvice::Never if mutants::on(Mutant::RepeatRefused) => RetryAdvice::Later,
             advice => advice,
         };

@@ -55,7 +55,7 @@ impl Driver {
         let ticks = self.node.ticks() - self.reported.ticks;
         // The reason why a peer is not connected can change without an event. So the whole status is also renewed after
         // some ticks.
-        let has_membership_changed = self.reported.members != self.node.replica.engine.membership().version;
+        let has_membership_changed = self.reported.members != self.node.first().engine.membership().version;
         let is_old = self.node.take_status_changed() || self.reported.is_stale || has_membership_changed;
         self.reported.changes += u64::from(is_old);
         if is_old || ticks >= u64::from(Tuning::HEARTBEAT_TICKS) {
@@ -70,10 +70,10 @@ impl Driver {
         self.node.take_status_changed();
         (self.reported.is_stale, self.reported.ticks) = (false, self.node.ticks());
         let out_of_reach = self.out_of_reach();
-        let engine = self.node.replica.engine.status();
+        let engine = self.node.first().engine.status();
         self.update_metrics(&engine);
         let members = self.node.members.borrow();
-        self.reported.members = self.node.replica.engine.membership().version;
+        self.reported.members = self.node.first().engine.membership().version;
         let mut status = Status {
             identity: members.record.identity,
             boot: members.record.boot,
@@ -82,7 +82,7 @@ impl Driver {
             certificates_expire_s: self.network.certificates_expire_s(),
             certificates_trouble: self.network.certificates_trouble(),
             groups: Some(self.node.group_counts()),
-            ..self.members_status(&self.node.replica, &engine)
+            ..self.members_status(self.node.first(), &engine)
         };
         self.fill_status(&mut status, &engine);
         *self.port.status.lock() = status;
@@ -90,7 +90,7 @@ impl Driver {
 
     /// Returns a status with the members of a group.
     fn members_status(&self, replica: &Replica, engine: &EngineStatus) -> Status {
-        let membership = self.node.replica.engine.membership();
+        let membership = self.node.first().engine.membership();
         let conf = replica.engine.conf_state();
         let votes = |id: &NodeId| conf.voters.contains(id) || conf.voters_outgoing.contains(id);
         let metadata =
@@ -165,7 +165,7 @@ impl Driver {
 
     /// Updates only the numbers. This happens many times a second, so it copies no addresses or metadata.
     fn refresh_status(&mut self) {
-        let engine = self.node.replica.engine.status();
+        let engine = self.node.first().engine.status();
         self.update_metrics(&engine);
         let mut status = self.port.status.lock();
         status.groups = Some(self.node.group_counts());
@@ -181,7 +181,7 @@ impl Driver {
             self.reported.measured.elections += 1;
             tracing::info!(node = self.id, term = engine.term, "node {} starts an election", self.id);
         }
-        self.reported.measured.snapshots = self.node.replica.snapshots;
+        self.reported.measured.snapshots = self.node.first().snapshots;
         self.reported.measured.client_sessions = engine.clients as u64;
         (self.reported.measured.clients, self.reported.measured.client_calls, self.reported.measured.for_clients) =
             self.node.client_metrics();

@@ -17,7 +17,7 @@ use crate::engine::formation::{Formation, FormationReport, FormationStage};
 use crate::engine::group_table::TableAction;
 use crate::engine::membership::{encode_changes, Change, Membership};
 use crate::engine::snapshot::Meta;
-use crate::engine::{coordination, CallEnd, Failure, GroupId, Token, FIRST_GROUP};
+use crate::engine::{coordination, CallEnd, Failure, GroupId, FIRST_GROUP};
 use crate::messages::client::{self as messages, Requests};
 use crate::messages::{DurableState, Hello, Role};
 use crate::node::identity::{NodeRecord, StartNonces};
@@ -143,7 +143,7 @@ impl Rig {
 
     /// Runs rounds until the call of `token` has passed its deadline, and returns its failure.
     async fn wait_for_timeout(&mut self, token: u64) -> Failure {
-        self.until("expired", |rig| rig.driver.node.replica.engine.next_deadline_ns() == u64::MAX).await;
+        self.until("expired", |rig| rig.driver.node.first().engine.next_deadline_ns() == u64::MAX).await;
         let mut failures = self.completions().into_iter().filter_map(|done| match done {
             Completion::Ended(of, CallEnd::Failed(failure)) if of == token => Some(failure),
             _ => None,
@@ -169,7 +169,7 @@ impl Rig {
 
     /// Creates a group, once this node leads the first group (the cluster's own).
     async fn create_group(&mut self, name: &str) -> GroupId {
-        self.until("leads", |rig| rig.driver.node.replica.engine.status().applied == 2).await;
+        self.until("leads", |rig| rig.driver.node.first().engine.status().applied == 2).await;
         let create = TableAction::Create { kind: "rooms".into(), name: name.into(), replicas: 0 };
         let command = Command::of(CommandKind::Group, &create.encode());
         self.port.inbox.propose(Proposal { token: 0, command, deadline_ns: None });
@@ -237,7 +237,7 @@ fn m1_an_unformed_node_answers_no_raft_message() {
         for message in [message(MessageType::MsgHeartbeat, 4), append, vote] {
             rig.receive_raft(2, vec![message]);
             rig.ticks(2 * election_ticks).await;
-            let status = rig.driver.node.replica.engine.status();
+            let status = rig.driver.node.first().engine.status();
             assert_eq!((status.term, status.last_index, status.leader), (1, 1, None));
         }
         assert_eq!(rig.port.status.lock().role, "forming");
@@ -249,7 +249,7 @@ fn m1_an_unformed_node_answers_no_raft_message() {
         rig.until("formed", |rig| rig.driver.node.members.borrow().formation.is_formed()).await;
         rig.receive_raft(2, vec![message(MessageType::MsgRequestVote, 6)]);
         rig.ticks(1).await;
-        assert_eq!(rig.driver.node.replica.engine.status().term, 6);
+        assert_eq!(rig.driver.node.first().engine.status().term, 6);
     });
 }
 
@@ -300,10 +300,10 @@ fn m2_a_removed_node_runs_until_a_member_reports_its_removal() {
         let plan = rig
             .driver
             .node
-            .replica
+            .first()
             .engine
             .membership()
-            .plan(&rig.driver.node.replica.engine.conf_state(), &[Change::Remove(1)])
+            .plan(&rig.driver.node.first().engine.conf_state(), &[Change::Remove(1)])
             .unwrap();
         let mut command = Command::of(CommandKind::Membership, &encode_changes(&[Change::Remove(1)], false));
         command.set_origin(2, 1, 1);
@@ -318,11 +318,11 @@ fn m2_a_removed_node_runs_until_a_member_reports_its_removal() {
         rig.ticks(2 * tuning().election_ticks()).await;
         rig.receive_raft(2, vec![Message { index: 2, log_term: 5, ..message(MessageType::MsgRequestVote, 6) }]);
         rig.ticks(1).await;
-        assert_eq!(rig.driver.node.replica.engine.status().term, 6);
+        assert_eq!(rig.driver.node.first().engine.status().term, 6);
 
         let mut report = FormationReport::decode(&rig.hello(2, 20, FormationStage::Unformed).formation).unwrap();
         report.stage = rig.driver.node.members.borrow().record.stage.clone();
-        report.membership = Some(rig.driver.node.replica.engine.membership().clone());
+        report.membership = Some(rig.driver.node.first().engine.membership().clone());
         rig.driver.handle_network_event(NetworkEvent::Formation { from: 2, body: report.encode() });
         assert!(matches!(rig.tick().await, Err(Stop::Ended(Exclusion::Removed))));
     });
@@ -345,7 +345,7 @@ fn the_status_shows_a_change_of_the_members_that_is_applied_and_not_durable_yet(
         // Postpones the next tick: it could update the whole status, and so hide a missing update.
         rig.driver.node.tick_at(rig.driver.started_at.elapsed() + Duration::from_secs(60));
         assert!(rig.driver.round().unwrap().is_continue());
-        assert_eq!(rig.driver.node.replica.engine.membership().version, 2);
+        assert_eq!(rig.driver.node.first().engine.membership().version, 2);
         assert_eq!(rig.driver.node.members.borrow().formation.membership().version, 1, "peers are not informed yet");
         let third = rig.port.status.lock().peers.iter().find(|peer| peer.id == 3).cloned().unwrap();
         assert_eq!(third.metadata, metadata);
@@ -357,13 +357,13 @@ fn the_status_shows_a_change_of_the_members_that_is_applied_and_not_durable_yet(
 fn a_read_only_client_cannot_close_the_session_of_another_client() {
     run(async {
         let mut rig = Rig::new(1); // its network knows neither client, so neither may write
-        let clients = |rig: &Rig| rig.driver.node.replica.engine.status().clients;
-        rig.until("leads", |rig| rig.driver.node.replica.engine.status().applied == 2).await;
+        let clients = |rig: &Rig| rig.driver.node.first().engine.status().clients;
+        rig.until("leads", |rig| rig.driver.node.first().engine.status().applied == 2).await;
         let ttl_ns = 60_000_000_000;
-        rig.receive_from_client(1, &messages::ClientRequest::Open { session: 0, ttl_ns });
+        rig.receive_from_client(1, &messages::ClientRequest::Open { session: 0, ttl_ns, group: FIRST_GROUP });
         rig.until("opened", |rig| clients(rig) == 1).await;
-        let (session, _) = rig.driver.node.replica.engine.clients().renewal_times().next().unwrap();
-        rig.receive_from_client(2, &messages::ClientRequest::Open { session, ttl_ns });
+        let (session, _) = rig.driver.node.first().engine.clients().renewal_times().next().unwrap();
+        rig.receive_from_client(2, &messages::ClientRequest::Open { session, ttl_ns, group: FIRST_GROUP });
         rig.port.cursor.set_applied(u64::MAX);
         rig.until("both have a session", |rig| {
             let (clients, calls, _) = rig.driver.node.client_metrics();
@@ -386,7 +386,7 @@ fn g3_a_group_without_an_application_rests_after_the_node_has_renewed_its_locks(
         let mut rig = Rig::new(1);
         let group = rig.create_group("lobby").await;
         let command = Command::of(CommandKind::Coordination, &coordination::CoordinationAction::Renew.encode());
-        rig.driver.node.engine_of(group).unwrap().handle_proposal(Token::MAX, command, u64::MAX);
+        rig.driver.node.propose_unawaited(group, command);
         rig.until("applied", |rig| rig.driver.node.group(group).unwrap().engine.status().applied == 3).await;
         rig.until("at rest", |rig| !rig.driver.node.is_group_awake(group)).await;
     });
@@ -403,7 +403,7 @@ fn g3_a_group_rests_before_a_deadline_and_wakes_for_it() {
             let (name, ttl_ns, note) = (claim.to_string(), ttl.as_nanos() as u64, String::new());
             let action = coordination::CoordinationAction::Acquire { claim, name, permits: 1, ttl_ns, note };
             let command = Command::of(CommandKind::Coordination, &action.encode());
-            rig.driver.node.engine_of(group).unwrap().handle_proposal(Token::MAX, command, u64::MAX);
+            rig.driver.node.propose_unawaited(group, command);
             rig.until("at rest", |rig| applied(rig) >= 2 + claim && !rig.driver.node.is_group_awake(group)).await;
         }
         rig.until("expired", |rig| claims(rig) == 1 && !rig.driver.node.is_group_awake(group)).await;
@@ -447,10 +447,10 @@ fn a_node_paused_while_idle_still_waits_for_its_leader() {
             u64::from(idle_ticks) + 1,
             "after the pause, the node runs only the ticks of its planned sleep, and one more"
         );
-        let status = rig.driver.node.replica.engine.status();
+        let status = rig.driver.node.first().engine.status();
         assert_eq!((status.role, status.leader), ("follower", Some(2)), "the pause does not start an election");
         assert!(rig.driver.node.idle_ticks() > 0, "its leader's heartbeats have time to arrive");
-        rig.until("an election", |rig| rig.driver.node.replica.engine.status().role == "pre-candidate").await;
+        rig.until("an election", |rig| rig.driver.node.first().engine.status().role == "pre-candidate").await;
     });
 }
 
@@ -461,7 +461,7 @@ fn m1_an_unformed_node_never_campaigns() {
         rig.connect_peer(2, 20);
         for _ in 0..5 * tuning().election_ticks() {
             rig.ticks(1).await;
-            let status = rig.driver.node.replica.engine.status();
+            let status = rig.driver.node.first().engine.status();
             assert_eq!((status.term, status.role), (1, "follower"));
         }
         let status = rig.port.status.lock().clone();
@@ -549,7 +549,7 @@ fn every_message_that_panics_raft_rs_is_dropped_and_both_sides_log_it() {
     let _guard = tracing::dispatcher::set_default(&log.dispatch());
     run(async {
         let mut rig = Rig::formed_of_three().await;
-        let term = 1 + rig.driver.node.replica.engine.status().term;
+        let term = 1 + rig.driver.node.first().engine.status().term;
         let malformed = [
             Message { msg_type: 99, ..message(MessageType::MsgAppend, term) },
             message(MessageType::MsgPropose, term),
@@ -590,11 +590,11 @@ fn every_message_that_panics_raft_rs_is_dropped_and_both_sides_log_it() {
 fn a_failed_log_stops_the_node_without_answers() {
     run(async {
         let mut rig = Rig::new(1);
-        rig.until("leads", |rig| rig.driver.node.replica.engine.status().role == "leader").await;
-        rig.until("has begun its term", |rig| rig.driver.node.replica.engine.status().applied == 2).await;
+        rig.until("leads", |rig| rig.driver.node.first().engine.status().role == "leader").await;
+        rig.until("has begun its term", |rig| rig.driver.node.first().engine.status().applied == 2).await;
         rig.ticks(2).await;
         rig.completions();
-        let applied = rig.driver.node.replica.engine.status().applied;
+        let applied = rig.driver.node.first().engine.status().applied;
         rig.log_fails.store(true, Ordering::SeqCst);
         rig.propose(1, b"x");
         let mut stop = None;
@@ -607,7 +607,7 @@ fn a_failed_log_stops_the_node_without_answers() {
         }
         let stop = stop.expect("the node goes on without a log");
         assert!(stop.contains("the log or a snapshot failed") && stop.contains("the disk is gone"), "{stop}");
-        assert_eq!(rig.driver.node.replica.engine.status().applied, applied);
+        assert_eq!(rig.driver.node.first().engine.status().applied, applied);
         let answered = rig.completions().into_iter().filter(|done| !matches!(done, Completion::Leadership(_)));
         assert_eq!(answered.count(), 0);
     });
@@ -633,7 +633,7 @@ fn c1_an_application_that_falls_behind_gets_no_more_entries_until_it_catches_up(
             rig.propose(token, &vec![token as u8; PAYLOAD]);
         }
         let last = 2 + COUNT as u64;
-        rig.until("applied", |rig| rig.driver.node.replica.engine.status().applied == last).await;
+        rig.until("applied", |rig| rig.driver.node.first().engine.status().applied == last).await;
         rig.ticks(10).await;
         let (mut seen, mut waiting, mut delivered) = (Vec::new(), VecDeque::new(), 0);
         let limit = tuning().max_unapplied_bytes + APPLY_BATCH_BYTES + 2 * PAYLOAD;
@@ -690,7 +690,7 @@ fn c1_groups_share_the_limit_of_unapplied_bytes_and_do_not_block_each_other() {
     const PAYLOAD: usize = 4 << 10;
     run(async {
         let mut rig = Rig::new(1);
-        rig.until("leads", |rig| rig.driver.node.replica.engine.status().applied == 2).await;
+        rig.until("leads", |rig| rig.driver.node.first().engine.status().applied == 2).await;
         for number in 0..GROUPS {
             let create = TableAction::Create { kind: "rooms".into(), name: number.to_string(), replicas: 0 };
             let command = Command::of(CommandKind::Group, &create.encode());
@@ -741,7 +741,7 @@ fn c5_a_read_of_applied_entries_includes_those_that_the_application_has_just_app
     run(async {
         let mut rig = Rig::new(1);
         rig.propose(1, b"x");
-        rig.until("applied", |rig| rig.driver.node.replica.engine.status().applied == 3).await;
+        rig.until("applied", |rig| rig.driver.node.first().engine.status().applied == 3).await;
         rig.ticks(1).await;
         rig.completions();
         // Between two rounds, the application applies the entry, sees the new index, and sends a read.

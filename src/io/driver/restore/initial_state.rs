@@ -18,6 +18,7 @@ use crate::engine::group_table::GroupTable;
 use crate::engine::membership::{Member, Membership, RECOVERY_SHIFT};
 use crate::engine::snapshot::Meta;
 use crate::engine::{level, tokens, GroupId, NodeId};
+use crate::former;
 use crate::storage::snapshot::backup::BackupError;
 use crate::storage::snapshot::{self, Head, SnapshotFile, SnapshotForm, SnapshotStore};
 use crate::storage::GroupWrite;
@@ -69,7 +70,7 @@ impl<'a> RestoreParams<'a> {
         let meta = Meta::decode(&first.head().meta).unwrap_or_default();
         let epoch = meta.membership.recoveries().saturating_add(LOST_RECOVERIES);
         let known_token = match meta.dated_token(first.head().index) {
-            0 => tokens::undated_offset(epoch),
+            0 => former::undated_offset(epoch),
             token => token.max(meta.groups.former.last_token()),
         };
         Self { file, id, identity, wall_ns, epoch, token: tokens::beyond_lost_log(known_token, wall_ns) }

@@ -1,0 +1,69 @@
+//! What only old data, or the nodes and clients of former releases, need. It stays: what users have stored opens in
+//! every later release, and nodes of two releases run together. [`level`] says what a release can read.
+
+use crate::engine::epoch::INDEX_BITS;
+use crate::engine::level::{self, Level};
+use crate::engine::{ReplicatedState, RetryAdvice};
+use crate::messages::wire::Fields;
+use crate::messages::Hello;
+
+// The former formats of the replicated state in a snapshot
+
+/// Adds placements: the members that have replicas of each group.
+const VERSION_OF_PLACEMENTS: u32 = 7;
+/// Adds groups.
+const VERSION_OF_GROUPS: u32 = 6;
+/// Adds idempotency keys.
+const VERSION_OF_KEYS: u32 = 5;
+/// Adds sessions of clients.
+const VERSION_OF_CLIENTS: u32 = 4;
+/// Adds locks.
+const VERSION_OF_LOCKS: u32 = 3;
+/// Adds the members.
+const VERSION_OF_MEMBERS: u32 = 2;
+/// The first format: it stores no members, so they are the cluster's initial members (its founders).
+pub(crate) const VERSION_OF_FOUNDERS: u32 = 1;
+
+/// The oldest format that holds the whole state, so that former releases can read it; `None` if it needs the newest.
+pub(crate) fn oldest_state_format(state: &ReplicatedState) -> Option<u32> {
+    Some(match state {
+        _ if state.membership.members.is_empty() => VERSION_OF_FOUNDERS,
+        _ if state.groups.level() >= level::EPOCHS || state.dated_offset > 0 => return None,
+        _ if state.groups.has_placements() => VERSION_OF_PLACEMENTS,
+        _ if !state.groups.is_empty() => VERSION_OF_GROUPS,
+        _ if !state.keys.is_empty() => VERSION_OF_KEYS,
+        _ if !state.clients.is_empty() => VERSION_OF_CLIENTS,
+        _ if !state.coordination.is_empty() => VERSION_OF_LOCKS,
+        _ => VERSION_OF_MEMBERS,
+    })
+}
+
+/// The offset of fencing tokens that are not dated, after this many recoveries.
+pub fn undated_offset(recoveries: u64) -> u64 {
+    recoveries << INDEX_BITS
+}
+
+// The nodes of former releases
+
+/// Reads a field that a release has added to a Hello. The Hello of an earlier release ends before it.
+pub(crate) fn added<'a, T: Default>(fields: &mut Fields<'a>, read: fn(&mut Fields<'a>) -> Option<T>) -> Option<T> {
+    match fields.rest.is_empty() {
+        true => Some(T::default()),
+        false => read(fields),
+    }
+}
+
+/// The level of a node whose Hello states none.
+pub(crate) fn level_of(hello: &Hello) -> Level {
+    match hello.serves_groups {
+        true => level::GROUPS,
+        false => level::FIRST,
+    }
+}
+
+/// The advice of a leader that sends no [`RetryAdvice`]. Only its reason shows that it has refused a command as too
+/// long.
+pub(crate) fn retry_advice(reason: &str) -> Option<RetryAdvice> {
+    let too_long = "the leader's Config.max_entry_bytes is smaller: set it to the same value on all nodes";
+    (reason == too_long).then_some(RetryAdvice::Never)
+}
