@@ -97,6 +97,7 @@ async def test_a_lock_of_the_removed_group_says_why_it_is_taken(raft_cluster):
 
         with pytest.raises(aioraft.LockLostError):
             await remove_under_the_lock()
+        await until(lambda: "ann" not in rooms, "the group is gone")  # the lock's loss may cancel `remove`
         room = await rooms.open("ann")
         async with room.lock("another", timeout=DEADLINE_S):
             with pytest.raises(aioraft.LockTimeoutError, match="removed group"):
