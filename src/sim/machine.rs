@@ -338,6 +338,11 @@ impl Routes for ProcessRoutes<'_> {
 }
 
 impl Process {
+    /// Its connections and addresses.
+    pub fn routes(&self) -> ProcessRoutes<'_> {
+        ProcessRoutes { peers: &self.network.peers, addresses: &self.network.addresses }
+    }
+
     /// Whether its node is part of a cluster.
     pub fn is_formed(&self) -> bool {
         self.node.members.borrow().formation.is_formed()

@@ -172,7 +172,7 @@ pub struct KnownVoters {
 impl KnownVoters {
     pub(super) fn of(process: &Process) -> Self {
         let groups = process.groups.applications.keys().filter_map(|group| process.node.group(*group));
-        let replicas = groups.chain([&process.node.first()]).filter(|_| process.is_formed());
+        let replicas = groups.chain([process.node.first()]).filter(|_| process.is_formed());
         Self {
             confs: replicas.clone().map(|replica| replica.engine.conf_state()).collect(),
             may_revert: replicas.into_iter().any(|replica| !replica.engine.has_durable_members()),

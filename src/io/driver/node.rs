@@ -319,11 +319,6 @@ impl Driver {
         self.node.with_reply(answer, &self.network, results_of, |reply| self.network.send_to_client(connection, reply));
     }
 
-    /// The address at which a member is reached; empty if it is unknown.
-    fn address_of(&self, member: NodeId) -> String {
-        self.node.member_address(member, &self.network)
-    }
-
     fn send_snapshot(&mut self, name: &SnapshotName, message: &raft::eraftpb::Message) {
         let (peer, group, index) = (message.to, name.group, name.index);
         match self.data.snapshots.open(name) {

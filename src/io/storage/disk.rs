@@ -217,6 +217,7 @@ pub fn open_simulated(dir: &Path, file_bytes: u64) -> Result<(OpenLog, power::Po
         LogOptions { file_bytes, guard_period: Duration::ZERO, guard_pause_factor: 0, ..LogOptions::default() };
     let parts = open_with(dir, options)?;
     let power = parts.0.store.files.power();
+    power.start_recording();
     Ok((into_open_log(dir, parts)?, power))
 }
 

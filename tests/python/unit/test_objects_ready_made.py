@@ -393,6 +393,7 @@ async def test_a_watch_misses_nothing(cluster: Cluster[Any]) -> None:
 @pytest.mark.asyncio
 async def test_a_watch_goes_on_at_another_node(cluster: Cluster[Any]) -> None:
     one, two, three = dicts(cluster)
+    await three.put("before", 0)  # without any entry, a node could not tell its indexes from a removed group's
     three.watch()  # from now on this node records changes
     await one.put("a", 1)
     last = await anext(two.watch())

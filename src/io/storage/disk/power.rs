@@ -5,6 +5,7 @@ use std::fs::{self, File, OpenOptions};
 use std::io;
 use std::os::unix::fs::FileExt;
 use std::path::{Path, PathBuf};
+use std::sync::atomic::{AtomicBool, Ordering};
 use std::sync::Arc;
 
 use parking_lot::Mutex;
@@ -18,6 +19,8 @@ pub struct Power(Arc<PowerState>);
 
 #[derive(Default)]
 struct PowerState {
+    /// Whether the simulator has opened the log. `make build` has this code too, for its real logs.
+    is_recording: AtomicBool,
     unsynced: Mutex<Vec<UnsyncedWrite>>,
     /// How many more syncs succeed before the power fails. `None` if no failure is planned.
     syncs_left: Mutex<Option<usize>>,
@@ -30,8 +33,16 @@ struct UnsyncedWrite {
 }
 
 impl Power {
+    /// Records the writes from now on.
+    pub(super) fn start_recording(&self) {
+        self.0.is_recording.store(true, Ordering::Relaxed);
+    }
+
     /// Records a write that is about to be made.
     pub(super) fn record_write(&self, path: &Path, file: &File, offset: u64, bytes: &[u8]) -> io::Result<()> {
+        if !self.0.is_recording.load(Ordering::Relaxed) {
+            return Ok(());
+        }
         let mut old_bytes = vec![0; bytes.len()];
         let mut read = 0;
         while read < old_bytes.len() {
