@@ -146,9 +146,11 @@ impl World {
         }
     }
 
-    /// The logs of all groups that a process applies.
+    /// The logs of all groups that a process applies, unless their last snapshot has failed. The pause before the next
+    /// attempt counts in ticks, which a resting group does not get.
     pub(super) fn final_logs(&self, process: &Process) -> Vec<FinalLog> {
         let groups = process.groups.applications.keys().copied().chain([FIRST_GROUP]);
+        let groups = groups.filter(|group| !process.application.failed_snapshots.contains(group));
         let logs = groups.filter_map(|group| process.node.group(group)).map(|replica| {
             let (group, status) = (replica.group, replica.engine.status());
             // The last entries may not be on the disk yet.

@@ -1,6 +1,6 @@
 //! A machine, the process that runs on it, and the application in that process.
 
-use std::collections::{BTreeMap, VecDeque};
+use std::collections::{BTreeMap, BTreeSet, VecDeque};
 use std::sync::Arc;
 
 use super::clock::{Clock, Time};
@@ -213,6 +213,8 @@ pub struct Application {
     pub is_reading_commits: bool,
     /// The index up to which `commits()` was read.
     pub read_through: u64,
+    /// The groups whose last snapshot has failed.
+    pub failed_snapshots: BTreeSet<GroupId>,
     /// The locks that it holds or waits for.
     pub locks: ApplicationLocks,
 }
