@@ -223,7 +223,9 @@ impl World {
             Some(application) => (application.final_state().0, application.to_bytes()),
             None => (process.application.applied, process.application.state.to_bytes()),
         };
-        assert_eq!(applied, index, "a snapshot was requested at the wrong index");
+        // An application that has applied nothing has the state at which its group's log begins (rule G7).
+        let origin = process.node.replica.engine.groups().get(group).map_or(0, |row| row.start.log_id().0);
+        assert_eq!(applied.max(origin), index, "a snapshot was requested at the wrong index");
         assert!(
             group != FIRST_GROUP || process.application.unchecked.is_none(),
             "a snapshot was taken before the check"
