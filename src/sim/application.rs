@@ -226,10 +226,9 @@ impl World {
             Some(application) => (application.final_state().0, application.to_bytes()),
             None => (process.application.applied, process.application.state.to_bytes()),
         };
-        // A group's application has received nothing while the group's log has no entry.
-        let start = process.node.first().engine.groups().get(group).map_or(index, |row| row.start.log_id().0);
-        let applied = if applied == 0 { start } else { applied };
-        assert_eq!(applied, index, "a snapshot was requested at the wrong index");
+        // An application that has applied nothing has the state at which its group's log begins (rule G7).
+        let origin = process.node.first().engine.groups().get(group).map_or(0, |row| row.start.log_id().0);
+        assert_eq!(applied.max(origin), index, "a snapshot was requested at the wrong index");
         assert!(
             group != FIRST_GROUP || process.application.unchecked.is_none(),
             "a snapshot was taken before the check"

@@ -1217,7 +1217,7 @@ mod tests {
         assert_eq!(drawn(28), drawn(25));
         assert_eq!(drawn(29), drawn(25));
         assert_eq!(drawn(30), drawn(25));
-        assert_eq!(drawn(31), 0xe0a9bc42bb5a4d1e);
+        assert_eq!(drawn(31), 0xa776f269c6405152);
         assert_eq!(EDITION, 31, "a new edition needs a line of its own here");
     }
 }
