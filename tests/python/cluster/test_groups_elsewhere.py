@@ -420,6 +420,7 @@ async def test_a_task_that_closes_under_the_lock_of_a_group_is_not_cancelled(
             await user.aclose()
 
 
+@pytest.mark.once_each()
 @pytest.mark.parametrize("who", ["node", "client"])
 async def test_groups_without_a_majority_do_not_prolong_the_closing(raft_cluster: RaftCluster, who: str) -> None:
     config = dataclasses.replace(TEST_CONFIG, close_timeout=5)

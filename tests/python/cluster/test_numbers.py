@@ -319,6 +319,7 @@ async def test_a_node_that_joins_a_recovered_cluster_sees_the_same_indexes(start
                 assert await first(readers[0]) == await first(readers[1])
 
 
+@pytest.mark.once_each()
 @pytest.mark.parametrize(
     "disasters",
     [

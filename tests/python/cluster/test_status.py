@@ -141,6 +141,7 @@ async def test_boot_fsyncs_and_log_size(tmp_path: pathlib.Path, starts: int) -> 
         assert after.last_index == before.last_index + 5
 
 
+@pytest.mark.nightly
 async def test_reproposals_and_duplicates_are_counted_while_leaders_are_killed(tmp_path: pathlib.Path) -> None:
     async with three_processes(tmp_path, make_random().randrange(10**9)) as processes:
         await processes.ask(processes.all, "load", in_flight=64)

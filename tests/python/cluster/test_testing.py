@@ -44,6 +44,7 @@ def test_the_fixture_works_in_both_modes(pytester: pytest.Pytester, mode: str, m
     result.assert_outcomes(passed=1)
 
 
+@pytest.mark.nightly
 def test_the_fixture_needs_no_asyncio_plugin(pytester: pytest.Pytester) -> None:
     body = USER_TEST.format(mark="").replace("async def test_adds", "async def adds")
     body += """

@@ -252,6 +252,7 @@ async def test_ctrl_c_leaves_no_process_of_the_demo(tmp_path: pathlib.Path, show
     assert list((tmp_path / ".demo").iterdir()) == []
 
 
+@pytest.mark.nightly
 @pytest.mark.asyncio
 async def test_ctrl_c_at_the_end_of_the_demo_waits_for_its_processes(tmp_path: pathlib.Path) -> None:
     demo = await asyncio.create_subprocess_exec(

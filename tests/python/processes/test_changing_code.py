@@ -79,6 +79,7 @@ async def test_e1_after_a_rolling_restart_the_state_is_what_it_was(banks: Banks,
     assert await banks.ask(banks.all, "totals") == [BEFORE] * 3
 
 
+@pytest.mark.once_each()
 @pytest.mark.parametrize("edit", EDITS)
 async def test_e2_after_a_kill_nodes_refuse_until_the_former_code_has_run_once(banks: Banks, edit: str) -> None:
     await banks.kill()

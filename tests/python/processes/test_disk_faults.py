@@ -140,6 +140,7 @@ async def test_nothing_acknowledged_is_lost_when_all_disks_fail_at_once(tmp_path
         await processes.assert_counted_once()
 
 
+@pytest.mark.once_each()
 @pytest.mark.parametrize("kind", ["asyncio", "uvloop"])
 @pytest.mark.parametrize("server", ["aiohttp", "uvicorn"])
 async def test_a_web_server_ends_when_its_node_needs_a_new_process(

@@ -86,6 +86,7 @@ async def test_all_members_are_replaced_one_by_one_while_the_caller_is_killed(tm
         await processes.assert_counted_once()
 
 
+@pytest.mark.nightly
 async def test_members_change_while_the_leader_is_killed(tmp_path: pathlib.Path) -> None:
     chance = make_random()
     async with cluster_with_joiners(tmp_path, chance.getrandbits(32), 2) as (processes, joiners):

@@ -43,6 +43,7 @@ async def latencies_s(processes: list[Process]) -> list[float]:
     return [one for process in processes for one in await process.ask("latencies")]
 
 
+@pytest.mark.nightly
 @pytest.mark.asyncio
 @pytest.mark.timeout(1200)
 async def test_a_large_snapshot_is_taken_sent_and_restored_under_load(tmp_path: pathlib.Path) -> None:

@@ -288,6 +288,7 @@ async def test_the_receiver_of_snapshots_is_killed_at_random_moments(
 # Frozen leaders, and long runs
 
 
+@pytest.mark.nightly
 async def test_leaders_change_while_a_snapshot_is_under_way(tmp_path: pathlib.Path, chance: random.Random) -> None:
     async with with_frequent_snapshots(chance, tmp_path, **SLOW) as processes:
         await processes.ask(processes.all, "load ballast", bytes_each=3 * MIB)

@@ -94,6 +94,7 @@ def test_the_seed_decides_everything() -> None:
     assert reports[0].digest != reports[2].digest
 
 
+@pytest.mark.nightly
 def test_a_long_run_injects_many_kinds_of_faults() -> None:
     report = Simulation(3, 3, Adder, command=NUMBERS).run(seconds=600)
     assert report.crashes > 10
@@ -192,6 +193,7 @@ def test_results_are_compared_by_value() -> None:
     assert Simulation(1, 3, Results, command=NUMBERS).run().entries > 100
 
 
+@pytest.mark.nightly
 def test_snapshots_may_come_in_chunks_or_from_a_callable() -> None:
     class Chunks(Stock):
         def snapshot(self) -> Iterator[bytes]:
@@ -556,6 +558,7 @@ def test_system_errors_that_keep_recurring_are_a_failure() -> None:
     assert isinstance(error.__cause__, OSError)
 
 
+@pytest.mark.once_each()
 @pytest.mark.parametrize("kind", [KeyboardInterrupt, SystemExit, GeneratorExit])
 def test_interrupts_and_exits_pass_through(kind: type[BaseException]) -> None:
     class Interrupted(Stock):

@@ -75,12 +75,14 @@ def test_each_of_many_seeds_is_a_test_with_the_seed_in_its_id(pytester: pytest.P
     result.stdout.fnmatch_lines([f"*::test_counter[[]seed-{seed}] PASSED*" for seed in (1, 2, 3)])
 
 
+@pytest.mark.nightly
 def test_many_seeds_begin_at_the_given_seed(pytester: pytest.Pytester) -> None:
     result = run(pytester, PASSES, "--raft-seeds", "2", "--raft-seed", "70", "-v", "--raft-once")
     result.assert_outcomes(passed=2)
     result.stdout.fnmatch_lines(["*seed-70] PASSED*", "*seed-71] PASSED*"])
 
 
+@pytest.mark.once_each()
 @pytest.mark.parametrize(
     ("option", "text", "said"),
     [
@@ -98,6 +100,7 @@ def test_an_invalid_seed_or_number_of_seeds_is_refused(
     result.stderr.fnmatch_lines([f"*{said}*"])
 
 
+@pytest.mark.nightly
 def test_seeds_combine_with_other_parameters(pytester: pytest.Pytester) -> None:
     test = """
     @pytest.mark.parametrize("n", [2, 3])
@@ -142,6 +145,7 @@ def test_any_failure_reports_the_seed(pytester: pytest.Pytester) -> None:
     result.stdout.fnmatch_lines(["*aioraft seed*", "pytest *::test_counter --raft-seed 42"])
 
 
+@pytest.mark.nightly
 def test_the_command_that_repeats_a_failure_names_its_parameters(pytester: pytest.Pytester) -> None:
     test = """
     @pytest.mark.parametrize("n", [-1, 1])
@@ -155,6 +159,7 @@ def test_the_command_that_repeats_a_failure_names_its_parameters(pytester: pytes
     again.assert_outcomes(failed=1)
 
 
+@pytest.mark.nightly
 def test_the_command_that_repeats_a_failure_is_for_the_folder_where_pytest_was_started(
     pytester: pytest.Pytester, monkeypatch: pytest.MonkeyPatch
 ) -> None:
@@ -196,6 +201,7 @@ def test_results_that_depend_on_the_process_are_found_by_a_second_process(
     run(pytester, test, "--raft-once").assert_outcomes(passed=1)
 
 
+@pytest.mark.nightly
 def test_a_state_that_agrees_in_one_process_only_is_found(pytester: pytest.Pytester) -> None:
     test = """
     class Joined(aioraft.StateMachine):
@@ -218,6 +224,7 @@ def test_a_state_that_agrees_in_one_process_only_is_found(pytester: pytest.Pytes
     outcome.stdout.fnmatch_lines(["*this does not hold: replicas agree on the state*"])
 
 
+@pytest.mark.nightly
 def test_commands_that_the_seed_does_not_decide_are_found(pytester: pytest.Pytester) -> None:
     test = """
     def test_counter(raft_simulation):
@@ -228,6 +235,7 @@ def test_commands_that_the_seed_does_not_decide_are_found(pytester: pytest.Pytes
     outcome.stdout.fnmatch_lines(["*this does not hold: the seed decides what the test does*"])
 
 
+@pytest.mark.nightly
 def test_a_failure_in_the_second_process_shows_its_output(pytester: pytest.Pytester) -> None:
     test = """
     import os
@@ -241,6 +249,7 @@ def test_a_failure_in_the_second_process_shows_its_output(pytester: pytest.Pytes
     outcome.stdout.fnmatch_lines(["*the test passes in another process*", "*only here*"])
 
 
+@pytest.mark.nightly
 def test_a_test_that_the_second_process_skips_passes_with_a_warning(pytester: pytest.Pytester) -> None:
     pytester.makeconftest("def pytest_addoption(parser): parser.addoption('--runslow', action='store_true')")
     test = """
@@ -254,6 +263,7 @@ def test_a_test_that_the_second_process_skips_passes_with_a_warning(pytester: py
     result.stdout.fnmatch_lines("*the second process has skipped this test*")
 
 
+@pytest.mark.nightly
 def test_a_rerun_of_a_test_starts_afresh(pytester: pytest.Pytester) -> None:
     # Run each test twice and report only the second run, as pytest-rerunfailures does after a failure.
     pytester.makeconftest("""
@@ -287,6 +297,7 @@ def test_a_rerun_of_a_test_starts_afresh(pytester: pytest.Pytester) -> None:
     result.stdout.fnmatch_lines(["*this does not hold: apply is deterministic*"])
 
 
+@pytest.mark.nightly
 def test_the_second_process_has_the_mode_of_asyncio_tests(pytester: pytest.Pytester) -> None:
     pytester.makeini("[pytest]\naddopts = --asyncio-mode=auto")
     test = """
@@ -296,6 +307,7 @@ def test_the_second_process_has_the_mode_of_asyncio_tests(pytester: pytest.Pytes
     run(pytester, test).assert_outcomes(passed=1)
 
 
+@pytest.mark.nightly
 def test_many_seeds_share_a_single_second_process(pytester: pytest.Pytester) -> None:
     test = """
     import os, pathlib

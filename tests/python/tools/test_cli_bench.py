@@ -41,6 +41,7 @@ def test_three_nodes_are_measured_and_leave_no_files(tmp_path: pathlib.Path) -> 
     assert sorted(it.name for it in tmp_path.iterdir() if it.name != "__pycache__") == ["configs.py"]
 
 
+@pytest.mark.nightly
 def test_the_text_output_has_a_histogram(tmp_path: pathlib.Path) -> None:
     done = bench(tmp_path, "--nodes", "1", "--in-flight", "4", "--value-bytes", "4096", "--seconds", "1.5")
     assert done.returncode == Status.OK, done.stderr
@@ -58,6 +59,7 @@ def test_an_invalid_config_option_is_reported_in_one_line(tmp_path: pathlib.Path
         assert len(done.stderr.splitlines()) == 1
 
 
+@pytest.mark.nightly
 def test_a_config_module_that_prints_does_not_corrupt_the_json(tmp_path: pathlib.Path) -> None:
     (tmp_path / "loud.py").write_text("import aioraft\nprint('settings are read')\nCONFIG = aioraft.Config()\n")
     done = bench(tmp_path, "--nodes", "1", "--in-flight", "4", "--config", "loud:CONFIG", "--json")
@@ -66,6 +68,7 @@ def test_a_config_module_that_prints_does_not_corrupt_the_json(tmp_path: pathlib
     assert "settings are read" in done.stderr
 
 
+@pytest.mark.nightly
 def test_a_refused_proposal_is_reported(tmp_path: pathlib.Path) -> None:
     done = bench(tmp_path, "--nodes", "1", "--config", "configs:SMALL", "--value-bytes", "2000")
     assert (done.returncode, done.stdout) == (Status.REFUSED, "")

@@ -253,6 +253,7 @@ def test_systemd_is_notified_of_readiness_and_of_stopping(
                 assert systemd.recv(100) == b"STOPPING=1"
 
 
+@pytest.mark.nightly
 def test_milliseconds_are_questioned(tmp_path: pathlib.Path) -> None:
     with socket.create_server(("127.0.0.1", 0)) as taken:  # the port is taken, so the node exits at once
         file = tmp_path / "node.toml"

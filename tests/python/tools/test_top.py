@@ -266,6 +266,7 @@ def terminal(*arguments: str) -> Iterator[Terminal]:
         os.close(it.slave)
 
 
+@pytest.mark.once_each()
 @pytest.mark.parametrize(
     ("end", "status"),
     [
