@@ -23,7 +23,7 @@ use crate::messages::MemoryReport;
 use crate::port::message_with_counters;
 use crate::storage::snapshot::SnapshotName;
 
-/// The largest body of an AdminRequest frame. A node can have a lower limit ([`crate::messages::NetworkOptions`]).
+/// The largest body of an AdminRequest frame. A node can have a lower limit (`NetworkOptions`).
 pub const REQUEST_BYTES_MAX: usize = 64 << 10;
 
 /// The largest body of an AdminResponse frame.

@@ -44,7 +44,7 @@ pub enum NetworkEvent {
         /// Whether the peer has closed the connection with a Goodbye frame.
         clean: bool,
     },
-    /// The peer's process has ended, and not only its connections: [`super::peer::ended`]. Reported after
+    /// The peer's process has ended, and not only its connections: `transport::peer::ended`. Reported after
     /// [`Self::Down`], and before [`Self::Up`] for the peer's next process.
     ProcessEnded {
         /// The peer.
@@ -132,7 +132,7 @@ pub enum NetworkEvent {
         /// `Ok` if the snapshot is durable on the receiver, otherwise the reason why the transfer failed.
         outcome: Result<(), String>,
     },
-    /// A request of an operator's tool. [`Network::answer`](super::Network::answer) must answer it once.
+    /// A request of an operator's tool. `Network::answer` must answer it once.
     ToolRequest {
         /// The connection's number.
         connection: u64,
@@ -144,7 +144,7 @@ pub enum NetworkEvent {
         /// The connection's number.
         connection: u64,
     },
-    /// Requests of a client. [`Network::send_to_client`](super::Network::send_to_client) answers them.
+    /// Requests of a client. `Network::send_to_client` answers them.
     ClientRequests {
         /// The connection's number, unique among this node's connections to clients.
         connection: u64,
@@ -157,7 +157,7 @@ pub enum NetworkEvent {
         connection: u64,
     },
     /// This machine's kernel reports that the process of a client has exited (rule L3). Reported only if the process
-    /// exits within about [`EXIT_WAIT`](super::common::process::EXIT_WAIT) after [`Self::ClientDisconnected`].
+    /// exits within about [`EXIT_WAIT`](super::handshake::EXIT_WAIT) after [`Self::ClientDisconnected`].
     ClientExited {
         /// The number of the client's connection.
         connection: u64,

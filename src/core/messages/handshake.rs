@@ -80,7 +80,7 @@ pub struct Hello {
     pub formation: Vec<u8>,
     /// What the sender's disk contained when it started (rule S2).
     pub durable_state: DurableState,
-    /// The sender sends at least one frame in each interval of this length ([`super::peer::idle`]). Older builds send
+    /// The sender sends at least one frame in each interval of this length (`transport::peer::idle`). Older builds send
     /// 0 here, and send no keepalive frames.
     pub keepalive_interval_ms: u32,
     /// The longest command that the sender accepts while it is the leader; 0 if unknown.

@@ -70,7 +70,7 @@ pub enum FrameKind {
     Durable = 10,
     /// The dialer accepts the Welcome. No body. The handshake is complete.
     Confirm = 11,
-    /// Announces a snapshot, [`super::snapshots`]. This and the next four kinds are only for a snapshot's own
+    /// Announces a snapshot, `transport::snapshots`. This and the next four kinds are only for a snapshot's own
     /// connection.
     SnapshotBegin = 12,
     /// How many bytes of the snapshot's file the receiver has.
@@ -92,7 +92,7 @@ pub enum FrameKind {
     /// The node's answers to a client.
     ClientAnswer = 20,
     /// Keepalive, with the sender's wall clock in nanoseconds since the Unix epoch, and then its [`MemoryReport`], if
-    /// it has one. Only for peers that expect it, [`super::peer::idle`].
+    /// it has one. Only for peers that expect it, `transport::peer::idle`.
     Alive = 21,
 }
 

@@ -195,7 +195,7 @@ impl Network {
     }
 
     /// Starts to send a snapshot to `to`, on a connection of its own. `message` is its MsgSnapshot, whose data is the
-    /// name of `file`. [`NetworkEvent::SnapshotSent`](super::NetworkEvent::SnapshotSent) reports the outcome once.
+    /// name of `file`. [`NetworkEvent::SnapshotSent`](crate::messages::NetworkEvent::SnapshotSent) reports the outcome once.
     ///
     /// If that file is already being sent to `to`, the transfer continues with the new message. A transfer of another
     /// file of the same group is cancelled.
@@ -203,7 +203,7 @@ impl Network {
         self.peers.services.snapshots.send(&self.peers, to, group, message, file);
     }
 
-    /// Answers a request of an operator's tool ([`NetworkEvent::ToolRequest`](super::NetworkEvent::ToolRequest)). Does
+    /// Answers a request of an operator's tool ([`NetworkEvent::ToolRequest`](crate::messages::NetworkEvent::ToolRequest)). Does
     /// nothing if the tool has disconnected.
     pub fn answer(&self, connection: u64, response: &Response) {
         self.peers.services.tools.answer(connection, response);
@@ -227,7 +227,7 @@ impl Network {
         self.client_listener = self.peers.tasks.spawn(socket::run(Rc::clone(&self.peers), socket));
     }
 
-    /// Adds an answer to this round's frames for a client ([`super::NetworkEvent::ClientRequests`]). Does
+    /// Adds an answer to this round's frames for a client ([`crate::messages::NetworkEvent::ClientRequests`]). Does
     /// nothing if the client has disconnected.
     pub fn send_to_client(&self, connection: u64, answer: Reply<'_>) {
         self.peers.services.clients.add_answer(connection, answer);

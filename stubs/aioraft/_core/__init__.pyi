@@ -16,7 +16,7 @@ class AdminClient:
     request has its own connection. `tls` is an `aioraft.TLS`, for nodes with TLS. Private: the command `aioraft` uses
     this.
 
-    Its methods release the GIL and block for little more than `timeout` seconds. They raise
+    Its methods but `join` release the GIL and block for little more than `timeout` seconds. They raise
     `aioraft._admin.AdminError`, or the exception of a signal handler: Ctrl-C ends a call within a moment, but the node
     completes a request that it has begun. May be used from any thread.
     """
@@ -50,10 +50,10 @@ class AdminClient:
         log, bytes of its snapshot, recent rate of applied commands per second, whether its state machine has failed on
         this node).
         """
-    def join(self, /, name: "str", identity: "int", address: "str", metadata: "dict[str, str]", timeout: "float") -> tuple[int, dict[int, str]]:
+    def join(self, /, name: "str", identity: "int", address: "str", metadata: "dict[str, str]", timeout: "float") -> Future[tuple[int, dict[int, str]]]:
         """
         Ask the cluster to admit the node with this name, whose new data directory has this identity (a random number).
-        Return the node's id, and the addresses of the members by id. Repeated requests return the same id.
+        The future has the node's id, and the addresses of the members by id. Repeated requests give the same id.
         """
     def locks(self, /, most: "int", name: "str", timeout: "float", group: "tuple[str, str] | None" = None) -> tuple[list[tuple[str, int, int, int | None, int, str]], bool]:
         """
@@ -285,6 +285,10 @@ class Core:
     def _drain(self, /) -> None:
         """
         Handle the driver's completions: committed entries and the results of calls. Called by the event loop.
+        """
+    def _echo_on_runtime(self, /, value: bytes) -> Any:
+        """
+        Passes `value` to Rust and back through pyo3-async-runtimes, to compare that with `propose` of the echo driver.
         """
     def _flush(self, /) -> None:
         """

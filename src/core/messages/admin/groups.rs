@@ -126,19 +126,19 @@ pub struct InGroup {
 /// The kinds of requests for one group. The answers are those of the same requests for the first group.
 #[derive(Clone, PartialEq, prost::Oneof)]
 pub enum GroupOperation {
-    /// As [`AdminOperation::Locks`](super::AdminOperation::Locks).
+    /// As [`AdminOperation::Locks`].
     #[prost(message, tag = "3")]
     Locks(ListLocks),
-    /// As [`AdminOperation::Release`](super::AdminOperation::Release).
+    /// As [`AdminOperation::Release`].
     #[prost(message, tag = "4")]
     Release(Release),
-    /// As [`AdminOperation::TransferLeader`](super::AdminOperation::TransferLeader).
+    /// As [`AdminOperation::TransferLeader`].
     #[prost(uint64, tag = "5")]
     TransferLeader(NodeId),
-    /// As [`AdminOperation::Snapshot`](super::AdminOperation::Snapshot).
+    /// As [`AdminOperation::Snapshot`].
     #[prost(message, tag = "6")]
     Snapshot(()),
-    /// As [`AdminOperation::Repair`](super::AdminOperation::Repair).
+    /// As [`AdminOperation::Repair`].
     #[prost(message, tag = "7")]
     Repair(Repair),
 }
