@@ -57,7 +57,7 @@ demo: build ## Run three processes, and kill their leader half-way (ARGS="--inpu
 test: test-rust test-python ## Run the Rust and Python tests: the whole API, every rule and every fault once
 
 test-rust: $(BUILD_TOOLS)
-	cargo test $(WORLD) --lib
+	cargo test $(WORLD) --lib $(FILTER)
 
 # The bridge's Rust tests, which must link with libpython. The rest of the bridge is tested from Python.
 test-bridge: $(BUILD_TOOLS)

@@ -9,7 +9,6 @@ use super::command::{Command, CommandKind};
 use super::coordination::{Coordination, LogPosition, StoredCoordination};
 use super::group_table::{FormerGroups, GroupTable, StoredFormerGroups, StoredGroup};
 use super::keys::{Keys, StoredKeys};
-use super::level;
 use super::log_view::LogView;
 use super::membership::{Membership, StoredMembership};
 use super::session::{Sessions, StoredSession};
@@ -214,7 +213,7 @@ impl ReplicatedState {
             self.keys.digest(),
         );
         let digest = digest ^ self.dated_offset;
-        match self.groups.level() == level::FIRST {
+        match self.groups.level() == super::level::FIRST {
             true => digest,
             false => mix_digest(digest, self.groups.digest()),
         }
