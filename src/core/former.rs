@@ -3,7 +3,7 @@
 
 use crate::engine::epoch::INDEX_BITS;
 use crate::engine::level::{self, Level};
-use crate::engine::{ReplicatedState, RetryAdvice};
+use crate::engine::{Failure, NodeId, ReplicatedState, RetryAdvice};
 use crate::messages::wire::Fields;
 use crate::messages::Hello;
 
@@ -66,4 +66,11 @@ pub(crate) fn level_of(hello: &Hello) -> Level {
 pub(crate) fn retry_advice(reason: &str) -> Option<RetryAdvice> {
     let too_long = "the leader's Config.max_entry_bytes is smaller: set it to the same value on all nodes";
     (reason == too_long).then_some(RetryAdvice::Never)
+}
+
+/// The failure of a call that lists the holders of locks, if the host's version lacks that request. The call is not
+/// sent, because such a host would close the connection.
+pub(crate) fn locks_unsupported(host: NodeId) -> Failure {
+    let reason = format!("node {host} runs a version that cannot list the holders of locks: upgrade it");
+    Failure::Refused { reason }
 }

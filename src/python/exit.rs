@@ -18,7 +18,7 @@ const WAIT_MAX: Duration = Duration::from_secs(1);
 /// The number of [`PythonCall`]s. It is negative in a child process that was forked during such a call.
 static CALLS: AtomicIsize = AtomicIsize::new(0);
 
-/// Set permanently when the exit begins to wait: see [`attach`].
+/// Set when the exit begins to wait: see [`attach`] and [`resume`].
 static IS_EXITING: AtomicBool = AtomicBool::new(false);
 
 /// Set only while the exit waits: see [`PythonCall::begin_unless_exit_waits`].
@@ -57,6 +57,17 @@ pub fn attach<R>(work: impl FnOnce(Python<'_>) -> R) -> Option<R> {
         return None;
     }
     Python::try_attach(work)
+}
+
+/// Lets [`attach`] work again in a program that has run the `atexit` handlers itself, and keeps running. In a real exit
+/// no other thread runs Python code after the wait.
+pub fn resume(py: Python<'_>) -> PyResult<()> {
+    let has_waited = IS_EXITING.load(SeqCst) && !IS_WAITING.load(SeqCst);
+    if has_waited && !py.import("sys")?.call_method0("is_finalizing")?.is_truthy()? {
+        register(py)?;
+        IS_EXITING.store(false, SeqCst);
+    }
+    Ok(())
 }
 
 /// Resets the count of calls. Called in a forked child, in which the parent's other threads do not exist.

@@ -12,7 +12,7 @@ use super::machine::Process;
 use super::network::{MachineId, ProcessId};
 use super::plan::HEALED_AT;
 use super::world::{ScheduledEvent, World};
-pub(super) use crate::caller::lease::length_ns as lease;
+use crate::caller::lease::length_ns as lease;
 use crate::caller::lease::{initial_margin_ns, renewal_due_ns};
 use crate::caller::ClaimNumbers;
 use crate::engine::command::{Command, CommandKind};

@@ -9,13 +9,15 @@ use fastrand::Rng;
 use super::application::{call_outcome_of, decode_answer};
 use super::clock::{Time, MS, SECOND};
 use super::event::{CallOutcome, MachineEvent};
-use super::lockers::{lease, FIRST_SINGLE_USE_LOCK, SHARED_LOCKS};
+use super::lockers::{FIRST_SINGLE_USE_LOCK, SHARED_LOCKS};
 use super::network::{ConnectionId, MachineId, FIRST_REMOTE};
 use super::objects::{encode, ObjectAction, Operation};
 use super::plan::{Plan, HEALED_AT, LAST_CALLS};
 use super::remote_round::{RemoteEvent, RunningClient};
 use super::remote_wiring::Wire;
 use super::world::{ScheduledEvent, World};
+use crate::caller::lease::length_ns as lease;
+use crate::caller::ClaimNumbers;
 use crate::engine::command::{Command, CommandKind};
 use crate::engine::coordination::{self, ClaimAnswer, ClaimId};
 use crate::engine::{CallEnd, GroupId, Token, WatchUntil};
@@ -62,7 +64,7 @@ pub(super) struct Remote {
     group: Option<GroupId>,
     last_token: Token,
     calls: BTreeMap<Token, RemoteCall>,
-    last_claim: ClaimId,
+    claims: ClaimNumbers,
     lock: Option<RemoteClaim>,
 }
 
@@ -207,8 +209,8 @@ impl World {
         }
     }
 
-    /// Sometimes breaks or stalls the client's connections, cuts it off for about as long as its session lasts, blocks its
-    /// application, or closes it.
+    /// Sometimes breaks or stalls the client's connections, cuts it off for about as long as its session lasts, blocks
+    /// its application, or closes it.
     fn disturb_remote(&mut self, remote: usize) {
         if self.now >= HEALED_AT + CHURN_DURATION {
             return;
@@ -361,8 +363,7 @@ impl World {
             if self.plan.loses_answers && rng.bool() {
                 name = FIRST_SINGLE_USE_LOCK + self.callers.locks.next_number();
             }
-            client.last_claim += 1;
-            let claim = client.last_claim;
+            let claim = client.claims.next_claim();
             client.lock =
                 Some(RemoteClaim { name, claim, renewed_at: now, held: None, is_known: false, is_over: false });
             self.report(FIRST_REMOTE + remote, &MachineEvent::RequestsLock { name });

@@ -8,6 +8,7 @@ use super::link::{Connection, Host, Link};
 use super::session::{Client, HEARTBEAT};
 use crate::engine::command::{Command, CommandKind};
 use crate::engine::{epoch, NodeId};
+use crate::former::locks_unsupported;
 use crate::messages::admin::{ListedPeer, LockList, Status};
 use crate::messages::client::answers::{decode_claims, decode_range};
 use crate::messages::client::{read_answers, ClientRequest, ReadFailure, Reply};
@@ -21,13 +22,6 @@ const UNDECODABLE_REASON: &str = "the answer cannot be decoded: does the node ru
 
 /// Why a session ends by rule N1.
 const RECOVERED_CAUSE: &str = "the cluster was recovered or restored";
-
-/// The failure of a call that lists the holders of locks, if the host's version lacks that request. The call is not
-/// sent, because such a host would close the connection.
-pub(super) fn locks_unsupported(host: NodeId) -> Failure {
-    let reason = format!("node {host} runs a version that cannot list the holders of locks: upgrade it");
-    Failure::Refused { reason }
-}
 
 impl<C: Connection> Client<C> {
     /// Handles all answers that have arrived.

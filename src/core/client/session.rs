@@ -3,7 +3,6 @@
 
 use std::time::Duration;
 
-use super::answers::locks_unsupported;
 use super::calls::{Calls, PendingCall, Question};
 use super::deliveries::Deliveries;
 use super::hosts::Hosts;
@@ -14,6 +13,7 @@ use super::settings::ClientSettings;
 use super::status::ClientStatus;
 use crate::engine::command::CommandKind;
 use crate::engine::NodeId;
+use crate::former::locks_unsupported;
 use crate::log_limiter::LogLimiter;
 use crate::messages::client::{request_bytes_max, ClientRead, ClientRequest};
 use crate::messages::Address;

@@ -1,5 +1,5 @@
-//! Serves the application of a group, which is its state machine and callers: opens the group, handles the application's
-//! calls, and delivers entries to it.
+//! Serves the application of a group, which is its state machine and callers: opens the group, handles the
+//! application's calls, and delivers entries to it.
 
 use std::sync::Arc;
 use std::time::Duration;

@@ -203,7 +203,8 @@ pub enum Packet {
 }
 
 /// A message to a client: a [`crate::messages::client::Reply`], whose variants are documented there. It
-/// lacks the results of the application and the addresses of nodes, which [`Node::with_reply`](super::Node::with_reply) adds.
+/// lacks the results of the application and the addresses of nodes, which [`Node::with_reply`](super::Node::with_reply)
+/// adds.
 #[derive(Clone, Debug, PartialEq, Eq)]
 #[allow(missing_docs, reason = "`Reply` documents them")]
 pub enum ToClient {

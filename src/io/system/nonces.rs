@@ -11,8 +11,8 @@ pub fn draw() -> Result<StartNonces, getrandom::Error> {
     Ok(StartNonces { identity: Identity::from_le_bytes(identity), nonce, seed })
 }
 
-/// A seed for the jitter of a [`Backoff`](aioraft_core::backoff::Backoff). Without random numbers, all processes have the
-/// same jitter, but dialling continues.
+/// A seed for the jitter of a [`Backoff`](aioraft_core::backoff::Backoff). Without random numbers, all processes have
+/// the same jitter, but dialling continues.
 pub(crate) fn jitter_seed() -> u64 {
     getrandom::u64().unwrap_or(0)
 }

@@ -195,7 +195,8 @@ impl Network {
     }
 
     /// Starts to send a snapshot to `to`, on a connection of its own. `message` is its MsgSnapshot, whose data is the
-    /// name of `file`. [`NetworkEvent::SnapshotSent`](crate::messages::NetworkEvent::SnapshotSent) reports the outcome once.
+    /// name of `file`. [`NetworkEvent::SnapshotSent`](crate::messages::NetworkEvent::SnapshotSent) reports the outcome
+    /// once.
     ///
     /// If that file is already being sent to `to`, the transfer continues with the new message. A transfer of another
     /// file of the same group is cancelled.
@@ -203,8 +204,9 @@ impl Network {
         self.peers.services.snapshots.send(&self.peers, to, group, message, file);
     }
 
-    /// Answers a request of an operator's tool ([`NetworkEvent::ToolRequest`](crate::messages::NetworkEvent::ToolRequest)). Does
-    /// nothing if the tool has disconnected.
+    /// Answers a request of an operator's tool
+    /// ([`NetworkEvent::ToolRequest`](crate::messages::NetworkEvent::ToolRequest)). Does nothing if the tool has
+    /// disconnected.
     pub fn answer(&self, connection: u64, response: &Response) {
         self.peers.services.tools.answer(connection, response);
     }

@@ -88,6 +88,7 @@ impl RareCalls {
     where
         T: for<'a> IntoPyObject<'a> + Send + 'static,
     {
+        exit::resume(py)?;
         CURRENT.set(Arc::downgrade(self));
         generic::future_into_py::<Self, _, _>(py, call)
     }

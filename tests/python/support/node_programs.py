@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import asyncio
+import atexit
 import logging
 import multiprocessing
 import os
@@ -391,17 +392,30 @@ def use_outside_a_loop(node: aioraft.Node[int]) -> None:
     sys.stderr.flush()
 
 
-@PROGRAMS.add
-def requests_to_join_during_a_fork_and_the_exit(kind: str) -> None:
-    """Their results come from threads that take the GIL."""
+def refused_join() -> Call:
+    """Return a call that asks to join, at a port at which nothing listens."""
     nobody = socket.socket()
     nobody.bind(("127.0.0.1", 0))
     kept.append(nobody)
-    has_asked = threading.Event()
 
     async def ask() -> None:
         client = AdminClient(f"127.0.0.1:{nobody.getsockname()[1]}", cluster="default")
         assert type(await outcome(client.join("new", 1, "127.0.0.1:0", {}, DEADLINE))) is AdminError
+
+    return ask
+
+
+@PROGRAMS.add
+def a_request_to_join_after_the_exit_handlers(kind: str) -> None:
+    atexit._run_exitfuncs()
+    run(kind, refused_join()())
+    say_done()
+
+
+@PROGRAMS.add
+def requests_to_join_during_a_fork_and_the_exit(kind: str) -> None:
+    """Their results come from threads that take the GIL."""
+    ask, has_asked = refused_join(), threading.Event()
 
     async def keep_asking() -> None:
         while True:

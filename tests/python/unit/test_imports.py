@@ -7,6 +7,7 @@ import graphlib
 import importlib.util
 import json
 import pathlib
+import pickle
 import subprocess
 import sys
 import unittest.mock
@@ -14,6 +15,7 @@ import unittest.mock
 import pytest
 
 import aioraft
+import aioraft.objects
 
 PUBLIC = ["coordination", "objects", "raw", "sync"]
 
@@ -101,3 +103,7 @@ def test_dir_and_star_import_work_before_any_name_is_used() -> None:
         _ = aioraft.Nod  # type: ignore[attr-defined]
     with pytest.raises(ImportError, match="cannot import name 'Nod'"):
         from aioraft import Nod  # type: ignore[attr-defined]  # noqa: F401
+
+
+def test_a_former_pickle_of_the_class_table_is_read() -> None:
+    assert pickle.loads(b"caioraft.objects._values\nTable\n.") is aioraft.objects.Table

@@ -144,8 +144,8 @@ pub enum GroupOperation {
 }
 
 impl GroupOperation {
-    /// The request for this operation on the group of this kind and name, or on the first group. The latter has forms of
-    /// its own, which every release knows.
+    /// The request for this operation on the group of this kind and name, or on the first group. The latter has forms
+    /// of its own, which every release knows.
     pub fn into_request(self, group: Option<(String, String)>) -> AdminOperation {
         match (group, self) {
             (Some((kind, name)), ask) => AdminOperation::InGroup(InGroup { kind, name, ask: Some(ask) }),

@@ -1,5 +1,5 @@
-//! Sends a node's answers to operators' tools. The node decides ([`crate::node::admin`]); the driver adds its status and
-//! the files of backups.
+//! Sends a node's answers to operators' tools. The node decides ([`crate::node::admin`]); the driver adds its status
+//! and the files of backups.
 
 use std::collections::{BTreeMap, VecDeque};
 use std::sync::Arc;

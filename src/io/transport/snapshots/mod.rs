@@ -1,8 +1,8 @@
 //! Transfers of snapshots, each on a connection of its own.
 //!
-//! The sender dials with [`Role::Snapshot`](crate::messages::Role::Snapshot) in its Hello, the first frame of the handshake. The
-//! gate, which decides who may connect, checks this connection like any other. The connection carries only the
-//! snapshot. Then these frames of [`crate::transport::snapshots::frames`] follow:
+//! The sender dials with [`Role::Snapshot`](crate::messages::Role::Snapshot) in its Hello, the first frame of the
+//! handshake. The gate, which decides who may connect, checks this connection like any other. The connection carries
+//! only the snapshot. Then these frames of [`crate::transport::snapshots::frames`] follow:
 //!
 //! | from | frame | what it means |
 //! |---|---|---|
