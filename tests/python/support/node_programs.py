@@ -396,10 +396,11 @@ def refused_join() -> Call:
     """Return a call that asks to join, at a port at which nothing listens."""
     nobody = socket.socket()
     nobody.bind(("127.0.0.1", 0))
-    kept.append(nobody)
+    address = f"127.0.0.1:{nobody.getsockname()[1]}"
+    nobody.detach()  # the port stays taken until the process ends
 
     async def ask() -> None:
-        client = AdminClient(f"127.0.0.1:{nobody.getsockname()[1]}", cluster="default")
+        client = AdminClient(address, cluster="default")
         assert type(await outcome(client.join("new", 1, "127.0.0.1:0", {}, DEADLINE))) is AdminError
 
     return ask
