@@ -174,13 +174,14 @@ class Budget:
         self.renew(measures=need.growth_bytes + need.transient_bytes > UNCHECKED_BYTES)
         verdict, counted = Verdict.GO, None
         for node_id, member in self._members.items():
-            refusal = self._refusal(node_id, member, need)
+            excess = self._excess(node_id, member, need)
+            refusal = excess or self._shortage(node_id, member, need)
             if refusal is None and (not need.can_wait or self._has_share(node_id, member, need)):
                 continue
             counted = voters() if counted is None else counted
             if node_id != self._id and node_id not in counted:
                 continue
-            if refusal is not None and not (need.can_wait and self._may_free_memory(member)):
+            if excess or (refusal and not (need.can_wait and self._may_free_memory(member))):
                 raise MemoryLimitError(f"{what} was refused: {refusal}{self._absence_hint(node_id, member)}")
             verdict = Verdict.WAIT
         return verdict
@@ -205,21 +206,27 @@ class Budget:
                 if not same:
                     del promises[key]
 
-    def _refusal(self, node_id: int, member: _Member, need: Need) -> str | None:
-        """Return why a member has no room for a command, even without the commands in flight."""
+    def _excess(self, node_id: int, member: _Member, need: Need) -> str | None:
+        """Return which fixed limit of a member a command exceeds. Memory that becomes free would not help it."""
         memory, state_bytes = member.memory, self._state_of(member, self._common_bytes)
-        limit = f"its memory limit of {format_bytes(memory.limit_bytes)}"
         if need.value_bytes > (most := memory.limit_bytes // _VALUE_SHARE):
             return (
                 f"one of its values takes about {format_bytes(need.value_bytes)} when decoded, and node {node_id} "
-                f"allows {format_bytes(most)} with {limit}: split the value, or raise the limit"
+                f"allows {format_bytes(most)} with {_limit_text(memory)}: split the value, or raise the limit"
             )
+        max_bytes = memory.max_state_bytes
+        if need.growth_bytes and max_bytes is not None and state_bytes + need.growth_bytes > max_bytes:
+            return (
+                f"it adds about {format_bytes(need.growth_bytes)} to a state of {format_bytes(state_bytes)}, and "
+                f"node {node_id} has Config.max_state_bytes = {max_bytes}: delete data, or raise that"
+            )
+        return None
+
+    def _shortage(self, node_id: int, member: _Member, need: Need) -> str | None:
+        """Return why a member has no memory for a command, even without the commands in flight."""
+        memory, state_bytes = member.memory, self._state_of(member, self._common_bytes)
+        limit = _limit_text(memory)
         if need.growth_bytes:
-            if memory.max_state_bytes is not None and state_bytes + need.growth_bytes > memory.max_state_bytes:
-                return (
-                    f"it adds about {format_bytes(need.growth_bytes)} to a state of {format_bytes(state_bytes)}, and "
-                    f"node {node_id} has Config.max_state_bytes = {memory.max_state_bytes}: delete data, or raise that"
-                )
             needed_bytes = _lasting_bytes(need, memory)
             left_bytes = max(0, memory.capacity_bytes - state_bytes) // self._shares
             if needed_bytes > left_bytes:
@@ -396,6 +403,10 @@ def _remember(sizes: collections.deque[tuple[float, int]], now: float, size_byte
 def _lasting_bytes(need: Need, memory: MemoryStatus) -> int:
     """Return how much of a member's room a command takes. The reserve beyond the room has space for one value."""
     return need.growth_bytes + max(0, need.transient_bytes - memory.limit_bytes // _VALUE_SHARE)
+
+
+def _limit_text(memory: MemoryStatus) -> str:
+    return f"its memory limit of {format_bytes(memory.limit_bytes)}"
 
 
 def _describe(node_id: int, memory: MemoryStatus) -> str:

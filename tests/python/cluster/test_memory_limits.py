@@ -395,3 +395,14 @@ async def test_new_data_waits_for_the_memory_of_a_large_deletion(monkeypatch: py
         assert not (await asyncio.wait([put], timeout=0.1))[0], "it was refused"
         monkeypatch.setattr(_system, "limits", lambda: [_system.Limit(128 * MIB, 0)])
         await put
+
+
+async def test_a_value_that_is_too_large_does_not_wait_for_deleted_memory(monkeypatch: pytest.MonkeyPatch) -> None:
+    monkeypatch.setattr(_budget, "_FREEING_S", 3600.0)
+    async with alone_with(monkeypatch, 64) as cluster:
+        keys = Dict[Any].on(cluster.nodes[0], "dict")
+        for number in range(8):
+            await keys.put(str(number), "v" * 500_000)
+        await keys.clear()
+        with pytest.raises(MemoryLimitError, match="split the value"):
+            await keys.put("large", "v" * (5 * MIB))
