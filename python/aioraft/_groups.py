@@ -691,6 +691,11 @@ class RemoteGroup(Group[S]):
         raise self._no_copy_error("state_machine")
 
     @property
+    def group_id(self) -> int:
+        """The id of the group in its cluster."""
+        return self._group_id
+
+    @property
     def objects(self) -> Mapping[str, Replicated]:
         return self._session.remote.targets
 
@@ -751,7 +756,7 @@ class Connections(Generic[S]):
         """
         async with self._opening.setdefault(name, asyncio.Lock()):
             group = self.get_open(name)
-            if group is None or group._group_id < group_id:  # a lower id belongs to a removed or lost group
+            if group is None or group.group_id < group_id:  # a lower id belongs to a removed or lost group
                 state = make_state(self._make)
                 check_state(state)
                 group = RemoteGroup(self._home, self._ttl, self._kind, name, group_id, state, self.forget)
