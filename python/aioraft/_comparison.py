@@ -40,6 +40,10 @@ PERIOD_NS: Final = 20_000_000_000
 """Replicated time between two comparisons: short enough to reveal a faulty deployment soon, and long enough to cost
 little."""
 
+GROUP_ENTRIES: Final = 32
+"""A group is compared only about once in this many entries. Otherwise each rare command would cause a report of each
+node."""
+
 _DIGEST_HISTORY_MAX: Final = 32
 """How many of its newest digests a node keeps, to compare them with reports that arrive later."""
 
@@ -74,6 +78,8 @@ class StateComparison:
         self.due_ns = 0
         """The state is compared at the first entry with this replicated time or a later one. 0 before the first
         entry."""
+        self._block = 0
+        """The index at which the current period began, divided by `GROUP_ENTRIES`."""
         self.node = 0
         """The id of this node. It is set before the node starts, because the log may have reports of its earlier
         runs."""
@@ -148,7 +154,8 @@ class StateComparison:
         # an earlier entry, so this one is skipped.
         is_first = self.due_ns == 0
         self.due_ns = (entry.timestamp_ns // PERIOD_NS + 1) * PERIOD_NS
-        if not is_first:
+        block, self._block = self._block, entry.index // GROUP_ENTRIES
+        if not is_first and (self._group is None or block != self._block):
             self._compare_at(entry, digests)
 
     def request(self, change: asyncio.Future[None] | None = None) -> None:

@@ -236,6 +236,8 @@ pub enum Mutant {
     IgnoreSendBudget,
     /// The leader of an idle group keeps sending heartbeats (rule G3).
     NeverRest,
+    /// A group does not rest while one of its members is down (rule G3).
+    RestOnlyWithAll,
     /// The logs of all groups but the first are never compacted.
     CompactOnlyFirstGroup,
 }
@@ -243,7 +245,7 @@ pub enum Mutant {
 #[cfg(feature = "mutants")]
 impl Mutant {
     /// All bugs.
-    pub const ALL: [Self; 107] = [
+    pub const ALL: [Self; 108] = [
         Self::AcknowledgeBeforeFsync,
         Self::AnswerEmptyReadyAtOnce,
         Self::PersistOutOfOrder,
@@ -350,6 +352,7 @@ impl Mutant {
         Self::RepeatOverdue,
         Self::IgnoreSendBudget,
         Self::NeverRest,
+        Self::RestOnlyWithAll,
         Self::CompactOnlyFirstGroup,
     ];
 }

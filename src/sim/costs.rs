@@ -104,15 +104,16 @@ impl Plan {
         }
     }
 
-    /// Makes this an idle run, with groups. Before the calls end, a node may crash.
+    /// Makes this an idle run, with groups. Before the calls end, a node may crash, and stay down until they begin again.
     pub(super) fn draw_idleness(&mut self, rng: &mut Rng) {
         (self.is_idle, self.groups, self.replicas) = (true, *pick(rng, &[2, 5]), *pick(rng, &[0, 0, 2, 3]));
         self.idle_periods = vec![IdlePeriod { from: IDLE.start, until: IDLE.end, keeps_locks: false }];
         self.faults.clear();
-        if rng.bool() {
+        if rng.bool() || self.edition >= 32 {
             let (target, down) = (Target::Machine(rng.usize(0..self.nodes)), rng.u64(100..2000) * MS);
-            let crash = Fault::Crash { target, kind: Crash::PowerLoss, after: 0, down };
-            self.faults.push(scheduled(rng.u64(5 * SECOND..IDLE.start - down), crash));
+            let at = rng.u64(5 * SECOND..IDLE.start - down);
+            let down = if self.edition >= 32 && rng.u32(0..3) > 0 { IDLE.end - at } else { down };
+            self.faults.push(scheduled(at, Fault::Crash { target, kind: Crash::PowerLoss, after: 0, down }));
         }
     }
 

@@ -122,8 +122,11 @@ impl World {
         let log = opened.reader.entries(FIRST_GROUP, begin.0 + 1, end + 1, u64::MAX);
         let log = log.map_err(|error| error.to_string())?;
         let reader = Arc::clone(&opened.reader);
-        let Resumed { engine, groups, writer, members, .. } =
+        let Resumed { mut engine, groups, writer, members, .. } =
             resume(&options, opened, &nonces).map_err(|error| error.to_string())?;
+        if self.plan.applies_in_steps {
+            engine.apply_in_steps_of(256);
+        }
         let (state, applied) =
             kept.map_or((ApplicationState::default(), BOOTSTRAP.0), |kept| (kept.state, kept.through.0));
         let application = Application { state, applied, read_through: BOOTSTRAP.0, ..Application::default() };
@@ -137,7 +140,7 @@ impl World {
         let results = Arc::<Results>::default();
         let replica = Replica::new(engine, results.clone(), self.plan.batch_bytes);
         let (session_ttl_min, load_warm_up) = (Duration::ZERO, Duration::from_secs(3));
-        let settings = NodeSettings { session_ttl_min, load_warm_up, ..options.node_settings() };
+        let settings = NodeSettings { session_ttl_min, load_warm_up, turns_at_once: 2, ..options.node_settings() };
         let cursor = Arc::new(Cursor::at(applied));
         let node = Node::new(settings, replica, cursor.clone(), groups, members, self.moment(machine));
         Ok(Box::new(Process {

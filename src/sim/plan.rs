@@ -283,6 +283,8 @@ pub struct Plan {
     pub sees_exits: bool,
     /// Whether applications check their replays, closing nodes take checkpoints, and operators repair states.
     pub checks_replays: bool,
+    /// Whether the engines of the first group apply only a few entries in each poll, as they do in a long log.
+    pub applies_in_steps: bool,
     /// Whether the operator keeps using tools, and asks for membership changes with them, not through applications.
     pub uses_tools: bool,
     /// Whether the operator also releases the locks of clients without a replica by force.
@@ -307,7 +309,7 @@ pub struct Plan {
 /// The edition of the rules by which plans are drawn now. A change that draws something new must increase it, and draw
 /// from a random generator of its own: then a seed in the corpus (`tests/corpus.txt`, seeds that once failed) still
 /// stands for the plan with which it failed.
-pub const EDITION: u32 = 31;
+pub const EDITION: u32 = 32;
 
 impl Plan {
     /// The plan of `seed`.
@@ -485,6 +487,7 @@ impl Plan {
             plan.draw_lost_groups(&mut rng);
         }
         plan.checks_replays = plan.takes_snapshots && plan.idle_periods.is_empty() && rare(30, 0x30, 2).is_some();
+        plan.applies_in_steps = rare(32, 0x46, if plan.checks_replays { 2 } else { 10 }).is_some();
         let may_move = plan.groups > 0 && !plan.keeps_leader && !loses_groups;
         if let Some(mut rng) = rare(31, 0x45, 3).filter(|_| may_move) {
             plan.draw_locks_in_moving_groups(&mut rng);
@@ -997,6 +1000,7 @@ impl Plan {
             detects_process_ends: false,
             sees_exits: false,
             checks_replays: false,
+            applies_in_steps: false,
             uses_tools: false,
             releases_locks_of_clients: false,
             keeps_leader: false,
@@ -1218,6 +1222,7 @@ mod tests {
         assert_eq!(drawn(29), drawn(25));
         assert_eq!(drawn(30), drawn(25));
         assert_eq!(drawn(31), 0xa776f269c6405152);
-        assert_eq!(EDITION, 31, "a new edition needs a line of its own here");
+        assert_eq!(drawn(32), drawn(31));
+        assert_eq!(EDITION, 32, "a new edition needs a line of its own here");
     }
 }

@@ -52,7 +52,7 @@ pub(super) use self::inspect::mix_digest;
 #[cfg(feature = "sim")]
 pub use self::inspect::{EngineProgress, EngineSizes, FollowerIndexes};
 pub use self::opening::{preferred_leader, EngineSettings, InitialState};
-pub use self::rest::lets_leader_rest;
+pub use self::rest::{lets_leader_rest, SEEKING_ELECTION_TIMEOUTS};
 pub use self::status::{EngineStatus, PeerProgress, ReplicaUsage};
 
 /// The most bytes of committed entries in one Ready (raft-rs's batch of work), and in one poll. A starting node replays
@@ -124,6 +124,8 @@ pub struct Engine {
     /// Set until it is certain that no earlier run of this node holds a lock whose work may go on (rule L4).
     earlier_runs: Option<EarlierRuns>,
     carried_time: CarriedTime,
+    /// [`APPLIED_BYTES_PER_POLL`], or less in the simulator.
+    applied_bytes_per_poll: u64,
     has_more: bool,
     effects: Vec<Effect>,
 }
@@ -141,9 +143,12 @@ impl Engine {
         self.carried_time.advance(now.boottime_ns);
         self.expire(now);
         self.save_time_if_closing(now);
+        if self.is_dormant() && self.has_pending_calls() {
+            self.seek_leader();
+        }
         self.campaign_early_if_due(now);
         self.has_more = true;
-        let applied_bytes_limit = self.applier.applied_bytes + APPLIED_BYTES_PER_POLL;
+        let applied_bytes_limit = self.applier.applied_bytes + self.applied_bytes_per_poll;
         for _ in 0..READIES_PER_POLL {
             if let Some((number, messages)) = self.writes.queue.pop_durable() {
                 self.raw.on_persist_ready(number);
@@ -398,6 +403,7 @@ impl Engine {
         if message.msg_type == MessageType::MsgTimeoutNow as i32 && self.cannot_campaign() {
             return Err(DropReason::CannotCampaign);
         }
+        self.seek_leader();
         self.observe_vote_request(&message);
         self.observe_rest_request(from, &mut message);
         self.step_with_time(message);

@@ -132,7 +132,7 @@ impl Node {
         // A leader that must close at once has no time to transfer its leadership.
         if let Some(transfer_timeout_ns) = transfer_timeout_ns(drain) {
             let until_ns = self.now.clock.boottime_ns.saturating_add(transfer_timeout_ns);
-            self.wake_each(|replica| replica.engine.prepare_to_close(until_ns));
+            self.inform_each(|replica| replica.engine.prepare_to_close(until_ns));
         }
         let until = self.now.uptime.saturating_add(drain);
         self.closing.begin(until);

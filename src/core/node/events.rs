@@ -23,10 +23,11 @@ impl Node {
                 self.closing.closed_peers.remove(&peer);
                 tracing::info!(node = self.id, peer, "connected to node {peer}");
                 self.replica.engine.handle_levels(self.members.borrow().record.levels.clone());
-                self.wake_each(|replica| {
+                self.inform_each(|replica| {
                     replica.engine.handle_entry_limit(peer, hello.max_entry_bytes);
                     replica.engine.handle_connected(peer);
                 });
+                self.note_connected(peer);
                 self.learn_advertised_address(peer, &hello.advertise, routes);
                 self.remember_dialled_address(peer, routes);
                 self.handle_report(peer, &hello.formation);
@@ -37,7 +38,8 @@ impl Node {
                 self.replica.engine.handle_levels(self.members.borrow().record.levels.clone());
                 self.remember_dialled_address(peer, routes);
                 if lost {
-                    self.wake_each(|replica| replica.engine.handle_connected(peer));
+                    self.inform_each(|replica| replica.engine.handle_connected(peer));
+                    self.note_connected(peer);
                     self.send_reports(peer);
                 }
             }
@@ -49,14 +51,15 @@ impl Node {
                     tracing::warn!(node = self.id, peer, "connection to node {peer} lost: {reason}");
                 }
                 self.groups.balance.forget_peer(peer);
-                self.wake_each(|replica| replica.engine.handle_disconnected(peer));
+                self.inform_each(|replica| replica.engine.handle_disconnected(peer));
+                self.note_disconnected(peer);
                 self.members.borrow_mut().formation.handle_disconnected(peer);
             }
             NetworkEvent::ProcessEnded { peer } => {
                 if self.replica.engine.handle_peer_process_ended(peer) {
                     tracing::info!(node = self.id, peer, "the process of node {peer}, the leader, has ended");
                 }
-                self.groups.wake_each(|replica| {
+                self.inform_each(|replica| {
                     replica.engine.handle_peer_process_ended(peer);
                 });
             }
@@ -67,7 +70,7 @@ impl Node {
                     peer,
                     "the process of node {peer} has exited, so its locks are released"
                 );
-                self.wake_each(|replica| replica.engine.handle_exited(start));
+                self.inform_each(|replica| replica.engine.handle_exited(start));
             }
             NetworkEvent::Formation { from, body } => {
                 self.handle_report(from, &body);

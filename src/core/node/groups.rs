@@ -9,6 +9,7 @@
 //! | `table` | adds and removes replicas when the table changes |
 //! | `removal` | seals a group that is being removed, and then removes it from the table |
 //! | `upkeep` | what a node does for its groups by itself, at each tick |
+//! | `turns` | wakes resting groups a few at a time, when a peer comes or goes |
 //! | `changes` | the next membership changes of a group |
 //! | `load`, `balance` | the load of a replica; which leader moves to a node with less load |
 //! | `list` | the groups as operators see them |
@@ -23,11 +24,14 @@ mod load;
 mod removal;
 mod store;
 mod table;
+mod turns;
 mod upkeep;
 
 use self::balance::LeaderBalancer;
 use self::load::Load;
 pub use self::store::{GroupStore, StoredGroup};
+use self::turns::Turns;
+pub use self::turns::TURNS_AT_ONCE;
 use super::replica::Application;
 use super::{Node, Replica};
 use crate::engine::group_table::Presence;
@@ -78,6 +82,7 @@ pub struct GroupReplicas {
     due: BTreeSet<GroupId>,
     /// When groups must be polled without an event, in nanoseconds of boottime.
     alarms: BTreeSet<(u64, GroupId)>,
+    turns: Turns,
     /// Into how many parts the memory for entries is divided.
     shares: usize,
     /// On the first group's leader: the disconnected voters, and since when they are disconnected.
@@ -101,6 +106,7 @@ impl GroupReplicas {
             awake: BTreeSet::new(),
             due: BTreeSet::new(),
             alarms: BTreeSet::new(),
+            turns: Turns::default(),
             shares: 1,
             disconnected_since: BTreeMap::new(),
             is_table_change_pending: false,
@@ -182,20 +188,16 @@ impl GroupReplicas {
         Some(&mut found.replica)
     }
 
-    /// Wakes all replicas: their leaders adapt the members, and their followers notice a lost leader.
-    pub(super) fn wake_all(&mut self) {
-        self.wake_each(|_| {});
+    /// Calls `f` for all replicas, and marks them to be polled, without waking them.
+    fn inform_each(&mut self, f: impl FnMut(&mut Replica)) {
+        self.iter_mut().for_each(f);
+        self.due.extend(self.replicas.keys());
     }
 
-    /// Wakes all replicas, and calls `f` for each.
-    pub(super) fn wake_each(&mut self, mut f: impl FnMut(&mut Replica)) {
-        for (group, local) in &mut self.replicas {
-            if !mutants::on(Mutant::RestThroughEvents) && self.awake.insert(*group) {
-                local.replica.engine.handle_wakeup();
-            }
-            f(&mut local.replica);
-        }
-        self.due.extend(self.replicas.keys());
+    /// A replica gets no more ticks.
+    fn put_to_rest(&mut self, group: GroupId) {
+        self.awake.remove(&group);
+        self.turns.end(group);
     }
 
     /// The snapshots whose files must be kept. Includes those of groups that have no replica yet because the node has
@@ -293,8 +295,13 @@ impl Node {
         if local.replica.engine.has_more() {
             self.groups.due.insert(group);
         } else if local.has_moved_away() || local.replica.engine.may_rest() && !is_ending {
-            local.replica.engine.free_buffers();
-            self.groups.awake.remove(&group);
+            local.replica.engine.begin_rest();
+            if !local.has_moved_away() && local.replica.engine.needs_election() {
+                self.groups.turns.request(group);
+            }
+            self.groups.put_to_rest(group);
+        } else if !mutants::on(Mutant::RestThroughEvents) && self.groups.awake.insert(group) {
+            local.replica.engine.handle_wakeup();
         }
         self.groups.alarms.remove(&(before_ns, group));
         if wakes_ns < u64::MAX {
@@ -320,7 +327,7 @@ impl Node {
     /// snapshot and remove the entries before it.
     pub fn handle_disk_shortage(&mut self) {
         self.replica.engine.handle_low_disk_space();
-        self.groups.wake_each(|replica| {
+        self.groups.inform_each(|replica| {
             let (status, volume) = (replica.engine.status(), replica.engine.usage());
             let entries = status.last_index.saturating_sub(status.first_index);
             if entries >= LONG_LOG_ENTRIES || volume.bytes >= LONG_LOG_BYTES {

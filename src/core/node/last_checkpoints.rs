@@ -38,7 +38,7 @@ impl Node {
     }
 
     /// The node begins to close, and has `drain` for that. Call this before its groups are woken: one that rests has
-    /// all entries.
+    /// all entries, or no leader to get them from.
     pub(super) fn prepare_last_checkpoints(&mut self, drain: Duration) {
         if !self.settings.checks_replays || drain.is_zero() || self.closing.has_begun() {
             return;

@@ -50,7 +50,7 @@ impl Node {
     /// The members have changed: adjusts which peers are dialled, and informs them.
     pub(super) fn update_peers(&mut self, routes: &dyn Routes) {
         self.push_output(Output::MembersChanged);
-        self.groups.wake_all();
+        self.request_turns_for_leaders();
         let after = self.replica.engine.membership().clone();
         let before = {
             let formation = &mut self.members.borrow_mut().formation;

@@ -125,6 +125,8 @@ pub struct NodeSettings {
     pub session_ttl_min: Duration,
     /// [`LOAD_WARM_UP`], or less in the simulator, in which few processes live that long.
     pub load_warm_up: Duration,
+    /// [`groups::TURNS_AT_ONCE`], or less in the simulator, which has few groups.
+    pub turns_at_once: usize,
 }
 
 /// One node of a cluster, with its replicas of all groups.
@@ -284,12 +286,6 @@ impl Node {
         self.groups.iter().chain([&self.replica])
     }
 
-    /// Wakes the replicas of all groups, and calls `f` for each.
-    fn wake_each(&mut self, mut f: impl FnMut(&mut Replica)) {
-        f(&mut self.replica);
-        self.groups.wake_each(f);
-    }
-
     /// The replica of a group, without waking it, and the queue for its outputs.
     fn replica_and_outputs(&mut self, group: GroupId) -> Option<(&mut Replica, &mut VecDeque<Output>)> {
         Some((self.groups.get_or_first(&mut self.replica, group)?, &mut self.outputs))
@@ -329,7 +325,7 @@ impl Node {
     pub fn handle_unsent(&mut self, to: NodeId, packet: &Packet) {
         match packet {
             Packet::Raft(group, _) => {
-                if let Some(replica) = self.replica_of(*group) {
+                if let Some((replica, _)) = self.replica_and_outputs(*group) {
                     replica.engine.handle_unreachable(to);
                 }
             }
@@ -385,6 +381,7 @@ impl Node {
         self.polled.clear();
         // The first group comes first, because its table may add, wake and remove the others.
         self.poll_group(self.replica.group, routes)?;
+        self.begin_turns();
         for group in self.groups.take_due(now.clock.boottime_ns) {
             self.poll_group(group, routes)?;
         }
@@ -429,7 +426,7 @@ impl Node {
 
     /// Whether the last round was cut short, and has left work for the next one.
     pub fn has_more(&self) -> bool {
-        self.replica.has_more || self.groups.has_more() || self.admin_calls.has_more
+        self.replica.has_more || self.groups.has_more() || self.has_free_turn() || self.admin_calls.has_more
     }
 
     // Closing

@@ -123,12 +123,8 @@ impl Node {
                 self.reporting.is_status_changed = true;
             }
             Effect::Membership => self.update_peers(routes),
-            Effect::Leadership(leadership) => {
+            Effect::Leadership(_) => {
                 self.reporting.is_status_changed = true;
-                if leadership.leader.is_none() {
-                    // The leaders of other groups may be unreachable too, and resting replicas would not notice.
-                    self.groups.wake_all();
-                }
                 self.stop_dialling_non_members(routes);
             }
             _ => {}

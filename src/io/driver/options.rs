@@ -88,6 +88,7 @@ impl NodeOptions {
             has_durable_state: self.has_durable_state,
             session_ttl_min: SESSION_TTL_MIN,
             load_warm_up: LOAD_WARM_UP,
+            turns_at_once: crate::node::groups::TURNS_AT_ONCE,
         }
     }
 }

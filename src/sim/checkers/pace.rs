@@ -30,6 +30,8 @@ struct Stamped {
     term: u64,
     stamp_ns: u64,
     machines: BTreeSet<MachineId>,
+    /// Its leader has sent it, but crashed before it reported it. So `at` is late by the delay of a message.
+    is_relayed: bool,
 }
 
 pub struct Pace {
@@ -47,6 +49,8 @@ pub struct Pace {
     /// The machines that are down, with their place in `absences`.
     down: BTreeMap<MachineId, usize>,
     started_at: BTreeMap<MachineId, Time>,
+    /// The leader of each term.
+    leaders: BTreeMap<u64, MachineId>,
     /// All entries by the hash of the log up to them; `None` for those without a timestamp.
     entries: BTreeMap<u64, Option<Stamped>>,
 }
@@ -92,6 +96,7 @@ impl Pace {
             isolations,
             down: (0..plan.nodes).map(|machine| (machine, machine)).collect(),
             started_at: BTreeMap::new(),
+            leaders: BTreeMap::new(),
             entries: BTreeMap::new(),
         }
     }
@@ -110,7 +115,7 @@ impl Pace {
     }
 
     fn check(&self, context: &EventContext, entry: &Entry, stamp_ns: u64) -> Verdict {
-        let Some(before) = self.previous(context, entry.index) else { return Ok(()) };
+        let Some(before) = self.previous(context, entry.index).filter(|it| !it.is_relayed) else { return Ok(()) };
         let (passed, counted) = (context.now - before.at, stamp_ns.saturating_sub(before.stamp_ns));
         let drift = passed / DRIFT_DIVISOR + MS;
         let is_early = counted > passed + drift && !self.has_jumps;
@@ -147,6 +152,9 @@ impl Checker for Pace {
                 self.down.insert(machine, self.absences.len());
                 self.absences.push(now..Time::MAX);
             }
+            MachineEvent::Leads { term } => {
+                self.leaders.insert(*term, machine);
+            }
             MachineEvent::Appended { entries, .. } => {
                 for entry in *entries {
                     let Some(chain) = context.logs.at(machine, entry.index).map(|it| it.chain) else { continue };
@@ -155,9 +163,15 @@ impl Checker for Pace {
                         continue;
                     }
                     let stamp_ns = stamp_of(entry);
-                    stamp_ns.map_or(Ok(()), |stamp_ns| self.check(context, entry, stamp_ns))?;
-                    let stamped =
-                        |stamp_ns| Stamped { at: now, term: entry.term, stamp_ns, machines: [machine].into() };
+                    let is_relayed = self.leaders.get(&entry.term).is_some_and(|leader| *leader != machine);
+                    stamp_ns.filter(|_| !is_relayed).map_or(Ok(()), |stamp_ns| self.check(context, entry, stamp_ns))?;
+                    let stamped = |stamp_ns| Stamped {
+                        at: now,
+                        term: entry.term,
+                        stamp_ns,
+                        machines: [machine].into(),
+                        is_relayed,
+                    };
                     self.entries.insert(chain, stamp_ns.map(stamped));
                 }
             }

@@ -102,6 +102,7 @@ impl Engine {
     /// raft-rs' own check (`hup`) reads all unapplied entries, which can be the whole log just after the node has
     /// started. Instead, `LogView` remembers the index of the last entry that may change the voters.
     pub(super) fn campaign(&mut self) -> bool {
+        self.end_dormancy();
         if mutants::on(Mutant::CampaignDuringInstall) {
             return self.raw.campaign().is_ok();
         }
@@ -140,18 +141,21 @@ impl Engine {
         if was_leader {
             let term = raft.term;
             raft.become_follower(term, raft::INVALID_ID);
-            // The voters take turns in the order of their ids, beginning after the leader's.
-            let turn = |id: NodeId| id.wrapping_sub(peer);
-            let is_earlier = |id: &NodeId| *id != peer && turn(*id) < turn(self.id);
-            let voters = raft.prs().conf().voters().ids();
-            let earlier = voters.iter().filter(|id| self.peers.connected.contains(id) && is_earlier(id)).count();
-            self.elections.early_campaign.begin(earlier as u64);
+            self.begin_early_campaign(peer.wrapping_add(1));
             if let Some(request) = self.elections.refused_pre_vote.take() {
                 // An error only means that the request is refused again.
                 let _ = self.handle_message(request.from, *request);
             }
         }
         was_leader
+    }
+
+    /// The connected voters campaign in the order of their ids, beginning with `first`.
+    pub(super) fn begin_early_campaign(&mut self, first: NodeId) {
+        let is_earlier = |id: &NodeId| id.wrapping_sub(first) < self.id.wrapping_sub(first);
+        let voters = self.raw.raft.prs().conf().voters().ids();
+        let earlier = voters.iter().filter(|id| self.peers.connected.contains(id) && is_earlier(id)).count();
+        self.elections.early_campaign.begin(earlier as u64);
     }
 
     /// Adjusts this node's turn to campaign if `message` requests a vote or a pre-vote. Also remembers a pre-vote
@@ -178,7 +182,7 @@ impl Engine {
     /// Campaigns if the leader's process has ended and the pause of [`EarlyCampaign`] is over.
     pub(super) fn campaign_early_if_due(&mut self, now: Now) {
         let raft = &self.raw.raft;
-        if raft.leader_id != raft::INVALID_ID {
+        if raft.leader_id != raft::INVALID_ID || self.is_dormant() {
             return self.elections.early_campaign.end();
         }
         if !self.elections.early_campaign.is_due(now.boottime_ns) {

@@ -1,16 +1,19 @@
 //! A group without work rests: its replicas get no Raft ticks, and its leader sends no heartbeats (rule G3).
 //!
-//! The leader announces this in its last heartbeat, and a follower that has the whole log then rests too. Any event but
-//! an answer to a heartbeat wakes a replica. If a follower is woken while its leader rests, it also wakes the leader:
-//! otherwise the follower would get no heartbeats. A leader also wakes when something expires: the node has an alarm for
-//! that.
+//! The leader announces this in its last heartbeat, and a follower that has the whole log then rests too. Members that
+//! are not connected are left out: the leader informs them when they return. A call, or any message but an answer to a
+//! heartbeat, wakes a replica. If a follower is woken while its leader rests, it also wakes the leader: otherwise the
+//! follower would get no heartbeats. A leader also wakes when something expires: the node has an alarm for that.
+//!
+//! A replica without a leader rests too, until it gets a call, a message, or a *turn* from its node. So after the loss
+//! of a node, thousands of groups do not hold their elections at once, and those that are asked come first.
 
 use raft::eraftpb::{Message, MessageType};
 use raft::{StateRole, INVALID_ID};
 
 use super::repairs::is_of_repair;
 use super::timekeeping::TIME_CONTEXT;
-use super::{send_effect, Engine};
+use super::{preferred_leader, send_effect, Engine};
 use crate::engine::NodeId;
 use crate::mutants::{self, Mutant};
 
@@ -29,8 +32,23 @@ const IDLE_TICKS: u64 = 2;
 /// leader.
 const FINISHING_TICKS: u64 = 3;
 
+/// For how many election timeouts a replica without calls looks for a leader, before it waits for its next turn.
+pub const SEEKING_ELECTION_TIMEOUTS: u32 = 3;
+
+/// After this many heartbeat intervals without an answer of the leader that it has woken, a follower wakes the other
+/// voters. They refuse to vote until they have missed the leader for an election timeout, which counts in ticks.
+const UNANSWERED_HEARTBEATS: usize = 2;
+
 #[derive(Debug, Default)]
 pub struct Rest {
+    /// This replica rests. Without a leader, it also stays dormant while it does something for its own node.
+    is_dormant: bool,
+    /// Ticks since this replica had a leader, or a reason to look for one.
+    seeking_ticks: usize,
+    /// This follower has learnt of its leader since the last tick. It needs one, for what had to wait for a leader.
+    is_leader_new: bool,
+    /// This follower has woken its leader, and got no message from it since.
+    awaits_leader: bool,
     /// For how many ticks this leader has had nothing to do.
     idle_ticks: u64,
     /// Ticks since this follower's leader has begun to rest.
@@ -53,18 +71,71 @@ impl Engine {
     pub fn handle_wakeup(&mut self) {
         self.rest.idle_ticks = 0;
         self.rest.must_wake_leader |= self.rest.leader_rest_ticks.take().is_some();
+        self.rest.is_dormant &= !self.has_leader();
+    }
+
+    /// This replica has a call, a message of a peer, or its turn. If it has no leader, it looks for one now.
+    pub fn seek_leader(&mut self) {
+        self.rest.seeking_ticks = 0;
+        if !std::mem::take(&mut self.rest.is_dormant) || self.has_leader() {
+            return;
+        }
+        self.carried_time.end_silence();
+        // A request for a pre-vote also wakes a leader that rests. A learner cannot send one.
+        if !self.raw.raft.promotable() {
+            return self.wake_voters();
+        }
+        let first = preferred_leader(self.group(), &self.conf_state().voters);
+        self.begin_early_campaign(first.unwrap_or_default());
+    }
+
+    /// This replica campaigns, so it must not rest without informing its followers.
+    pub(super) fn end_dormancy(&mut self) {
+        self.rest.is_dormant = false;
+    }
+
+    /// Whether this replica rests, or has no leader and does not look for one.
+    pub(super) fn is_dormant(&self) -> bool {
+        self.rest.is_dormant
+    }
+
+    /// Whether this replica has no leader, and could be elected.
+    pub fn needs_election(&self) -> bool {
+        !self.has_leader() && self.raw.raft.promotable() && self.reaches_majority()
+    }
+
+    /// This peer has not been connected for an election timeout. Does what the ticks of that time would have done: a
+    /// follower forgets it as its leader, and a leader without a majority steps down.
+    pub fn handle_peer_lost(&mut self, peer: NodeId) {
+        self.handle_peer_process_ended(peer);
+        if self.rest.is_dormant && self.raw.raft.state == StateRole::Leader && !self.reaches_majority() {
+            let term = self.raw.raft.term;
+            self.raw.raft.become_follower(term, INVALID_ID);
+        }
+    }
+
+    fn has_leader(&self) -> bool {
+        self.raw.raft.leader_id != INVALID_ID
+    }
+
+    fn wake_voters(&mut self) {
+        let mut voters = self.conf_state().voters;
+        voters.retain(|id| self.peers.connected.contains(id));
+        voters.into_iter().for_each(|id| self.send_to(id, MessageType::MsgHeartbeatResponse, WAKE_CONTEXT));
     }
 
     /// Records whether the leader rests. A follower that cannot rest yet answers with the context `WAKE_CONTEXT`, which
     /// wakes the leader.
     pub(super) fn observe_rest_request(&mut self, from: NodeId, message: &mut Message) {
         let raft = &self.raw.raft;
-        if from != raft.leader_id || message.term != raft.term {
+        let is_heartbeat = message.msg_type == MessageType::MsgHeartbeat as i32;
+        let is_known = from == raft.leader_id && message.term == raft.term;
+        if !(is_known || is_heartbeat && message.term >= raft.term) {
             return;
         }
-        self.rest.must_wake_leader = false;
-        let is_rest_request =
-            message.msg_type == MessageType::MsgHeartbeat as i32 && message.context[..] == *REST_CONTEXT;
+        (self.rest.must_wake_leader, self.rest.awaits_leader) = (false, false);
+        self.rest.is_leader_new |= !is_known;
+        let is_rest_request = is_heartbeat && message.context[..] == *REST_CONTEXT;
         let rests = is_rest_request && message.commit == raft.raft_log.last_index() && !self.has_pending_calls();
         self.rest.leader_rest_ticks = rests.then_some(0);
         if is_rest_request && !rests {
@@ -73,7 +144,11 @@ impl Engine {
     }
 
     pub(super) fn tick_rest(&mut self) {
-        let Rest { leader_rest_ticks, must_wake_leader, .. } = &mut self.rest;
+        let is_seeking = !self.has_leader() && !self.has_pending_calls();
+        let Rest { leader_rest_ticks, must_wake_leader, awaits_leader, seeking_ticks, is_leader_new, .. } =
+            &mut self.rest;
+        *seeking_ticks = if is_seeking { seeking_ticks.saturating_add(1) } else { 0 };
+        *is_leader_new = false;
         if let Some(ticks) = leader_rest_ticks {
             *ticks += 1;
             if *ticks > FINISHING_TICKS {
@@ -82,24 +157,41 @@ impl Engine {
         }
         let raft = &self.raw.raft;
         if std::mem::take(must_wake_leader) && raft.state == StateRole::Follower && raft.leader_id != INVALID_ID {
+            *awaits_leader = true;
             self.send_to(raft.leader_id, MessageType::MsgHeartbeatResponse, WAKE_CONTEXT);
+        } else if raft.election_elapsed >= UNANSWERED_HEARTBEATS * self.settings.heartbeat_ticks
+            && std::mem::take(awaits_leader)
+        {
+            self.wake_voters();
         }
     }
 
-    /// Whether this follower may rest: its leader rests, and nothing is pending here.
+    /// Whether this replica may rest, or go on resting. A leader begins with [`Self::try_rest_as_leader`].
     pub fn may_rest(&self) -> bool {
-        self.rest.leader_rest_ticks.is_some() && self.has_nothing_pending()
+        let Rest { is_dormant, seeking_ticks, leader_rest_ticks, is_leader_new, .. } = self.rest;
+        match self.raw.raft.leader_id {
+            INVALID_ID => {
+                let has_given_up = seeking_ticks >= SEEKING_ELECTION_TIMEOUTS as usize * self.settings.election_ticks;
+                (is_dormant || has_given_up) && !self.has_local_work()
+            }
+            leader if leader == self.id => is_dormant && self.has_nothing_pending(),
+            _ => leader_rest_ticks.is_some() && !is_leader_new && self.has_nothing_pending(),
+        }
     }
 
-    /// Lets this leader rest if it had nothing to do for [`IDLE_TICKS`], and all members have the whole log. Call this
-    /// with each tick. The engine's next poll returns the last heartbeats, which inform the followers.
+    /// Lets this leader rest if it had nothing to do for [`IDLE_TICKS`], and the connected members are a majority and
+    /// have the whole log. Call this with each tick. The engine's next poll returns the last heartbeats, which inform
+    /// the followers.
     pub fn try_rest_as_leader(&mut self) -> bool {
         let (raft, me) = (&self.raw.raft, self.id);
         let has_changes = self.leader_state.as_ref().is_none_or(|leading| !leading.changes.held().is_empty());
         let is_idle = raft.state == StateRole::Leader && !has_changes && self.has_nothing_pending() && {
             let last_index = raft.raft_log.last_index();
-            let is_caught_up = |id, matched| id == me || matched == last_index && self.peers.connected.contains(&id);
-            raft.prs().iter().all(|(id, progress)| is_caught_up(*id, progress.matched))
+            let lets_rest = |id, matched| match self.peers.connected.contains(&id) {
+                true => matched == last_index,
+                false => id == me || !mutants::on(Mutant::RestOnlyWithAll),
+            };
+            raft.prs().iter().all(|(id, progress)| lets_rest(*id, progress.matched)) && self.reaches_majority()
         };
         self.rest.idle_ticks = if is_idle { self.rest.idle_ticks + 1 } else { 0 };
         if self.rest.idle_ticks < IDLE_TICKS || mutants::on(Mutant::NeverRest) {
@@ -108,15 +200,19 @@ impl Engine {
         self.rest.idle_ticks = 0;
         // Ordinary heartbeats that are due now would follow the last one, and wake the followers.
         self.raw.raft.msgs.retain(|message| message.msg_type != MessageType::MsgHeartbeat as i32);
-        self.free_buffers();
-        let followers = self.raw.raft.prs().iter().map(|(id, _)| *id).filter(|id| *id != me).collect::<Vec<_>>();
+        // The answers to the last heartbeats never reach raft-rs. After many short wakings, it would miss its majority.
+        self.raw.raft.election_elapsed = 0;
+        self.begin_rest();
+        let members = self.raw.raft.prs().iter().map(|(id, _)| *id);
+        let followers = members.filter(|id| self.peers.connected.contains(id)).collect::<Vec<_>>();
         followers.into_iter().for_each(|id| self.send_to(id, MessageType::MsgHeartbeat, REST_CONTEXT));
         true
     }
 
-    /// Frees the memory of empty queues, because this replica rests. The queues still have the capacity that its
+    /// This replica rests from now on. Frees the memory of its empty queues, which still have the capacity that its
     /// highest load needed.
-    pub fn free_buffers(&mut self) {
+    pub fn begin_rest(&mut self) {
+        self.rest.is_dormant = true;
         self.raw.raft.maybe_free_inflight_buffers();
         self.raw.raft.msgs.shrink_to_fit();
         self.raw.raft.raft_log.unstable.entries.shrink_to_fit();
@@ -132,14 +228,20 @@ impl Engine {
         let log = &self.raw.raft.raft_log;
         let last_index = log.last_index();
         let is_settled = [log.committed, log.persisted, self.applier.state.index].iter().all(|it| *it == last_index);
-        let has_work = self.has_more || self.writes.is_commit_unsaved || self.writes.snapshot_ready.is_some();
         is_settled
-            && !has_work
-            && self.repairs.is_idle()
-            && !self.has_pending_calls()
-            && self.peers.forwarded.is_empty()
+            && !self.has_local_work()
             && self.leader_state.as_ref().and_then(|leading| leading.time_entry).is_none_or(|entry| entry.is_appended)
             && self.next_timer_ns() > self.carried_time.updated_ns().saturating_add(self.settings.election_timeout_ns)
+    }
+
+    /// Whether a call, or other work of this replica itself, needs ticks.
+    fn has_local_work(&self) -> bool {
+        self.has_more
+            || self.writes.is_commit_unsaved
+            || self.writes.snapshot_ready.is_some()
+            || !self.repairs.is_idle()
+            || self.has_pending_calls()
+            || !self.peers.forwarded.is_empty()
     }
 
     pub(super) fn send_to(&mut self, to: NodeId, kind: MessageType, context: &[u8]) {

@@ -47,6 +47,10 @@ impl Engine {
             }
         }
         if self.raw.raft.leader_id == raft::INVALID_ID {
+            // Its peers are silent because they rest too.
+            if self.is_dormant() {
+                self.carried_time.end_silence();
+            }
             let longest_timeout_ns = self.settings.election_timeout_ns.saturating_mul(2);
             self.carried_time.run_without_leader(self.reaches_majority(), longest_timeout_ns);
         } else {
@@ -67,7 +71,7 @@ impl Engine {
         since_ns.saturating_add(self.settings.election_timeout_ns)
     }
 
-    fn reaches_majority(&self) -> bool {
+    pub(super) fn reaches_majority(&self) -> bool {
         self.raw.raft.prs().has_quorum(&self.peers.connected.iter().copied().chain([self.id]).collect())
     }
 

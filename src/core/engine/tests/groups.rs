@@ -147,7 +147,7 @@ fn g3_followers_rest_with_their_leader_and_wake_it() {
     assert!(try_rest(&mut world, 1));
     world.settle();
     assert!([2, 3].iter().all(|id| world.machine(*id).engine.may_rest()));
-    assert!(!world.machine(1).engine.may_rest(), "`may_rest` is only for followers");
+    assert!(world.machine(1).engine.may_rest());
     world.machine(3).engine.handle_wakeup();
     world.machine(3).engine.handle_tick();
     world.poll(3);
@@ -194,7 +194,7 @@ fn g3_answers_to_earlier_heartbeats_do_not_wake_the_leader() {
 }
 
 #[test]
-fn g3_a_leader_stays_awake_while_a_member_lacks_entries() {
+fn g3_a_leader_stays_awake_while_a_connected_member_lacks_entries() {
     let mut world = TestCluster::led_by(1, 3);
     world.isolate(3);
     world.propose(1, 10, b"x");
@@ -203,4 +203,63 @@ fn g3_a_leader_stays_awake_while_a_member_lacks_entries() {
     world.heal();
     world.tick(3);
     assert!(try_rest(&mut world, 1));
+}
+
+/// Three nodes whose leader, node 1, rests with its followers.
+fn resting_cluster() -> TestCluster {
+    let mut world = TestCluster::led_by(1, 3);
+    world.tick(3);
+    assert!(try_rest(&mut world, 1));
+    world.settle();
+    [2, 3].into_iter().for_each(|id| world.machine(id).engine.begin_rest());
+    world
+}
+
+#[test]
+fn g3_a_leader_rests_without_a_member_that_is_down_but_not_without_a_majority() {
+    for (down, rests) in [(&[3][..], true), (&[2, 3], false)] {
+        let mut world = TestCluster::led_by(1, 3);
+        world.isolate(3);
+        world.propose(1, 10, b"x");
+        world.tick(3);
+        down.iter().for_each(|id| world.machine(1).engine.handle_disconnected(*id));
+        assert_eq!(try_rest(&mut world, 1), rests);
+    }
+}
+
+#[test]
+fn g3_replicas_that_have_lost_their_leader_elect_none_until_one_is_asked() {
+    let mut world = resting_cluster();
+    world.isolate(1);
+    for id in [2, 3] {
+        world.machine(id).engine.handle_disconnected(1);
+        world.machine(id).engine.handle_peer_lost(1);
+        world.poll(id);
+        assert!(world.machine(id).engine.may_rest() && world.machine(id).engine.needs_election());
+    }
+    assert!(world.network.is_empty());
+    world.propose(2, 10, b"x");
+    world.settle();
+    assert!(world.machine(2).resolved.contains_key(&10), "it needs no tick");
+}
+
+#[test]
+fn g3_a_resting_leader_steps_down_once_it_has_lost_its_majority() {
+    let mut world = resting_cluster();
+    for (lost, leader) in [(2, Some(1)), (3, None)] {
+        world.machine(1).engine.handle_disconnected(lost);
+        world.machine(1).engine.handle_peer_lost(lost);
+        world.poll(1);
+        assert_eq!(world.machine(1).engine.leader().0, leader);
+    }
+    assert!(world.machine(1).engine.may_rest() && !world.machine(1).engine.needs_election());
+}
+
+#[test]
+fn g3_a_follower_whose_leader_does_not_wake_wakes_the_other_voters() {
+    let mut world = resting_cluster();
+    world.machine(2).engine.handle_wakeup();
+    (1..ELECTION_TICKS).for_each(|_| world.machine(2).engine.handle_tick());
+    world.poll(2);
+    assert_eq!(world.network.iter().filter(|(from, to, _)| (*from, *to) == (2, 3)).count(), 1);
 }

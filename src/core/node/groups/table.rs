@@ -56,8 +56,10 @@ impl Node {
 
     fn add_group(&mut self, id: GroupId, group: &Group, routes: &dyn Routes) -> Result<(), Fault> {
         let (mut replica, first_write) = self.groups.store.open(id, group, self.groups.shares)?;
-        if let Some(persist) = first_write {
-            self.push_output(Output::Write(WriteTask::Ready(id, persist)));
+        match first_write {
+            Some(persist) => self.push_output(Output::Write(WriteTask::Ready(id, persist))),
+            // A node that starts may have thousands of groups, so each waits for its turn to look for a leader.
+            None => replica.engine.begin_rest(),
         }
         replica.engine.protect_locks_through(self.members.borrow().record.lingering_boot);
         routes.connected_peers().into_iter().for_each(|peer| replica.engine.handle_connected(peer));
@@ -106,7 +108,7 @@ impl Node {
             snapshots = local.replica.engine.snapshots_in_use();
             self.groups.alarms.remove(&(local.wake_at_ns, group));
             self.groups.due.remove(&group);
-            self.groups.awake.remove(&group);
+            self.groups.put_to_rest(group);
             self.groups.share_memory();
             self.close_application(group, Some(GROUP_REMOVED_REASON), ReadFailure::Refused, GROUP_REMOVED_REASON);
         }

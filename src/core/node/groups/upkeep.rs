@@ -53,6 +53,7 @@ impl Node {
         if self.closing.has_begun() {
             return;
         }
+        self.tick_turns();
         self.tick_absence(routes);
         let chosen = self.tick_balance(routes);
         let now_ns = self.now.clock.boottime_ns;
@@ -60,7 +61,7 @@ impl Node {
         let (cluster, conf) = (self.replica.engine.membership(), self.replica.engine.conf_state());
         let table = self.replica.engine.groups();
         let may_disown = || self.replica.engine.members_below(level::EPOCHS).is_empty();
-        let GroupReplicas { replicas, awake, balance, .. } = &mut self.groups;
+        let GroupReplicas { replicas, awake, balance, turns, .. } = &mut self.groups;
         let (mut resting, mut settled) = (Vec::new(), Vec::new());
         for group in &*awake {
             let Some(local) = replicas
@@ -103,6 +104,11 @@ impl Node {
             }
             let less_busy = chosen.filter(|(chosen, _)| chosen == group).map(|(_, to)| to);
             let target = less_busy.or_else(|| preferred_leader(*group, &group_conf.voters));
+            // A group must not rest while one of its replicas has to move, unless the move waits for a host to connect.
+            let is_moving = |plan: &Placement| match plan.has_only_hosts(&group_conf) {
+                true => !plan.leaving.is_empty(),
+                false => plan.hosts.iter().all(|id| is_connected(*id)),
+            };
             let load = || local.load.per_s(now_ns);
             match target.filter(|target| *target != me && routes.is_connected(*target)) {
                 Some(target)
@@ -114,15 +120,20 @@ impl Node {
                     local.replica.internal_calls.begin(now);
                     engine.handle_transfer(OWN, Some(target), deadline_ns);
                 }
-                Some(_) => {}
-                // A group must not rest (stop its ticks and heartbeats) while one of its replicas has to move.
-                None if placement.is_some_and(|plan| !plan.leaving.is_empty() || !plan.has_only_hosts(&group_conf)) => {
+                _ if placement.is_some_and(is_moving) || !engine.try_rest_as_leader() => {}
+                target => {
+                    resting.push(*group);
+                    if target.is_some() {
+                        if now >= local.next_transfer_at {
+                            local.next_transfer_at = now + LEADER_TRANSFER_INTERVAL;
+                        }
+                        turns.request_at(local.next_transfer_at, *group);
+                    }
                 }
-                None => resting.extend(engine.try_rest_as_leader().then_some(*group)),
             }
         }
         for group in resting {
-            self.groups.awake.remove(&group);
+            self.groups.put_to_rest(group);
         }
         if !settled.is_empty() && !self.groups.is_table_change_pending {
             self.change_table(&group_table::TableAction::FinishMoves(settled));
