@@ -61,6 +61,14 @@ pub(crate) fn level_of(hello: &Hello) -> Level {
     }
 }
 
+/// The longest command that a peer accepts as the leader. A former release reports 0, and refuses it later.
+pub(crate) fn entry_limit(reported: u64) -> u64 {
+    match reported {
+        0 => u64::MAX,
+        limit => limit,
+    }
+}
+
 /// The advice of a leader that sends no [`RetryAdvice`]. Only its reason shows that it has refused a command as too
 /// long.
 pub(crate) fn retry_advice(reason: &str) -> Option<RetryAdvice> {

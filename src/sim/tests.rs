@@ -133,6 +133,7 @@ fn deliberate_bugs_are_found() {
         (Mutant::RepeatOverdue, "one entry for a command"),
         (Mutant::IgnoreSendBudget, "an overload drains"),
         (Mutant::NeverRest, "idle groups rest"),
+        (Mutant::RestOnlyWithAll, "idle groups rest"),
         (Mutant::CompactOnlyFirstGroup, "bounded logs"),
         (Mutant::NumberClaimsAnew, "one holder at a time"),
     ];

@@ -43,6 +43,7 @@ use super::snapshots::Snapshots;
 use super::time::Now;
 use super::transfer::Transfers;
 use super::{epoch, AppliedCommand, CallEnd, Effect, Fault, GroupId, NodeId};
+use crate::former;
 use crate::mutants::{self, Mutant};
 use crate::storage::snapshot::SnapshotName;
 use crate::storage::StorageError;
@@ -143,9 +144,7 @@ impl Engine {
         self.carried_time.advance(now.boottime_ns);
         self.expire(now);
         self.save_time_if_closing(now);
-        if self.is_dormant() && self.has_pending_calls() {
-            self.seek_leader();
-        }
+        self.poll_at_rest();
         self.campaign_early_if_due(now);
         self.has_more = true;
         let applied_bytes_limit = self.applier.applied_bytes + self.applied_bytes_per_poll;
@@ -410,11 +409,9 @@ impl Engine {
         Ok(())
     }
 
-    /// This peer has reported the longest command that it accepts as the leader; 0 if it runs an older build, which
-    /// reports none.
+    /// This peer has reported the longest command that it accepts as the leader.
     pub fn handle_entry_limit(&mut self, peer: NodeId, max_entry_bytes: u64) {
-        let limit = if max_entry_bytes == 0 { u64::MAX } else { max_entry_bytes };
-        self.peers.entry_limits.insert(peer, limit);
+        self.peers.entry_limits.insert(peer, former::entry_limit(max_entry_bytes));
     }
 
     /// This peer has connected, perhaps again.

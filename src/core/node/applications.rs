@@ -11,7 +11,7 @@ use crate::engine::membership::Change;
 use crate::engine::{Fault, GroupId};
 use crate::messages::client::ReadFailure;
 use crate::port::results::Results;
-use crate::port::{transfer_timeout_ns, Completion, Cursor, Proposal, Request};
+use crate::port::{transfer_timeout_ns, Completion, Cursor, Proposal, ReplayRequest, Request};
 
 /// The groups share a budget for entries that wait for their applications. One group may use the budget divided by
 /// this.
@@ -72,10 +72,17 @@ impl Node {
         requests: impl IntoIterator<Item = Request>,
         routes: &dyn Routes,
     ) -> Result<(), Fault> {
-        let _ = self.replica_of(group);
+        let (mut proposals, requests) = (proposals.into_iter().peekable(), Vec::from_iter(requests));
+        // Checks and checkpoints concern no peer, and follow for each changed group long after it has begun to rest.
+        let is_local =
+            |it: &Request| matches!(it, Request::Replay(ReplayRequest::Check { .. } | ReplayRequest::Checkpoint));
+        let _ = match group != self.replica.group && proposals.peek().is_none() && requests.iter().all(is_local) {
+            true => self.groups.poll_soon(group),
+            false => self.replica_of(group),
+        };
         let Some((replica, _)) = self.replica_and_outputs(group) else { return Ok(()) };
         replica.sync_applied_index();
-        proposals.into_iter().for_each(|proposal| replica.propose(proposal));
+        proposals.for_each(|proposal| replica.propose(proposal));
         requests.into_iter().try_for_each(|request| self.handle_request(group, request, routes))
     }
 

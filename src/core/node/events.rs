@@ -260,7 +260,9 @@ impl Node {
             // snapshot.
             Err(_) => self.replica.snapshots.failed += 1,
         }
-        if let Some(replica) = self.replica_of(group) {
+        // The pause before the next attempt counts in ticks.
+        let needs_ticks = outcome.is_err() || group == FIRST_GROUP;
+        if let Some(replica) = if needs_ticks { self.replica_of(group) } else { self.groups.poll_soon(group) } {
             replica.engine.handle_captured(index, outcome);
         }
     }

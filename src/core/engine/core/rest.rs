@@ -89,6 +89,16 @@ impl Engine {
         self.begin_early_campaign(first.unwrap_or_default());
     }
 
+    /// What a poll does in place of the ticks that a resting replica lacks.
+    pub(super) fn poll_at_rest(&mut self) {
+        if self.rest.is_dormant {
+            self.forget_passed_stop();
+            if self.has_pending_calls() {
+                self.seek_leader();
+            }
+        }
+    }
+
     /// This replica campaigns, so it must not rest without informing its followers.
     pub(super) fn end_dormancy(&mut self) {
         self.rest.is_dormant = false;

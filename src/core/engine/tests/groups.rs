@@ -144,10 +144,10 @@ fn g3_followers_rest_with_their_leader_and_wake_it() {
     let mut world = TestCluster::led_by(1, 3);
     world.propose(2, 10, b"x");
     world.tick(3);
+    assert!(!world.machine(1).engine.may_rest(), "a leader first informs its followers");
     assert!(try_rest(&mut world, 1));
     world.settle();
     assert!([2, 3].iter().all(|id| world.machine(*id).engine.may_rest()));
-    assert!(world.machine(1).engine.may_rest());
     world.machine(3).engine.handle_wakeup();
     world.machine(3).engine.handle_tick();
     world.poll(3);
@@ -211,7 +211,7 @@ fn resting_cluster() -> TestCluster {
     world.tick(3);
     assert!(try_rest(&mut world, 1));
     world.settle();
-    [2, 3].into_iter().for_each(|id| world.machine(id).engine.begin_rest());
+    (1..=3).for_each(|id| world.machine(id).engine.begin_rest());
     world
 }
 

@@ -2,18 +2,19 @@
 //!
 //! A backup begins with the snapshot file of the first group, the cluster's own log. That file is followed by the other
 //! groups' files, and by a list of all files with the cluster's name ([`contents`]). The backup's head has its own
-//! format version, `BACKUP_VERSION`. A plain snapshot file of the first group is a backup too, without a name: earlier
-//! releases wrote that for a cluster without groups.
+//! format version, `BACKUP_VERSION`.
 //!
 //! | file | what it is |
 //! |---|---|
 //! | `writer` | writes a backup |
 //! | `reader` | opens a backup, and checks it |
+//! | `former` | opens the backups of former releases, which have no name |
 //! | [`contents`] | the end of a backup |
 //! | `section` | one of the snapshot files in a backup |
 //! | `path` | the path of a backup, and the temporary file beside it |
 
 pub mod contents;
+mod former;
 mod path;
 mod reader;
 mod section;

@@ -6,7 +6,7 @@ use std::sync::Arc;
 
 use super::contents::{read_exact, BackupContents, MissingGroups};
 use super::section::Section;
-use super::BackupError;
+use super::{former, BackupError};
 use crate::ids::GroupId;
 use crate::storage::file_error;
 use crate::storage::snapshot::complete_file::CompleteFile;
@@ -23,8 +23,8 @@ pub struct Backup {
     pub first: Arc<dyn SnapshotFile>,
     /// The groups that the backup lists as missing. Empty if the backup is just the first group's snapshot file.
     pub missing: MissingGroups,
-    groups: Vec<(SnapshotName, Section)>,
-    path: PathBuf,
+    pub(super) groups: Vec<(SnapshotName, Section)>,
+    pub(super) path: PathBuf,
 }
 
 impl Backup {
@@ -51,10 +51,8 @@ impl Backup {
 pub fn open(path: &Path) -> Result<Backup, BackupError> {
     let blob: Arc<dyn Blob> = Arc::new(File::open(path).map_err(|error| file_error::io(path, "open", error))?);
     let read_error = |error| file_error::io(path, "read", error);
-    let whole_file = Section { file: blob.clone(), start: 0, bytes: u64::MAX, original_head: Vec::new() };
     let Some(head) = head_with_groups(blob.as_ref()).map_err(read_error)? else {
-        let first = open_section(path, whole_file)?;
-        return Ok(Backup { first, missing: MissingGroups::default(), groups: Vec::new(), path: path.to_path_buf() });
+        return former::open_plain(path, blob);
     };
     let contents = BackupContents::read_end(blob.as_ref()).map_err(read_error)?;
     let damaged = |detail: &str| BackupError::from(StorageError::damaged(path, detail));
@@ -96,7 +94,7 @@ fn head_with_groups(file: &dyn Blob) -> std::io::Result<Option<[u8; HEAD_LEN]>> 
 }
 
 /// Opens a snapshot file in the backup, and checks all of it.
-fn open_section(path: &Path, section: Section) -> Result<Arc<dyn SnapshotFile>, BackupError> {
+pub(super) fn open_section(path: &Path, section: Section) -> Result<Arc<dyn SnapshotFile>, BackupError> {
     let mut reader = PieceReader::default();
     while reader.next(&section).map_err(|error| error.into_storage_error(path))?.is_some() {}
     match (reader.parser.name(), reader.parser.head()) {

@@ -1,0 +1,16 @@
+//! What only the data of former releases needs in this crate. They wrote a plain snapshot file as the backup of a
+//! cluster without groups.
+
+use std::path::Path;
+use std::sync::Arc;
+
+use super::reader::{open_section, Backup};
+use super::section::Section;
+use super::{BackupError, MissingGroups};
+use crate::storage::snapshot::folder::Blob;
+
+/// Opens a snapshot file of the first group as a backup, and checks all of it.
+pub(super) fn open_plain(path: &Path, file: Arc<dyn Blob>) -> Result<Backup, BackupError> {
+    let first = open_section(path, Section { file, start: 0, bytes: u64::MAX, original_head: Vec::new() })?;
+    Ok(Backup { first, missing: MissingGroups::default(), groups: Vec::new(), path: path.to_path_buf() })
+}
