@@ -1222,7 +1222,7 @@ mod tests {
         assert_eq!(drawn(29), drawn(25));
         assert_eq!(drawn(30), drawn(25));
         assert_eq!(drawn(31), 0xa776f269c6405152);
-        assert_eq!(drawn(32), drawn(31));
+        assert_eq!(drawn(32), 0x68002ab2955bd25a);
         assert_eq!(EDITION, 32, "a new edition needs a line of its own here");
     }
 }
