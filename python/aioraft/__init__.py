@@ -28,7 +28,7 @@ Start reading at `_node`. `Node` passes most of its work to the core: the class 
 | `_comparison`, `_replay` | compare its copies on different nodes; check that a replay gives the same state |
 | `_compared_machine` | a state machine without replicated objects, as the core sees it |
 | `_snapshots`, `_outcomes` | called by the core: take and restore snapshots; encode results for clients |
-| `_errors`, `_admin` | the public exceptions; the exception of operators' requests |
+| `_errors`, `_admin`, `_moved` | the public exceptions; those of operators' requests, and of a copy that has moved |
 
 From the first release on, a public class must stay in its module, because pickles name the module.
 

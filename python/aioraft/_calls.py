@@ -10,7 +10,7 @@ import copy
 import datetime
 import math
 import time
-from collections.abc import Container, Iterable, Mapping
+from collections.abc import Awaitable, Container, Iterable, Mapping
 from types import TracebackType
 from typing import Any, Generic, Literal, Self, TypeVar, overload
 
@@ -463,15 +463,17 @@ class Calls(CoordinationCalls, Generic[R]):
 
         `timeout` applies to all items together; errors and cancellation are as with `propose`.
         """
-        core = self._core
         seconds = resolve_timeout(timeout, self._propose_timeout)
-        results = await propose_slices(core, as_items(items), seconds, self._config.max_entry_bytes)
+        results = await self._propose_all(as_items(items), seconds)
         if not return_exceptions:
             failed = [result for result in results if isinstance(result, RaftError)]
             if failed:
                 failed[0].add_note(f"{len(failed)} of {len(results)} items failed; return_exceptions=True shows each")
                 raise failed[0]
         return results
+
+    def _propose_all(self, items: list[Data], seconds: float | None) -> Awaitable[list[Any]]:
+        return propose_slices(self._core, items, seconds, self._config.max_entry_bytes)
 
     async def query(self, question: Data, *, stale: bool = False, timeout: Timeout = DEFAULT_TIMEOUT) -> Any:
         """Call `query` of the state machine, and return its result; see `StateMachine.query`.
@@ -517,14 +519,17 @@ class Calls(CoordinationCalls, Generic[R]):
         continues it, and None yields only what is applied from now on. Raises `NodeClosedError` or `FatalError` at once
         if the node is not running; when it is closed later, the iteration ends.
         """
+        return Commits(self._core, self._first_position(after))
+
+    def _first_position(self, after: int | None) -> int:
         core = self._running_core()
         if after is None:
-            after = core.applied
-        elif not isinstance(after, int) or isinstance(after, bool) or not 0 <= after < 2**64:
+            return core.applied
+        if not isinstance(after, int) or isinstance(after, bool) or not 0 <= after < 2**64:
             raise ConfigError(
                 f"commits(after={safe_repr(after)}): it must be an index (0 for the beginning), or None for now"
             )
-        return Commits(core, after)
+        return after
 
     @property
     @abc.abstractmethod

@@ -10,7 +10,7 @@ import contextlib
 import dataclasses
 import functools
 import logging
-from collections.abc import AsyncGenerator, Callable, Iterator, Mapping
+from collections.abc import AsyncGenerator, Awaitable, Callable, Iterator, Mapping
 from types import TracebackType
 from typing import TYPE_CHECKING, Any, Final, Generic, Never, Protocol, TypeVar, cast
 from weakref import WeakValueDictionary
@@ -20,8 +20,8 @@ from ._calls import Calls, ReplicaCalls
 from ._changes import members_from_status
 from ._compared_machine import ComparedMachine
 from ._comparison import StateComparison
-from ._config import DEFAULT_TIMEOUT, Config, Timeout, check_text, is_utf8, resolve_timeout
-from ._entries import OBJECT
+from ._config import DEFAULT_TIMEOUT, Config, Timeout, check_text, check_timeout, is_utf8, resolve_timeout
+from ._entries import OBJECT, Commits, Data
 from ._errors import (
     AppliedWithoutResultError,
     ConfigError,
@@ -32,20 +32,23 @@ from ._errors import (
     RaftError,
     safe_repr,
 )
-from ._metrics import GroupMetrics
+from ._leadership import Leadership, LeadershipChanges, Leading, Term
+from ._metrics import GroupMetrics, LockMetrics
+from ._moved import CopyMovedError
 from ._outcomes import WHY_STOPPED, msgpack
-from ._pacing import JobQueue, paced_calls
+from ._pacing import UNREACHABLE_INDEX, Deadline, JobQueue, paced_calls, paced_iterator, paces_itself
 from ._session import Session
 from ._state_machine import StateMachine, _overrides, claim, has_batch, has_snapshot, is_claimed
 from ._status import ORDERS, GroupInfo, GroupOrder, group_info_from_core
-from .coordination._holders import Leftovers
+from .coordination._holders import Claims, Leftovers, LockHolder
 from .objects._objects import Objects
+from .objects._remote import hide_state
 from .objects._replica import Replica
 from .objects._replicated import UNATTACHED, Replicated
 
 if TYPE_CHECKING:
     from ._changes import MemberInfo
-    from ._core import Core
+    from ._core import Core, Entry
     from ._memory import Budget
     from ._replay import ReplayCheck
 
@@ -65,6 +68,7 @@ __all__ = [
 ]
 
 S = TypeVar("S")
+R = TypeVar("R")
 
 STATE: Final = "state"
 """If a group's state is a replicated object, that object has this name in the group."""
@@ -112,7 +116,9 @@ class Group(ReplicaCalls[Any], Generic[S]):
     cluster, or on `replicas` of them, and follows changes of the members by itself. It starts and ends with the node.
 
     If the state fails in a way that stops a node (see `StateMachine.apply`), only this node's copy of the group stops.
-    Its calls raise `FatalError` until the node starts again.
+    Its calls raise `FatalError` until it is rebuilt from a healthy copy, or the node starts again.
+
+    Calls, locks, timers and watches go on when this node's copy moves away, and when the node gets one.
 
     Nothing is promised across groups: a call to one may be applied, and a call to another one refused. If two changes
     must come together, put their state into one group.
@@ -177,6 +183,8 @@ class Group(ReplicaCalls[Any], Generic[S]):
 class LocalGroup(Group[S]):
     """This node's copy of a group."""
 
+    _is_outdated = False
+
     def __init__(self, node_groups: NodeGroups, group_id: int, kind: str, name: str, state: S) -> None:
         super().__init__(node_groups.node, group_id, kind, name, state)
         self._node = node_groups.node
@@ -213,6 +221,348 @@ class LocalGroup(Group[S]):
     def _unreachable_nodes(self) -> set[int]:
         return {peer.id for peer in self._node.status().peers if not peer.connected}
 
+    @property
+    def state_machine(self) -> StateMachine[Any]:
+        if self._is_outdated:
+            self._running_core()  # a query whose barrier has ended just before the copy is repeated elsewhere
+        return super().state_machine
+
+    @property
+    def has_moved(self) -> bool:
+        return isinstance(self._core.stopped, CopyMovedError)
+
+    @property
+    def can_be_rebuilt(self) -> bool:
+        """Whether this copy has failed, and a new state may fare better: not if this build does not fit the log."""
+        stopped = self._core.stopped
+        is_edited = self._replay is not None and self._replay.has_failed
+        return stopped is not None and isinstance(stopped.__cause__, Exception | None) and not is_edited
+
+    def pass_calls_to(self, current: Callable[[str], Replicated]) -> None:
+        """From now on, `current` returns the object that stands for this copy's object of a name."""
+        if isinstance(self._state_machine, Objects) and self._state_machine.caller is not None:
+            self._state_machine.caller.current = current
+
+    def set_diverted(self, is_diverted: bool) -> None:
+        """Set whether commands and claims go elsewhere, so that this copy can leave its group (rule G8)."""
+        if isinstance(self._state_machine, Objects) and self._state_machine.caller is not None:
+            self._state_machine.caller.is_diverted = is_diverted
+        if self._held is not None:
+            self._held.set_diverted(is_diverted)
+
+    def outdate_state(self) -> None:
+        """Make direct reads of this ended copy's state raise an error. The group's `read_barrier` goes on, so a program
+        that has kept the state would take it for current.
+        """
+        state: Any = self._state
+        self._is_outdated = True
+        if not isinstance(self._state_machine, Objects):
+            with contextlib.suppress(TypeError):  # its class allows no subclass
+                object.__setattr__(state, "__class__", _outdated(state.__class__))
+            return
+        for target in self.objects.values():
+            for name in target._schema().state:
+                vars(target).pop(name, None)
+            hide_state(target)
+
+
+@functools.cache
+def _outdated(kind: Any) -> type:
+    """Return a subclass of a state machine's class, whose attributes raise `FatalError`."""
+
+    def refuse(machine: object, name: str) -> Any:
+        if name.startswith("__"):
+            return object.__getattribute__(machine, name)
+        raise FatalError(
+            f"{kind.__name__}.{name}: this copy of the group's state has moved or was replaced: call the group's "
+            "query(), or take its state again",
+            False,
+        )
+
+    return type(kind.__name__, (kind,), {"__slots__": (), "__getattribute__": refuse, "__repr__": object.__repr__})
+
+
+class _Directory(Protocol[S]):
+    """What a `Handle` needs of its `Groups`."""
+
+    def _staying_copy(self, handle: Group[S]) -> LocalGroup[S] | None: ...
+    def _session_for(self, handle: Group[S]) -> RemoteGroup[S]: ...
+
+
+@paced_calls
+class Handle(Group[S]):
+    """A group as a node's application holds it, wherever its copies are.
+
+    Commands and claims take the *route*: the node's copy, or a session on a host if that copy is missing, is moving
+    away or has yet to catch up. Each ends on the route on which it has begun. Other calls use the copy while there is
+    one, and are repeated if it ends under them.
+    """
+
+    def __init__(self, node: _Node, directory: _Directory[S], route: LocalGroup[S] | RemoteGroup[S]) -> None:
+        # The handle has no state of its own: it would keep that of a former copy in memory.
+        super().__init__(node, route._group_id, route.kind, route.name, cast(S, None))
+        self._directory = directory
+        self._route, self._running = route, route._running
+        self._copy: LocalGroup[S] | None = None
+        self._arriving: LocalGroup[S] | None = None
+        """A new copy, until it has caught up. It could answer no call before, or only without a result."""
+        self._arrival: asyncio.Future[None] | None = None
+        if isinstance(route, LocalGroup):
+            self._adopt(route)
+
+    # The route
+
+    def _reroute(self) -> None:
+        """Follow the node's table of groups. Raises if a session is needed and cannot be made."""
+        staying, copy = self._directory._staying_copy(self), self._copy
+        if staying is not None and staying is not copy:
+            self._wait_for_catch_up(staying)
+        if copy is not None and copy is staying:
+            copy.set_diverted(False)
+            self._route, self._running = copy, copy._running
+        elif copy is not None:
+            self._leave(copy)
+
+    def _leave(self, copy: LocalGroup[S]) -> None:
+        if self._route is copy:
+            self._route = self._directory._session_for(self)
+            self._running = self._route._running
+            copy.set_diverted(True)
+            if copy._core.stopped is None:
+                copy._core.wait_applied(UNREACHABLE_INDEX).add_done_callback(self._on_copy_ended)
+        if isinstance(copy._core.stopped, FatalError):
+            self._copy = None
+            copy.outdate_state()
+
+    def _on_copy_ended(self, ended: asyncio.Future[None]) -> None:
+        if not ended.cancelled() and isinstance(ended.exception(), FatalError):
+            self._on_change()
+
+    def _on_change(self) -> None:
+        """The node's copy has come, has gone, or has begun to move."""
+        with contextlib.suppress(RaftError):  # the next call raises it
+            self._reroute()
+
+    def _wait_for_catch_up(self, copy: LocalGroup[S]) -> None:
+        def adopt(barrier: asyncio.Future[int]) -> None:
+            if self._arriving is copy:
+                self._arriving = None
+            has_caught_up = not barrier.cancelled() and barrier.exception() is None
+            if has_caught_up and self._directory._staying_copy(self) is copy:
+                self._on_change()  # lets go of a former copy
+                self._adopt(copy)
+
+        if self._arriving is not copy and copy._core.stopped is None:
+            copy._core.read_barrier(None).add_done_callback(adopt)
+            self._arriving = copy
+
+    def _adopt(self, copy: LocalGroup[S]) -> None:
+        self._copy = self._route = copy
+        self._running = copy._running
+        copy.pass_calls_to(self._current_object)
+        if self._arrival is not None:
+            self._arrival.set_result(None)
+            self._arrival = None
+
+    def _current_route(self) -> LocalGroup[S] | RemoteGroup[S]:
+        """Return the route. The end of a copy can be known before the change of the table."""
+        if self._copy is not None and self._copy.has_moved:
+            self._reroute()
+        return self._route
+
+    def _current_object(self, name: str) -> Replicated:
+        if (target := self._current_route().objects.get(name)) is None:
+            raise ConfigError(f"this process has no copy of {self._display_name} any more: call its query()")
+        return target
+
+    @property
+    def _nearest(self) -> Group[S]:
+        return self._copy or self._route
+
+    @property
+    def _core(self) -> Core:
+        return self._nearest._core
+
+    def _current_core(self) -> Core:
+        self._current_route()
+        return self._core
+
+    def _running_core(self) -> Core:
+        self._current_route()
+        return self._nearest._running_core()
+
+    async def _repeated(self, call: Callable[[Group[S], float | None], Awaitable[R]], seconds: float | None) -> R:
+        """Return the result of a call that changes nothing. It gets the nearest copy, and the seconds that are left."""
+        deadline = Deadline(seconds)
+        while True:
+            try:
+                return await call(self._nearest, seconds)
+            except CopyMovedError:
+                self._current_route()
+                seconds = deadline.seconds()
+
+    # Calls
+
+    @paces_itself
+    async def propose(self, data: Data, *, key: str | None = None, timeout: Timeout = DEFAULT_TIMEOUT) -> Any:
+        try:
+            return await self._route.propose(data, key=key, timeout=timeout)
+        except CopyMovedError as error:
+            error.raise_if_sent()
+            return await self._current_route().propose(data, key=key, timeout=timeout)
+
+    async def _propose_all(self, items: list[Data], seconds: float | None) -> list[Any]:
+        try:
+            results = await self._current_route()._propose_all(items, seconds)
+        except CopyMovedError:  # nothing was proposed
+            return await self._propose_all(items, seconds)
+        return [result.for_caller() if isinstance(result, CopyMovedError) else result for result in results]
+
+    def _claims(self) -> Claims:
+        claims = self._current_route()._claims()
+        claims.current = self._claims
+        return claims
+
+    async def _query(self, question: bytes, seconds: float | None, *, stale: bool) -> Any:
+        # On the route, so that a stale query sees this node's own commands.
+        return await self._repeated(lambda _, left: self._route._query(question, left, stale=stale), seconds)
+
+    async def read_barrier(self, *, timeout: Timeout = DEFAULT_TIMEOUT) -> int:
+        deadline = Deadline(resolve_timeout(timeout, self._read_timeout))
+        while True:
+            copy = self._copy
+            index = await self._repeated(lambda group, left: group._core.read_barrier(left), deadline.seconds())
+            if self._copy in (copy, None):  # the barrier says nothing about a copy that has arrived meanwhile
+                return index
+
+    async def ready(self, *, timeout: float | None = None) -> None:
+        await self.read_barrier(timeout=check_timeout(timeout))
+
+    async def wait_for_leader(self, *, timeout: float | None = None) -> Leadership:
+        return await self._repeated(lambda group, left: group.wait_for_leader(timeout=left), check_timeout(timeout))
+
+    async def wait_stopped(self) -> None:
+        await self._repeated(lambda group, _: group.wait_stopped(), None)
+
+    async def locks(self, *, limit: int = 1000) -> list[LockHolder]:
+        return await self._repeated(lambda group, _: group.locks(limit=limit), None)
+
+    async def snapshot(self, *, timeout: float | None = None) -> int:
+        return await self._repeated(lambda group, left: group.snapshot(timeout=left), check_timeout(timeout))
+
+    async def transfer_leader(self, to: int | None = None, *, timeout: Timeout = DEFAULT_TIMEOUT) -> int:
+        seconds = resolve_timeout(timeout, self._propose_timeout)
+        return await self._repeated(lambda group, left: group.transfer_leader(to, timeout=left), seconds)
+
+    @paced_iterator
+    def commits(self, after: int | None = None) -> Commits:
+        return _MovingCommits(self, self._first_position(after))
+
+    @paced_iterator
+    def leadership(self) -> LeadershipChanges:
+        return _MovingLeadership(self)
+
+    @paced_iterator
+    def leading(self) -> Leading:
+        return _MovingLeading(self)
+
+    async def aclose(self) -> None:
+        if self._copy is None:
+            await self._route.aclose()
+
+    # The state
+
+    @property
+    def state(self) -> S:
+        return self._nearest.state
+
+    @property
+    def state_machine(self) -> StateMachine[Any]:
+        return self._nearest.state_machine
+
+    @property
+    def objects(self) -> Mapping[str, Replicated]:
+        return self._nearest.objects
+
+    def _find_object(self, kind: type[T], name: str) -> Replicated | None:
+        return self._nearest._find_object(kind, name)
+
+    @property
+    def id(self) -> int:
+        return self._nearest.id
+
+    @property
+    def group_id(self) -> int:
+        """The id of the group in its cluster."""
+        return self._group_id
+
+    @property
+    def is_open(self) -> bool:
+        """False once its session was closed, or has found the group removed."""
+        return not isinstance(self._route, RemoteGroup) or self._route.is_open
+
+    def members(self) -> dict[int, MemberInfo]:
+        return self._nearest.members()
+
+    def _lock_metrics(self) -> LockMetrics:
+        return self._nearest._lock_metrics()
+
+    def _repr_state(self) -> str:
+        return self._nearest._repr_state()
+
+
+class _MovingCommits(Commits):
+    def __init__(self, handle: Handle[Any], after: int) -> None:
+        super().__init__(handle._core, after)
+        self._handle = handle
+
+    async def _fetch(self) -> list[Entry]:
+        # It stays on a session when a copy arrives, whose log begins later.
+        if isinstance(self._core.stopped, FatalError):
+            self._core = self._handle._current_core()
+        try:
+            return await super()._fetch()
+        except CopyMovedError:
+            return []
+
+
+class _MovingLeadership(LeadershipChanges):
+    def __init__(self, handle: Handle[Any]) -> None:
+        super().__init__(handle._running_core())
+        self._handle = handle
+
+    async def __anext__(self) -> Leadership:
+        while True:
+            self._core = self._handle._current_core()
+            with contextlib.suppress(CopyMovedError):
+                return await super().__anext__()
+
+
+class _MovingLeading(Leading):
+    def __init__(self, handle: Handle[Any]) -> None:
+        super().__init__(handle._running_core())
+        self._handle = handle
+
+    async def __anext__(self) -> Term:
+        handle = self._handle
+        while True:
+            self._core = handle._current_core()
+            if handle._copy is None and handle.is_open:
+                await self._wait_for_copy()
+                continue
+            with contextlib.suppress(CopyMovedError):
+                return await super().__anext__()
+
+    async def _wait_for_copy(self) -> None:
+        """Only a copy can lead. The wait also ends with the session, and with a change of the leader."""
+        arrival = self._handle._arrival = self._handle._arrival or asyncio.get_running_loop().create_future()
+        change = self._core.wait_leadership(self._core.leadership[0])
+        try:
+            await asyncio.wait([arrival, change], return_when=asyncio.FIRST_COMPLETED)
+        finally:
+            if not change.cancel():
+                change.exception()  # retrieved, so that asyncio does not report it
+
 
 @paced_calls
 class Groups(Generic[S]):
@@ -225,8 +575,9 @@ class Groups(Generic[S]):
         self._make = make
         self._replicas = replicas
         self._routes = node_groups.routes
-        self._connections: Connections[S] | None = None
+        self._connections = Connections(node_groups.node, _SESSION_TTL_S, kind, make)
         self._open: dict[str, LocalGroup[S]] = {}
+        self._handles: dict[str, Handle[S]] = {}
         self._uninitialized_ids: dict[str, int] = {}
         """The ids of groups whose state is not made yet, by their names. States are made a few at a time, because a
         node may start with thousands of groups."""
@@ -237,8 +588,8 @@ class Groups(Generic[S]):
 
         Any number of processes may call this at the same time: the group is created once.
 
-        If this node has no copy of the group, or its copy is moving away, the result uses the copies of other nodes.
-        Connecting to them needs the group's leader.
+        If this node has no copy of the group, the result uses the copies of other nodes. Connecting to them needs the
+        group's leader. The result stays usable when copies move.
 
         `timeout`: seconds, by default `Config.propose_timeout`; None waits for ever.
 
@@ -252,16 +603,14 @@ class Groups(Generic[S]):
         self._check_name(name)
         seconds = resolve_timeout(timeout, self._node_groups.node.config.propose_timeout)
         again = f"{self._kind} {name!r} may still be created: call open() again"
-        async with outcome_timeout(
-            seconds, again, lambda: None if self._connections is None else self._connections.obstacle(name)
-        ):
+        async with outcome_timeout(seconds, again, lambda: self._connections.obstacle(name)):
             while True:
                 core = self._node_groups.core  # raises if the node has ended, also for a group that exists
                 if self._replicas:
                     await self._node_groups.catch_up()
                 if (group := await self._find(name)) is not None:
-                    if group._replay is not None and not group._replay.is_passed:
-                        await _wait_for_replay(group._replay)
+                    if (replay := group._nearest._replay) is not None and not replay.is_passed:
+                        await _wait_for_replay(replay)
                     return group
                 if (error := self._failed.get(name)) is not None:
                     cause = error.__cause__ or error
@@ -297,7 +646,7 @@ class Groups(Generic[S]):
 
     def __getitem__(self, name: str) -> Group[S]:
         """Return the group called `name`. Raises KeyError if this node has no copy of it."""
-        if (group := self._get(name)) is None:
+        if (group := self._get(name)) is None or group._copy is None:
             raise KeyError(name)
         return group
 
@@ -319,24 +668,54 @@ class Groups(Generic[S]):
     def _check_name(self, name: object) -> None:
         check_text("the name of a group", name)
 
-    def _get(self, name: str) -> Group[S] | None:
+    def _get(self, name: str) -> Handle[S] | None:
+        """Return the handle of a group, unless that needs a new connection."""
         self._make_state(name)
-        return self._open.get(name)
+        if (handle := self._handles.get(name)) is not None and handle.is_open:
+            return handle
+        return self._new_handle(self._open[name]) if name in self._open else None
 
-    async def _find(self, name: str) -> Group[S] | None:
-        """Return this node's copy of a group, or a connection to it. Return None if there is no such group."""
+    def _new_handle(self, route: LocalGroup[S] | RemoteGroup[S]) -> Handle[S]:
+        handle = self._handles[route.name] = Handle(self._node_groups.node, self, route)
+        handle._on_change()
+        return handle
+
+    async def _find(self, name: str) -> Handle[S] | None:
+        """Return the handle of a group, or None if there is no such group."""
         if (route := self._routes.route(self._kind, name)) is None:
             return None
         group_id, is_remote, is_here_first = route
-        if not is_remote:
-            return self._get(name)
+        if (handle := self._get(name)) is not None or not is_remote:
+            return handle
+        remote = await self._connections.get(name, group_id, self._addresses(is_here_first))
+        if remote is None or self._routes.name_of(remote.group_id) is None:
+            return None
+        handle = self._handles.get(name)
+        return handle if handle is not None and handle.is_open else self._new_handle(remote)
+
+    def _staying_copy(self, handle: Group[S]) -> LocalGroup[S] | None:
+        """Return this node's copy of a handle's group, unless it is moving away."""
+        route, copy = self._routes.route(self._kind, handle.name), self._open.get(handle.name)
+        stays = route is not None and route[:2] == (handle._group_id, False)
+        return copy if stays and copy is not None and not copy.has_moved else None
+
+    def _session_for(self, handle: Group[S]) -> RemoteGroup[S]:
+        """Return a session in a handle's group. Its calls wait until it is connected."""
+        route = self._routes.route(self._kind, handle.name)
+        if route is None or route[0] != handle._group_id:
+            raise FatalError("the group was removed, with its state", False)
+        return self._connections.get_at_once(handle.name, handle._group_id, self._addresses(route[2]))
+
+    def _on_change(self, name: str) -> None:
+        if (handle := self._handles.get(name)) is not None and handle.is_open:
+            handle._on_change()
+
+    def _addresses(self, is_here_first: bool) -> list[str]:
         node = self._node_groups.node
-        if self._connections is None:
-            self._connections = Connections(node, _SESSION_TTL_S, self._kind, self._make)
         addresses = [peer.address for peer in node.status().peers]
         if is_here_first and (own := node.members().get(node.id)) is not None:
             addresses.insert(0, own.address)
-        return await self._connections.get(name, group_id, [address for address in addresses if address])
+        return [address for address in addresses if address]
 
     def _add_copy(self, group_id: int, name: str) -> Callable[[], None]:
         """Record that this node has got a copy of a group. Return the job that makes its state."""
@@ -347,7 +726,7 @@ class Groups(Generic[S]):
         return [*self._open.values(), *self._remote()]
 
     def _remote(self) -> list[RemoteGroup[S]]:
-        return [] if self._connections is None else self._connections.all_open()
+        return self._connections.all_open()
 
     def _make_state(self, name: str) -> None:
         """Make the state of a group, unless that was done."""
@@ -357,6 +736,7 @@ class Groups(Generic[S]):
         try:
             group = LocalGroup(self._node_groups, group_id, self._kind, name, make_state(self._make))
             self._open[name] = self._node_groups.start(group, group_id)
+            self._on_change(name)
         except (NodeClosedError, FatalError):
             pass  # the node has ended: its next call raises the error
         except Exception as error:
@@ -392,7 +772,7 @@ class NodeGroups:
         """Called by the node once it runs."""
         self._core = _core.Groups(core)
         self._slices = JobQueue(asyncio.get_running_loop())
-        self._core.follow(self._on_group_changed)
+        self._core.follow(self._on_group_changed, self._on_rebuilt)
         for kind, groups in self._kinds.items():
             self._core.offer(kind, groups._replicas)
 
@@ -472,8 +852,7 @@ class NodeGroups:
 
     def why_stopped(self, group_id: int) -> str | None:
         """Return why this node's copy of a group has stopped, if it has."""
-        found = self.routes.name_of(group_id) if 0 <= group_id < 2**64 else None  # a client has sent the id
-        group = self._kinds[found[0]]._open.get(found[1]) if found is not None and found[0] in self._kinds else None
+        group = self._copy_of(group_id) if 0 <= group_id < 2**64 else None  # a client has sent the id
         error = None if group is None else group._core.stopped
         return None if error is None else f"on node {self.node.id}, {error}"
 
@@ -510,14 +889,28 @@ class NodeGroups:
             self.leftovers.pop(group_id, None)
             if (removed := self.routes.remove(group_id)) is not None and removed[0] in self._kinds:
                 self._kinds[removed[0]]._forget(removed[1])
+                self._kinds[removed[0]]._handles.pop(removed[1], None)
             return
         must_open = self.routes.record(group_id, kind, name, has_copy, is_leaving)
-        if must_open is None or kind not in self._kinds:
+        if (groups := self._kinds.get(kind)) is None:
             return
         if must_open:
-            self._make_states([self._kinds[kind]._add_copy(group_id, name)])
-        else:
-            self._kinds[kind]._forget(name)
+            self._make_states([groups._add_copy(group_id, name)])
+        elif must_open is not None:
+            groups._forget(name)
+        groups._on_change(name)
+
+    def _on_rebuilt(self, group_id: int) -> None:
+        """Called by the core when a failed copy has got the state of a healthy one (rule G9)."""
+        if (copy := self._copy_of(group_id)) is not None and copy.can_be_rebuilt:
+            _log.warning("this node's failed copy of %s continues with the state of a healthy one", copy._display_name)
+            groups = self._kinds[copy.kind]
+            groups._forget(copy.name)
+            self._make_states([groups._add_copy(group_id, copy.name)])
+
+    def _copy_of(self, group_id: int) -> LocalGroup[Any] | None:
+        found = self.routes.name_of(group_id)
+        return self._kinds[found[0]]._open.get(found[1]) if found is not None and found[0] in self._kinds else None
 
 
 async def _wait_for_replay(replay: ReplayCheck) -> None:
@@ -629,8 +1022,7 @@ class RemoteGroup(Group[S]):
 
     async def connect(self, addresses: list[str]) -> None:
         """Open a session in the group, on one of the nodes at `addresses`."""
-        group = (self._home._core, self._group_id, self._display_name)
-        core = self._running = self._session.make_core(addresses, group)
+        core = self._make_core(addresses)
         try:
             await self._start(core)
             self._address = self._session.attach(core)
@@ -638,6 +1030,16 @@ class RemoteGroup(Group[S]):
             self._closing = True
             await self._session.abandon(core)
             raise
+
+    def begin_to_connect(self, addresses: list[str]) -> None:
+        """As `connect`, without waiting: calls wait for the session instead, and raise its errors."""
+        core = self._make_core(addresses)
+        core.start().cancel()
+        self._address = self._session.attach(core)
+
+    def _make_core(self, addresses: list[str]) -> Core:
+        self._running = self._session.make_core(addresses, (self._home._core, self._group_id, self._display_name))
+        return self._running
 
     async def _start(self, core: Core) -> None:
         """Wait for the session. Meanwhile find out whether it waits for copies that have stopped."""
@@ -757,9 +1159,7 @@ class Connections(Generic[S]):
         async with self._opening.setdefault(name, asyncio.Lock()):
             group = self.get_open(name)
             if group is None or group.group_id < group_id:  # a lower id belongs to a removed or lost group
-                state = make_state(self._make)
-                check_state(state)
-                group = RemoteGroup(self._home, self._ttl, self._kind, name, group_id, state, self.forget)
+                group = self._new(name, group_id)
                 self._obstacles.pop(name, None)
                 try:
                     await group.connect(addresses)
@@ -773,6 +1173,21 @@ class Connections(Generic[S]):
                 self._sweep()
                 self._open[name] = group
             return group
+
+    def get_at_once(self, name: str, group_id: int, addresses: list[str]) -> RemoteGroup[S]:
+        """As `get`, but the result may still be connecting."""
+        group = self.get_open(name)
+        if group is None or group.group_id != group_id:
+            group = self._new(name, group_id)
+            group.begin_to_connect(addresses)
+            self._sweep()
+            self._open[name] = group
+        return group
+
+    def _new(self, name: str, group_id: int) -> RemoteGroup[S]:
+        state = make_state(self._make)
+        check_state(state)
+        return RemoteGroup(self._home, self._ttl, self._kind, name, group_id, state, self.forget)
 
     def _sweep(self) -> None:
         """Forget ended connections, such as to removed groups, each time the number of connections has doubled."""

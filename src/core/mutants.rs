@@ -226,6 +226,10 @@ pub enum Mutant {
     FreeEarlierLocks,
     /// A copy of a group that has moved away and back numbers its claims from 1 again (rule N1).
     NumberClaimsAnew,
+    /// A former host leaves its group although it holds locks there (rule G8).
+    WithdrawUnderLocks,
+    /// A replica whose application has failed never gets the state of a healthy one (rule G9).
+    NeverRebuild,
     /// An operator can release a lock by force before its holder has had it for its time to live (rule L1).
     ReleaseTooEarly,
     /// A backup has what its node has applied, which may lack commands that were acknowledged before the request.
@@ -245,7 +249,7 @@ pub enum Mutant {
 #[cfg(feature = "mutants")]
 impl Mutant {
     /// All bugs.
-    pub const ALL: [Self; 108] = [
+    pub const ALL: [Self; 110] = [
         Self::AcknowledgeBeforeFsync,
         Self::AnswerEmptyReadyAtOnce,
         Self::PersistOutOfOrder,
@@ -345,6 +349,8 @@ impl Mutant {
         Self::RecoverReusesGroupIds,
         Self::FreeEarlierLocks,
         Self::NumberClaimsAnew,
+        Self::WithdrawUnderLocks,
+        Self::NeverRebuild,
         Self::SnapshotBeforeCheck,
         Self::RepairGoesBack,
         Self::ReleaseTooEarly,

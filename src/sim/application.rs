@@ -86,10 +86,14 @@ impl World {
             Completion::GroupAdded { group, kind, name, is_here, is_leaving } => {
                 match process.groups.routes.record(group, &kind, &name, is_here, is_leaving) {
                     Some(CopyChange::Open) => self.open_group_application(machine, process, group, &name),
-                    Some(CopyChange::Close) => self.close_group_application(machine, process, group),
+                    Some(CopyChange::Close) => {
+                        self.report_move(machine, process, group);
+                        self.close_group_application(machine, process, group)
+                    }
                     None => {}
                 }
             }
+            Completion::GroupRebuilt { group } => self.reopen_group_application(machine, process, group),
             Completion::GroupRemoved { group } => {
                 self.report(machine, &MachineEvent::GroupGone { group });
                 process.groups.routes.remove(group);
@@ -221,7 +225,9 @@ impl World {
     /// The application takes a snapshot of its state. The file is written while the application continues.
     fn capture(&mut self, machine: MachineId, process: &mut Process, group: GroupId, marker: SnapshotMarker) {
         let SnapshotMarker { index, term, meta } = marker;
-        let Some(results) = process.results_of(group) else { return }; // the group was removed
+        let Some(results) = process.results_of(group) else {
+            return process.queues.captured.push((group, index, Err("the group's application has ended".into())));
+        };
         let (applied, state) = match process.groups.applications.get(&group) {
             Some(application) => (application.final_state().0, application.to_bytes()),
             None => (process.application.applied, process.application.state.to_bytes()),

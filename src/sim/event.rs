@@ -107,6 +107,8 @@ pub enum MachineEvent<'a> {
     Acknowledged { term: u64, from: NodeId, to: NodeId, index: u64 },
     /// The node has a replica of this Raft group. Not reported for the first group, which is the cluster's own log.
     GroupAdded { group: GroupId, name: &'a str },
+    /// The node's copy of a group has moved away, perhaps while work under a lock in it went on.
+    CopyMoved { group: GroupId, holds_lock: bool },
     /// A client asks for the removal of a group.
     GroupRemoval { group: GroupId },
     /// A client asks for the removal of the group that has this name when the request is applied.

@@ -45,6 +45,9 @@ const TABLE_CALLS_MAX: usize = 4;
 /// The length of a lull (a period with few calls), and of the time between two lulls.
 const LULL: Time = 4 * SECOND;
 
+/// Until then applications of groups may fail. Their rebuilds need the rest of the run.
+const LAST_FAILURE: Time = 20 * SECOND;
+
 /// The application of one group in one process.
 pub struct GroupApplication {
     cursor: Arc<Cursor>,
@@ -172,10 +175,14 @@ impl World {
         let removes = self.callers.group_clients.rng.u32(0..one_in) == 0;
         let deadline_ns = Some(self.machines[machine].clock.now(self.now).boottime_ns + timeout);
         let Some(mut process) = self.machines[machine].process.take() else { return };
-        // This client has opened the group earlier, so it uses even a copy that is moving away.
         let known = process.groups.routes.route(KIND, &name).map(|(group, _)| group);
         let known = known.filter(|group| process.groups.applications.contains_key(group));
+        let may_fail = self.plan.fails_copies && machine == 0 && self.now < LAST_FAILURE;
         match known {
+            Some(group) if may_fail && self.callers.group_clients.rng.u32(0..20) == 0 => {
+                self.fail_group_application(machine, &mut process, group)
+            }
+            Some(group) if !removes && !process.groups.is_routed_to_copy(group) => {}
             Some(group) if !removes => {
                 let token = self.callers.group_clients.next_number();
                 self.callers.group_clients.pending.insert(token, machine);
@@ -253,6 +260,27 @@ impl World {
         if let Some(application) = process.groups.applications.remove(&group) {
             self.end_locks_of_copy(machine, process, &application.locks);
         }
+    }
+
+    /// The application of a group fails, as if `apply` had raised an error on this machine alone (rule G9).
+    fn fail_group_application(&mut self, machine: MachineId, process: &mut Process, group: GroupId) {
+        self.trace.note(self.now, &[53, machine as u64, group], || format!("machine {machine}: group {group} fails"));
+        self.close_group_application(machine, process, group);
+        process.groups.requests.push((group, Request::Close { drain: std::time::Duration::ZERO }));
+    }
+
+    /// A failed copy has got the state of a healthy one.
+    pub(super) fn reopen_group_application(&mut self, machine: MachineId, process: &mut Process, group: GroupId) {
+        let name = process.groups.routes.name_of(group).map(|(_, name)| name.to_owned());
+        if let Some(name) = name.filter(|_| !process.groups.applications.contains_key(&group)) {
+            self.open_group_application(machine, process, group, &name);
+        }
+    }
+
+    /// A copy has moved away. Reports whether the application relied on a lock in it.
+    pub(super) fn report_move(&mut self, machine: MachineId, process: &Process, group: GroupId) {
+        let holds_lock = process.groups.applications.get(&group).is_some_and(|it| it.locks.holds_any());
+        self.report(machine, &MachineEvent::CopyMoved { group, holds_lock });
     }
 
     /// Ends a call that creates or removes a group. Returns whether the completion belongs to such a call.

@@ -60,6 +60,11 @@ impl ApplicationLocks {
         Self { numbers, first_name: FIRST_GROUP_LOCK | (lineage * SHARED_LOCKS), ..Self::default() }
     }
 
+    /// Whether work under a lock goes on.
+    pub fn holds_any(&self) -> bool {
+        self.claims.values().any(|claim| claim.held.is_some())
+    }
+
     /// How many commands are pending.
     pub fn open_calls(&self) -> usize {
         self.pending.values().filter(|call| !matches!(call, LockCall::Watch { .. })).count()

@@ -285,6 +285,10 @@ pub struct Plan {
     pub checks_replays: bool,
     /// Whether the engines of the first group apply only a few entries in each poll, as they do in a long log.
     pub applies_in_steps: bool,
+    /// Whether the applications of groups sometimes fail on the first machine.
+    pub fails_copies: bool,
+    /// If all faults strike one machine: that machine.
+    pub only_faulty: Option<usize>,
     /// Whether the operator keeps using tools, and asks for membership changes with them, not through applications.
     pub uses_tools: bool,
     /// Whether the operator also releases the locks of clients without a replica by force.
@@ -309,7 +313,7 @@ pub struct Plan {
 /// The edition of the rules by which plans are drawn now. A change that draws something new must increase it, and draw
 /// from a random generator of its own: then a seed in the corpus (`tests/corpus.txt`, seeds that once failed) still
 /// stands for the plan with which it failed.
-pub const EDITION: u32 = 32;
+pub const EDITION: u32 = 33;
 
 impl Plan {
     /// The plan of `seed`.
@@ -506,6 +510,9 @@ impl Plan {
         } else if let Some(mut rng) = rare(31, 0x44, 30) {
             plan = plain(*pick(&mut rng, &[3, 5]));
             plan.draw_idleness(&mut rng);
+        } else if let Some(mut rng) = rare(33, 0x5a, 20) {
+            plan = plain(*pick(&mut rng, &[4, 5]));
+            plan.draw_moving_and_failing_copies(&mut rng);
         }
         // Editions before 4 keep the faults during the cluster's formation in the order in which they were drawn.
         if edition >= 4 {
@@ -817,6 +824,20 @@ impl Plan {
         }
     }
 
+    /// The last machine is down again and again. Its copies move away, and each time that it returns, other nodes' copies
+    /// move to it. In half of these runs, the applications of groups also fail on the first machine.
+    fn draw_moving_and_failing_copies(&mut self, rng: &mut Rng) {
+        self.draw_snapshots(rng);
+        self.takes_snapshots = true;
+        self.draw_locks_in_moving_groups(rng);
+        (self.fails_copies, self.only_faulty) = (rng.bool(), Some(self.nodes - 1));
+        let target = Target::Machine(self.nodes - 1);
+        let crash = |at| {
+            scheduled(at, Fault::Crash { target, kind: Crash::PowerLoss, after: 0, down: rng.u64(2000..4000) * MS })
+        };
+        self.faults = (6 * SECOND..HEALED_AT - 5 * SECOND).step_by(9 * SECOND as usize).map(crash).collect();
+    }
+
     /// Gives only some nodes a high `max_entry_bytes`, as if an operator had raised it on only a part of the cluster.
     /// So the next leader may permanently refuse a command that one leader accepted.
     fn draw_entry_limits(&mut self, rng: &mut Rng) {
@@ -1001,6 +1022,8 @@ impl Plan {
             sees_exits: false,
             checks_replays: false,
             applies_in_steps: false,
+            fails_copies: false,
+            only_faulty: None,
             uses_tools: false,
             releases_locks_of_clients: false,
             keeps_leader: false,

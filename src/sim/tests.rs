@@ -135,6 +135,8 @@ fn deliberate_bugs_are_found() {
         (Mutant::NeverRest, "idle groups rest"),
         (Mutant::RestOnlyWithAll, "idle groups rest"),
         (Mutant::CompactOnlyFirstGroup, "bounded logs"),
+        (Mutant::WithdrawUnderLocks, "locks outlive moves"),
+        (Mutant::NeverRebuild, "groups are isolated"),
         (Mutant::NumberClaimsAnew, "one holder at a time"),
     ];
     let tried = &expected[..expected.len().min(rounds(5, u64::MAX) as usize)];

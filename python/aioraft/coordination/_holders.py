@@ -49,6 +49,7 @@ from .._errors import (
     safe_repr,
 )
 from .._metrics import LockMetrics
+from .._moved import CopyMovedError
 from .._pacing import Body, JobQueue
 from .._status import NO_LEADER
 from . import _clock
@@ -178,6 +179,11 @@ class Claim:
         self._watching: asyncio.Future[None] | None = None
 
     @property
+    def claims(self) -> Claims:
+        """The claims of the node, copy or session that has made this one."""
+        return self._claims
+
+    @property
     def is_lost(self) -> bool:
         """Whether the claim was lost before its release. May be read from any thread, and is correct even while the
         event loop is blocked.
@@ -303,6 +309,10 @@ class Claims:
         self._empty = asyncio.Event()  # set when `_claims` becomes empty
         self._is_closing = False
         self._has_node_ended = False
+        self.current: Callable[[], Claims] | None = None
+        """In a node's copy of a group: returns the `Claims` that make new claims, which change when the copy moves."""
+        self.is_diverted = False
+        """Whether the copy is moving away. It leaves when its last claim has ended (rule G8)."""
         self._leases = Leases()
         self._unrenewed: OrderedDict[int, Claim] = OrderedDict()  # held, and not watched yet; oldest first
         self._renewing: asyncio.Future[None] | None = None
@@ -326,15 +336,15 @@ class Claims:
         Raises `LockTimeoutError`.
         """
         limit = asyncio.timeout(self._answer_timeout if timeout == 0 else timeout)
-        claim = self._new_claim(what, ttl, note)
+        claim = self._current()._new_claim(what, ttl, note)
         try:
             async with limit:
-                while not self._is_closing:
-                    # The claim may expire while it waits, if this loop is blocked. Then wait again, at the end of the
-                    # line.
-                    with contextlib.suppress(LockLostError):
-                        return await self._acquire(claim, name, permits, may_wait=timeout != 0)
-                    claim = self._new_claim(what, ttl, note)
+                while not claim.claims._is_closing:
+                    # The claim may expire while it waits, if this loop is blocked, and its copy may move away. Then
+                    # wait again, at the end of the line.
+                    with contextlib.suppress(LockLostError, CopyMovedError):
+                        return await claim.claims._acquire(claim, name, permits, may_wait=timeout != 0)
+                    claim = self._current()._new_claim(what, ttl, note)
         except TimeoutError as error:
             if timeout == 0 and limit.expired():
                 raise LockTimeoutError(
@@ -342,9 +352,22 @@ class Claims:
                 ) from error
             if claim.releasing is not None:  # until its release, this claim could be named as the holder
                 await asyncio.wait([claim.releasing], timeout=_HOLDERS_TIMEOUT_S)
-            reason = await self._timeout_reason(name)
+            reason = await claim.claims._timeout_reason(name)
             raise LockTimeoutError(f"{what} was not acquired in {timeout:g} s{reason}") from error
         raise NodeClosedError(f"{what} was not acquired: this node is closed", False)
+
+    def _current(self) -> Claims:
+        return self if self.current is None else self.current()
+
+    def set_diverted(self, is_diverted: bool) -> None:
+        """Set whether the copy is moving away. Its waiting claims then wait elsewhere, and its held locks stay."""
+        self.is_diverted = is_diverted
+        if is_diverted:
+            self._slices.add([functools.partial(self._drop_if_waiting, claim) for claim in self._claims.values()])
+
+    def _drop_if_waiting(self, claim: Claim) -> None:
+        if not claim.token:
+            self.drop(claim)
 
     async def _timeout_reason(self, name: str) -> str:
         """Return why a lock was not acquired, as part of an error message: its holders, if they are known in time."""
@@ -367,6 +390,8 @@ class Claims:
             token = await outcome
             if not token and not may_wait:
                 raise TimeoutError
+            if not token and self.is_diverted:
+                self.drop(claim)
             delay_s, renewals = self._delay_s, 0
             while not token or claim.seconds_left() <= lease_initial_margin(claim.ttl, delay_s, renewals):
                 if token:
@@ -376,8 +401,8 @@ class Claims:
                     self._add_to_lease(claim)
                     renewals += 1
                 token = await self.table.wait_granted(claim.number)
-            if self._is_closing:
-                raise LockLostError("this node is closed")
+            if self._is_closing or not claim.is_active:  # its release may have crossed the grant
+                raise LockLostError("the claim was given up")
         except BaseException:
             self.drop(claim)
             raise
@@ -393,6 +418,12 @@ class Claims:
 
         Cancelling a call does not end the watch in the core. The next call with the same arguments continues it.
         """
+        while True:
+            claims = self._current()
+            with contextlib.suppress(CopyMovedError):
+                return await claims._wait_holders(name, seen)
+
+    async def _wait_holders(self, name: str, seen: int | None) -> list[tuple[int, int]]:
         if seen is None:
             return await self.table.wait_holders(name, None)
         watching = self._watching.get((name, seen))

@@ -26,6 +26,7 @@ from .._errors import (
     ReentrantCallError,
     safe_repr,
 )
+from .._moved import CopyMovedError
 from .._pacing import Body, paced_calls
 from ._clock import steady_ns
 from ._holders import Claim, Claims, default_note
@@ -255,7 +256,7 @@ class Timer(AsyncIterator[Tick]):
         self._set_idle_timeout(None)
         try:
             while True:
-                with contextlib.suppress(LockLostError):
+                with contextlib.suppress(LockLostError, CopyMovedError):
                     tick = await self._next()
                     if not tick.lost:  # the lock can be lost while the cluster's answer is on its way
                         self._set_idle_timeout(self._ttl)
@@ -276,6 +277,8 @@ class Timer(AsyncIterator[Tick]):
             if unfinished is not None:
                 return unfinished
         while True:
+            if self._records and self._records[0].claim.claims.is_diverted:
+                raise self._lost_error()  # between two ticks, so that the copy can move and no tick is lost
             unfinished = await self._follow_wall_clock()
             if unfinished is not None:
                 return unfinished
@@ -311,7 +314,7 @@ class Timer(AsyncIterator[Tick]):
         claim = record.claim
         while not claim.is_lost:
             try:
-                record.last, token, was_done, now, _ = await self._claims.table.tick(
+                record.last, token, was_done, now, _ = await claim.claims.table.tick(
                     claim.number, at, self._schedule.is_replicated, is_done, self._keep_ns
                 )
             except AppliedWithoutResultError:
@@ -368,7 +371,7 @@ class Timer(AsyncIterator[Tick]):
         if self._schedule.is_replicated:
             return None
         while any(record.previous_last != previous.last for previous, record in itertools.pairwise(self._records)):
-            self._claims.drop(self._records.pop().claim)  # the clock has reached the previous record's last tick
+            self._drop_last_record()  # the clock has reached the previous record's last tick
         while self._records[-1].last > self._time() + _AHEAD_MAX_NS:
             previous = self._records[-1].last
             covered_s = 0 if self._unbroken_run is None else (previous - self._unbroken_run[0]) // _SECOND_NS
@@ -416,7 +419,7 @@ class Timer(AsyncIterator[Tick]):
             if not claim.is_lost and (kind is None or issubclass(kind, Exception)):
                 with contextlib.suppress(TimeoutError, RaftError):
                     async with asyncio.timeout(claim.seconds_left()):
-                        await self._claims.table.finish_tick(claim.number, at)
+                        await claim.claims.table.finish_tick(claim.number, at)
                 continues = kind is None
         finally:
             if continues:
@@ -464,7 +467,11 @@ class Timer(AsyncIterator[Tick]):
     def _release(self) -> None:
         self._unbroken_run = None
         while self._records:
-            self._claims.drop(self._records.pop().claim)
+            self._drop_last_record()
+
+    def _drop_last_record(self) -> None:
+        claim = self._records.pop().claim
+        claim.claims.drop(claim)
 
 
 def _call_weak(method: weakref.WeakMethod[Callable[[], None]]) -> None:

@@ -10,10 +10,10 @@ from __future__ import annotations
 import asyncio
 import contextlib
 import copy
-from collections.abc import Container, Iterable, Sequence
+from collections.abc import Callable, Container, Iterable, Sequence
 from typing import TYPE_CHECKING, Any, Final
 
-from .._config import DEFAULT_TIMEOUT, Timeout, check_timeout
+from .._config import DEFAULT_TIMEOUT, Timeout, check_timeout, resolve_timeout
 from .._entries import NOTE, OBJECT, wait_for_room
 from .._errors import (
     FatalError,
@@ -23,6 +23,7 @@ from .._errors import (
     ProposalTimeoutError,
     ProposalTooLargeError,
 )
+from .._moved import CopyMovedError
 from .._outcomes import Encoded
 from .._pacing import UNREACHABLE_INDEX, Deadline, paced_call, pause_after_failures
 from .._status import why_no_leader
@@ -39,7 +40,7 @@ if TYPE_CHECKING:
     from .._core import Core
     from ._fields import InitialFields
     from ._replica import Replica
-    from ._replicated import Replicated
+    from ._replicated import Replicated, Sender
 
 __all__ = ["CHECK_AGAIN_S", "Caller", "KnownCommands", "describe_unknown_version", "not_sent_error"]
 
@@ -132,6 +133,10 @@ class Caller:
         self._has_requested_notes = False
         self._note_error: str | None = None
         """Why this node's note cannot be written."""
+        self.current: Callable[[str], Replicated] | None = None
+        """In a group: returns the object of a name that takes new calls. It changes when the copy moves."""
+        self.is_diverted = False
+        """Whether that is another object than this copy's."""
         core.wait_applied(UNREACHABLE_INDEX).add_done_callback(self._fail_waiters)
         self._propose_note_after_election()
 
@@ -144,6 +149,10 @@ class Caller:
     async def command(
         self, target: Replicated, name: str, args: tuple[Any, ...], kwargs: dict[str, Any], timeout: Timeout
     ) -> Any:
+        if self.is_diverted:
+            sender, target = self._successor(target)
+            return await sender.command(target, name, args, kwargs, timeout)
+        deadline = None
         try:
             core = self._core
             seconds = self._node._propose_timeout if timeout is DEFAULT_TIMEOUT else check_timeout(timeout)
@@ -170,6 +179,10 @@ class Caller:
             finally:
                 budget.ended_bytes += size_bytes
             return result.value if type(result) is Encoded else result
+        except CopyMovedError as error:
+            error.raise_if_sent()
+            sender, target = self._successor(target)
+            return await sender.command(target, name, args, kwargs, timeout if deadline is None else deadline.seconds())
         except Exception:
             await pause_after_failures()  # inlined, because `@paced_call` would add a coroutine to each call
             raise
@@ -188,12 +201,31 @@ class Caller:
         """Return the result of a query, after a read barrier unless the result may be `stale`."""
         signature = target._schema().queries[name]
         arguments = signature.decode(signature.encode(args, kwargs))
-        if not stale:
-            await self._node.read_barrier(timeout=timeout)
-        elif self._node._replay is not None and not self._node._replay.is_passed:
-            await self._node._replay.wait()
+        has_moved, deadline = self.is_diverted, None
+        if self.current is not None and not stale:
+            deadline = Deadline(resolve_timeout(timeout, self._node._read_timeout))
+        try:
+            if not stale and not has_moved:
+                await self._node.read_barrier(timeout=timeout)
+            elif not has_moved and self._node._replay is not None and not self._node._replay.is_passed:
+                await self._node._replay.wait()
+        except CopyMovedError:
+            has_moved = True
+        if has_moved or self.is_diverted:
+            sender, target = self._successor(target)
+            left = timeout if deadline is None else deadline.seconds()
+            return await sender.query(target, name, args, kwargs, left, stale=stale)
         result = signature.function(target, *arguments)
         return result if type(result) in signature.plain else signature.copy(result)
+
+    def _successor(self, target: Replicated) -> tuple[Sender, Replicated]:
+        """Return the object that takes the calls of `target`, and its sender."""
+        if self.current is None:
+            raise FatalError("this node's copy of the group has moved: take the state from Groups.open()", False)
+        target = self.current(target._name)
+        if target._home.open_caller is None:
+            raise target._home.refusal("a call")
+        return target._home.open_caller, target
 
     def members(self) -> Container[int]:
         return self._node.members()

@@ -7,7 +7,7 @@ import logging
 import types
 from collections.abc import Mapping, Sequence
 from itertools import islice
-from typing import TYPE_CHECKING, Any, Final
+from typing import TYPE_CHECKING, Any, Final, TypeVar, cast
 
 from .._comparison import Digests, StateComparison
 from .._core import Entry
@@ -45,6 +45,7 @@ __all__ = [
     "ObjectsMismatch",
 ]
 
+T = TypeVar("T", bound=Replicated)
 
 _ALARM_MAX_S: Final = 9e9
 """The latest time at which an object's `wake` can be due, some 285 years: the core counts nanoseconds in 64 bits."""
@@ -284,6 +285,11 @@ class Objects(StateMachine[Any]):
                 except Exception:
                     _log.exception("%s.wake failed for %r, on every node", type(target).__name__, name)
         self.move_alarm()
+
+    def current(self, target: T) -> T:
+        """See `Home.current`."""
+        caller = self.caller
+        return target if caller is None or caller.current is None else cast(T, caller.current(target._name))
 
     def refusal(self, what: str) -> RaftError:
         """Return the error for a call of `what` that cannot be sent."""

@@ -16,7 +16,7 @@ from ._growth import decoded_bytes, grows, handles
 from ._levels import since_level
 from ._replicated import Local, Replicated, command, query
 from ._table import Table
-from ._waiting import Deadlines, Waiters
+from ._waiting import Deadlines, Waiters, wait_or_move
 
 __all__ = ["Job", "Queue"]
 
@@ -127,7 +127,7 @@ class Queue(Replicated, Generic[T]):
 
         `timeout`: seconds; None waits for ever. Raises `ReadTimeoutError`.
         """
-        await self._until("_has_room", self._producers, timeout, "the queue was full")
+        await self._until("_has_room", "_producers", timeout, "the queue was full")
 
     async def get(self, *, lease: float = 30.0, timeout: float | None = None) -> Job[T]:
         """Wait for an item, and lease it for `lease` seconds. If the call is cancelled, it takes no item.
@@ -136,7 +136,7 @@ class Queue(Replicated, Generic[T]):
         """
         deadline = Deadline(check_timeout(timeout))
         while True:
-            await self._until("_has_ready", self._consumers, deadline.seconds(), "there was no item")
+            await self._until("_has_ready", "_consumers", deadline.seconds(), "there was no item")
             taking = asyncio.ensure_future(self._take(lease))
             try:
                 job = await asyncio.shield(taking)
@@ -271,24 +271,27 @@ class Queue(Replicated, Generic[T]):
     def _has_room(self) -> bool:
         return not 0 < self._maxsize <= len(self._items)
 
-    async def _until(self, condition: str, waiters: Waiters, seconds: float | None, otherwise: str) -> None:
-        """Wait until the query `condition` returns true. A node runs it on its replica, and a client asks its node."""
-        remote, limit = self._home.remote, asyncio.timeout(seconds)
-        if remote is not None and seconds == 0:  # ask once: a deadline of 0 would pass before the node answers
+    async def _until(self, condition: str, waiters: str, seconds: float | None, otherwise: str) -> None:
+        """Wait until the query `condition` returns true. A node runs it on its replica, whose attribute `waiters` wakes
+        it, and a client asks its node.
+        """
+        queue, limit = self._home.current(self), asyncio.timeout(seconds)
+        if queue._home.remote is not None and seconds == 0:  # ask once: no node answers before such a deadline
             if not await getattr(self, condition)():
                 raise ReadTimeoutError(otherwise)
             return
         try:
             async with limit:
-                if remote is not None:
-                    await remote.until(self, condition)
-                    return
-                while not self._schema().queries[condition].function(self):
-                    await waiters.wait()
+                while (remote := queue._home.remote) is None:
+                    if queue._schema().queries[condition].function(queue):
+                        return
+                    await wait_or_move(queue, getattr(queue, waiters).wait())
+                    queue = self._home.current(self)
+                await remote.until(queue, condition)
         except TimeoutError as error:
             if not limit.expired():
                 raise
-            caller = self._home.open_caller
+            caller = queue._home.open_caller
             lacks_leader = caller is not None and caller.core.leadership[2] is None
             hint = f", as far as is known here: {NO_LEADER}" if lacks_leader else ""
             raise ReadTimeoutError(f"{otherwise} for {seconds:.3g} s{hint}") from error
@@ -297,7 +300,7 @@ class Queue(Replicated, Generic[T]):
         try:
             return await self.take(lease)
         except Exception:
-            self._consumers.wake(1)  # the item is still there: wake another consumer for it
+            self._home.current(self)._consumers.wake(1)  # the item is still there: wake another consumer for it
             raise
 
     async def _return(self, taking: asyncio.Future[Job[T] | None]) -> None:

@@ -17,7 +17,7 @@ from ._replicated import Local, Replicated, command, query
 from ._shapes import shape_of
 from ._table import Table
 from ._values import encoder, plain_types, writer
-from ._waiting import DELETED, Changes, Deadlines, RemoteChanges, Update, Watch
+from ._waiting import DELETED, Changes, Deadlines, Update, Watch
 
 __all__ = ["Counter", "Dict", "List", "Map", "Set"]
 
@@ -254,8 +254,7 @@ class Dict(Replicated, Generic[V]):
         followed that update. The same happens to a reader that falls this far behind, after `aioraft recover` or
         `aioraft restore`, and if the update is from a removed group.
         """
-        remote = self._home.remote
-        return Watch(self._changes if remote is None else RemoteChanges(remote, self), prefix, after)
+        return Watch(self, prefix, after)
 
     @query
     def _changed(self, prefix: str, after: int | None) -> list[Update[V]]:

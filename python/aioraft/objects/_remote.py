@@ -12,7 +12,7 @@ import functools
 import time
 import typing
 from collections.abc import Awaitable, Callable, Mapping, Sequence
-from typing import TYPE_CHECKING, Any, Final, Never, TypeAlias
+from typing import TYPE_CHECKING, Any, Final, Never, TypeAlias, TypeVar
 
 from .._config import DEFAULT_TIMEOUT, Timeout, check_timeout, resolve_timeout
 from .._core import Entry
@@ -45,7 +45,9 @@ if TYPE_CHECKING:
     from .._core import Core
     from ._replicated import Replicated, Signature
 
-__all__ = ["OTHER_GENERATION", "Admission", "Poll", "Remote"]
+__all__ = ["OTHER_GENERATION", "Admission", "Poll", "Remote", "hide_state"]
+
+T = TypeVar("T")
 
 OTHER_GENERATION: Final = "generation"
 """The second argument of the `ConfigError` for a client whose types have another generation (see `_stored_types`). The
@@ -130,7 +132,7 @@ class Remote:
             check_object_name(name)
         else:
             check_target(name, target)
-            _hide_state(target)
+            hide_state(target)
         target._home, target._name = self, name
         self.targets.setdefault(name, target)
 
@@ -148,6 +150,9 @@ class Remote:
 
     def move_alarm(self) -> None:
         """Do nothing: an object's `wake` runs only on nodes."""
+
+    def current(self, target: T) -> T:
+        return target
 
     def refusal(self, what: str) -> RaftError:
         return NodeClosedError(f"{what}: the client of this object is not connected yet")
@@ -424,14 +429,14 @@ class _FieldOnNodes:
         self._what = what
 
     def __get__(self, target: object, kind: type) -> Never:
-        raise AttributeError(f"{self._what} is on the nodes, and a client has no copy of it: read it by a query")
+        raise AttributeError(f"{self._what} is on the nodes, and this process has no copy of it: read it by a query")
 
     def __set__(self, target: object, value: object) -> Never:
         raise AttributeError(f"{self._what} is on the nodes: change it by a command")
 
 
-def _hide_state(target: Replicated) -> None:
-    """Make the fields of a client's object raise an error when used: they would only have their initial values."""
+def hide_state(target: Replicated) -> None:
+    """Make the fields of an object without a copy raise an error when used: their values would be outdated."""
     kind: Any = type(target)
     object.__setattr__(target, "__class__", _without_state(kind))
 

@@ -20,6 +20,7 @@ class Replica(Protocol):
     """A `Node` or a `LocalGroup`, which describe these members."""
 
     _propose_timeout: float | None
+    _read_timeout: float | None
     _replay: ReplayCheck | None
 
     @property

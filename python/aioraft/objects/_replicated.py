@@ -69,6 +69,8 @@ __all__ = [
     "schema_of",
 ]
 
+Target = TypeVar("Target", bound="Replicated")
+
 
 class Home(Protocol):
     """The owner of an object: a node, a client, or `Unattached` until the object is given to one of them."""
@@ -98,6 +100,10 @@ class Home(Protocol):
 
     def move_alarm(self) -> None:
         """Reschedule the next call of `wake`. Called by `wake_at`."""
+        ...
+
+    def current(self, target: Target) -> Target:
+        """Return the object that stands for `target` now: another one once its copy of a group has moved."""
         ...
 
     def refusal(self, what: str) -> RaftError:
@@ -144,6 +150,9 @@ class Unattached:
 
     def move_alarm(self) -> None:
         """Do nothing: `wake` is timed by the timestamps in a node's log, and this object has no node yet."""
+
+    def current(self, target: Target) -> Target:
+        return target
 
     def refusal(self, what: str) -> RaftError:
         return NodeClosedError(

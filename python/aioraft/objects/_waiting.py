@@ -12,11 +12,12 @@ import enum
 import heapq
 import math
 from collections import OrderedDict, deque
-from collections.abc import AsyncIterator, Callable, Iterator, Mapping, MutableMapping
-from typing import TYPE_CHECKING, Final, Generic, TypeVar
+from collections.abc import AsyncIterator, Awaitable, Callable, Iterator, Mapping, MutableMapping
+from typing import TYPE_CHECKING, Any, Final, Generic, TypeVar
 
 from .._entries import epoch_of
 from .._errors import NodeClosedError
+from .._moved import CopyMovedError
 from .._pacing import paced_call
 
 if TYPE_CHECKING:
@@ -31,6 +32,7 @@ __all__ = [
     "Update",
     "Waiters",
     "Watch",
+    "wait_or_move",
 ]
 
 
@@ -72,6 +74,15 @@ class Waiters:
             if not future.done():
                 future.set_result(None)
                 remaining = None if remaining is None else remaining - 1
+
+
+async def wait_or_move(owner: Replicated, waiting: Awaitable[None]) -> None:
+    """Wait for a change of `owner`, or until its copy has moved and another object stands for it."""
+    try:
+        await waiting
+    except CopyMovedError:
+        if owner._home.current(owner) is owner:
+            raise
 
 
 K = TypeVar("K", bound=str | int)
@@ -308,13 +319,20 @@ class RemoteChanges(Generic[V]):
 class Watch(AsyncIterator[Update[V]]):
     """The iterator that `Dict.watch` returns. If a wait is cancelled, no update is lost."""
 
-    def __init__(self, changes: Changes[V] | RemoteChanges[V], prefix: str, after: int | None) -> None:
-        """Start after the entry `after`, or with the whole content if it is None."""
-        changes.watch()
-        self._changes = changes
+    def __init__(self, owner: Replicated, prefix: str, after: int | None) -> None:
+        """Start after the entry `after`, or with the whole content if it is None. `owner` has `_changes`."""
+        self._follow(owner._home.current(owner))
         self._prefix = prefix
         self._position = after
         self._buffer: deque[Update[V]] = deque()
+
+    def _follow(self, owner: Any) -> None:
+        remote = owner._home.remote
+        self._owner: Replicated = owner
+        self._changes: Changes[V] | RemoteChanges[V] = (
+            owner._changes if remote is None else RemoteChanges(remote, owner)
+        )
+        self._changes.watch()
 
     def __aiter__(self) -> Watch[V]:
         return self
@@ -323,13 +341,15 @@ class Watch(AsyncIterator[Update[V]]):
         """Return the next update, waiting for it; the iteration ends when the node is closed."""
         try:
             while not self._buffer:
+                if (owner := self._owner._home.current(self._owner)) is not self._owner:
+                    self._follow(owner)
                 newest, found = await self._changes.read(self._position, self._prefix)
                 self._buffer.extend(found)
                 if not found:
                     # Everything up to `newest` counts as read. The caller's `after` may be higher, if it comes from
                     # another node.
                     self._position = max(self._position or 0, newest)
-                    await self._changes.wait(self._prefix, self._position)
+                    await wait_or_move(owner, self._changes.wait(self._prefix, self._position))
         except NodeClosedError:
             if not self._changes.has_begun:
                 raise

@@ -26,6 +26,7 @@ from typing import TYPE_CHECKING, Any, ClassVar, Concatenate, Final, Generic, Pa
 
 from .._core import CallQueue
 from .._errors import NodeClosedError, RaftError, ReentrantCallError
+from .._moved import CopyMovedError
 from ..coordination import Grant
 from ._process import KeyedCache, check_threads, is_process_ending, process_state, register_multiprocessing_exit
 
@@ -358,7 +359,11 @@ def proposing(method: Callable[Concatenate[Any, P], Coroutine[Any, Any, Any]]) -
         if target is not None and target._running is not None:
             core: Core = target._running
             begin = functools.partial(core.propose_for_thread, data=args[0], timeout=target._propose_timeout)
-        return proxy._run(lambda target: target.propose(*args, **kwargs), begin)
+        try:
+            return proxy._run(lambda target: target.propose(*args, **kwargs), begin)
+        except CopyMovedError as error:
+            error.raise_if_sent()
+            return proxy._run(lambda target: target.propose(*args, **kwargs))
 
     return cast(Proposing[P], _copy_metadata(method, call))
 

@@ -23,14 +23,14 @@ struct KnownGroup {
     claims: Option<ClaimNumbers>,
 }
 
-/// Where the calls of a newly opened group go.
+/// Where a group's new commands and claims go.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Route {
     /// To this node's copy.
     Copy,
     /// To a session on any host, which is a node with a copy.
     Host,
-    /// To a session, at first on this node. Its copy is moving away: direct calls would fail when the move ends, and
+    /// To a session, at first on this node. Its copy is moving away: direct calls would hold the move up (rule G8), and
     /// the new copies may still lag.
     HostHereFirst,
 }

@@ -177,6 +177,14 @@ impl Calls {
         self.proposals.len() > proposals || !self.reads.is_empty() || others.contains(&false)
     }
 
+    /// Whether the node's own application waits for a command, or for its result.
+    pub fn has_application_calls(&self) -> bool {
+        let is_of_application = |(waiter, _): &(Waiter, u64)| waiter.token & crate::ids::DRIVER_TOKEN == 0;
+        self.proposals.application_count() > 0
+            || !self.held.is_empty()
+            || self.application.calls.iter().any(is_of_application)
+    }
+
     /// Frees unused memory.
     pub fn shrink(&mut self) {
         self.proposals.shrink();

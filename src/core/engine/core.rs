@@ -2,6 +2,7 @@
 
 mod claims;
 mod elections;
+mod failures;
 mod held;
 #[cfg(feature = "sim")]
 mod inspect;
@@ -25,6 +26,7 @@ use raft::eraftpb::{Entry, EntryType, Message, MessageType};
 use raft::{RawNode, StateRole};
 
 use self::elections::Elections;
+use self::failures::Failures;
 use self::held::EarlierRuns;
 use self::repairs::{is_of_repair, Repairs};
 use self::rest::Rest;
@@ -119,6 +121,7 @@ pub struct Engine {
     snapshots: Snapshots,
     replay: ReplayRecord,
     repairs: Repairs,
+    failures: Failures,
     writes: Writes,
     peers: Peers,
     rest: Rest,
@@ -406,6 +409,7 @@ impl Engine {
         self.observe_vote_request(&message);
         self.observe_rest_request(from, &mut message);
         self.step_with_time(message);
+        self.report_failure_to(from);
         Ok(())
     }
 
@@ -424,6 +428,7 @@ impl Engine {
     pub fn handle_disconnected(&mut self, peer: NodeId) {
         self.peers.connected.remove(&peer);
         self.repairs.handle_disconnected(peer);
+        self.failures.handle_disconnected(peer, self.raw.raft.leader_id == peer);
         if let Some(leading) = &mut self.leader_state {
             leading.waiting_for_room.remove(&peer);
         }

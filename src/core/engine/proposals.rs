@@ -166,7 +166,6 @@ impl Proposals {
     }
 
     /// Number of proposals that the application waits for.
-    #[cfg(feature = "sim")]
     pub fn application_count(&self) -> usize {
         let window = self.window.iter().map(|pending| pending.token);
         let tokens = window.chain(self.waiting.iter().map(|(waiter, _)| waiter.token));

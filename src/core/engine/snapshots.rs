@@ -209,10 +209,22 @@ impl Snapshots {
         if !self.is_possible(applied) {
             return false;
         }
+        let has_log_grown = self.has_log_grown(applied, bytes);
+        (has_log_grown || self.is_wanted || self.must_free_space) && self.attempts.ticks >= self.attempts.retry_tick
+    }
+
+    /// Whether the log waits for a snapshot that is due, or was begun and has not succeeded.
+    pub fn is_compaction_outstanding(&self, applied: u64, bytes: u64) -> bool {
+        let is_begun = self.in_progress.is_some() && !self.is_checkpoint;
+        applied > self.newest_index()
+            && (is_begun || self.is_wanted || self.must_free_space || self.has_log_grown(applied, bytes))
+    }
+
+    /// Whether the log has passed a threshold of the policy since the last snapshot.
+    fn has_log_grown(&self, applied: u64, bytes: u64) -> bool {
         let (entries, bytes) =
             (applied.saturating_sub(self.last_position.0), bytes.saturating_sub(self.last_position.1));
-        let has_log_grown = (entries >= self.policy.entries && bytes >= self.bytes()) || bytes >= self.policy.bytes;
-        (has_log_grown || self.is_wanted || self.must_free_space) && self.attempts.ticks >= self.attempts.retry_tick
+        (entries >= self.policy.entries && bytes >= self.bytes()) || bytes >= self.policy.bytes
     }
 
     /// A snapshot begins at index `applied`.

@@ -11,7 +11,7 @@ use crate::engine::membership::Change;
 use crate::engine::{Fault, GroupId};
 use crate::messages::client::ReadFailure;
 use crate::port::results::Results;
-use crate::port::{transfer_timeout_ns, Completion, Cursor, Proposal, ReplayRequest, Request};
+use crate::port::{transfer_timeout_ns, Completion, Cursor, Proposal, ReplayRequest, Request, COPY_MOVED_REASON};
 
 /// The groups share a budget for entries that wait for their applications. One group may use the budget divided by
 /// this.
@@ -37,12 +37,13 @@ impl Node {
         let found = self.groups.get(group).filter(|replica| !replica.engine.is_sealed());
         let Some(replica) = found else { return Err("the group was removed".into()) };
         if self.groups.has_moved_away(group) {
-            return Err("the group has moved to another node".into());
+            return Err(COPY_MOVED_REASON.into());
         }
         // The previous application, if there was one, has received entries that the new one lacks. So delivery starts
         // again, with the whole state.
         let is_again = !matches!(replica.application, Application::Missing);
         if is_again {
+            self.end_failure(group);
             self.end_calls(group, |_| true, routes);
         }
         let Some(replica) = self.groups.poll_soon(group) else { return Ok(()) };
@@ -100,6 +101,7 @@ impl Node {
             Request::Close { drain } if is_first => self.handle_close(drain),
             Request::Close { .. } => {
                 self.end_calls(group, |_| true, routes);
+                self.begin_failure(group);
                 self.close_application(group, None, ReadFailure::Elsewhere, GROUP_STOPPED_REASON);
             }
             Request::ApplicationAnswers(answers) => {

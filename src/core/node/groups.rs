@@ -8,6 +8,8 @@
 //! | `store` | makes a replica from its log |
 //! | `table` | adds and removes replicas when the table changes |
 //! | `removal` | seals a group that is being removed, and then removes it from the table |
+//! | `leaving` | keeps a replica that moves away until its calls and locks have ended |
+//! | `failed` | hands over and rebuilds a replica whose application has failed |
 //! | `upkeep` | what a node does for its groups by itself, at each tick |
 //! | `turns` | wakes resting groups a few at a time, when a peer comes or goes |
 //! | `changes` | the next membership changes of a group |
@@ -19,6 +21,8 @@ use std::time::Duration;
 
 mod balance;
 mod changes;
+mod failed;
+mod leaving;
 mod list;
 mod load;
 mod removal;
@@ -28,6 +32,7 @@ mod turns;
 mod upkeep;
 
 use self::balance::LeaderBalancer;
+pub(super) use self::failed::REBUILD_TOKEN;
 use self::load::Load;
 pub use self::store::{GroupStore, StoredGroup};
 use self::turns::Turns;
@@ -62,6 +67,9 @@ struct GroupReplica {
     /// The earliest time of the next automatic leadership transfer.
     next_transfer_at: Duration,
     presence: Presence,
+    /// On the leader: until when a former host may stay for its calls.
+    calls_end_at: Option<Duration>,
+    failure: Option<Box<failed::Failure>>,
     /// Whether the table has marked the group for removal.
     is_being_removed: bool,
     /// When to remove the group from the table; `None` until it is sealed.
@@ -290,7 +298,7 @@ impl Node {
         if local.load.update(&local.replica.engine.usage(), self.now.clock.boottime_ns) {
             self.groups.balance.note_work(group);
         }
-        let (wakes_ns, is_ending) = (local.replica.wakes_at_ns(), local.is_ending());
+        let (wakes_ns, is_ending, has_failed) = (local.replica.wakes_at_ns(), local.is_ending(), local.has_failed());
         let before_ns = std::mem::replace(&mut local.wake_at_ns, wakes_ns);
         if local.replica.engine.has_more() {
             self.groups.due.insert(group);
@@ -310,6 +318,8 @@ impl Node {
         self.groups.recount(group, self.id);
         if is_ending {
             self.continue_removal(group);
+        } else if has_failed && self.groups.is_awake(group) {
+            self.rebuild_if_due(group);
         }
     }
 

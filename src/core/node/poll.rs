@@ -1,6 +1,7 @@
 //! Runs the engine of a group, and carries out its effects. All groups take this path. The first group adds a handler
 //! for the members, and one for the table of groups.
 
+use super::groups::REBUILD_TOKEN;
 use super::members::OWN;
 use super::{Node, Routes};
 use crate::engine::{CallEnd, Effect, Failure, Fault, GroupId, Leadership, Token};
@@ -97,6 +98,9 @@ impl Node {
         let Some((token, end)) = effect.into_end().filter(|(token, _)| !self.finish_table_change(*token)) else {
             return;
         };
+        if token == REBUILD_TOKEN {
+            return self.finish_rebuild(group, &end);
+        }
         if is_tool_token(token) {
             return self.admin_calls.ended.push((token, end));
         }

@@ -38,6 +38,8 @@ pub struct Replica {
     /// The consensus engine.
     pub engine: Engine,
     pub(super) application: Application,
+    /// Why the application has failed, in a few words.
+    pub(super) failure_cause: Option<String>,
     /// Its clients; `None` if there never was one.
     pub(super) clients: Option<Box<HostedClients>>,
     /// The calls that this node has made by itself. Closing does not wait for them.
@@ -83,6 +85,7 @@ impl Replica {
             group: engine.group(),
             engine,
             application: Application::Missing,
+            failure_cause: None,
             clients: None,
             internal_calls: InternalCalls::default(),
             apply_bytes,
@@ -207,6 +210,7 @@ impl Replica {
                 self.engine.handle_check(index, digests, is_in_doubt)
             }
             Request::Replay(ReplayRequest::Stopped(stop)) => self.engine.handle_application_stop(stop),
+            Request::Replay(ReplayRequest::Failed { cause }) => self.failure_cause = Some(cause),
             Request::TransferLeader { token, to, deadline_ns } => {
                 self.engine.handle_transfer(token, to, deadline_ns.unwrap_or(u64::MAX));
             }

@@ -231,6 +231,11 @@ pub enum ReplayRequest {
     },
     /// Store where and why the application has stopped.
     Stopped(Stop),
+    /// The application has failed, and closes next.
+    Failed {
+        /// A few words for operators, which quote no command.
+        cause: String,
+    },
 }
 
 /// A call for the list of groups ([`Completion::Groups`]).
@@ -351,6 +356,12 @@ pub enum Completion {
         /// Whether that replica is moving to another member.
         is_leaving: bool,
     },
+    /// The replica of a group whose application has failed has got the state of a healthy one. A new application can
+    /// open the group.
+    GroupRebuilt {
+        /// The group.
+        group: GroupId,
+    },
     /// A group was removed, with its state.
     GroupRemoved {
         /// The group.
@@ -388,6 +399,9 @@ pub struct Fatal {
     /// The disk failed while the node ran. Only another process can open the data directory again.
     pub is_disk_failure: bool,
 }
+
+/// The [`Fatal::message`] for the application of a group whose replica has moved to another member.
+pub const COPY_MOVED_REASON: &str = "this node's copy of the group has moved to another node";
 
 impl Fatal {
     /// A reason with only a message: not a misconfiguration, a removal from the cluster or a disk failure.

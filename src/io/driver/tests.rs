@@ -155,6 +155,7 @@ impl TestNode {
                 | Completion::Locks { .. }
                 | Completion::Groups { .. }
                 | Completion::GroupAdded { .. }
+                | Completion::GroupRebuilt { .. }
                 | Completion::GroupRemoved { .. } => {}
                 Completion::Listening { .. } => self.listening = true,
             }

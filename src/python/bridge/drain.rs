@@ -283,6 +283,7 @@ impl Drain<'_> {
                     self.core.groups.report_change(py, (group, Some(kind), Some(name), is_here, is_leaving));
                     self.slice.read_clock();
                 }
+                Completion::GroupRebuilt { group } => self.core.groups.report_rebuilt(py, group),
                 Completion::GroupRemoved { group } => {
                     self.core.groups.report_change(py, (group, None, None, false, false))
                 }
@@ -683,8 +684,15 @@ impl Core {
         // callback.
         let loop_error = cause.as_ref().filter(|it| errors::stops_event_loop(py, it)).map(|it| it.clone_ref(py));
         backlog.batch = None;
-        if let (Some(stop), Some(port)) = (failed.stop, self.port.get()) {
-            port.inbox.request(Request::Replay(ReplayRequest::Stopped(*stop)));
+        if let Some(port) = self.port.get() {
+            // Only the exception's type leaves the process: its text may quote a command.
+            let raised = || Some(format!("its code raised {}", cause.as_ref()?.get_type(py).name().ok()?));
+            let words = failed.stop.as_ref().map(|stop| stop.reason.clone()).or_else(raised);
+            let reports = [
+                failed.stop.map(|stop| ReplayRequest::Stopped(*stop)),
+                words.map(|cause| ReplayRequest::Failed { cause }),
+            ];
+            reports.into_iter().flatten().for_each(|report| port.inbox.request(Request::Replay(report)));
         }
         self.fail(py, failed.message, cause);
         loop_error.map_or(Ok(()), Err)

@@ -7,8 +7,9 @@ use pyo3::import_exception;
 use pyo3::prelude::*;
 
 use super::state::PendingOutcome;
-use crate::port::{Exclusion, Failure, Fatal};
+use crate::port::{Exclusion, Failure, Fatal, COPY_MOVED_REASON};
 
+import_exception!(aioraft._moved, CopyMovedError);
 import_exception!(aioraft._errors, RaftError);
 import_exception!(aioraft._errors, ConfigError);
 import_exception!(aioraft._errors, FatalError);
@@ -188,6 +189,7 @@ pub fn of_start(py: Python<'_>, fatal: &Fatal) -> PyErr {
 pub fn fatal_error(reason: &Fatal, committed: Option<bool>) -> PyErr {
     let arguments = (reason.message.clone(), committed);
     match reason.exclusion {
+        None if reason.message == COPY_MOVED_REASON => CopyMovedError::new_err(arguments),
         None => FatalError::new_err((arguments.0, arguments.1, reason.is_disk_failure)),
         Some(Exclusion::Removed) => RemovedError::new_err(arguments),
         Some(Exclusion::Superseded) => SupersededError::new_err(arguments),

@@ -43,6 +43,8 @@ pub struct GroupCores {
     last_served: AtomicU64,
     /// The callback of `Groups.follow`, for created and removed groups.
     on_change: OnceLock<Py<PyAny>>,
+    /// Its callback for rebuilt copies.
+    on_rebuilt: OnceLock<Py<PyAny>>,
     /// The changes that occurred before `on_change` was set.
     buffered_changes: Mutex<Vec<ChangeRow>>,
 }
@@ -53,6 +55,13 @@ impl GroupCores {
         let Some(on_change) = self.on_change.get() else { return self.buffered_changes.lock().push(change) };
         if let Err(error) = on_change.call1(py, change) {
             error.write_unraisable(py, Some(on_change.bind(py)));
+        }
+    }
+
+    /// Reports that a failed copy has got the state of a healthy one.
+    pub fn report_rebuilt(&self, py: Python<'_>, group: GroupId) {
+        if let Some(Err(error)) = self.on_rebuilt.get().map(|on_rebuilt| on_rebuilt.call1(py, (group,))) {
+            error.write_unraisable(py, None);
         }
     }
 
@@ -68,7 +77,7 @@ impl GroupCores {
 
     /// For the garbage collector.
     pub fn traverse(&self, visit: pyo3::PyVisit<'_>) -> Result<(), PyTraverseError> {
-        self.on_change.get().map_or(Ok(()), |on_change| visit.call(on_change))?;
+        [&self.on_change, &self.on_rebuilt].iter().filter_map(|it| it.get()).try_for_each(|it| visit.call(it))?;
         // Skipping a locked `cores` is safe: the garbage collector sees fewer references, and so only collects less.
         self.cores.try_lock().map_or(Ok(()), |cores| cores.values().try_for_each(|core| visit.call(core)))
     }
@@ -153,11 +162,13 @@ impl Groups {
 
     /// Call `follower` for each group that exists or is created, with its id, kind and name, whether this node has a
     /// copy (a replica), and whether that copy is moving to another node. `follower` is called again when these change.
-    /// For a removed group, kind and name are None. Call `follow` only once.
-    fn follow(&self, py: Python<'_>, follower: Py<PyAny>) -> PyResult<()> {
+    /// For a removed group, kind and name are None. `on_rebuilt` gets the id of a group whose failed copy can be opened
+    /// again. Call `follow` only once.
+    fn follow(&self, py: Python<'_>, follower: Py<PyAny>, on_rebuilt: Py<PyAny>) -> PyResult<()> {
         let core = self.core.get();
         core.check_loop(py)?;
         core.groups.on_change.get_or_init(|| follower);
+        core.groups.on_rebuilt.get_or_init(|| on_rebuilt);
         let buffered_changes = std::mem::take(&mut *core.groups.buffered_changes.lock());
         buffered_changes.into_iter().for_each(|change| core.groups.report_change(py, change));
         Ok(())

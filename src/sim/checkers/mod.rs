@@ -43,6 +43,7 @@ mod log_bytes;
 mod logs;
 mod matching;
 mod members;
+mod moves;
 mod outcomes;
 mod pace;
 mod recovery;
@@ -212,6 +213,7 @@ impl Checkers {
             ("linearizability", Box::<linearizability::Linearizability>::default()),
             ("one holder at a time", Box::new(locks::LocksChecker::new(plan))),
             ("a recovery ends sessions", Box::<sessions::Sessions>::default()),
+            ("locks outlive moves", Box::new(moves::Moves { faulty: plan.only_faulty })),
             ("groups are isolated", Box::<groups::GroupsChecker>::default()),
             ("backups are not stale", Box::<backups::Backups>::default()),
             ("one entry for a command", Box::new(entries::Entries::new(plan))),

@@ -663,7 +663,7 @@ class Groups:
         there are too many groups. `replicas` members get a copy; 0 means all. Raises ValueError if `kind` or `name` is
         empty or longer than 255 bytes.
         """
-    def follow(self, /, follower: Any) -> None:
+    def follow(self, /, follower: Any, on_rebuilt: Any) -> None:
         """
         Call `follower` for each group that exists or is created, with its id, kind and name, whether this node has a
         copy (a replica), and whether that copy is moving to another node. `follower` is called again when these change.

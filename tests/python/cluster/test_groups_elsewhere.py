@@ -23,7 +23,7 @@ from aioraft.testing import TEST_CONFIG
 from aioraft.testing.plugin import RaftCluster
 from machines import Adder, Kept, Stopping
 from processes import DEADLINE_S
-from rooms import Room, groups_of, open_on_all
+from rooms import Room, groups_of, has_copy, open_on_all
 from waiting import until
 
 pytestmark = pytest.mark.asyncio
@@ -35,15 +35,7 @@ NAMES = [str(number) for number in range(8)]
 
 def copies(groups: list[aioraft.Groups[Any]], name: str) -> list[int]:
     """Return the numbers of the nodes that have a copy of a group."""
-
-    def has_copy(of_node: aioraft.Groups[Any]) -> bool:
-        try:
-            of_node[name]
-        except KeyError:
-            return False
-        return True
-
-    return [number for number, of_node in enumerate(groups, 1) if has_copy(of_node)]
+    return [number for number, of_node in enumerate(groups, 1) if has_copy(of_node, name)]
 
 
 def is_on(group: aioraft.Group[Any], members: set[int]) -> bool:
@@ -313,13 +305,14 @@ async def test_a_group_whose_copy_has_moved_away_is_opened_again(raft_cluster: R
         await until(lambda: len(copies_of(third)) >= 2, "the third node gets its share")
         moved = sorted(copies_of(third))[0]
         await until(lambda: copies(carts, moved) == [], "its former host has left the group")
-        with pytest.raises(aioraft.FatalError, match="its copy has moved to another node: open it again"):
-            await before[moved][0].state.get("bolt")
+        assert await before[moved][0].state.get("bolt") == int(moved)
         assert await (await carts[0].open(moved)).state.get("bolt") == int(moved)
         assert await third[moved].state.get("bolt") == int(moved)
 
 
-async def test_open_returns_no_copy_that_is_moving_away(raft_cluster: RaftCluster, tmp_path: pathlib.Path) -> None:
+async def test_a_group_is_used_while_its_only_copy_waits_for_its_next_host(
+    raft_cluster: RaftCluster, tmp_path: pathlib.Path
+) -> None:
     async with raft_cluster(4, Adder, data_dir=tmp_path) as cluster:
         carts = [node.groups("carts", Dict[int], replicas=1) for node in cluster.nodes]
         for number in range(12):
@@ -330,11 +323,12 @@ async def test_open_returns_no_copy_that_is_moving_away(raft_cluster: RaftCluste
         [name] = copies_of(carts[0])
         copy, opened = carts[0][name], await carts[0].open(name)
         async with opened.lock("door"):
-            waiting = asyncio.create_task(hold(copy, asyncio.Event()))
+            waiting = asyncio.create_task(hold(copy, entered := asyncio.Event()))
             assert await copy.state.get("bolt") == await opened.state.get("bolt") == int(name)
             (await cluster.restart(4)).groups("carts", Dict[int], replicas=1)
-            with pytest.raises(aioraft.FatalError, match="its copy has moved to another node"):
-                await waiting
+            await until(lambda: not copies_of(carts[0]), "the copy has moved")
+        await entered.wait()
+        waiting.cancel()
         assert await opened.state.get("bolt") == int(name)
 
 

@@ -17,6 +17,7 @@ from aioraft.objects import Dict, Queue
 from aioraft.testing import TEST_CONFIG
 from machines import Kept
 from processes import DEADLINE_S, reserved_addresses
+from rooms import has_copy
 from waiting import until
 
 pytestmark = pytest.mark.asyncio
@@ -114,7 +115,7 @@ async def test_after_a_restart_all_numbers_keep_their_meaning(start):
 # Move
 
 
-async def test_a_copy_that_has_moved_away_and_back_makes_new_claims_and_releases_its_old_ones(start):
+async def test_a_copy_that_has_moved_away_and_back_makes_new_claims(start):
     async def hold(room, entered):
         with contextlib.suppress(aioraft.RaftError):
             async with room.lock("old", ttl=3600) as grant:
@@ -128,13 +129,13 @@ async def test_a_copy_that_has_moved_away_and_back_makes_new_claims_and_releases
             await room.state.put("a", 1)
             seen = (await first(room.state.watch())).index
             entered = asyncio.get_running_loop().create_future()
-            async with running(hold(room, entered)) as holding:
+            async with running(hold(room, entered)):
                 token = await entered
                 await one.node.demote(3)
-                await asyncio.wait_for(holding, DEADLINE_S)  # the copy has left node 3
+            await until(lambda: not has_copy(three.rooms, "ann"), "the copy has left node 3")
             await one.node.promote(3)
             await until(lambda: 3 in one.rooms["ann"].members(), "the copy is back")
-            await until(lambda: "ann" in three.rooms._open, "node 3 uses its copy")
+            await until(lambda: has_copy(three.rooms, "ann"), "node 3 uses its copy")
             again = three.rooms["ann"]
             async with (await one.rooms.open("ann")).lock("new"):
                 with pytest.raises(aioraft.LockTimeoutError, match="held by node 1"):

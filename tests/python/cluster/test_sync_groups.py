@@ -121,3 +121,19 @@ def test_a_closed_group_has_no_connection(node: aioraft.sync.Node[int]) -> None:
             assert time.monotonic() < deadline
             time.sleep(0.01)
     room.close()
+
+
+def test_a_thread_keeps_its_group_and_its_lock_when_the_copy_moves() -> None:
+    with reserved_addresses(2) as members:
+        one, two = (aioraft.sync.Node[int](id=it, members=members, data_dir=None, config=TEST_CONFIG) for it in members)
+        _, rooms = (node.groups("rooms", BlockingRoom, replicas=2) for node in (one, two))
+        with one, two:
+            lobby = rooms.open("lobby")
+            room, count = lobby.state, 0
+            with lobby.lock("door"):
+                one.demote(2)
+                while lobby.status().role != "learner":
+                    assert room.say("hello") == (count := count + 1)
+            while lobby.id == 2:
+                assert room.say("hello") == (count := count + 1)
+            assert room.say("from afar") == len(lobby.state.read()) == count + 1

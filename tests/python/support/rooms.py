@@ -37,3 +37,11 @@ def groups_of(nodes: Iterable[aioraft.Node[Any]], kind: str, make: Callable[[], 
 async def open_on_all(groups: Iterable[aioraft.Groups[S]], name: str) -> list[aioraft.Group[S]]:
     """Open the same group on all nodes at the same time."""
     return await asyncio.gather(*(of_node.open(name) for of_node in groups))
+
+
+def has_copy(groups: aioraft.Groups[Any], name: str) -> bool:
+    try:
+        groups[name]
+    except KeyError:
+        return False
+    return True

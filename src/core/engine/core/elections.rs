@@ -210,6 +210,7 @@ impl Engine {
         self.calls.reads.restart_rounds();
         self.calls.wait_reasons.refusal = None;
         self.calls.proposals.handle_leader_change();
+        self.failures.handle_leader_change();
         if leader.is_some() {
             self.elections.first_election_ticks = 0;
         }

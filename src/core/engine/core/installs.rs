@@ -58,6 +58,11 @@ impl Engine {
         self.snapshots.policy.is_supported = is_possible;
     }
 
+    /// Whether there is an application that supports snapshots.
+    pub fn are_snapshots_possible(&self) -> bool {
+        self.snapshots.policy.is_supported
+    }
+
     /// The application requests a snapshot of its current state or a later one.
     pub fn handle_snapshot_call(&mut self, token: Token, deadline_ns: u64) {
         self.handle_snapshot_call_from(token, self.applier.queue.applied, deadline_ns);

@@ -163,6 +163,7 @@ impl Engine {
             replay,
             writes: Writes { replays_until: Some(commit), ..Writes::default() },
             peers: Peers::default(),
+            failures: super::Failures::default(),
             rest: Rest::default(),
             earlier_runs: None,
             carried_time: CarriedTime::default(),

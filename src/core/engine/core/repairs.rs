@@ -13,6 +13,7 @@ use std::collections::BTreeMap;
 use prost::Message as _;
 use raft::eraftpb::{ConfState, Message, MessageType};
 
+use super::failures::{FAILED_CONTEXT, MENDED_CONTEXT};
 use super::{send_effect, Engine};
 use crate::engine::calls::Waiter;
 use crate::engine::{CallEnd, Effect, Failure, NodeId};
@@ -25,14 +26,17 @@ pub(super) const STATE_CONTEXT: &[u8] = b"repair: state";
 const ORDER_CONTEXT: &[u8] = b"repair: order";
 /// The context of the answer to an order, with the index of the new state in `index`.
 const DONE_CONTEXT: &[u8] = b"repair: done";
+/// The context with which a source refuses a request, because it has no application that takes snapshots.
+const NO_STATE_CONTEXT: &[u8] = b"repair: no state";
 
 /// An order ends if it was not repeated for this many election timeouts. The application then continues with its own
 /// state.
 const ORDER_ELECTION_TIMEOUTS: usize = 3;
 
-/// Whether a message that has the type of a heartbeat's answer belongs to a repair.
+/// Whether a message that has the type of a heartbeat's answer belongs to a repair, or reports the need for one.
 pub(super) fn is_of_repair(message: &Message) -> bool {
-    [STATE_CONTEXT, ORDER_CONTEXT, DONE_CONTEXT].contains(&&message.context[..])
+    [STATE_CONTEXT, ORDER_CONTEXT, DONE_CONTEXT, NO_STATE_CONTEXT, FAILED_CONTEXT, MENDED_CONTEXT]
+        .contains(&&message.context[..])
 }
 
 /// The repairs in which this node takes part.
@@ -162,6 +166,9 @@ impl Engine {
         match &message.context[..] {
             ORDER_CONTEXT => self.handle_order(from, message.index),
             DONE_CONTEXT => self.end_order(from, CallEnd::Snapshot(message.index)),
+            NO_STATE_CONTEXT => self.handle_no_state(from),
+            context @ (FAILED_CONTEXT | MENDED_CONTEXT) => self.failures.handle_notice(from, context == FAILED_CONTEXT),
+            _ if !self.are_snapshots_possible() => self.send_for_repair(from, NO_STATE_CONTEXT, 0),
             _ => {
                 // The snapshot must contain all that this node has applied: the peer's code could apply it differently.
                 let index = message.index.max(self.applier.last_command).max(self.replay.checked_index()).max(1);
@@ -180,6 +187,16 @@ impl Engine {
                 self.request_state();
             }
             _ => {} // it is repeated
+        }
+    }
+
+    /// Ends this node's order for itself, if `source` is its source. Other nodes' orders end at their deadlines.
+    fn handle_no_state(&mut self, source: NodeId) {
+        let is_ordered = self.repairs.orders.get(&self.id).is_some_and(|(_, of_order)| *of_order == source);
+        let is_waiting = |it: &mut Box<IncomingState>| is_ordered && it.order.is_some() && it.arrived.is_none();
+        if self.repairs.incoming.take_if(is_waiting).is_some() {
+            let reason = format!("node {source} cannot take snapshots of this state: choose another node");
+            self.end_order(self.id, CallEnd::Failed(Failure::Refused { reason }));
         }
     }
 

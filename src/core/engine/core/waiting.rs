@@ -112,6 +112,11 @@ impl Engine {
         self.calls.has_pending_beyond(internal_proposals) || !self.transfers.is_idle()
     }
 
+    /// Whether this node's own application waits for a command, or for its result.
+    pub fn has_application_calls(&self) -> bool {
+        self.calls.has_application_calls()
+    }
+
     pub(super) fn expire(&mut self, now: Now) {
         if now.boottime_ns < self.next_deadline_ns() {
             return;

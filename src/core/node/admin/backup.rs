@@ -83,6 +83,9 @@ impl Node {
     fn check_copy(&self, group: GroupId) -> Result<bool, Problem> {
         let (me, engine) = (self.id, &self.replica.engine);
         let refused = |reason: String| Err(refused(reason));
+        if let Some(failure) = self.describe_failure(group) {
+            return refused(failure);
+        }
         match engine.groups().get(group) {
             _ if group == FIRST_GROUP => Ok(true),
             Some(_) if self.groups.is_in_use(group) == Some(true) => Ok(true),

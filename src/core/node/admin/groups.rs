@@ -36,6 +36,9 @@ impl Node {
                 self.call_engine(request, group, |engine, call| engine.handle_transfer(call, to, deadline_ns))
             }
             GroupOperation::Snapshot(()) => {
+                if let Some(failure) = self.describe_failure(group) {
+                    return Err(refused(failure));
+                }
                 tracing::info!(node = me, group, "an operator asks for a snapshot");
                 self.call_engine(request, group, |engine, call| engine.handle_snapshot_call(call, deadline_ns))
             }

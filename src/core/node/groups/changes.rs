@@ -56,12 +56,13 @@ pub(super) fn next_changes(
 
 /// Like [`next_changes`], for a group that is only on some members, its *hosts*. A new host first becomes a learner.
 /// Former hosts lose their votes in the step that promotes the last new host, or in the next step if no host was a
-/// voter yet.
+/// voter yet. Those that leave `by_itself` become learners, and the others are withdrawn (rule G8).
 pub(super) fn next_moves(
     placement: &Placement,
     (members, group_conf): (&Membership, &ConfState),
     cluster: &Membership,
     is_connected: impl Fn(NodeId) -> bool,
+    by_itself: impl Fn(NodeId) -> bool,
 ) -> Vec<Change> {
     let is_host = |id: &NodeId| placement.hosts.contains(id);
     let has_replica = |id: &NodeId| group_conf.voters.contains(id) || group_conf.learners.contains(id);
@@ -83,7 +84,11 @@ pub(super) fn next_moves(
         let former = group_conf.voters.iter().chain(&group_conf.learners).filter(|id| is_complete && !is_host(id));
         let gone = members.members.keys().filter(|id| cluster.retired.contains(**id) && !has_replica(id));
         changes.extend(promoted.iter().map(|id| Change::Promote(**id)));
-        changes.extend(former.map(|id| Change::Withdraw(*id)).chain(gone.map(|id| Change::Remove(*id))));
+        let dismiss = |id: &NodeId| match placement.leaving.contains(id) && by_itself(*id) {
+            true => group_conf.voters.contains(id).then_some(Change::Demote(*id)),
+            false => Some(Change::Withdraw(*id)),
+        };
+        changes.extend(former.filter_map(dismiss).chain(gone.map(|id| Change::Remove(*id))));
     }
     // Record the version of the placement (the list of hosts), so that a later leader with an older placement does not
     // undo these changes.
@@ -162,8 +167,9 @@ mod tests {
             version: 9,
         };
         let (moved, three) = (placement(&[1, 2, 4], &[3]), conf(&[1, 2, 3], &[]));
-        let next =
-            |group: &Membership, group_conf: &ConfState| next_moves(&moved, (group, group_conf), &cluster, |_| true);
+        let next = |group: &Membership, group_conf: &ConfState| {
+            next_moves(&moved, (group, group_conf), &cluster, |_| true, |_| false)
+        };
         let added = next(&group, &three);
         assert!(
             matches!(added.as_slice(), [Change::PlacementVersion(9), Change::AddLearner { id: 4, .. }]),
@@ -173,14 +179,18 @@ mod tests {
         let with_learner = conf(&[1, 2, 3], &[4]);
         assert_eq!(next(&four, &with_learner), [Change::PlacementVersion(9), Change::Promote(4), Change::Withdraw(3)]);
         assert_eq!(
-            next_moves(&moved, (&four, &with_learner), &cluster, |id| id != 4),
+            next_moves(&moved, (&four, &with_learner), &cluster, |id| id != 4, |_| false),
             [Change::PlacementVersion(9)],
             "node 4 is not connected"
         );
         group.placement = 9;
-        assert_eq!(next_moves(&moved, (&group, &conf(&[1, 2, 4], &[])), &cluster, |_| true), []);
+        assert_eq!(next_moves(&moved, (&group, &conf(&[1, 2, 4], &[])), &cluster, |_| true, |_| false), []);
+        let waiting = |group_conf| next_moves(&moved, (&group, group_conf), &cluster, |_| true, |_| true);
+        let (voter, learner) = (conf(&[1, 2, 3, 4], &[]), conf(&[1, 2, 4], &[3]));
+        assert_eq!(waiting(&voter), [Change::PlacementVersion(9), Change::Demote(3)]);
+        assert_eq!(waiting(&learner), [], "it withdraws by itself");
         let alone = placement(&[4], &[3]);
-        let last = next_moves(&alone, (&four, &conf(&[3], &[4])), &cluster, |_| true);
+        let last = next_moves(&alone, (&four, &conf(&[3], &[4])), &cluster, |_| true, |_| false);
         assert_eq!(
             last,
             [Change::PlacementVersion(9), Change::Promote(4)],

@@ -3,7 +3,7 @@
 use std::cmp::Reverse;
 use std::collections::BTreeSet;
 
-use super::{Application, GroupReplica, GroupReplicas};
+use super::{GroupReplica, GroupReplicas};
 use crate::engine::group_table::Group;
 use crate::engine::{GroupId, NodeId};
 use crate::messages::admin::groups::{Filter, GroupCopy, GroupCounts, ListedGroup};
@@ -51,7 +51,7 @@ impl GroupReplicas {
 
 impl GroupReplica {
     pub(super) fn has_failed(&self) -> bool {
-        matches!(self.replica.application, Application::Closed)
+        self.failure.as_ref().is_some_and(|failure| failure.is_current())
     }
 
     /// The group's size on this node's disk, in bytes.

@@ -9,7 +9,7 @@ use crate::node::group_clients::GROUP_REMOVED_REASON;
 use crate::node::members::OWN;
 use crate::node::poll::is_tool_token;
 use crate::node::{Node, Output, Routes, WriteTask};
-use crate::port::Completion;
+use crate::port::{Completion, COPY_MOVED_REASON};
 
 impl Node {
     /// Adapts this node's replicas after the `changed` groups were created, moved or removed in the table.
@@ -69,6 +69,8 @@ impl Node {
             wake_at_ns: u64::MAX,
             next_transfer_at: self.now.uptime + LEADER_TRANSFER_INTERVAL,
             presence: group.presence(self.id),
+            calls_end_at: None,
+            failure: None,
             is_being_removed: group.is_being_removed,
             remove_at: None,
             counted: GroupCounts::default(),
@@ -86,13 +88,13 @@ impl Node {
     /// The replica of a group has moved to another member.
     fn leave_group(&mut self, group: GroupId, routes: &dyn Routes) {
         let for_clients = "the group has moved to other nodes";
+        self.end_failure(group);
+        // The application's calls end when its group is closed, with the move as the reason.
+        self.end_calls(group, |token| token == OWN || is_tool_token(token), routes);
         if !self.group(group).is_some_and(|replica| matches!(replica.application, Application::Open(_))) {
             return self.redirect_group_clients(group, ReadFailure::Elsewhere, for_clients);
         }
-        // The application's calls end when its group is closed, with the move as the reason.
-        self.end_calls(group, |token| token == OWN || is_tool_token(token), routes);
-        let reason = "its copy has moved to another node: open it again";
-        self.close_application(group, Some(reason), ReadFailure::Elsewhere, for_clients);
+        self.close_application(group, Some(COPY_MOVED_REASON), ReadFailure::Elsewhere, for_clients);
     }
 
     fn remove_group(&mut self, group: GroupId) {

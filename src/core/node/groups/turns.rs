@@ -117,6 +117,11 @@ impl Node {
             if (engine.leader().0 == Some(self.id) || engine.needs_election()) && !self.groups.is_awake(group) {
                 self.groups.turns.running.insert(group, ends_at);
                 self.groups.wake(group).into_iter().for_each(|replica| replica.engine.seek_leader());
+            } else if local.has_failed() {
+                self.rebuild_if_due(group);
+                if self.groups.is_awake(group) {
+                    self.groups.turns.running.insert(group, ends_at);
+                }
             }
         }
     }

@@ -6,6 +6,7 @@ use std::collections::BTreeSet;
 
 use super::balance::TransferCandidate;
 use super::changes::{next_changes, next_moves};
+use super::leaving::{waits_for_locks, withdraws_by_itself};
 use super::removal::REMOVAL_TOKEN;
 use super::{GroupReplica, GroupReplicas, LEADER_TRANSFER_INTERVAL};
 use crate::engine::command::{Command, CommandKind};
@@ -79,14 +80,25 @@ impl Node {
             }
             if leader != me {
                 local.next_transfer_at = now + LEADER_TRANSFER_INTERVAL;
+                local.calls_end_at = None;
+                if let Some(changes) = local.withdrawal(me, &self.replica) {
+                    local.replica.internal_calls.begin(now);
+                    local.replica.engine.handle_change(OWN, &changes, true, deadline_ns);
+                }
                 continue;
             }
             let group_conf = engine.conf_state();
             let is_connected = |id| id == me || routes.is_connected(id);
             let placement = table.get(*group).and_then(|group| group.placement.as_ref());
+            let has_time = local.waits_for_calls(placement, now, self.settings.tuning.election_timeout);
+            let engine = &mut local.replica.engine;
             let changes = match placement {
                 None => next_changes(*group, (engine.membership(), &group_conf), (cluster, &conf), is_connected),
-                Some(placement) => next_moves(placement, (engine.membership(), &group_conf), cluster, is_connected),
+                Some(placement) => {
+                    let by_itself =
+                        |id| withdraws_by_itself(&self.replica.engine, engine, id, has_time && is_connected(id));
+                    next_moves(placement, (engine.membership(), &group_conf), cluster, is_connected, by_itself)
+                }
             };
             // The move of a replica to another member is complete only once its last change is durable here. If a power
             // loss undid that change, this replica would need the votes of former hosts again.
@@ -102,15 +114,20 @@ impl Node {
                 engine.handle_change(OWN, &changes, true, deadline_ns);
                 continue;
             }
+            if local.hand_over_if_failed(now, self.settings.tuning.election_timeout, deadline_ns) {
+                continue;
+            }
+            let engine = &mut local.replica.engine;
             let less_busy = chosen.filter(|(chosen, _)| chosen == group).map(|(_, to)| to);
             let target = less_busy.or_else(|| preferred_leader(*group, &group_conf.voters));
             // A group must not rest while one of its replicas has to move, unless the move waits for a host to connect.
             let is_moving = |plan: &Placement| match plan.has_only_hosts(&group_conf) {
                 true => !plan.leaving.is_empty(),
-                false => plan.hosts.iter().all(|id| is_connected(*id)),
+                false => plan.hosts.iter().all(|id| is_connected(*id)) && !waits_for_locks(plan, engine),
             };
+            let is_moving = placement.is_some_and(is_moving);
             let load = || local.load.per_s(now_ns);
-            match target.filter(|target| *target != me && routes.is_connected(*target)) {
+            match target.filter(|target| routes.is_connected(*target) && engine.is_healthy_peer(*target)) {
                 Some(target)
                     if now >= local.next_transfer_at
                         && (less_busy.is_some() || balance.allows_transfer(target, load())) =>
@@ -120,7 +137,7 @@ impl Node {
                     local.replica.internal_calls.begin(now);
                     engine.handle_transfer(OWN, Some(target), deadline_ns);
                 }
-                _ if placement.is_some_and(is_moving) || !engine.try_rest_as_leader() => {}
+                _ if is_moving || !engine.try_rest_as_leader() => {}
                 target => {
                     resting.push(*group);
                     if target.is_some() {
@@ -157,7 +174,7 @@ impl Node {
                 leads(local) && local.replica.internal_calls.may_begin(now) && now >= local.next_transfer_at
             })?;
             let mut voters = local.replica.engine.conf_state().voters;
-            voters.retain(|id| *id != me && routes.is_connected(*id));
+            voters.retain(|id| routes.is_connected(*id) && local.replica.engine.is_healthy_peer(*id));
             Some(TransferCandidate { group, load: local.load.per_s(now_ns), voters })
         });
         let candidates = candidates.collect::<Vec<_>>();

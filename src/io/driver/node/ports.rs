@@ -7,7 +7,7 @@ use std::collections::BTreeMap;
 use super::status::GroupStatusVersion;
 use super::{Driver, Stop};
 use crate::engine::{GroupId, FIRST_GROUP};
-use crate::port::{Completion, Fatal, InboxBatch, Port, Request};
+use crate::port::{Completion, Fatal, InboxBatch, Port, Request, COPY_MOVED_REASON};
 
 /// The ports of the groups that an application uses.
 #[derive(Default)]
@@ -93,7 +93,7 @@ impl Driver {
         let (cursor, results) = (port.cursor.clone(), port.results.clone());
         match self.node.open_group(group, cursor, results, takes_snapshots, &self.network) {
             Ok(()) => {
-                self.ports.close(group, Some("its copy has moved: open it again".to_owned()));
+                self.ports.close(group, Some(COPY_MOVED_REASON.to_owned()));
                 self.ports.insert(group, port);
             }
             Err(reason) => port.completions.push(&mut vec![Completion::Stopped { fatal: Some(Fatal::new(reason)) }]),

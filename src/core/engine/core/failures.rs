@@ -1,0 +1,73 @@
+//! A replica whose application has failed goes on voting, but should not lead (rule G9). So it informs its leader,
+//! which then does not choose it as a successor. These notices are hints: no safety depends on them.
+
+use std::collections::BTreeSet;
+
+use raft::eraftpb::MessageType;
+
+use super::Engine;
+use crate::engine::NodeId;
+
+/// The `Message::context` of an answer to a heartbeat, with which a follower reports that its application has failed.
+/// Older builds ignore it.
+pub(super) const FAILED_CONTEXT: &[u8] = b"application: failed";
+/// The context with which it reports that it has an application again.
+pub(super) const MENDED_CONTEXT: &[u8] = b"application: mended";
+
+/// Which applications of the group have failed.
+#[derive(Debug, Default)]
+pub(super) struct Failures {
+    has_failed: bool,
+    /// Whether the current leader was told that this replica's application has failed.
+    is_reported: bool,
+    /// On the leader: the followers that have reported a failure.
+    followers: BTreeSet<NodeId>,
+}
+
+impl Failures {
+    pub fn handle_notice(&mut self, from: NodeId, has_failed: bool) {
+        match has_failed {
+            true => self.followers.insert(from),
+            false => self.followers.remove(&from),
+        };
+    }
+
+    /// The peer may have restarted. If its failure lasts, it reports that again.
+    pub fn handle_disconnected(&mut self, peer: NodeId, is_leader: bool) {
+        self.followers.remove(&peer);
+        self.is_reported &= !is_leader;
+    }
+
+    pub fn handle_leader_change(&mut self) {
+        *self = Self { has_failed: self.has_failed, ..Self::default() };
+    }
+}
+
+impl Engine {
+    /// Records whether this replica's application has failed.
+    pub fn set_application_failed(&mut self, has_failed: bool) {
+        self.failures.has_failed = has_failed;
+        self.report_failure_to(self.raw.raft.leader_id);
+    }
+
+    /// Sends a notice that is due, if `peer` leads. After a new connection this waits for a message of the leader, so
+    /// that the notices of thousands of groups wake none of them.
+    pub(super) fn report_failure_to(&mut self, peer: NodeId) {
+        let Failures { has_failed, is_reported, .. } = self.failures;
+        if has_failed != is_reported && peer == self.raw.raft.leader_id && self.peers.connected.contains(&peer) {
+            self.failures.is_reported = has_failed;
+            let context = if has_failed { FAILED_CONTEXT } else { MENDED_CONTEXT };
+            self.send_to(peer, MessageType::MsgHeartbeatResponse, context);
+        }
+    }
+
+    /// Whether this peer is connected, and is not known to have a failed application.
+    pub fn is_healthy_peer(&self, peer: NodeId) -> bool {
+        self.peers.connected.contains(&peer) && !self.failures.followers.contains(&peer)
+    }
+
+    /// Whether a snapshot would be due, if there were an application to take it.
+    pub fn needs_compaction(&self) -> bool {
+        self.snapshots.is_compaction_outstanding(self.applied(), self.applier.applied_bytes)
+    }
+}

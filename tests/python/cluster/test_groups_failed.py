@@ -1,0 +1,117 @@
+"""A copy of a group whose state has failed hands over, keeps its log short, and is rebuilt (rule G9)."""
+
+from __future__ import annotations
+
+import asyncio
+import dataclasses
+import functools
+import pathlib
+from typing import Any
+
+import pytest
+
+import aioraft
+from aioraft.objects import Local
+from aioraft.testing import TEST_CONFIG
+from aioraft.testing.plugin import RaftCluster
+from machines import Adder, Kept, Stopping
+from processes import DEADLINE_S
+from rooms import groups_of, open_on_all
+from waiting import until
+
+pytestmark = pytest.mark.asyncio
+
+SHORT_LOG = dataclasses.replace(TEST_CONFIG, snapshot_entries=20)
+
+
+class Archive(aioraft.Replicated):
+    count: int = 0
+    node: Local[int]
+
+    def __init__(self, node: int) -> None:
+        self.node = node
+
+    @aioraft.command
+    def add(self, fails_on: int = 0) -> int:
+        if fails_on == self.node:
+            raise OSError("the volume is full")
+        self.count += 1
+        return self.count
+
+
+async def archives(cluster: Any) -> list[aioraft.Group[Archive]]:
+    return await open_on_all([node.groups("g", functools.partial(Archive, node.id)) for node in cluster.nodes], "a")
+
+
+async def test_a_failed_leader_hands_over(raft_cluster: RaftCluster) -> None:
+    async with raft_cluster(3, Adder) as cluster:
+        groups = await archives(cluster)
+        leader = (await groups[0].wait_for_leader()).leader or 0
+        healthy = groups[leader % 3]
+        await healthy.state.add(fails_on=leader)
+        await until(lambda: healthy.status().leader not in (leader, None), "a healthy copy leads")
+        assert await healthy.state.add() == 2
+
+
+async def test_copies_that_have_all_failed_keep_their_leader(raft_cluster: RaftCluster) -> None:
+    async with raft_cluster(3, Adder) as cluster:
+        first, *_ = await open_on_all(groups_of(cluster.nodes, "g", Stopping), "a")
+        with pytest.raises(aioraft.FatalError):
+            await first.propose(b"0")
+        leaders = list[int | None]()
+        for _ in range(30):
+            await asyncio.sleep(TEST_CONFIG.election_timeout / 5)
+            leaders += [
+                it.leader for it in await cluster.nodes[0].list_groups() if it.leader not in (None, *leaders[-1:])
+            ]
+        assert len(leaders) <= 2
+
+
+@pytest.mark.parametrize("commands", [30, pytest.param(0, marks=pytest.mark.nightly)])
+async def test_a_failed_copy_is_rebuilt_when_its_log_is_long_or_after_a_pause(
+    raft_cluster: RaftCluster, tmp_path: pathlib.Path, commands: int
+) -> None:
+    async with raft_cluster(3, Adder, config=SHORT_LOG, data_dir=tmp_path) as cluster:
+        first, _, third = await archives(cluster)
+        state = third.state
+        with pytest.raises(aioraft.FatalError, match="the volume is full"):
+            await state.add(fails_on=3)
+        await asyncio.gather(*(first.state.add() for _ in range(commands)))
+        await until(lambda: third.id == 3 and third.state is not state, "node 3 has a new state")
+        assert await state.add() == third.state.count == commands + 2
+        await cluster.crash(3)
+        again = await (await cluster.restart(3)).groups("g", functools.partial(Archive, 3)).open("a")
+        assert await again.state.add() == commands + 3
+
+
+async def test_a_copy_that_keeps_failing_gets_a_snapshot_whenever_its_log_is_long(raft_cluster: RaftCluster) -> None:
+    async with raft_cluster(3, Adder, config=SHORT_LOG) as cluster:
+        *healthy, failing = cluster.nodes
+        failing.groups("g", Stopping)
+        first, _ = await open_on_all(groups_of(healthy, "g", Kept), "a")
+        for _ in range(3):
+            installed = failing.metrics().snapshots.installed
+            await first.propose_many([b"0"] * 30)
+            await until(lambda before=installed: failing.metrics().snapshots.installed > before, "a snapshot comes")  # type: ignore[misc]
+
+
+async def test_a_rebuilt_copy_makes_new_claims_and_releases_those_of_the_failed_one(raft_cluster: RaftCluster) -> None:
+    """Rule N1. The new copy's renewals would keep the old claim alive."""
+
+    async def fail_under_a_lock() -> None:
+        async with third.lock("old", ttl=3600):
+            await first.state.add(fails_on=3)
+            await asyncio.Event().wait()
+
+    async with raft_cluster(3, Adder, config=SHORT_LOG) as cluster:
+        first, _, third = await archives(cluster)
+        state = third.state
+        with pytest.raises(aioraft.LockLostError):
+            await fail_under_a_lock()
+        await asyncio.gather(*(first.state.add() for _ in range(30)))
+        await until(lambda: third.id == 3 and third.state is not state, "node 3 has a new state")
+        async with first.lock("new"):
+            with pytest.raises(aioraft.LockTimeoutError, match="held by node 1"):
+                await third.lock("new", timeout=0).__aenter__()
+        async with first.lock("old", timeout=DEADLINE_S):
+            pass
