@@ -2,7 +2,8 @@
 
     python benches/groups_outage.py                # 10,000 groups on three processes
 
-Node 3 is killed, started again, frozen and thawed. Meanwhile node 1 calls the first group, and groups chosen at random.
+A client opens and watches all groups. Then node 3 is killed, started again, frozen and thawed. Meanwhile node 1 calls
+the first group, and groups chosen at random.
 """
 
 from __future__ import annotations
@@ -16,7 +17,7 @@ import signal
 import sys
 import tempfile
 import time
-from collections.abc import Awaitable, Callable
+from collections.abc import AsyncGenerator, Awaitable, Callable
 
 import aioraft
 from aioraft import _replay
@@ -33,7 +34,7 @@ TIMEOUT_S = 600
 """For one step of a node."""
 
 
-async def put_into_all(groups: aioraft.Groups[Dict[int]], count: int, ttl: float | None) -> None:
+async def put_into_all(groups: aioraft.Groups[Dict[int]] | aioraft.ClientGroups[Dict[int]], count: int, ttl: float | None) -> None:
     names = map(str, range(count))
 
     async def work() -> None:
@@ -41,6 +42,19 @@ async def put_into_all(groups: aioraft.Groups[Dict[int]], count: int, ttl: float
             await (await groups.open(name, timeout=60)).state.put("key", 1, ttl, timeout=60)
 
     await asyncio.gather(*(work() for _ in range(IN_FLIGHT)))
+
+
+@contextlib.asynccontextmanager
+async def watching_all(groups: aioraft.ClientGroups[Dict[int]], count: int) -> AsyncGenerator[None]:
+    async def watch(name: str) -> None:
+        async for _ in (await groups.open(name)).state.watch():
+            pass
+
+    async with asyncio.TaskGroup() as tasks:
+        watches = [tasks.create_task(watch(str(number))) for number in range(count)]
+        yield
+        for task in watches:
+            task.cancel()
 
 
 async def slowest_s(call: Callable[[], Awaitable[object]], seconds: float) -> float:
@@ -124,6 +138,11 @@ async def measure(options: argparse.Namespace, folder: pathlib.Path, addresses: 
             nodes[0].send(put=ttl)
             await nodes[0].expect("done", TIMEOUT_S)
             await record(what, nodes)
+        groups = (await stack.enter_async_context(aioraft.connect(addresses))).groups("kind", Dict[int])
+        await put_into_all(groups, options.groups, 3600.0)
+        await record("a client has written to each, and keeps them open", nodes)
+        await stack.enter_async_context(watching_all(groups, options.groups))
+        await record("it watches each", nodes)
         await nodes[2].kill()
         await record("a node is killed", nodes[:2], await call())
         nodes[2] = await start(3)

@@ -3,7 +3,7 @@
 #![no_main]
 
 use aioraft_core::messages::admin::{decode_request, decode_response, encode_request, encode_response};
-use aioraft_core::messages::client::{read_answers, read_requests};
+use aioraft_core::messages::client::{channels, read_answers, read_requests};
 use aioraft_core::messages::wire::{self, FrameKind, Header, HEADER_LEN, PROTOCOL_VERSION};
 use aioraft_io::transport::snapshots::frames::{
     decode_begin, decode_data, decode_offset, encode_begin, encode_data, encode_offset, BEGIN_BYTES_MAX,
@@ -98,6 +98,9 @@ fuzz_target!(|bytes: &[u8]| {
             let mut again = Vec::new();
             answers.iter().for_each(|answer| answer.put(&mut again));
             assert_eq!(again, body);
+        }
+        FrameKind::ClientCredit => {
+            let _ = channels::decode_credit(body);
         }
         FrameKind::AdminRequest => {
             for body in [body, &checksummed(body)] {

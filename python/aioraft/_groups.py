@@ -805,8 +805,9 @@ class ClientGroups(Generic[S]):
     async def open(self, name: str, *, timeout: Timeout = DEFAULT_TIMEOUT) -> Group[S]:
         """Return the group called `name`. If there is none, create it.
 
-        The client keeps a connection for each group that it has opened, until `Group.aclose` or its own end. The nodes
-        must have called `Node.groups` for the same kind. `timeout` and errors are as with `Groups.open`.
+        All groups share the client's connection to each node, and an unused group needs no closing. The nodes must have
+        called `Node.groups` for the same kind. `timeout` and errors are as with `Groups.open`. A read-only client gets
+        `NotCommittedError` if the group does not exist.
         """
         check_text("the name of a group", name)
         seconds = resolve_timeout(timeout, self._client.config.propose_timeout)

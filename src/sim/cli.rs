@@ -269,6 +269,8 @@ impl RunFigures {
         self.repeated += other.repeated;
         self.remote_calls += other.remote_calls;
         self.remote_calls_of_groups += other.remote_calls_of_groups;
+        self.rests += other.rests;
+        self.attached += other.attached;
         self.resent_commands += other.resent_commands;
         self.expired += other.expired;
         self.histories += other.histories;
@@ -293,6 +295,7 @@ impl std::fmt::Display for RunFigures {
             ..
         } = self;
         let Self { remote_calls, remote_calls_of_groups, resent_commands, expired, applied_in_groups, .. } = self;
+        let Self { rests, attached, .. } = self;
         let Self { histories, undecided, changes, joined, joined_by_name, recovered, lost_in_recovery, .. } = self;
         let Self { released, backups, .. } = self;
         let hours = (runs * END) as f64 / SECOND as f64 / 3600.0;
@@ -307,7 +310,8 @@ impl std::fmt::Display for RunFigures {
              {refused} connections refused, {lost} packets lost, {late} late, {repeated} repeated, \
              {snapshots} snapshots ({installed} installed, {restored} restored, {compacted} reads of compacted \
              entries), {remote_calls} calls of clients beside the machines ({remote_calls_of_groups} answered by \
-             groups, {resent_commands} commands sent again, {expired} sessions expired), \
+             groups, {resent_commands} commands sent again, {expired} sessions expired, {rests} closed as unused, \
+             {attached} hosts asked without one), \
              {histories} histories judged ({undecided} undecided)"
         )
     }

@@ -155,7 +155,7 @@ impl World {
         running.client.update_status(|| &mut running.status);
         if session != running.status.id {
             let id = running.status.id;
-            self.figures.expired += u64::from(session != 0);
+            self.figures.expired += u64::from(session != 0 && self.callers.remotes.all[remote].group.is_none());
             self.trace.note(self.now, &[33, remote as u64, id], || format!("remote {remote}: its session is {id}"));
         }
         let is_blocked = self.callers.remotes.all[remote].blocked_until > self.now;

@@ -163,6 +163,8 @@ impl World {
             let requests = std::mem::take(&mut wire.socket.borrow_mut().written);
             let is_dropped = Rc::strong_count(&wire.socket) == 1;
             for request in requests.iter() {
+                self.figures.rests += u64::from(request == ClientRequest::Rest);
+                self.figures.attached += u64::from(matches!(request, ClientRequest::Attach { .. }));
                 if let ClientRequest::Propose { number, .. } = request {
                     self.figures.resent_commands += u64::from(!remotes.all[remote].sent.insert(number));
                 }

@@ -61,7 +61,7 @@ pub(super) struct Remote {
     /// Whether the client uses another Raft group than the first group (the one that every node has). That other group
     /// is `group`, once the client has chosen it.
     uses_group: bool,
-    group: Option<GroupId>,
+    pub group: Option<GroupId>,
     last_token: Token,
     calls: BTreeMap<Token, RemoteCall>,
     claims: ClaimNumbers,

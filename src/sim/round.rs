@@ -451,7 +451,7 @@ impl World {
         process.reported.followers = followers;
         self.report_members(machine, process);
         // A client's burst can be over within a few rounds, and the checker of memory must see it.
-        let is_in_burst = process.node.client_metrics().1 >= BURST_CALLS_MIN;
+        let is_in_burst = process.node.client_metrics().0 >= BURST_CALLS_MIN;
         if process.rounds % ROUNDS_PER_DIGEST != 0 && !is_in_burst {
             return;
         }

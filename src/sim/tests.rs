@@ -90,9 +90,22 @@ fn packets_are_lost_late_and_repeated_and_so_are_clients_commands() {
             expired,
             leader_ends_detected,
             remote_calls_of_groups,
+            rests,
+            attached,
             ..
         } = total;
-        if ![lost, late, repeated, resent_commands, expired, leader_ends_detected, remote_calls_of_groups].contains(&0)
+        if ![
+            lost,
+            late,
+            repeated,
+            resent_commands,
+            expired,
+            leader_ends_detected,
+            remote_calls_of_groups,
+            rests,
+            attached,
+        ]
+        .contains(&0)
         {
             return;
         }

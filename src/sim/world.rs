@@ -150,6 +150,10 @@ pub struct RunFigures {
     pub remote_calls: u64,
     /// Answered calls of clients without a replica to groups besides the first one.
     pub remote_calls_of_groups: u64,
+    /// Unused sessions that their clients have closed.
+    pub rests: u64,
+    /// Requests of resting clients to be served by another host.
+    pub attached: u64,
     /// Commands of clients without a replica, to any group, that were sent more than once.
     pub resent_commands: u64,
     /// Sessions of clients without a replica that expired while the client still ran.

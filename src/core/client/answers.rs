@@ -46,12 +46,15 @@ impl<C: Connection> Client<C> {
 
     fn handle_answer(&mut self, answer: Reply<'_>, host: &mut Host) -> Result<(), String> {
         match answer {
+            Reply::Open { session: session @ 1.., .. } if host.is_waking => self.on_woken(host, session),
             Reply::Open { session, applied, payload_bytes_max } => {
                 let is_requested = host.session == self.session.id && (host.session == 0 || host.session == session);
-                if !is_requested || session == 0 || host.is_open {
+                let is_attached = self.rest.is_resting && host.has_channels;
+                if !is_requested || (session == 0) != is_attached || host.is_open {
                     return Err("it opened a session that this client has not requested".to_owned());
                 }
                 host.is_resumed = self.session.id != 0;
+                self.rest.is_resting = is_attached;
                 (self.session.id, host.session, host.is_heartbeat_pending) = (session, session, false);
                 (host.is_open, host.payload_bytes_max, host.floor) = (true, payload_bytes_max, 0);
                 self.on_session_opened(host, applied);
@@ -113,8 +116,12 @@ impl<C: Connection> Client<C> {
                     );
                 }
             }
-            Reply::Applied(index) => self.deliveries.advance(index),
+            Reply::Applied(index) => {
+                host.is_settled = false;
+                self.deliveries.advance(index);
+            }
             Reply::Leadership { term, leader, address } => {
+                host.is_settled = false;
                 self.check_epoch(term, host);
                 self.handle_leadership(term, leader, address, host);
             }
@@ -129,8 +136,12 @@ impl<C: Connection> Client<C> {
         self.in_flight().for_each(|it| *it = InFlight::new(host.keepalive_interval));
         self.deliveries.advance(applied);
         let status = self.status.edit();
-        (status.id, status.obstacle) = (self.session.id, None);
+        status.obstacle = None;
         status.host_address = Some(host.address.clone());
+        if self.rest.is_resting {
+            return;
+        }
+        status.id = self.session.id;
         let (id, address) = (host.id, &host.address);
         tracing::info!(host = id, %address, "connected to node {id} at {address}, which forwards this client's calls");
         if !std::mem::replace(&mut self.session.has_started, true) {
@@ -172,7 +183,7 @@ impl<C: Connection> Client<C> {
             return;
         }
         self.session.recoveries = epoch::of_term(term);
-        if host.is_resumed {
+        if host.is_resumed && !self.rest.is_resting {
             host.is_open = false;
             self.end_session(RECOVERED_CAUSE);
         }
@@ -279,6 +290,7 @@ impl<C: Connection> Client<C> {
         }
         self.check_application(host, &status);
         self.check_leader(host, &status);
+        host.is_settled = status.leader != 0 && host.health.stuck_at.is_none();
         self.refresh_status(host.id, status);
     }
 
@@ -310,7 +322,7 @@ impl<C: Connection> Client<C> {
     /// client stayed, its session would expire, and its locks with it.
     fn check_leader(&self, host: &mut Host, status: &Status) {
         let (now, timeout) = (self.now, self.settings.silence_timeout);
-        if host.health.note_leader(status.leader != 0, now, timeout) {
+        if host.health.note_leader(status.leader != 0, now, timeout) && !self.is_idle() {
             let id = host.id;
             tracing::warn!(host = id, "node {id} has had no leader for {timeout:?}, looking for another node");
         }
@@ -331,7 +343,6 @@ impl<C: Connection> Client<C> {
         let mut peers: Vec<_> = others.chain([peer(host, from.address)]).collect();
         peers.sort_by_key(|peer| peer.id);
         let status = self.status.edit();
-        status.id = self.session.id;
         status.term = from.term;
         status.leader = Some(from.leader).filter(|leader| *leader != 0);
         status.difference = from.difference;

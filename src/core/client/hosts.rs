@@ -10,6 +10,9 @@ use crate::messages::Address;
 const BACKOFF_MIN: Duration = Duration::from_millis(50);
 const BACKOFF_MAX: Duration = Duration::from_secs(1);
 
+/// The longest pause of a client that is not used. There may be thousands, for groups whose nodes are down.
+const UNUSED_BACKOFF_MAX: Duration = Duration::from_secs(60);
+
 /// Bounds of the backoff between attempts to reach the leader, while another node is the host.
 const LEADER_BACKOFF_MIN: Duration = Duration::from_secs(1);
 const LEADER_BACKOFF_MAX: Duration = Duration::from_secs(60);
@@ -73,6 +76,14 @@ impl Hosts {
     /// When to dial the next address.
     pub fn next_dial_at(&self) -> Duration {
         self.due
+    }
+
+    /// As [`Self::next_dial_at`], for a client that is not used: its pauses go on doubling.
+    pub fn next_unused_dial_at(&self) -> Duration {
+        match self.failed_attempts / self.addresses.len().max(1) {
+            0 => self.due,
+            rounds => self.due + UNUSED_BACKOFF_MAX.min(BACKOFF_MIN * (1 << rounds.min(16))),
+        }
     }
 
     /// The next address, in turn. Skips `except`, the address of the current host.
@@ -162,6 +173,11 @@ impl Hosts {
 
     fn recent_hangs(&self, now: Duration) -> u32 {
         self.avoided.filter(|(_, until)| now < *until).map_or(0, |_| self.hangs)
+    }
+
+    /// Whether an address has failed since the last host was lost.
+    pub fn has_any_failed(&self) -> bool {
+        self.failed_attempts > 0
     }
 
     /// Whether all addresses have failed since the last host was lost.

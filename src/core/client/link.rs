@@ -12,7 +12,8 @@ use crate::messages::Hello;
 /// A host's application counts as hung after this many keepalive intervals, which are two election timeouts.
 const HANG_KEEPALIVE_INTERVALS: u32 = 4;
 
-/// A connection to a node, after its handshake. No method waits. Dropping the connection closes it.
+/// A connection to a node, after its handshake, or a [channel](crate::messages::client::channels) of one. No method
+/// waits. Dropping the connection closes it.
 pub trait Connection {
     /// Appends a request to the unsent bytes.
     fn put(&mut self, request: &ClientRequest<'_>);
@@ -52,7 +53,7 @@ impl LinkId {
 pub enum LinkEvent {
     /// Bytes have arrived.
     Received,
-    /// The environment has written some of the unsent bytes.
+    /// The environment has written some of the unsent bytes, or moved other data that holds up the next answer.
     Written,
     /// The connection has ended, for this reason.
     Ended(String),
@@ -67,6 +68,10 @@ pub struct ReachedNode {
     pub endpoint: SocketAddr,
     /// Whether the node lets clients use other Raft groups besides the cluster's own (the first group).
     pub serves_groups: bool,
+    /// See [`Hello::has_channels`].
+    pub has_channels: bool,
+    /// Identifies the node's current run.
+    pub nonce: u64,
     /// How often the node's cluster was recovered.
     pub recoveries: u64,
     /// Identifies the node's cluster. A restored cluster has a new one.
@@ -82,6 +87,8 @@ impl ReachedNode {
             host: hello.from,
             endpoint: endpoint.unwrap_or((Ipv4Addr::UNSPECIFIED, 0).into()),
             serves_groups: hello.serves_groups,
+            has_channels: hello.has_channels,
+            nonce: hello.nonce,
             lineage: hello.lineage,
             // A node that has just started may not have applied its recovery yet. Its term shows that at once.
             recoveries: (hello.incarnation >> RECOVERY_SHIFT).max(epoch::of_term(hello.durable_state.term)),
@@ -91,7 +98,7 @@ impl ReachedNode {
 }
 
 /// Why an attempt to connect has failed.
-#[derive(Debug)]
+#[derive(Clone, Debug)]
 pub struct DialError {
     /// What has happened.
     pub reason: String,
@@ -133,10 +140,16 @@ pub struct Host {
     pub endpoint: SocketAddr,
     /// When the connection was established, or a session was last requested.
     pub since: Duration,
-    /// Whether the host has opened the session on this connection.
+    /// Whether the host has opened the session on this connection, or has attached the resting client.
     pub is_open: bool,
     /// Whether that session existed before.
     pub is_resumed: bool,
+    /// See [`Hello::has_channels`].
+    pub has_channels: bool,
+    /// Whether the attached client has requested a session.
+    pub is_waking: bool,
+    /// Whether the host's last status has shown a leader and no work, and the host has reported no change since.
+    pub is_settled: bool,
     pub health: HostHealth,
     /// The requested session, or 0 for a new one.
     pub session: u64,
@@ -214,7 +227,7 @@ impl<C: Connection> Link<C> {
         silence_timeout: Duration,
         now: Duration,
     ) -> Self {
-        let ReachedNode { host: id, endpoint, keepalive_interval, .. } = reached;
+        let ReachedNode { host: id, endpoint, keepalive_interval, has_channels, .. } = reached;
         let hang_timeout = match keepalive_interval.is_zero() {
             true => silence_timeout,
             false => silence_timeout.min(HANG_KEEPALIVE_INTERVALS * keepalive_interval),
@@ -226,6 +239,9 @@ impl<C: Connection> Link<C> {
             since: now,
             is_open: false,
             is_resumed: false,
+            has_channels,
+            is_waking: false,
+            is_settled: false,
             health: HostHealth::default(),
             session: 0,
             payload_bytes_max: 0,

@@ -10,6 +10,7 @@
 //! | `settings`, `status` | the client's settings, and its status |
 //! | `session` | [`Client`], and the rounds of its loop |
 //! | `answers` | handles the host's answers |
+//! | `rest` | ends the session of an unused group, and opens the next one |
 //! | `deliveries` | the results and other completions for the application |
 //! | `link` | connections to hosts |
 //! | `hosts` | which node to dial next, and when |
@@ -23,11 +24,12 @@ mod hosts;
 mod in_flight;
 mod link;
 mod proposals;
+mod rest;
 mod session;
 mod settings;
 mod status;
 
 pub use self::link::{Connection, DialError, LinkEvent, LinkId, ReachedNode};
-pub use self::session::Client;
+pub use self::session::{Client, HEARTBEATS_PER_TIMEOUT};
 pub use self::settings::ClientSettings;
 pub use self::status::initial_status;

@@ -9,6 +9,7 @@ use super::hosts::Hosts;
 use super::in_flight::InFlight;
 use super::link::{Connection, DialError, Link, LinkEvent, LinkId, Links, ReachedNode};
 use super::proposals::{PendingProposal, Proposals};
+use super::rest::Rest;
 use super::settings::ClientSettings;
 use super::status::ClientStatus;
 use crate::engine::command::CommandKind;
@@ -25,7 +26,7 @@ use crate::port::{CallEnd, Completion, Failure, Fatal, Leadership, Proposal, Req
 pub const HEARTBEAT: u64 = 0;
 
 /// Heartbeats per `silence_timeout`.
-const HEARTBEATS_PER_TIMEOUT: u32 = 3;
+pub const HEARTBEATS_PER_TIMEOUT: u32 = 3;
 
 /// Only urgent proposals are encoded while at least this many bytes are unsent.
 const UNSENT_BYTES_MAX: usize = 1 << 20;
@@ -41,6 +42,7 @@ pub struct Client<C> {
     pub(super) settings: ClientSettings,
     pub(super) status: ClientStatus,
     pub(super) session: SessionState,
+    pub(super) rest: Rest,
     pub(super) links: Links<C>,
     pub(super) hosts: Hosts,
     pub(super) proposals: Proposals,
@@ -102,6 +104,7 @@ impl<C: Connection> Client<C> {
             settings,
             status: ClientStatus::default(),
             session: SessionState::default(),
+            rest: Rest::default(),
             links: Links { host: None, next_host: None, dialling: None },
             proposals: Proposals::default(),
             calls: Calls::default(),
@@ -129,6 +132,9 @@ impl<C: Connection> Client<C> {
     ) -> Option<Address> {
         self.set_time(now);
         for Proposal { token, command, deadline_ns } in proposals {
+            if self.settings.group.is_some() {
+                self.rest.record_command(&command);
+            }
             self.proposals.push(token, command, deadline_ns.unwrap_or(u64::MAX), self.now_ns);
         }
         for request in requests {
@@ -137,6 +143,7 @@ impl<C: Connection> Client<C> {
         self.fail_timed_out_calls();
         self.fail_hopeless_calls();
         self.check_hosts(self.now, self.is_reading(unapplied_bytes));
+        self.rest_or_wake();
         let is_dial_due = self.next_dial_at().is_some_and(|due| self.now >= due);
         let address = if is_dial_due { self.dial(self.now) } else { None };
         self.send();
@@ -293,10 +300,13 @@ impl<C: Connection> Client<C> {
 
     /// Explains why there is no answer, for the error of a call that times out now.
     fn obstacle(&self) -> String {
+        let no_session =
+            |link: &Link<C>| format!("node {} has opened no session yet: is there a leader?", link.host.id);
         match (&self.links.host, &self.failures.last_error) {
+            (Some(link), _) if link.host.is_waking => no_session(link),
             (Some(link), _) if link.host.is_open => format!("node {} did not answer", link.host.id),
             (_, Some(error)) => format!("no node was reached: {error}"),
-            (Some(link), None) => format!("node {} has opened no session yet: is there a leader?", link.host.id),
+            (Some(link), None) => no_session(link),
             (None, None) => "no node has been reached yet".to_owned(),
         }
     }
@@ -327,11 +337,12 @@ impl<C: Connection> Client<C> {
     }
 
     fn send_heartbeat_if_due(&mut self, now: Duration, is_reading: bool) {
+        let due_at = self.links.host.as_ref().and_then(|link| self.heartbeat_at(&link.host));
         let Some(link) = self.links.host.as_mut().filter(|link| link.host.is_open) else { return };
         let host = &mut link.host;
         let frees_budget = !host.is_heartbeat_pending
             && self.calls.in_flight().chain([&mut self.proposals.in_flight]).any(|it| it.needs_heartbeat());
-        if now < host.heartbeat_at() && !frees_budget {
+        if due_at.is_none_or(|at| now < at) && !frees_budget {
             return;
         }
         if !std::mem::replace(&mut host.is_heartbeat_pending, true) {
@@ -351,10 +362,32 @@ impl<C: Connection> Client<C> {
             return None;
         }
         match &self.links.host {
-            Some(link) if link.host.needs_replacement() => Some(self.hosts.next_dial_at()),
-            Some(link) if link.host.is_open && self.close_deadline_ns.is_none() => self.hosts.next_leader_dial_at(),
-            Some(_) => None,
-            None => Some(self.hosts.next_dial_at()),
+            Some(link) if !link.host.needs_replacement() => {
+                let seeks_leader = link.host.is_open && !link.host.is_waking && self.close_deadline_ns.is_none();
+                self.hosts.next_leader_dial_at().filter(|_| seeks_leader && !self.is_idle())
+            }
+            _ if self.is_unused() => Some(self.hosts.next_unused_dial_at()),
+            _ => Some(self.hosts.next_dial_at()),
+        }
+    }
+
+    /// Whether the environment may assume that an address leads to the same node as before. A load balancer's does not,
+    /// which matters once the known nodes have failed.
+    pub fn trusts_addresses(&self) -> bool {
+        let has_host = self.links.host.as_ref().is_some_and(|link| !link.host.needs_replacement());
+        self.settings.group.is_some() && (has_host || !self.hosts.have_all_failed())
+    }
+
+    /// Call this before each round of a group's client. `home` returns the status of the node or client that has opened
+    /// the group. That one knows the current nodes, which may all have been replaced while this client was resting.
+    pub fn learn_addresses<S: std::ops::Deref<Target = Status>>(&mut self, home: impl FnOnce() -> S) {
+        if self.hosts.has_any_failed() && self.links.host.as_ref().is_none_or(|link| link.host.needs_replacement()) {
+            let home = home();
+            let reached = home.peers.iter().filter(|peer| peer.connected && !peer.address.is_empty());
+            match &home.host_address {
+                Some(address) => self.hosts.add_addresses([address.clone()]),
+                None => self.hosts.add_addresses(reached.map(|peer| Address::Tcp(peer.address.clone()))),
+            }
         }
     }
 
@@ -423,12 +456,19 @@ impl<C: Connection> Client<C> {
         }
     }
 
-    /// Requests the client's session, or a new one if it has none.
+    /// Requests the client's session, or a new one if it has none and does not rest.
     pub(super) fn request_session(&mut self, link: &mut Link<C>) {
-        let ttl_ns = u64::try_from(self.settings.session_ttl.as_nanos()).unwrap_or(u64::MAX);
         (link.host.session, link.host.since) = (self.session.id, self.now);
+        link.put(&match self.settings.group.filter(|_| self.rest.is_resting && link.host.has_channels) {
+            Some(group) => ClientRequest::Attach { group, seen: self.deliveries.through() },
+            None => self.open_request(),
+        });
+    }
+
+    pub(super) fn open_request(&self) -> ClientRequest<'static> {
+        let ttl_ns = u64::try_from(self.settings.session_ttl.as_nanos()).unwrap_or(u64::MAX);
         let group = self.settings.group.unwrap_or(crate::ids::FIRST_GROUP);
-        link.put(&ClientRequest::Open { session: self.session.id, ttl_ns, group });
+        ClientRequest::Open { session: self.session.id, ttl_ns, group }
     }
 
     /// Handles a failed attempt to make a node the host: it was not reached, or it opened no session.
@@ -445,6 +485,8 @@ impl<C: Connection> Client<C> {
         // A redirect needs no warning, unless all addresses have now failed in turn.
         if std::mem::take(&mut self.failures.is_redirected) && !is_round_over {
             tracing::debug!(%address, "the node at {address} redirects this client: {reason}");
+        } else if self.is_idle() {
+            tracing::debug!(%address, "cannot reach a node of the cluster at {address}, still trying: {reason}");
         } else if self.failures.log_limiter.may_log((address.to_string(), reason), now) {
             match needs_host {
                 true => {
@@ -469,7 +511,9 @@ impl<C: Connection> Client<C> {
         let Some(mut link) = self.links.next_host.take() else { return };
         match received.and_then(|()| self.handle_answers(&mut link)) {
             // Calls that the former host has not answered are sent again.
-            Ok(()) if link.host.is_open || self.session.id == 0 => self.links.host = Some(link),
+            Ok(()) if link.host.is_open || self.session.id == 0 && !self.rest.is_resting => {
+                self.links.host = Some(link)
+            }
             Ok(()) => self.links.next_host = Some(link),
             Err(reason) => self.handle_dial_failure(&link.host.address, &reason, self.now),
         }
@@ -483,8 +527,9 @@ impl<C: Connection> Client<C> {
         self.hosts.record_host_lost(link.host.since, now);
         self.failures.last_error = Some(format!("{address}: {reason}"));
         self.set_status_obstacle();
-        if self.close_deadline_ns.is_none() && self.fatal.is_none() && !std::mem::take(&mut self.failures.is_redirected)
-        {
+        // Thousands of idle groups may have shared the connection.
+        let is_harmless = std::mem::take(&mut self.failures.is_redirected) || self.is_idle();
+        if self.close_deadline_ns.is_none() && self.fatal.is_none() && !is_harmless {
             tracing::warn!(host = id, %address, "the connection to node {id} is lost, looking for another one: {reason}");
         }
         if self.links.next_host.is_some() {
@@ -507,7 +552,8 @@ impl<C: Connection> Client<C> {
             if link.connection.unsent_bytes() > 0 {
                 link.put_floor(floor);
             }
-            while let Some((number, proposal)) = self.proposals.send_next(is_free(link), now_ns) {
+            while !self.rest.is_resting {
+                let Some((number, proposal)) = self.proposals.send_next(is_free(link), now_ns) else { break };
                 let (payload, kind) = (proposal.command.body(), CommandKind::of(proposal.command.as_bytes()));
                 let kind = kind.unwrap_or(CommandKind::Application);
                 let bytes = proposal.command.payload().len();
@@ -604,10 +650,10 @@ impl<C: Connection> Client<C> {
         const WAIT_MAX: Duration = Duration::from_secs(3600);
         let mut until = now + Duration::from_nanos(deadline_ns.saturating_sub(now_ns)).min(WAIT_MAX);
         for link in self.links.host.iter().chain(&self.links.next_host) {
-            let heartbeat = Some(link.host.heartbeat_at()).filter(|_| link.host.is_open);
+            let heartbeat = self.heartbeat_at(&link.host);
             until = heartbeat.into_iter().chain(link.host.silence_deadline(timeout)).fold(until, Duration::min);
         }
-        self.next_dial_at().map_or(until, |due| until.min(due))
+        self.next_dial_at().into_iter().chain(self.rest_at()).fold(until, Duration::min)
     }
 
     /// Whether the client has stopped by itself, or has closed.
@@ -618,8 +664,12 @@ impl<C: Connection> Client<C> {
     /// Whether the client is closing, and has all expected answers or no time left.
     fn is_drained(&self) -> bool {
         // `close_deadline_ns` is checked first, so that a client that is not closing does not scan its calls.
-        self.close_deadline_ns
-            .is_some_and(|until| self.now_ns >= until || !(self.proposals.len() > 0 || self.calls.expects_answers()))
+        self.close_deadline_ns.is_some_and(|until| self.now_ns >= until || !self.awaits_answers())
+    }
+
+    /// Whether there are proposals or calls that a host should answer without waiting for other processes.
+    pub(super) fn awaits_answers(&self) -> bool {
+        self.proposals.len() > 0 || self.calls.expects_answers()
     }
 
     /// Ends a client that [is over](Self::is_over): fails its pending calls, and closes its session. Returns the

@@ -9,6 +9,7 @@
 //! Decoded messages borrow from their frame. Data that is kept is copied once.
 
 pub mod answers;
+pub mod channels;
 
 use std::fmt;
 use std::path::PathBuf;
@@ -22,7 +23,7 @@ use crate::messages::wire::{put_each, put_string, put_words, Fields, FrameKind, 
 pub const FRAME_BYTES_SOFT_MAX: usize = 256 << 10;
 
 /// The address at which a node serves clients.
-#[derive(Clone, Debug, PartialEq, Eq)]
+#[derive(Clone, Debug, PartialEq, Eq, Hash)]
 pub enum Address {
     /// `host:port`, looked up at each attempt.
     Tcp(String),
@@ -64,7 +65,8 @@ pub fn request_bytes_max(payload_bytes_max: u64) -> usize {
 /// A message from the client.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum ClientRequest<'a> {
-    /// Opens the session. This must be the first message of every connection: the host does not answer earlier ones.
+    /// Opens the session. This or [`Self::Attach`] must be the first message of every connection: the host does not
+    /// answer earlier ones.
     Open {
         /// The client's session, or 0 for a new one.
         session: u64,
@@ -74,6 +76,16 @@ pub enum ClientRequest<'a> {
         /// The group. A host that cannot serve it answers [`Reply::NoGroup`].
         group: GroupId,
     },
+    /// As [`Self::Open`], for a client that rests: it reads without a session. The answer is [`Reply::Open`] with the
+    /// session 0. Only for hosts that [have channels](crate::messages::Hello::has_channels).
+    Attach {
+        /// The group.
+        group: GroupId,
+        /// The highest qualified index that the client has seen. The host answers once it has applied as much.
+        seen: u64,
+    },
+    /// Closes the session, and leaves the client as after [`Self::Attach`]. Only for the same hosts.
+    Rest,
     /// The client has an outcome for every proposal below this number.
     AnsweredBelow(u64),
     /// Proposes a command. It is applied once, even if it is sent several times.
@@ -224,6 +236,7 @@ pub enum Reply<'a> {
     },
     /// The last index that the host's application has applied. After a [`ClientRequest::Follow`], the host sends it
     /// when it has changed: at most once in a round of its loop, and after all outcomes up to that index.
+    /// The client of a group other than the first also gets it once when its last [`ClientRead::Status`] is outdated.
     Applied(u64),
     /// The leader. The host sends it after [`Reply::Open`], and when it changes.
     Leadership {
@@ -272,6 +285,8 @@ mod tag {
     pub const CLOSE: u8 = 5;
     pub const FOLLOW: u8 = 6;
     pub const OPEN_GROUP: u8 = 7;
+    pub const ATTACH: u8 = 8;
+    pub const REST: u8 = 9;
     pub const BARRIER: u8 = 16;
     pub const RANGE: u8 = 17;
     pub const WATCH_CLAIM: u8 = 18;
@@ -314,6 +329,8 @@ impl ClientRequest<'_> {
             // Every release knows this form.
             Self::Open { session, ttl_ns, group: FIRST_GROUP } => put(buffer, tag::OPEN, &[*session, *ttl_ns]),
             Self::Open { session, ttl_ns, group } => put(buffer, tag::OPEN_GROUP, &[*session, *ttl_ns, *group]),
+            Self::Attach { group, seen } => put(buffer, tag::ATTACH, &[*group, *seen]),
+            Self::Rest => buffer.push(tag::REST),
             Self::AnsweredBelow(floor) => put(buffer, tag::ANSWERED_BELOW, &[*floor]),
             Self::Propose { number, kind, payload } => {
                 put(buffer, tag::PROPOSE, &[*number]);
@@ -454,6 +471,8 @@ fn decode_request<'a>(fields: &mut Fields<'a>) -> Option<ClientRequest<'a>> {
         tag::OPEN_GROUP => {
             return Some(ClientRequest::Open { session: fields.u64()?, ttl_ns: fields.u64()?, group: fields.u64()? });
         }
+        tag::ATTACH => return Some(ClientRequest::Attach { group: fields.u64()?, seen: fields.u64()? }),
+        tag::REST => return Some(ClientRequest::Rest),
         tag::ANSWERED_BELOW => return Some(ClientRequest::AnsweredBelow(fields.u64()?)),
         tag::PROPOSE => {
             let (number, kind) = (fields.u64()?, proposable_kind(fields.u8()?)?);
@@ -611,6 +630,8 @@ mod tests {
             10 => return ClientRequest::Follow,
             11 => return ClientRequest::Open { session: a, ttl_ns: b, group: c },
             12 => ClientRead::Locks { most: c, name },
+            13 => return ClientRequest::Attach { group: a, seen: b },
+            14 => return ClientRequest::Rest,
             _ => ClientRead::Status,
         };
         ClientRequest::Ask { call: a, timeout_ms: b, ask }
@@ -639,7 +660,7 @@ mod tests {
     proptest! {
         #[test]
         fn requests_survive_the_round_trip(
-            cases in proptest::collection::vec((0..14_u8, any::<[u64; 4]>(), any::<bool>(), kind(), backing()), 0..8),
+            cases in proptest::collection::vec((0..16_u8, any::<[u64; 4]>(), any::<bool>(), kind(), backing()), 0..8),
         ) {
             let requests: Vec<_> = cases
                 .iter()
@@ -681,7 +702,7 @@ mod tests {
 
         #[test]
         fn a_damaged_message_is_an_error_or_another_message(
-            cases in proptest::collection::vec((0..14_u8, any::<[u64; 4]>(), any::<bool>(), kind(), backing()), 1..4),
+            cases in proptest::collection::vec((0..16_u8, any::<[u64; 4]>(), any::<bool>(), kind(), backing()), 1..4),
             damage in proptest::collection::vec((any::<prop::sample::Index>(), any::<u8>()), 1..4),
         ) {
             let (mut requests, mut answers) = (Vec::new(), Vec::new());

@@ -146,7 +146,8 @@ pub enum NetworkEvent {
     },
     /// Requests of a client. `Network::send_to_client` answers them.
     ClientRequests {
-        /// The connection's number, unique among this node's connections to clients.
+        /// The connection's number, unique among this node's connections to clients. Each
+        /// [channel](super::client::channels) counts as a connection.
         connection: u64,
         /// The requests, in order.
         requests: Requests,

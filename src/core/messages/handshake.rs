@@ -96,6 +96,8 @@ pub struct Hello {
     pub process: Option<ProcessMark>,
     /// What the sender can read, and what it knows of the other nodes (rule R1). Empty in older builds.
     pub levels: KnownLevels,
+    /// Whether the sender's clients can share a connection ([`super::client::channels`]), and rest without a session.
+    pub has_channels: bool,
 }
 
 impl Hello {
@@ -322,6 +324,7 @@ pub fn encode_offer(kind: FrameKind, offer: &HandshakeOffer) -> Result<Vec<u8>, 
             buffer.extend_from_slice(&nonce.to_le_bytes());
         }
         put_words(buffer, &hello.levels.to_words());
+        buffer.push(u8::from(hello.has_channels));
     })
 }
 
@@ -364,6 +367,7 @@ pub fn decode_offer(kind: FrameKind, body: &[u8]) -> Result<HandshakeOffer, Wire
                 false => None,
             },
             levels: KnownLevels::from_words(&former::added(&mut fields, Fields::words)?),
+            has_channels: former::added(&mut fields, Fields::u8)? != 0,
         };
         Some(Ok(HandshakeOffer { hello, version_min, version_max }))
     };
@@ -501,6 +505,7 @@ mod tests {
                 keepalive_interval_ms,
                 max_entry_bytes,
                 serves_groups: keepalive_interval_ms % 2 == 1,
+                has_channels: keepalive_interval_ms % 3 == 1,
                 found_batches: vec![term, vote],
                 process: Some(ProcessMark { id: keepalive_interval_ms, descriptor: 3, nonce: lineage }),
                 levels: KnownLevels::from_words(&[from, boot, level::OWN]),
@@ -518,13 +523,14 @@ mod tests {
             let mut body = frame[HEADER_LEN..].to_vec();
             prop_assert_eq!(decode_offer(FrameKind::Hello, &body), Ok(offer.clone()));
             // A newer build adds fields at the end, and older builds lack the last fields.
-            let mut older = body[..body.len() - 13 - 20 - 25 - 28].to_vec();
+            let mut older = body[..body.len() - 13 - 20 - 25 - 28 - 1].to_vec();
             body.extend(more);
             prop_assert_eq!(decode_offer(FrameKind::Hello, &body), Ok(offer.clone()));
             let hello = Hello {
                 keepalive_interval_ms: 0,
                 max_entry_bytes: 0,
                 serves_groups: false,
+                has_channels: false,
                 found_batches: Vec::new(),
                 process: None,
                 levels: KnownLevels::default(),

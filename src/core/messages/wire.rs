@@ -7,7 +7,7 @@
 //! | 0 | 4 | length of the body |
 //! | 4 | 1 | protocol version: [`HANDSHAKE_FORMAT`] in a handshake, then the version agreed on |
 //! | 5 | 1 | kind, [`FrameKind`] |
-//! | 6 | 8 | id of the Raft group, 0 where a frame belongs to no group |
+//! | 6 | 8 | id of the Raft group, or of a client's channel; 0 where a frame belongs to neither |
 //! | 14 | length | body |
 //!
 //! The input is not trusted. A decoder returns a value or a [`WireError`] for any bytes. Its allocations are bounded by
@@ -94,6 +94,9 @@ pub enum FrameKind {
     /// Keepalive, with the sender's wall clock in nanoseconds since the Unix epoch, and then its [`MemoryReport`], if
     /// it has one. Only for peers that expect it, `transport::peer::idle`.
     Alive = 21,
+    /// Lets a client send more on one of its [channels](crate::messages::client::channels), which also use Goodbye and
+    /// Alive.
+    ClientCredit = 22,
 }
 
 /// Why this build cannot read a frame, or cannot encode a value as one.

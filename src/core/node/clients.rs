@@ -1,6 +1,8 @@
 //! What a node does for the clients of a group, which are processes without a replica: it proposes commands on their
 //! behalf, and sends them the results.
 
+mod readers;
+
 use std::collections::{BTreeMap, BTreeSet, HashMap, VecDeque};
 use std::time::Duration;
 
@@ -37,6 +39,10 @@ const LOCKS_MAX: usize = 10_000;
 
 /// The reason that a client gets for failures without a more specific one.
 const INCOMPLETE_REASON: &str = "the node could not complete the call";
+
+/// Why the commands of a read-only client are refused.
+const READ_ONLY_REASON: &str =
+    "the client's certificate is limited to reading: writing requires one that names aioraft:role:client";
 
 /// What a node knows about the clients of one group.
 #[derive(Default)]
@@ -112,11 +118,15 @@ impl ClientContext<'_> {
 struct ConnectedClient {
     /// 0 while the client has no session.
     session: NodeId,
-    ttl: Duration,
+    /// The time to live of the session; `None` while the client rests, and wants none.
+    ttl: Option<Duration>,
     /// The client has an outcome for each of its commands below this number.
     floor: u64,
     /// The last applied index that was sent to the client; `None` if the client has not requested these updates.
     reported_applied: Option<u64>,
+    /// The index that the engine had applied at the client's last heartbeat, until the client is sent that there is more.
+    /// The idle client of a group sends no further heartbeat before.
+    status_index: Option<u64>,
     /// The session could not be opened. The next tick tries again.
     must_reopen: bool,
     /// Whether the client may close its session. A read-only client that resumes a session may not, because it could
@@ -128,6 +138,21 @@ struct ConnectedClient {
 }
 
 impl ConnectedClient {
+    /// A client without a session.
+    fn new(now: Duration) -> Self {
+        Self {
+            session: 0,
+            ttl: None,
+            floor: 0,
+            reported_applied: None,
+            status_index: None,
+            must_reopen: false,
+            owns_session: false,
+            connected_at: now,
+            last_call_at: now,
+        }
+    }
+
     /// The session, if there is one that this client may close.
     fn own_session(&self) -> Option<NodeId> {
         Some(self.session).filter(|session| *session != 0 && self.owns_session)
@@ -143,6 +168,15 @@ enum ClientCall {
     Resume {
         connection: u64,
         session: NodeId,
+    },
+    Attach {
+        connection: u64,
+    },
+    /// A read-only client's request to create a group, which only looks the group up.
+    FindGroup {
+        connection: u64,
+        number: u64,
+        kind_and_name: Box<(String, String)>,
     },
     /// `arrived_ns` is the time of arrival; `None` for commands about locks or groups, which are not measured.
     Propose {
@@ -167,6 +201,8 @@ impl ClientCall {
     fn connection(&self) -> u64 {
         match self {
             Self::Open { connection }
+            | Self::Attach { connection }
+            | Self::FindGroup { connection, .. }
             | Self::Resume { connection, .. }
             | Self::Propose { connection, .. }
             | Self::Ask { connection, .. }
@@ -184,9 +220,9 @@ struct WaitingCall {
 }
 
 impl HostedClients {
-    /// Returns the number of connected clients, and the number of their pending calls.
-    pub(super) fn counts(&self) -> (u64, u64) {
-        (self.connected.len() as u64, (self.calls.len() + self.waiting.len()) as u64)
+    /// Returns the number of the clients' pending calls.
+    pub(super) fn call_count(&self) -> u64 {
+        (self.calls.len() + self.waiting.len()) as u64
     }
 
     /// Returns the connected clients that have a session: the connection, the session, the time since the client
@@ -235,7 +271,8 @@ impl HostedClients {
         for request in requests.iter() {
             match request {
                 // `Node::handle_client_requests` has handled it.
-                ClientRequest::Open { .. } => {}
+                ClientRequest::Open { .. } | ClientRequest::Attach { .. } => {}
+                ClientRequest::Rest => self.handle_rest(context, connection),
                 ClientRequest::AnsweredBelow(floor) => {
                     if let Some(client) = self.connected.get_mut(&connection) {
                         client.floor = client.floor.max(floor);
@@ -306,25 +343,27 @@ impl HostedClients {
         ttl_ns: u64,
     ) {
         let ttl = Duration::from_nanos(ttl_ns).clamp(context.settings.session_ttl_min, TTL_MAX);
-        let client = ConnectedClient {
-            session: 0,
-            ttl,
-            floor: 0,
-            reported_applied: None,
-            must_reopen: false,
-            owns_session: session == 0 || context.routes.client_may_write(connection),
-            connected_at: context.now.uptime,
-            last_call_at: context.now.uptime,
-        };
-        self.connected.insert(connection, client);
+        let now = context.now.uptime;
+        if context.replica.group != FIRST_GROUP && session == 0 && !self.needs_ticks() {
+            // The only session is new. It may well end before it needs a renewal.
+            self.renewed_at = Some(now);
+        }
+        let client = self.connected.entry(connection).or_insert_with(|| ConnectedClient::new(now));
+        (client.session, client.ttl, client.floor, client.must_reopen) = (0, Some(ttl), 0, false);
+        client.owns_session = session == 0 || context.routes.client_may_write(connection);
         if session == 0 {
             self.open_new_session(context, connection, ttl);
         } else {
             // This node may lag behind. So a read barrier comes before the check whether the session exists.
-            let token = self.register_call(ClientCall::Resume { connection, session });
-            let deadline_ns = context.now.clock.boottime_ns.saturating_add(RESUME_TIMEOUT_NS);
-            context.replica.engine.handle_read(Reader { token, deadline_ns });
+            self.catch_up_for(context, ClientCall::Resume { connection, session });
         }
+    }
+
+    /// Answers `call` after a read barrier.
+    fn catch_up_for(&mut self, context: &mut ClientContext<'_>, call: ClientCall) {
+        let token = self.register_call(call);
+        let deadline_ns = context.now.clock.boottime_ns.saturating_add(RESUME_TIMEOUT_NS);
+        context.replica.engine.handle_read(Reader { token, deadline_ns });
     }
 
     fn open_new_session(&mut self, context: &mut ClientContext<'_>, connection: u64, ttl: Duration) {
@@ -366,6 +405,11 @@ impl HostedClients {
         context.replica.engine.handle_proposal(token, Command::of(CommandKind::Client, &action.encode()), deadline_ns);
     }
 
+    /// Whether [`Self::tick`] can get anything to do without another request.
+    pub(super) fn needs_ticks(&self) -> bool {
+        self.has_abandoned() || self.connected.values().any(|client| client.ttl.is_some())
+    }
+
     /// Whether [`Self::tick`] has anything to do.
     pub(super) fn is_due(&self, now: Duration) -> bool {
         self.has_abandoned() || self.connected.values().any(|client| client.must_reopen) || self.is_renewal_due(now)
@@ -376,7 +420,7 @@ impl HostedClients {
     }
 
     fn is_renewal_due(&self, now: Duration) -> bool {
-        let shortest = self.connected.values().map(|client| client.ttl).min();
+        let shortest = self.connected.values().filter_map(|client| client.ttl).min();
         let is_due =
             |ttl| self.renewed_at.is_none_or(|renewed_at| now.saturating_sub(renewed_at) >= ttl / RENEWALS_PER_TTL);
         shortest.is_some_and(is_due)
@@ -385,7 +429,7 @@ impl HostedClients {
     /// Tries again to open sessions that could not be opened, and renews the sessions of connected clients.
     pub(super) fn tick(&mut self, context: &mut ClientContext<'_>) {
         let to_reopen = self.connected.iter_mut().filter_map(|(connection, client)| {
-            std::mem::take(&mut client.must_reopen).then_some((*connection, client.ttl))
+            std::mem::take(&mut client.must_reopen).then_some((*connection, client.ttl?))
         });
         let to_reopen = to_reopen.collect::<Vec<_>>();
         to_reopen.into_iter().for_each(|(connection, ttl)| self.open_new_session(context, connection, ttl));
@@ -445,10 +489,10 @@ impl HostedClients {
         let bytes = payload.len() - if kind == CommandKind::Keyed { KEY_LEN } else { 0 };
         let mut completed_action = Vec::new();
         let refusal = if !context.routes.client_may_write(connection) {
-            Some(
-                "the client's certificate is limited to reading: writing requires one that names aioraft:role:client"
-                    .into(),
-            )
+            if kind == CommandKind::Group && self.find_group(context, connection, number, payload) {
+                return;
+            }
+            Some(READ_ONLY_REASON.to_owned())
         } else if !matches!(
             kind,
             CommandKind::Application
@@ -554,7 +598,13 @@ impl HostedClients {
                 let locks = context.replica.list_locks(most, name);
                 context.answer_call(connection, call, locks.encode_to_vec());
             }
-            ClientRead::Status => context.put(Output::AnswerStatus { group: context.replica.group, connection, call }),
+            ClientRead::Status => {
+                let group = context.replica.group;
+                if let Some(client) = self.connected.get_mut(&connection).filter(|_| group != FIRST_GROUP) {
+                    client.status_index = Some(context.replica.engine.applied());
+                }
+                context.put(Output::AnswerStatus { group, connection, call });
+            }
         }
     }
 
@@ -610,11 +660,19 @@ impl HostedClients {
             (ClientCall::Open { connection } | ClientCall::Resume { connection, .. }, _) => {
                 self.reopen_later(connection)
             }
+            // The client tries another node when it gets no answer.
+            (ClientCall::Attach { .. }, _) => {}
+            (ClientCall::FindGroup { connection, number, .. }, _) => {
+                let reason = "the group could not be looked up: is there a leader?".to_owned();
+                context.send(connection, ToClient::Refused { number, is_unsent: true, reason });
+            }
             (call @ ClientCall::Propose { .. }, Failure::AppliedWithoutResult { index }) => {
                 self.waiting.push((index, WaitingCall { call, answer: None }));
             }
+            // A command that the client has given up may belong to a session before its last rest.
             (ClientCall::Propose { connection, client, .. }, _)
-                if context.replica.engine.clients().floor(client).is_none() =>
+                if self.session_of(connection) == Some(client)
+                    && context.replica.engine.clients().floor(client).is_none() =>
             {
                 self.on_session_expired(context, connection);
             }
@@ -673,7 +731,10 @@ impl HostedClients {
             due.into_iter().for_each(|(index, waiting)| self.answer_waiting_call(context, index, waiting));
         }
         for (connection, client) in &mut self.connected {
-            if client.reported_applied.as_mut().is_some_and(|known| std::mem::replace(known, applied) < applied) {
+            let is_outdated = client.status_index.take_if(|index| *index < context.replica.engine.applied()).is_some();
+            if client.reported_applied.as_mut().is_some_and(|known| std::mem::replace(known, applied) < applied)
+                || is_outdated
+            {
                 let answer = ToClient::Applied(applied);
                 context.put(Output::SendToClient { connection: *connection, answer });
             }
@@ -712,6 +773,11 @@ impl HostedClients {
                 self.on_session_opened(context, connection, session);
             }
             ClientCall::Resume { connection, .. } => context.send(connection, ToClient::Expired),
+            ClientCall::Attach { connection } => self.on_session_opened(context, connection, 0),
+            ClientCall::FindGroup { connection, number, kind_and_name } => {
+                let answer = readers::found_group(context, number, index, &kind_and_name);
+                context.send(connection, answer);
+            }
             ClientCall::Open { .. } => {}
         }
     }

@@ -321,6 +321,7 @@ impl messages::Gate for Gate {
             keepalive_interval_ms: 0,
             max_entry_bytes: members.max_entry_bytes,
             serves_groups: true,
+            has_channels: true,
             process: None,
             found_batches: record.found_batches.clone(),
             levels,

@@ -1,12 +1,12 @@
 //! Which group each client uses. A client names its group when it opens its session there, and waits until this node's
 //! application uses the group. This module also closes the session of a client whose process has exited (rule L3).
 
-use std::collections::{BTreeMap, VecDeque};
+use std::collections::{BTreeMap, BTreeSet, VecDeque};
 use std::time::Duration;
 
 use super::clients::{ClientContext, HostedClients};
 use super::output::ToClient;
-use super::{Node, Output, Routes};
+use super::{Hosting, Node, Output, Routes};
 use crate::engine::group_table::Group;
 use crate::engine::{GroupId, NodeId};
 use crate::messages::client::{ClientRequest, ReadFailure, Requests};
@@ -23,8 +23,13 @@ pub(super) const GROUP_STOPPED_REASON: &str = "the node's copy of the group has 
 pub(super) struct GroupClients {
     /// The group of each connection that has opened a session.
     groups: BTreeMap<u64, GroupId>,
+    /// The same pairs, ordered by group.
+    connections: BTreeSet<(GroupId, u64)>,
+    /// The number of pending calls in each group that has had clients, and their sum.
+    call_counts: BTreeMap<GroupId, u64>,
+    pub call_count: u64,
     /// The connections that wait for their group.
-    pending_opens: BTreeMap<u64, PendingOpen>,
+    pending_opens: BTreeMap<u64, (GroupId, PendingOpen)>,
     /// Clients that have disconnected recently, oldest first.
     disconnected: VecDeque<DisconnectedClient>,
     /// The kinds of groups that this node's application uses, and how many members are to have a replica of each; 0 for
@@ -32,12 +37,11 @@ pub(super) struct GroupClients {
     kinds: BTreeMap<String, u64>,
 }
 
-/// The `Open` request of a client that waits for its group.
+/// The request of a client that waits for its group.
 #[derive(Clone, Copy)]
-struct PendingOpen {
-    session: NodeId,
-    ttl_ns: u64,
-    group: GroupId,
+enum PendingOpen {
+    Open { session: NodeId, ttl_ns: u64 },
+    Attach { seen: u64 },
 }
 
 /// A client that has disconnected without closing its session. Its process may be exiting.
@@ -67,23 +71,27 @@ impl Node {
     /// Handles the requests of a client.
     pub(super) fn handle_client_requests(&mut self, connection: u64, requests: &Requests, routes: &dyn Routes) {
         for request in requests.iter() {
-            if let ClientRequest::Open { session, ttl_ns, group } = request {
-                self.hosting.group_clients.pending_opens.insert(connection, PendingOpen { session, ttl_ns, group });
-                self.open_pending_session(connection, routes);
-            }
+            let pending = match request {
+                ClientRequest::Open { session, ttl_ns, group } => (group, PendingOpen::Open { session, ttl_ns }),
+                ClientRequest::Attach { group, seen } => (group, PendingOpen::Attach { seen }),
+                _ => continue,
+            };
+            self.hosting.group_clients.pending_opens.insert(connection, pending);
+            self.open_pending_session(connection, routes);
         }
         // A client sends nothing else before its session is open.
         let GroupClients { groups, pending_opens, .. } = &self.hosting.group_clients;
         let Some(&group) = groups.get(&connection).filter(|_| !pending_opens.contains_key(&connection)) else { return };
-        self.with_clients(group, routes, |clients, context| clients.handle_requests(context, connection, requests));
+        self.serve_at_rest(group, routes, |clients, context| clients.handle_requests(context, connection, requests));
     }
 
     /// A client has disconnected.
     pub(super) fn handle_client_disconnect(&mut self, connection: u64, routes: &dyn Routes) {
         self.hosting.group_clients.pending_opens.remove(&connection);
         let Some(group) = self.hosting.group_clients.groups.remove(&connection) else { return };
+        self.hosting.group_clients.connections.remove(&(group, connection));
         let session = self
-            .with_clients(group, routes, |clients, context| clients.handle_disconnect(context, connection))
+            .serve_at_rest(group, routes, |clients, context| clients.handle_disconnect(context, connection))
             .flatten();
         let (disconnected, at) = (&mut self.hosting.group_clients.disconnected, self.now.uptime);
         // The transport reports an exit within `EXIT_WAIT`. Its timers can be late, so clients are kept twice as long.
@@ -108,13 +116,18 @@ impl Node {
 
     fn open_pending_session(&mut self, connection: u64, routes: &dyn Routes) {
         let pending = self.hosting.group_clients.pending_opens.get(&connection);
-        let Some(&PendingOpen { session, ttl_ns, group }) = pending else { return };
+        let Some(&(group, request)) = pending else { return };
         match self.access_to(group) {
             GroupAccess::Pending => return,
             GroupAccess::Granted => {
+                if self.hosting.group_clients.groups.get(&connection).is_some_and(|former| *former != group) {
+                    self.handle_client_disconnect(connection, routes);
+                }
                 self.hosting.group_clients.groups.insert(connection, group);
-                self.with_clients(group, routes, |clients, context| {
-                    clients.open_session(context, connection, session, ttl_ns)
+                self.hosting.group_clients.connections.insert((group, connection));
+                self.serve_at_rest(group, routes, |clients, context| match request {
+                    PendingOpen::Open { session, ttl_ns } => clients.open_session(context, connection, session, ttl_ns),
+                    PendingOpen::Attach { seen } => clients.attach(context, connection, seen),
                 });
             }
             GroupAccess::Refused(problem, reason, hosts) => {
@@ -132,10 +145,11 @@ impl Node {
             replica.clients = None;
         }
         let hosts = self.other_members_of(group);
-        let clients =
-            self.hosting.group_clients.groups.iter().filter(|(_, of)| **of == group).map(|(connection, _)| *connection);
-        for connection in clients.collect::<Vec<_>>() {
-            self.hosting.group_clients.groups.remove(&connection);
+        let GroupClients { groups, connections, call_counts, call_count, .. } = &mut self.hosting.group_clients;
+        *call_count -= call_counts.remove(&group).unwrap_or(0);
+        for (_, connection) in connections.range((group, 0)..=(group, u64::MAX)).copied().collect::<Vec<_>>() {
+            groups.remove(&connection);
+            connections.remove(&(group, connection));
             let (reason, hosts) = (reason.to_owned(), hosts.clone());
             let answer = ToClient::NoGroup { problem, reason, hosts };
             self.outputs.push_back(Output::SendToClient { connection, answer });
@@ -188,6 +202,21 @@ impl Node {
         self.with_clients_no_wake(group, routes, act)
     }
 
+    /// Like [`Self::with_clients`], but wakes the group only if `act` leaves its engine with a proposal or a read (rule
+    /// G3). Heartbeats, stale queries, watches, and clients that come or go need no other replica.
+    fn serve_at_rest<T>(
+        &mut self,
+        group: GroupId,
+        routes: &dyn Routes,
+        act: impl FnOnce(&mut HostedClients, &mut ClientContext<'_>) -> T,
+    ) -> Option<T> {
+        let result = self.with_clients_no_wake(group, routes, act);
+        if self.groups.poll_soon(group).is_some_and(|replica| replica.engine.has_pending_calls()) {
+            self.replica_of(group);
+        }
+        result
+    }
+
     /// Like [`Self::with_clients`], but does not wake the group (rule G3). For actions that do not call the engine.
     pub(super) fn with_clients_no_wake<T>(
         &mut self,
@@ -196,14 +225,14 @@ impl Node {
         act: impl FnOnce(&mut HostedClients, &mut ClientContext<'_>) -> T,
     ) -> Option<T> {
         let replica = self.groups.get_or_first(&mut self.replica, group)?;
-        let mut clients = replica.clients.take().unwrap_or_else(|| {
-            self.hosting.groups.insert(group);
-            Box::default()
-        });
+        let mut clients = replica.clients.take().unwrap_or_default();
         let Self { id, now, settings, outputs, .. } = self;
         let (counts, kinds) = (&mut self.hosting.counts, &self.hosting.group_clients.kinds);
         let context = &mut ClientContext { host: *id, now: *now, settings, replica, outputs, routes, counts, kinds };
         let result = act(&mut clients, context);
+        let Hosting { groups, group_clients: GroupClients { call_counts, call_count, .. }, .. } = &mut self.hosting;
+        let _ = if clients.needs_ticks() { groups.insert(group) } else { groups.remove(&group) };
+        *call_count = *call_count + clients.call_count() - call_counts.insert(group, clients.call_count()).unwrap_or(0);
         replica.clients = Some(clients);
         Some(result)
     }

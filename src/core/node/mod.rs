@@ -157,7 +157,7 @@ pub struct Node {
 /// What a node keeps for the clients that it serves (as their *host*).
 #[derive(Default)]
 struct Hosting {
-    /// The groups that have had clients since the node's start.
+    /// The groups whose clients need ticks. Those of thousands of others may rest.
     groups: BTreeSet<GroupId>,
     group_clients: GroupClients,
     /// The commands of all clients, counted by outcome.
@@ -416,12 +416,9 @@ impl Node {
         self.replica.clients.iter().flat_map(|clients| clients.connected_clients(self.now.uptime))
     }
 
-    /// Returns the number of connected clients, the number of their pending calls, and the counts of their commands by
-    /// outcome, for all groups.
-    pub fn client_metrics(&self) -> (u64, u64, ClientCommandMetrics) {
-        let counts = self.hosting.groups.iter().filter_map(|group| self.clients(*group)).map(HostedClients::counts);
-        let (clients, calls) = counts.fold((0, 0), |all, (clients, calls)| (all.0 + clients, all.1 + calls));
-        (clients, calls, self.hosting.counts)
+    /// Returns the number of the clients' pending calls, and the counts of their commands by outcome, for all groups.
+    pub fn client_metrics(&self) -> (u64, ClientCommandMetrics) {
+        (self.hosting.group_clients.call_count, self.hosting.counts)
     }
 
     /// Whether the last round was cut short, and has left work for the next one.

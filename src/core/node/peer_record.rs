@@ -196,6 +196,7 @@ mod tests {
             keepalive_interval_ms: 0,
             max_entry_bytes: 0,
             serves_groups: false,
+            has_channels: false,
             levels: Default::default(),
             process: None,
         }

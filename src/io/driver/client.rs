@@ -4,10 +4,13 @@
 //! | file | content |
 //! |---|---|
 //! | `options` | the client's options |
-//! | `connection` | its connections to nodes |
+//! | `pool`, `connection` | the connections to nodes, which the clients on one thread share |
+//! | `channel` | one client's share of a connection |
 
+mod channel;
 mod connection;
 mod options;
+mod pool;
 #[cfg(test)]
 mod tests;
 
@@ -17,16 +20,17 @@ use std::sync::Arc;
 use std::task::{Context, Poll};
 use std::time::Duration;
 
+use parking_lot::Mutex;
 use tokio::sync::Notify;
 use tokio::time::{sleep_until, timeout, Instant};
 
-use self::connection::HostConnection;
+use self::channel::Channel;
 pub use self::options::ClientOptions;
 use super::thread::{self, SpawnError, SpawnOptions, Spawned};
 use crate::client::{initial_status, Client, DialError, LinkEvent, LinkId, ReachedNode};
 pub use crate::messages::Address;
 use crate::node::ClockReading;
-use crate::port::{Fatal, InboxBatch, Port, Request, UnstartedClient, Wake};
+use crate::port::{Fatal, InboxBatch, Port, Request, Status, UnstartedClient, Wake};
 use crate::system::clock;
 use crate::system::nonces::jitter_seed;
 pub use crate::transport::client::dialer::ClientDialer;
@@ -50,20 +54,28 @@ pub fn spawn(options: ClientOptions, application: Box<dyn Wake>) -> Result<Spawn
         status: initial_status(),
         application,
     };
-    thread::spawn(start, |port, wake| ClientDriver::new(options, port, wake).run())
+    thread::spawn(start, |port, wake| ClientDriver::new(options, None, port, wake).run())
 }
 
-/// As [`spawn`], but for the thread of a node or of another client. The caller must send the [`UnstartedClient`] to
-/// that thread.
-pub fn create_unstarted(options: ClientOptions, application: Box<dyn Wake>) -> (Port, UnstartedClient) {
-    thread::create_unstarted(initial_status(), application, |port, wake| ClientDriver::new(options, port, wake).run())
+/// As [`spawn`], but for a group, and for the thread of a node or of another client, whose status is `home`. The caller
+/// must send the [`UnstartedClient`] to that thread.
+pub fn create_unstarted(
+    options: ClientOptions,
+    home: Arc<Mutex<Status>>,
+    application: Box<dyn Wake>,
+) -> (Port, UnstartedClient) {
+    thread::create_unstarted(initial_status(), application, |port, wake| {
+        ClientDriver::new(options, Some(home), port, wake).run()
+    })
 }
 
-type Dialled = Result<(ReachedNode, HostConnection), DialError>;
+type Dialled = Result<(ReachedNode, Channel), DialError>;
 
 /// The loop of a client.
 struct ClientDriver {
-    client: Client<HostConnection>,
+    client: Client<Channel>,
+    /// For the client of a group: the status of the node or client that has opened it.
+    home: Option<Arc<Mutex<Status>>>,
     port: Port,
     wake: Arc<Notify>,
     inbox: InboxBatch,
@@ -75,10 +87,19 @@ struct ClientDriver {
 }
 
 impl ClientDriver {
-    fn new(options: ClientOptions, port: Port, wake: Arc<Notify>) -> Self {
+    fn new(options: ClientOptions, home: Option<Arc<Mutex<Status>>>, port: Port, wake: Arc<Notify>) -> Self {
         let started = Instant::now();
         let client = Client::new(options.settings(), jitter_seed(), read_clocks(started));
-        Self { client, port, wake, inbox: InboxBatch::default(), dialer: options.dialling, dialling: None, started }
+        Self {
+            client,
+            home,
+            port,
+            wake,
+            inbox: InboxBatch::default(),
+            dialer: options.dialling,
+            dialling: None,
+            started,
+        }
     }
 
     /// Runs until the client is closed. Returns the reason if it cannot start, or if its group was removed.
@@ -112,9 +133,14 @@ impl ClientDriver {
             }
             request => Some(request),
         });
+        if let Some(home) = &self.home {
+            self.client.learn_addresses(|| home.lock());
+        }
         let (now, unapplied_bytes) = (read_clocks(self.started), self.port.completions.unapplied_bytes());
         if let Some(address) = self.client.round(now, self.inbox.proposals.drain(..), requests, unapplied_bytes) {
-            self.dialling = Some(Box::pin(HostConnection::dial(self.dialer.clone(), address)));
+            let (is_of_group, trusts_address) = (self.home.is_some(), self.client.trusts_addresses());
+            self.dialling =
+                Some(Box::pin(pool::open_channel(self.dialer.clone(), address, is_of_group, trusts_address)));
         }
     }
 

@@ -235,9 +235,14 @@ impl Network {
         self.peers.services.clients.add_answer(connection, answer);
     }
 
-    /// Sends a client the reason, then closes its connection.
+    /// Sends a client the reason, then closes its channel or connection.
     pub fn refuse_client(&self, connection: u64, refusal: Refusal) {
-        self.peers.services.clients.refuse(connection, refusal);
+        self.peers.services.clients.refuse(&self.peers, connection, refusal);
+    }
+
+    /// How many connections of clients there are, however many channels they have.
+    pub fn client_connections(&self) -> usize {
+        self.peers.services.clients.count()
     }
 
     /// Whether the certificate of this client allows it to change anything.

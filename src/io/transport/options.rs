@@ -78,7 +78,7 @@ pub struct NetworkOptions {
     pub client_connections_per_address_max: usize,
     /// The limit for the body of a client's frame, and for the memory of its decoded content.
     pub client_frame_bytes_max: usize,
-    /// Pending requests of one client. At this limit, the node stops reading from the client.
+    /// Pending requests of one client in one group. At this limit, the node lets the client send no more to the group.
     pub client_in_flight_max: usize,
     /// A client is disconnected if more bytes than this from earlier rounds are still unsent at the end of a round
     /// of the driver's loop.

@@ -253,7 +253,7 @@ impl Core {
                 core.identity.group_name = Some(name);
                 let port = host.get().running_port(r#loop.0.py())?;
                 let options = options.for_group(group, port.status.lock().host_address.clone());
-                Start::SharedThreadClient(Box::new(options), Arc::clone(&port.inbox))
+                Start::SharedThreadClient(Box::new(options), Box::new(port.clone()))
             }
         });
         Ok(core)

@@ -1,9 +1,7 @@
 //! Starts the driver behind a `Core`: the thread that runs the node or client for that Python object.
 
-use std::sync::Arc;
-
 use crate::driver::client;
-use crate::port::{Inbox, Request, Wake};
+use crate::port::{Port, Request, Wake};
 
 #[cfg(feature = "echo")]
 use super::echo;
@@ -25,8 +23,8 @@ pub enum Start {
     Echo(Box<NodeOptions>),
     /// A client of a cluster.
     Client(Box<client::ClientOptions>),
-    /// A client that shares the thread of another driver. The second value is that driver's inbox.
-    SharedThreadClient(Box<client::ClientOptions>, Arc<Inbox>),
+    /// A client that shares the thread of another driver. The second value is that driver's port.
+    SharedThreadClient(Box<client::ClientOptions>, Box<Port>),
 }
 
 /// Starts the driver's thread. `application` wakes the event loop when the driver has completions.
@@ -36,9 +34,9 @@ pub fn start(start: Start, application: Box<dyn Wake>) -> Result<Spawned, SpawnE
         #[cfg(feature = "echo")]
         Start::Echo(options) => echo::spawn(*options, application),
         Start::Client(options) => client::spawn(*options, application),
-        Start::SharedThreadClient(options, inbox) => {
-            let (port, client) = client::create_unstarted(*options, application);
-            inbox.request(Request::Client(client));
+        Start::SharedThreadClient(options, home) => {
+            let (port, client) = client::create_unstarted(*options, home.status, application);
+            home.inbox.request(Request::Client(client));
             Ok(Spawned { port, thread: None })
         }
     }

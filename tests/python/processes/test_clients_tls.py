@@ -10,6 +10,7 @@ import pathlib
 import pytest
 
 import aioraft
+from aioraft.objects import Dict
 from certificates import Authority
 from processes import DEADLINE_S
 from test_tls import config, nodes
@@ -37,6 +38,20 @@ async def test_a_certificate_determines_whether_a_client_may_write(tmp_path: pat
                 async with asyncio.timeout(1):
                     await aioraft.connect(addresses, config=config(tls)).start()
         assert await cluster[0].propose(b"0") == 5
+
+
+async def test_a_read_only_client_reads_a_group_that_exists_and_changes_none(tmp_path: pathlib.Path) -> None:
+    authority = Authority(tmp_path)
+    async with nodes({1: authority.tls("node")}) as (node,):
+        own = node.groups("carts", Dict[int])
+        await (await own.open("ann")).state.put("bolt", 5)
+        async with aioraft.connect(node.address, config=config(authority.tls("reader", role="read-only"))) as reader:
+            carts = reader.groups("carts", Dict[int])
+            ann = await carts.open("ann")
+            for change in (ann.state.put("bolt", 6), carts.open("bob"), carts.remove("ann")):
+                with pytest.raises(aioraft.NotCommittedError, match="limited to reading"):
+                    await change
+            assert (await ann.state.get("bolt"), list(own)) == (5, ["ann"])
 
 
 async def test_a_client_refuses_a_node_with_a_client_certificate(tmp_path: pathlib.Path) -> None:

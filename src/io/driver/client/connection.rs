@@ -1,88 +1,277 @@
-//! A client's connection to a node, over a socket.
+//! A process's connection to a node. It carries the [channels](crate::messages::client::channels) of all clients on
+//! this thread, and has a task that reads and writes its socket.
 
-use std::future::poll_fn;
+use std::cell::RefCell;
+use std::collections::{BTreeMap, VecDeque};
+use std::future::{poll_fn, Future as _};
 use std::io;
-use std::task::{Context, Poll};
+use std::pin::pin;
+use std::rc::Rc;
+use std::task::{Context, Poll, Waker};
+use std::time::Duration;
 
-use super::Dialled;
-use crate::client::{Connection, DialError, LinkEvent};
-use crate::messages::client::{ClientRequest, ANSWERS_BYTES_MAX, FRAME_BYTES_SOFT_MAX};
+use tokio::time::{sleep_until, Instant};
+
+use super::channel::ChannelQueues;
+use crate::client::{ReachedNode, HEARTBEATS_PER_TIMEOUT};
+use crate::messages::client::channels::{decode_credit, ChannelId, NO_CHANNEL};
+use crate::messages::client::{ANSWERS_BYTES_MAX, FRAME_BYTES_SOFT_MAX};
 use crate::messages::handshake::decode_refusal;
-use crate::messages::wire::{FrameKind, WireError};
-use crate::messages::Address;
-use crate::transport::client::dialer::ClientDialer;
+use crate::messages::wire::{printable, FrameKind, WireError};
 use crate::transport::client::duplex::Duplex;
 
-/// A connection after its handshake.
-pub struct HostConnection(Duplex);
+/// The socket is not read while the clients have yet to take this many bytes. They stop taking answers only if the
+/// event loop, which they all share, is far behind.
+const UNREAD_BYTES_MAX: usize = 4 << 20;
 
-impl HostConnection {
-    /// Connects to the node at `address`.
-    pub async fn dial(dialer: ClientDialer, address: Address) -> Dialled {
-        match dialer.dial(&address).await {
-            Ok((reached, duplex)) => Ok((reached, Self(duplex))),
-            Err(error) => {
-                Err(DialError { reason: error.to_string(), is_misconfiguration: error.is_misconfiguration() })
+/// A connection that groups have used stays open for this many pings after its last channel. Otherwise each group that
+/// the node redirects would cost a handshake.
+const UNUSED_PINGS_MAX: u32 = 6;
+
+/// A connection after its handshake.
+pub struct SharedConnection {
+    pub reached: ReachedNode,
+    /// The socket, or why the connection has ended.
+    duplex: Result<Duplex, String>,
+    pub channels: BTreeMap<ChannelId, ChannelQueues>,
+    /// How many channels were opened.
+    opened: u64,
+    /// The channels that have a frame to send. They take turns, so that a busy one delays no other for long.
+    turns: VecDeque<ChannelId>,
+    unread_bytes: usize,
+    /// Grows while data is on its way that holds up what follows it. The silence of a channel means nothing then.
+    pub congestion: u64,
+    /// Once a group has used the connection: its idle clients send no heartbeats, so the connection checks the node.
+    pings: Option<Pings>,
+    silence_timeout: Duration,
+    task: Option<Waker>,
+}
+
+struct Pings {
+    next_at: Instant,
+    /// How many were sent since the node's last sign of life, and since the connection last had a channel.
+    unanswered: u32,
+    unused: u32,
+}
+
+impl SharedConnection {
+    /// Starts the connection's task. The caller must open a channel before it awaits anything.
+    pub fn start(reached: ReachedNode, duplex: Duplex, silence_timeout: Duration) -> Rc<RefCell<Self>> {
+        let connection = Rc::new(RefCell::new(Self {
+            reached,
+            duplex: Ok(duplex),
+            channels: BTreeMap::new(),
+            opened: 0,
+            turns: VecDeque::new(),
+            unread_bytes: 0,
+            congestion: 0,
+            pings: None,
+            silence_timeout,
+            task: None,
+        }));
+        tokio::task::spawn_local(run(Rc::clone(&connection)));
+        connection
+    }
+
+    /// Why the connection has ended, if it has.
+    pub fn end_reason(&self) -> Option<&String> {
+        self.duplex.as_ref().err()
+    }
+
+    /// Whether a channel can be opened. A node of a former release needs a connection for each.
+    pub fn has_room(&self) -> bool {
+        self.duplex.is_ok() && (self.reached.has_channels || self.opened == 0)
+    }
+
+    pub fn open_channel(&mut self, is_of_group: bool) -> ChannelId {
+        self.opened += 1;
+        let id = if self.reached.has_channels { self.opened } else { NO_CHANNEL };
+        self.channels.insert(id, ChannelQueues::default());
+        if is_of_group && id != NO_CHANNEL {
+            self.pings.get_or_insert_with(|| Pings { next_at: Instant::now(), unanswered: 0, unused: 0 }).unused = 0;
+        }
+        id
+    }
+
+    /// Closes a channel. Frames that still wait for their turn are lost.
+    pub fn close_channel(&mut self, id: ChannelId) {
+        self.send_goodbye(id);
+        let unread = self.channels.remove(&id).into_iter().flat_map(|channel| channel.received);
+        self.unread_bytes -= unread.map(|frame| frame.len()).sum::<usize>();
+        self.wake_task();
+    }
+
+    /// Sends a channel's last frame. The node then ends the channel, or with [`NO_CHANNEL`] the connection.
+    pub fn send_goodbye(&mut self, id: ChannelId) {
+        let (Ok(duplex), Some(channel)) = (&mut self.duplex, self.channels.get_mut(&id)) else { return };
+        if !std::mem::replace(&mut channel.is_closed, true) && id != NO_CHANNEL {
+            duplex.put_frame(FrameKind::Goodbye, id, &[]);
+        }
+        self.wake_task();
+    }
+
+    /// Queues the bodies of frames. The task writes those of all channels together.
+    pub fn send(&mut self, id: ChannelId, frames: impl Iterator<Item = Vec<u8>>) {
+        let Some(channel) = self.channels.get_mut(&id) else { return };
+        frames.for_each(|frame| channel.push(frame));
+        self.turns.extend(channel.ask_for_turn().then_some(id));
+        self.take_turns();
+        self.wake_task();
+    }
+
+    /// Takes the body of a channel's next frame of answers.
+    pub fn receive(&mut self, id: ChannelId) -> Option<Vec<u8>> {
+        let frame = self.channels.get_mut(&id)?.received.pop_front()?;
+        if self.is_stalled() {
+            self.wake_task();
+        }
+        self.unread_bytes -= frame.len();
+        Some(frame)
+    }
+
+    /// Whether the socket is not read.
+    pub fn is_stalled(&self) -> bool {
+        self.unread_bytes >= UNREAD_BYTES_MAX
+    }
+
+    fn wake_task(&mut self) {
+        self.task.take().into_iter().for_each(Waker::wake);
+    }
+
+    /// Moves frames of the channels to the socket's buffer, while that is short.
+    fn take_turns(&mut self) {
+        let Ok(duplex) = &mut self.duplex else { return };
+        while duplex.unsent_bytes() < FRAME_BYTES_SOFT_MAX {
+            let Some(id) = self.turns.pop_front() else { return };
+            let Some(channel) = self.channels.get_mut(&id) else { continue };
+            if let Some(frame) = channel.take_turn(id != NO_CHANNEL) {
+                duplex.put_frame(FrameKind::ClientRequest, id, &frame);
+            }
+            self.turns.extend(channel.ask_for_turn().then_some(id));
+        }
+    }
+
+    /// Does the task's work. Returns when the next ping is due.
+    ///
+    /// # Errors
+    /// Why the connection ends.
+    fn poll(&mut self, context: &mut Context<'_>) -> Result<Option<Instant>, String> {
+        self.task = Some(context.waker().clone());
+        self.read(context)?;
+        self.ping_if_due()?;
+        self.write(context).map_err(|error| reason_of(&error))?;
+        match self.channels.is_empty() && self.pings.as_ref().is_none_or(|pings| pings.unused > UNUSED_PINGS_MAX) {
+            true => Err("the connection was not used any more".to_owned()),
+            false => Ok(self.pings.as_ref().map(|pings| pings.next_at)),
+        }
+    }
+
+    fn write(&mut self, context: &mut Context<'_>) -> io::Result<()> {
+        loop {
+            self.take_turns();
+            let Ok(duplex) = &mut self.duplex else { return Ok(()) };
+            let (was_blocked, unsent_bytes) = (duplex.backlog_bytes() > 0, duplex.unsent_bytes());
+            let is_written = duplex.poll_write(context)?.is_ready();
+            if is_written && self.channels.get(&NO_CHANNEL).is_some_and(|channel| channel.is_closed) {
+                // A former release drops the requests that it reads together with a Goodbye.
+                let _ = duplex.poll_shutdown(context)?;
+            }
+            if was_blocked && duplex.unsent_bytes() < unsent_bytes {
+                self.congestion += 1;
+                self.record_sign_of_life();
+            }
+            if !is_written || self.turns.is_empty() {
+                return Ok(());
             }
         }
     }
 
-    /// Writes unsent bytes, and reads if `may_read`. Returns whether it has written any. The event is ready when bytes
-    /// have arrived, or when all unsent bytes are written.
-    pub fn poll(&mut self, may_read: bool, context: &mut Context<'_>) -> (bool, Poll<LinkEvent>) {
-        let unsent_bytes = self.0.unsent_bytes();
-        let written = self.0.poll_write(context);
-        let has_written = self.0.unsent_bytes() < unsent_bytes;
-        let polled = match written {
-            Poll::Ready(Err(error)) => Poll::Ready(LinkEvent::Ended(reason_of(&error))),
-            Poll::Ready(Ok(())) if unsent_bytes > 0 => Poll::Ready(LinkEvent::Written),
-            _ if !may_read => Poll::Pending,
-            _ => self.0.poll_read(context).map(|read| match read {
-                Ok(0) => LinkEvent::Ended("it closed the connection".to_owned()),
-                Ok(_) => LinkEvent::Received,
-                Err(error) => LinkEvent::Ended(reason_of(&error)),
-            }),
-        };
-        (has_written, polled)
+    fn read(&mut self, context: &mut Context<'_>) -> Result<(), String> {
+        while !self.is_stalled() {
+            let Ok(duplex) = &mut self.duplex else { return Ok(()) };
+            match duplex.poll_read(context).map_err(|error| reason_of(&error))? {
+                Poll::Pending => return Ok(()),
+                Poll::Ready(0) => return Err("it closed the connection".to_owned()),
+                Poll::Ready(_) => self.handle_frames()?,
+            }
+            self.record_sign_of_life();
+        }
+        // The answer to a ping cannot be read now.
+        self.record_sign_of_life();
+        Ok(())
     }
 
-    /// Writes the unsent bytes, and waits until the host has closed the connection.
-    pub async fn disconnect(mut self) -> io::Result<()> {
-        poll_fn(|context| self.0.poll_write(context)).await?;
-        poll_fn(|context| self.0.poll_linger(context)).await
+    fn handle_frames(&mut self) -> Result<(), String> {
+        let Ok(duplex) = &mut self.duplex else { return Ok(()) };
+        while let Some((header, body)) = duplex.next_frame(ANSWERS_BYTES_MAX).map_err(|error| error.to_string())? {
+            let id = header.group;
+            match (header.kind, self.channels.get_mut(&id)) {
+                (FrameKind::ClientAnswer, Some(channel)) => {
+                    self.unread_bytes += body.len();
+                    channel.received.push_back(body.to_vec());
+                    channel.wake();
+                }
+                (FrameKind::ClientCredit, Some(channel)) => {
+                    channel.add_credit(decode_credit(body).map_err(|error| error.to_string())?);
+                    self.turns.extend(channel.ask_for_turn().then_some(id));
+                }
+                (FrameKind::Goodbye, _) if id == NO_CHANNEL => return Err("it is closing its connections".to_owned()),
+                (FrameKind::Goodbye, Some(channel)) => {
+                    let reason = printable(&String::from_utf8_lossy(body));
+                    channel.end_reason = Some(format!("it refuses this client: {reason}"));
+                    channel.wake();
+                }
+                (FrameKind::Refuse, _) => {
+                    let refusal = decode_refusal(body).map_err(|error| error.to_string())?;
+                    return Err(format!("it refuses this client: {refusal}"));
+                }
+                (FrameKind::ClientAnswer | FrameKind::ClientCredit | FrameKind::Goodbye | FrameKind::Alive, _) => {}
+                (other, _) => return Err(WireError::Unexpected(other).to_string()),
+            }
+        }
+        self.congestion += u64::from(duplex.has_partial_frame());
+        Ok(())
+    }
+
+    fn record_sign_of_life(&mut self) {
+        if let Some(pings) = &mut self.pings {
+            pings.unanswered = 0;
+        }
+    }
+
+    fn ping_if_due(&mut self) -> Result<(), String> {
+        let (Ok(duplex), Some(pings)) = (&mut self.duplex, &mut self.pings) else { return Ok(()) };
+        let (now, timeout) = (Instant::now(), self.silence_timeout);
+        if now < pings.next_at {
+            return Ok(());
+        }
+        if pings.unanswered >= HEARTBEATS_PER_TIMEOUT {
+            return Err(format!("it has sent nothing for {timeout:?}"));
+        }
+        pings.next_at = now + timeout / HEARTBEATS_PER_TIMEOUT;
+        pings.unanswered += 1;
+        pings.unused += u32::from(self.channels.is_empty());
+        duplex.put_frame(FrameKind::Alive, NO_CHANNEL, &[]);
+        Ok(())
     }
 }
 
-impl Connection for HostConnection {
-    fn put(&mut self, request: &ClientRequest<'_>) {
-        if request.size() > FRAME_BYTES_SOFT_MAX {
-            // A large request needs a separate frame.
-            self.0.close_frame();
+/// The task of a connection.
+async fn run(connection: Rc<RefCell<SharedConnection>>) {
+    let mut timer = pin!(sleep_until(Instant::now()));
+    let reason = poll_fn(|context| loop {
+        match connection.borrow_mut().poll(context) {
+            Err(reason) => return Poll::Ready(reason),
+            Ok(None) => return Poll::Pending,
+            Ok(Some(at)) if at != timer.deadline() => timer.as_mut().reset(at),
+            Ok(Some(_)) => {}
         }
-        self.0.put(|buffer| request.put(buffer));
-    }
-
-    fn unsent_bytes(&self) -> usize {
-        self.0.unsent_bytes()
-    }
-
-    fn flush(&mut self) -> Result<bool, String> {
-        self.0.flush().map_err(|error| reason_of(&error))
-    }
-
-    fn next_answers(&mut self) -> Result<Option<&[u8]>, String> {
-        let frame = self.0.next_frame(ANSWERS_BYTES_MAX).map_err(|error| error.to_string())?;
-        let Some((header, body)) = frame else { return Ok(None) };
-        match header.kind {
-            FrameKind::ClientAnswer => Ok(Some(body)),
-            FrameKind::Refuse => {
-                let refusal = decode_refusal(body).map_err(|error| error.to_string())?;
-                Err(format!("it refuses this client: {refusal}"))
-            }
-            FrameKind::Goodbye => Err("it is closing its connections".to_owned()),
-            other => Err(WireError::Unexpected(other).to_string()),
-        }
-    }
+        std::task::ready!(timer.as_mut().poll(context));
+    })
+    .await;
+    let mut connection = connection.borrow_mut();
+    connection.duplex = Err(reason);
+    connection.channels.values_mut().for_each(ChannelQueues::wake);
 }
 
 fn reason_of(error: &io::Error) -> String {

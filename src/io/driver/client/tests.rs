@@ -2,6 +2,7 @@
 //! waits for an event, with a deadline.
 
 mod back_pressure;
+mod groups;
 mod host;
 mod hostile;
 

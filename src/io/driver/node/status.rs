@@ -183,8 +183,8 @@ impl Driver {
         }
         self.reported.measured.snapshots = self.node.first().snapshots;
         self.reported.measured.client_sessions = engine.clients as u64;
-        (self.reported.measured.clients, self.reported.measured.client_calls, self.reported.measured.for_clients) =
-            self.node.client_metrics();
+        self.reported.measured.clients = self.network.client_connections() as u64;
+        (self.reported.measured.client_calls, self.reported.measured.for_clients) = self.node.client_metrics();
         self.reported.measured.refusals = self.network.limits().refusals();
         self.reported.measured.refusals[Limit::Keys as usize] = engine.key_refusals;
         let Some(count) = self.reported.measured.refusals.get_mut(Limit::MaxUncommittedBytes as usize) else { return };

@@ -135,6 +135,7 @@ impl Rig {
             keepalive_interval_ms: 0,
             max_entry_bytes: 0,
             serves_groups: false,
+            has_channels: false,
             levels: Default::default(),
             process: None,
             found_batches: Vec::new(),
@@ -366,7 +367,7 @@ fn a_read_only_client_cannot_close_the_session_of_another_client() {
         rig.receive_from_client(2, &messages::ClientRequest::Open { session, ttl_ns, group: FIRST_GROUP });
         rig.port.cursor.set_applied(u64::MAX);
         rig.until("both have a session", |rig| {
-            let (clients, calls, _) = rig.driver.node.client_metrics();
+            let (clients, (calls, _)) = (rig.driver.node.connected_clients().count(), rig.driver.node.client_metrics());
             (clients, calls) == (2, 0)
         })
         .await;

@@ -11,6 +11,7 @@ use std::task::{Context, Poll, Waker};
 
 use tokio::io::{AsyncRead, AsyncReadExt, AsyncWrite};
 
+use crate::messages::client::channels::ChannelId;
 use crate::messages::client::FRAME_BYTES_SOFT_MAX;
 use crate::messages::handshake::{encode_refusal, Refusal};
 use crate::messages::wire::{begin, end, FrameKind, Header, WireError};
@@ -36,8 +37,8 @@ pub struct Duplex {
     kind: FrameKind,
     /// This round's frames.
     write_buffer: Vec<u8>,
-    /// Where the last frame begins, if it can still take messages.
-    open_frame_start: Option<usize>,
+    /// Where the last frame begins, and its channel, if it can still take messages.
+    open_frame: Option<(usize, ChannelId)>,
     /// Bytes of earlier rounds that the stream has not accepted yet.
     backlog: Backlog,
     read_buffer: ReadBuffer,
@@ -53,29 +54,41 @@ impl Duplex {
             version,
             kind,
             write_buffer: Vec::new(),
-            open_frame_start: None,
+            open_frame: None,
             backlog: Backlog::default(),
             read_buffer: ReadBuffer::default(),
             read_bytes: READ_BYTES_MIN,
         }
     }
 
-    /// Appends a message to this round's frames. Returns `true` for the first one of a round.
-    pub fn put(&mut self, put: impl FnOnce(&mut Vec<u8>)) -> bool {
-        let is_first = self.write_buffer.is_empty();
-        if self.open_frame_start.is_none() {
-            self.open_frame_start = Some(begin(&mut self.write_buffer, self.version, self.kind, 0));
+    /// Appends a message of a channel to this round's frames.
+    pub fn put(&mut self, channel: ChannelId, put: impl FnOnce(&mut Vec<u8>)) {
+        if self.open_frame.is_none_or(|(_, open)| open != channel) {
+            self.close_frame();
+            self.open_frame = Some((begin(&mut self.write_buffer, self.version, self.kind, channel), channel));
         }
         put(&mut self.write_buffer);
-        if self.open_frame_start.is_some_and(|start| self.write_buffer.len() - start > FRAME_BYTES_SOFT_MAX) {
+        if self.open_frame.is_some_and(|(start, _)| self.write_buffer.len() - start > FRAME_BYTES_SOFT_MAX) {
             self.close_frame();
         }
-        is_first
+    }
+
+    /// Appends a whole frame to this round's frames.
+    pub fn put_frame(&mut self, kind: FrameKind, channel: ChannelId, body: &[u8]) {
+        self.close_frame();
+        self.open_frame = Some((begin(&mut self.write_buffer, self.version, kind, channel), channel));
+        self.write_buffer.extend_from_slice(body);
+        self.close_frame();
+    }
+
+    /// Whether this round has any frames.
+    pub fn has_new_frames(&self) -> bool {
+        !self.write_buffer.is_empty()
     }
 
     /// Completes the last frame: the next message starts a new one.
-    pub fn close_frame(&mut self) {
-        if let Some(start) = self.open_frame_start.take() {
+    fn close_frame(&mut self) {
+        if let Some((start, _)) = self.open_frame.take() {
             // The caller of `put` limits the size of a message.
             let _ = end(&mut self.write_buffer, start, u32::MAX as usize);
         }
@@ -153,6 +166,16 @@ impl Duplex {
         self.read_buffer.next_frame(self.version, body_bytes_max)
     }
 
+    /// Whether a part of a frame has arrived, after [`Self::next_frame`] has returned all whole ones.
+    pub fn has_partial_frame(&self) -> bool {
+        self.read_buffer.has_rest()
+    }
+
+    /// Announces the end of the stream.
+    pub fn poll_shutdown(&mut self, context: &mut Context<'_>) -> Poll<io::Result<()>> {
+        Pin::new(&mut self.stream).poll_shutdown(context)
+    }
+
     /// Appends a Refuse frame, with the reason why this side closes the connection.
     pub fn refuse(&mut self, refusal: &Refusal) {
         self.close_frame();
@@ -162,7 +185,7 @@ impl Duplex {
     /// Announces the end of the stream. Ready when the other side has closed. If there is unread input, closing first
     /// would reset the connection, and the other side might lose the last frames.
     pub fn poll_linger(&mut self, context: &mut Context<'_>) -> Poll<io::Result<()>> {
-        if Pin::new(&mut self.stream).poll_shutdown(context)?.is_pending() {
+        if self.poll_shutdown(context)?.is_pending() {
             return Poll::Pending;
         }
         loop {

@@ -1,5 +1,7 @@
-//! Serves clients. Each has its own connection. All requests that a client sends at once are one event for the driver,
-//! the loop that runs the node. The driver's answers are written at the end of each round (iteration) of that loop.
+//! Serves clients. Each has its own connection, with a channel for each group. Each frame of requests is an event for
+//! the driver, the loop that runs the node. The driver's answers are written at the end of each round of that loop.
+
+mod channels;
 
 use std::cell::{Cell, RefCell};
 use std::collections::BTreeMap;
@@ -11,10 +13,9 @@ use std::rc::Rc;
 use tokio::sync::Notify;
 use tokio::time::{sleep_until, timeout, Instant};
 
-use crate::messages::client::FRAME_BYTES_SOFT_MAX;
-use crate::messages::client::{
-    read_requests, ClientRead, ClientRequest, ReadFailure, Reply, Requests, ANSWERS_BYTES_MAX, REQUEST_WEIGHT,
-};
+use self::channels::Channels;
+use crate::messages::client::channels::{ChannelId, NO_CHANNEL};
+use crate::messages::client::{ReadFailure, Reply, ANSWERS_BYTES_MAX, FRAME_BYTES_SOFT_MAX};
 use crate::messages::handshake::{Refusal, RefusalCode};
 use crate::messages::wire::{FrameKind, WireError};
 use crate::messages::NetworkEvent;
@@ -25,17 +26,17 @@ use crate::transport::common::sockets::configure;
 use crate::transport::handshake::io::Handshake;
 use crate::transport::peer::peers::Peers;
 
-/// The node stops reading from a client while that client's unanswered stale queries have this many bytes. A client
-/// sends each command of an object in such a query first, before the node knows whether it has memory for it. Other
-/// queries do not count: they wait for a leader, and would hold up the renewals behind them.
-const QUERY_BYTES_MAX: usize = 4 << 20;
+/// Why a closing node refuses new connections and channels.
+const CLOSING_REASON: &str = "this node closes: connect to another one";
 
 /// The clients that are connected.
 #[derive(Default)]
 pub(in crate::transport) struct ServedClients {
-    /// The number of the last connection.
+    /// The number of the last connection or channel.
     last_connection_number: Cell<u64>,
     connected: RefCell<BTreeMap<u64, Rc<ServedClient>>>,
+    /// The open channels of all connections, by their numbers.
+    channels: RefCell<BTreeMap<u64, (Rc<ServedClient>, ChannelId)>>,
     /// Clients with answers to write at the end of this round.
     unflushed: RefCell<Vec<Rc<ServedClient>>>,
     /// Notified when a client has disconnected.
@@ -58,8 +59,7 @@ struct ServedClient {
     duplex: RefCell<Duplex>,
     /// Notified when the stream has not taken all answers of a round.
     has_backlog: Notify,
-    pending_proposals: Cell<usize>,
-    pending_calls: RefCell<PendingCalls>,
+    channels: RefCell<Channels>,
     /// Notified when a request was answered.
     answered: Notify,
     /// When data last arrived.
@@ -69,29 +69,6 @@ struct ServedClient {
     /// Why the connection must end, once that is decided.
     end_reason: RefCell<Option<ClientEnd>>,
     ended: Notify,
-}
-
-/// A client's calls that have no answer yet.
-#[derive(Default)]
-struct PendingCalls {
-    /// The bytes that each call counts towards [`QUERY_BYTES_MAX`], by its number.
-    bytes_by_call: BTreeMap<u64, usize>,
-    bytes: usize,
-}
-
-impl PendingCalls {
-    fn insert(&mut self, call: u64, ask: &ClientRead<'_>) {
-        let bytes = match ask {
-            ClientRead::Query { is_stale: true, payload, .. } => payload.len(),
-            _ => 0,
-        };
-        self.bytes = self.bytes + bytes - self.bytes_by_call.insert(call, bytes).unwrap_or(0);
-    }
-
-    /// Returns whether the call was pending.
-    fn remove(&mut self, call: u64) -> bool {
-        self.bytes_by_call.remove(&call).inspect(|bytes| self.bytes -= bytes).is_some()
-    }
 }
 
 /// Why a client's connection ends.
@@ -142,8 +119,7 @@ pub(in crate::transport) fn serve(
     if peers.is_closing() {
         return;
     }
-    let number = peers.services.clients.last_connection_number.get() + 1;
-    peers.services.clients.last_connection_number.set(number);
+    let number = peers.services.clients.next_number();
     let client = Rc::new(ServedClient {
         number,
         source,
@@ -152,8 +128,7 @@ pub(in crate::transport) fn serve(
         process: handshake.process,
         duplex: RefCell::new(Duplex::new(stream, handshake.version, FrameKind::ClientAnswer)),
         has_backlog: Notify::new(),
-        pending_proposals: Cell::new(0),
-        pending_calls: RefCell::default(),
+        channels: RefCell::new(Channels::new(number, peers.options.client_in_flight_max)),
         answered: Notify::new(),
         received_at: Cell::new(Instant::now()),
         is_reading: Cell::new(true),
@@ -165,18 +140,28 @@ pub(in crate::transport) fn serve(
         _ => {
             tracing::debug!(node = peers.me, client = number, "a client is connected");
             peers.services.clients.connected.borrow_mut().insert(number, Rc::clone(&client));
+            peers.services.clients.channels.borrow_mut().insert(number, (Rc::clone(&client), NO_CHANNEL));
         }
     }
     peers.tasks.spawn(client.run(Rc::clone(peers)));
 }
 
 impl ServedClients {
+    fn next_number(&self) -> u64 {
+        self.last_connection_number.set(self.last_connection_number.get() + 1);
+        self.last_connection_number.get()
+    }
+
+    pub fn count(&self) -> usize {
+        self.connected.borrow().len()
+    }
+
     pub fn may_write(&self, connection: u64) -> bool {
-        self.connected.borrow().get(&connection).is_some_and(|client| client.may_write)
+        self.channels.borrow().get(&connection).is_some_and(|(client, _)| client.may_write)
     }
 
     pub fn address(&self, connection: u64) -> String {
-        self.connected.borrow().get(&connection).map(|client| client.address.clone()).unwrap_or_default()
+        self.channels.borrow().get(&connection).map(|(client, _)| client.address.clone()).unwrap_or_default()
     }
 
     /// The reason to refuse a new client, if there is one.
@@ -184,7 +169,7 @@ impl ServedClients {
         let (options, connected) = (&peers.options, self.connected.borrow());
         let (total_max, per_address_max) = (options.client_connections_max, options.client_connections_per_address_max);
         let reason = if self.is_redirecting.get() {
-            "this node closes: connect to another one".to_owned()
+            CLOSING_REASON.to_owned()
         } else if connected.len() >= total_max {
             peers.limits.record_refusal(Limit::MaxClients);
             format!("this node serves {total_max} clients already (Config.max_clients): connect to another one")
@@ -203,29 +188,30 @@ impl ServedClients {
     /// Adds an answer to this round's frames for a client. Does nothing if the client has disconnected. An answer that
     /// is too large for a frame is replaced with an error.
     pub fn add_answer(&self, connection: u64, answer: Reply<'_>) {
-        let connected = self.connected.borrow();
-        let Some(client) = connected.get(&connection) else { return };
-        if !client.count_answer(&answer) {
+        let channels = self.channels.borrow();
+        let Some((client, id)) = channels.get(&connection) else { return };
+        if !client.duplex.borrow().has_new_frames() {
+            self.unflushed.borrow_mut().push(Rc::clone(client));
+        }
+        if !client.count_answer(*id, &answer) {
             return;
         }
         let limit = ANSWERS_BYTES_MAX - FRAME_BYTES_SOFT_MAX;
         let is_behind = client.duplex.borrow().unsent_bytes() > ANSWERS_BYTES_MAX;
-        let is_first = match answer {
+        let put = |answer: Reply<'_>| client.duplex.borrow_mut().put(*id, |buffer| answer.put(buffer));
+        match answer {
             Reply::Answered { call, .. } if is_behind => {
                 let reason = "too many answers are unread: request less at once";
-                client.put(Reply::Failed { call, problem: ReadFailure::Refused, reason })
+                put(Reply::Failed { call, problem: ReadFailure::Refused, reason });
             }
-            answer if answer.size() <= limit => client.put(answer),
-            Reply::Outcome { number, index, .. } => client.put(Reply::WithoutResult { number, index }),
+            answer if answer.size() <= limit => put(answer),
+            Reply::Outcome { number, index, .. } => put(Reply::WithoutResult { number, index }),
             Reply::Answered { call, .. } => {
                 let reason = format!("the answer has {} bytes, and the limit is {limit}: request less", answer.size());
-                client.put(Reply::Failed { call, problem: ReadFailure::Refused, reason: &reason })
+                put(Reply::Failed { call, problem: ReadFailure::Refused, reason: &reason });
             }
             // Error messages and addresses always fit.
-            _ => return,
-        };
-        if is_first {
-            self.unflushed.borrow_mut().push(Rc::clone(client));
+            _ => {}
         }
     }
 
@@ -235,9 +221,12 @@ impl ServedClients {
         }
     }
 
-    pub fn refuse(&self, connection: u64, refusal: Refusal) {
-        if let Some(client) = self.connected.borrow().get(&connection) {
-            client.end(ClientEnd::Refused(refusal));
+    pub fn refuse(&self, peers: &Peers, connection: u64, refusal: Refusal) {
+        let channel = self.channels.borrow().get(&connection).cloned();
+        match channel {
+            Some((client, NO_CHANNEL)) => client.end(ClientEnd::Refused(refusal)),
+            Some((client, id)) => client.refuse_channel(peers, id, &refusal),
+            None => {}
         }
     }
 
@@ -246,7 +235,7 @@ impl ServedClients {
         if self.is_redirecting.replace(true) {
             return;
         }
-        let numbers: Vec<_> = self.connected.borrow().keys().copied().collect();
+        let numbers: Vec<_> = self.channels.borrow().keys().copied().collect();
         for number in numbers {
             self.add_answer(number, Reply::HostClosing);
         }
@@ -270,41 +259,24 @@ impl ServedClients {
     pub fn stop(&self, peers: &Peers) {
         self.flush(peers);
         self.connected.borrow_mut().clear();
+        self.channels.borrow_mut().clear();
     }
 
     fn remove(&self, number: u64) -> bool {
         let removed = self.connected.borrow_mut().remove(&number);
+        if let Some(client) = &removed {
+            client.channels.borrow().numbers().for_each(|number| drop(self.channels.borrow_mut().remove(&number)));
+        }
         self.disconnected.notify_one();
         removed.is_some()
     }
 }
 
 impl ServedClient {
-    /// Records that the answered request is no longer pending. Returns `false` if the client has cancelled the call.
-    fn count_answer(&self, answer: &Reply<'_>) -> bool {
-        let is_awaited = match answer {
-            Reply::Outcome { .. } | Reply::WithoutResult { .. } | Reply::Refused { .. } => {
-                self.pending_proposals.set(self.pending_proposals.get().saturating_sub(1));
-                true
-            }
-            Reply::Answered { call, .. } | Reply::Failed { call, .. } => self.pending_calls.borrow_mut().remove(*call),
-            // Proposals of an expired session are never answered.
-            Reply::Expired => {
-                self.pending_proposals.set(0);
-                true
-            }
-            _ => return true,
-        };
-        self.answered.notify_one();
-        is_awaited
-    }
-
-    fn put(&self, answer: Reply<'_>) -> bool {
-        self.duplex.borrow_mut().put(|buffer| answer.put(buffer))
-    }
-
     fn flush(&self, peers: &Peers) {
-        let backlog_bytes_max = peers.options.client_backlog_bytes_max;
+        // The long answers of some groups must not disconnect the others. Reads fail before this much is unsent.
+        let shared_bytes = if self.channels.borrow().are_several() { 2 * ANSWERS_BYTES_MAX } else { 0 };
+        let backlog_bytes_max = peers.options.client_backlog_bytes_max.saturating_add(shared_bytes);
         let mut duplex = self.duplex.borrow_mut();
         // One long answer must not disconnect a client that keeps reading. So only bytes from earlier rounds count.
         let backlog_bytes = duplex.backlog_bytes();
@@ -350,9 +322,13 @@ impl ServedClient {
         let was_served = !matches!(end, ClientEnd::NodeClosing) && peers.services.clients.remove(self.number);
         if was_served {
             tracing::debug!(node = peers.me, client = self.number, %reason, "a client has disconnected");
-            peers.events.push(NetworkEvent::ClientDisconnected { connection: self.number }, 0);
+            let channels = self.channels.borrow();
+            channels
+                .numbers()
+                .for_each(|connection| peers.events.push(NetworkEvent::ClientDisconnected { connection }, 0));
             if let Some(process) = self.process {
-                peers.report_exit(process, NetworkEvent::ClientExited { connection: self.number });
+                let reports = channels.recent_numbers().map(|connection| NetworkEvent::ClientExited { connection });
+                peers.report_exit(process, reports.collect());
             }
         }
         if let ClientEnd::Refused(refusal) = &end {
@@ -415,7 +391,7 @@ impl ServedClient {
         ClientEnd::Closed(format!("it has sent nothing for {limit:?} (client_silence)"))
     }
 
-    async fn read(&self, peers: &Peers) -> ClientEnd {
+    async fn read(self: &Rc<Self>, peers: &Peers) -> ClientEnd {
         loop {
             self.is_reading.set(false);
             self.wait_for_capacity(peers).await;
@@ -436,60 +412,9 @@ impl ServedClient {
 
     /// Waits while this client has too many or too long pending requests, or the driver has too much unread data.
     async fn wait_for_capacity(&self, peers: &Peers) {
-        let is_full = || {
-            self.pending_proposals.get() + self.pending_calls.borrow().bytes_by_call.len()
-                >= peers.options.client_in_flight_max.max(1)
-        };
-        if is_full() {
-            peers.limits.record_refusal(Limit::ClientCalls);
-        }
-        while is_full() || self.pending_calls.borrow().bytes >= QUERY_BYTES_MAX {
+        while self.channels.borrow().are_full() {
             self.answered.notified().await;
         }
         peers.events.wait_for_capacity(peers.options.unread_bytes_max).await;
-    }
-
-    fn handle_frames(&self, peers: &Peers) -> Result<(), ClientEnd> {
-        let limit = peers.options.client_frame_bytes_max;
-        let record_limit = |error: &WireError| {
-            if error.is_too_large() {
-                peers.limits.record_refusal(Limit::FrameBytes);
-            }
-        };
-        let mut requests = Requests::default();
-        let mut duplex = self.duplex.borrow_mut();
-        while let Some((header, body)) = duplex.next_frame(limit).inspect_err(record_limit)? {
-            match header.kind {
-                FrameKind::ClientRequest => self.check(body, limit).inspect_err(record_limit)?,
-                FrameKind::Goodbye | FrameKind::Refuse => {
-                    return Err(ClientEnd::Closed("it has closed the connection".into()))
-                }
-                other => return Err(WireError::Unexpected(other).into()),
-            }
-            requests.append(body);
-        }
-        if !requests.is_empty() {
-            let bytes = requests.len();
-            peers.events.push(NetworkEvent::ClientRequests { connection: self.number, requests }, bytes);
-        }
-        Ok(())
-    }
-
-    /// Checks received requests, and counts those that need an answer.
-    fn check(&self, body: &[u8], weight_max: usize) -> Result<(), WireError> {
-        let (mut pending_calls, mut weight) = (self.pending_calls.borrow_mut(), body.len());
-        for request in read_requests(body) {
-            weight += REQUEST_WEIGHT;
-            if weight > weight_max {
-                return Err(WireError::TooHeavy { limit: weight_max });
-            }
-            match request? {
-                ClientRequest::Propose { .. } => self.pending_proposals.set(self.pending_proposals.get() + 1),
-                ClientRequest::Ask { call, ask, .. } => pending_calls.insert(call, &ask),
-                ClientRequest::Cancel { call } => drop(pending_calls.remove(call)),
-                _ => {}
-            }
-        }
-        Ok(())
     }
 }

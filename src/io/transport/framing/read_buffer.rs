@@ -28,6 +28,11 @@ impl ReadBuffer {
         }
     }
 
+    /// Whether there is data after the last frame that was returned.
+    pub fn has_rest(&self) -> bool {
+        self.start < self.bytes.len()
+    }
+
     /// The next whole frame: its header and its body.
     pub fn next_frame(&mut self, version: u8, body_bytes_max: usize) -> Result<Option<(Header, &[u8])>, WireError> {
         let rest = self.bytes.get(self.start..).unwrap_or(&[]);

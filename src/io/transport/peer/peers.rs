@@ -329,7 +329,7 @@ impl Peers {
                 let ConnectionEnd { reason, clean } = end.clone();
                 has_ended = clean && peer.start.take().is_some();
                 if let Some((start, process)) = peer.local_process.take() {
-                    self.report_exit(process, NetworkEvent::ProcessExited { start });
+                    self.report_exit(process, vec![NetworkEvent::ProcessExited { start }]);
                 }
                 Some(NetworkEvent::Down { peer: id, reason, clean })
             }
@@ -347,12 +347,12 @@ impl Peers {
         }
     }
 
-    /// Reports `event` if `process` exits soon ([`LocalProcess::wait_for_exit`]). Called when its connection has ended.
-    pub fn report_exit(&self, process: LocalProcess, event: NetworkEvent) {
+    /// Passes `reports` on if `process` exits soon ([`LocalProcess::wait_for_exit`]). Called when its connection has ended.
+    pub fn report_exit(&self, process: LocalProcess, reports: Vec<NetworkEvent>) {
         let events = self.events.clone();
         self.tasks.spawn(async move {
             if process.wait_for_exit().await {
-                events.push(event, 0);
+                reports.into_iter().for_each(|event| events.push(event, 0));
             }
         });
     }

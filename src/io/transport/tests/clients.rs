@@ -4,6 +4,7 @@ use std::future::poll_fn;
 
 use super::tls::Authority;
 use super::*;
+use crate::messages::client::channels::NO_CHANNEL;
 use crate::messages::client::{read_answers, ClientRead, ClientRequest, ReadFailure, Reply};
 use crate::messages::Address;
 use crate::transport::client::dialer::ClientDialer;
@@ -34,7 +35,7 @@ impl Client {
     /// Sends one frame.
     async fn send(&mut self, requests: &[ClientRequest<'_>]) {
         for request in requests {
-            self.0.put(|buffer| request.put(buffer));
+            self.0.put(NO_CHANNEL, |buffer| request.put(buffer));
         }
         with_deadline("writing", poll_fn(|context| self.0.poll_write(context))).await.unwrap();
     }

@@ -39,6 +39,8 @@ pub struct Cluster {
     pub epoch: Cell<u64>,
     /// The peers that each host lists in its status.
     pub peers: RefCell<Vec<ListedPeer>>,
+    /// Whether the hosts run a release without channels.
+    pub is_former: Cell<bool>,
 }
 
 impl Cluster {
@@ -80,7 +82,8 @@ impl Gate for ClientsOnlyGate {
             durable_state: DurableState { term: self.1.term.get(), ..DurableState::default() },
             keepalive_interval_ms: 0,
             max_entry_bytes: 0,
-            serves_groups: false,
+            serves_groups: true,
+            has_channels: !self.1.is_former.get(),
             levels: Default::default(),
             process: None,
             found_batches: Vec::new(),
@@ -191,6 +194,12 @@ impl Host {
 
     pub fn clients(&self) -> usize {
         self.open.borrow().len()
+    }
+
+    /// Sends an answer to the client that has come last.
+    pub fn send_to_newest(&self, answer: Reply<'_>) {
+        self.network.borrow().send_to_client(*self.open.borrow().keys().last().unwrap(), answer);
+        self.network.borrow_mut().flush();
     }
 
     /// Sends the leader's id and address to every client.

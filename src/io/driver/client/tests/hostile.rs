@@ -37,6 +37,7 @@ async fn handshake(stream: &mut TcpStream) -> std::io::Result<()> {
         keepalive_interval_ms: 0,
         max_entry_bytes: 0,
         serves_groups: false,
+        has_channels: false,
         levels: Default::default(),
         process: None,
         found_batches: Vec::new(),

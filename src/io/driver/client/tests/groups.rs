@@ -1,0 +1,60 @@
+//! The clients of groups share the connections of the client that has opened them.
+
+use super::*;
+use crate::messages::client::Reply;
+
+/// Starts the client of a group on the thread of `home`.
+async fn open_group(home: &App, options: ClientOptions) -> App {
+    let notify = Arc::new(Notify::new());
+    let (status, waker) = (home.spawned.port.status.clone(), Box::new(TestWaker(notify.clone())));
+    let (port, client) = create_unstarted(options.for_group(7, None), status, waker);
+    home.request(Request::Client(client));
+    let mut app = App { spawned: Spawned { port, thread: None }, notify, seen: VecDeque::new(), results: Vec::new() };
+    app.until("the start", |completion| matches!(completion, Completion::Listening { .. }).then_some(())).await;
+    app
+}
+
+#[test]
+fn groups_share_a_connection_unless_the_node_runs_a_former_release() {
+    for (is_former, connections) in [(false, 1), (true, 3)] {
+        run(async {
+            let cluster = Rc::<Cluster>::default();
+            cluster.is_former.set(is_former);
+            let host = Host::start(1, &cluster, NetworkOptions::default());
+            let home = App::started(options(vec![address_of_host(&host)])).await;
+            let other_name = options(vec![Address::Tcp(format!("localhost:{}", host.address.port()))]);
+            let other_name = ClientOptions { session_ttl: Duration::ZERO, ..other_name };
+            let (mut one, other) = tokio::join!(open_group(&home, other_name.clone()), open_group(&home, other_name));
+            one.propose([1], None);
+            one.wait_for_results(1).await;
+            let is_counted = |host: &Host| host.network.borrow().client_connections() == connections;
+            with_deadline("the connections", host.until(is_counted)).await;
+            assert_eq!(host.requests.borrow().contains(&"Rest".to_owned()), !is_former);
+            other.request(Request::Close { drain: Duration::ZERO });
+            with_deadline("one has left", host.until(|host| host.clients() == 2)).await;
+            assert!(host.requests.borrow().contains(&"Close".to_owned()));
+        });
+    }
+}
+
+#[test]
+fn a_group_with_too_much_pending_is_held_back_and_the_others_are_not() {
+    run(async {
+        let host = Host::start(1, &Rc::default(), NetworkOptions::default());
+        let options = options(vec![address_of_host(&host)]);
+        let mut home = App::started(options.clone()).await;
+        let mut slow = open_group(&home, options).await;
+        host.fault.set(HostFault::HangsWhileIdle);
+        let (kind, payload) = (CommandKind::Object, vec![0; 4 << 20]);
+        slow.request(Request::Query { token: 1, kind, is_stale: true, payload, deadline_ns: None });
+        with_deadline("the query", host.until(|host| !host.requests.borrow().is_empty())).await;
+        slow.propose([2], None);
+        for count in 1..=3 {
+            home.propose([count as Token], None);
+            home.wait_for_results(count).await;
+        }
+        assert_eq!(host.proposed.borrow().len(), 3, "the slow group has sent more");
+        host.send_to_newest(Reply::Answered { call: 1, index: 0, answer: b"" });
+        slow.wait_for_results(2).await;
+    });
+}
