@@ -21,6 +21,13 @@ groups:
       - alert: RaftStateDiffers
         expr: max by (cluster) (aioraft_state_differs) == 1
         annotations: {summary: "Nodes that applied the same log have another state: docs/reliability.md says what to do."}
+      - alert: RaftGroupHasNoLeader # min: a node that is cut off misses all leaders
+        expr: min by (cluster) (aioraft_groups_leaderless) > 0
+        for: 1m
+        annotations: {summary: "Calls to the groups that `aioraft status` names time out. Start the nodes with their copies."}
+      - alert: RaftGroupHasFailed
+        expr: max by (cluster) (aioraft_groups_failed) > 0
+        annotations: {summary: "A group's state has failed. `aioraft status` names the group, and the node whose log says why."}
       - alert: RaftDiskFillsUp
         expr: aioraft_disk_free_bytes / aioraft_disk_bytes < 0.15
         for: 1m

@@ -5,6 +5,7 @@
 use aioraft_core::messages::admin::{decode_request, decode_response, encode_request, encode_response};
 use aioraft_core::messages::client::{read_answers, read_requests};
 use aioraft_core::messages::wire::{self, FrameKind, Header, HEADER_LEN, PROTOCOL_VERSION};
+use aioraft_core::messages::GroupReport;
 use aioraft_io::transport::snapshots::frames::{
     decode_begin, decode_data, decode_offset, encode_begin, encode_data, encode_offset, BEGIN_BYTES_MAX,
     PIECE_BYTES_MAX,
@@ -58,6 +59,7 @@ fuzz_target!(|bytes: &[u8]| {
         }
         FrameKind::Durable => {
             let _ = wire::decode_durable(body);
+            let _ = GroupReport::read(body);
         }
         FrameKind::Alive => {
             let _ = wire::decode_alive(body);

@@ -302,7 +302,9 @@ class ChangesMembers(abc.ABC):
         encode(added)  # checks the address and the metadata
         deadline = Deadline(self._timeout_seconds(timeout))
         members = await self._read_current_members(deadline)
-        if old in members and not members[old].votes:
+        # With groups, `old` loses its vote when `new` gets one, and stays a learner until it has left them all.
+        has_swapped = new in members and members[new].votes
+        if old in members and not members[old].votes and not has_swapped:
             raise MembershipError(
                 f"only voters can be replaced, and node {old} is a learner: remove it, then add node {new}"
             )

@@ -59,7 +59,10 @@ class Histogram:
 
 @dataclasses.dataclass(frozen=True, slots=True, kw_only=True)
 class ProposalMetrics:
-    """Proposals of this process, and of the clients connected to it, by outcome. Cancelled calls count as well."""
+    """Proposals of this process, and of the clients connected to it, by outcome. Cancelled calls count as well.
+
+    A node's outcomes and latency include the proposals to its copies of groups.
+    """
 
     applied: int = 0
     """The command was applied, by this call or an earlier one with the same key."""

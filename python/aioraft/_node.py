@@ -326,6 +326,7 @@ class Node(ReplicaCalls[R], ChangesMembers):
         machine.copies.node = self._id
         self._groups.copies = machine.copies
         vars(machine)["why_group_stopped"] = self._groups.why_stopped  # for `_outcomes.ask`
+        vars(machine)["group_routes"] = self._groups.routes
         self._checks = None if self._data_dir is None else CheckSchedule(self._data_dir)
         self._replay = machine.replay = self._new_replay_check(machine, self._state_machine, None)
         host, colon, port = self._members[self._id].rpartition(":")

@@ -23,6 +23,7 @@ if TYPE_CHECKING:
     from ._state_machine import StateMachine
 
 __all__ = [
+    "HAS_GROUP",
     "WHY_STOPPED",
     "Encoded",
     "ask",
@@ -42,6 +43,9 @@ _ERROR: Final = b"\1"
 WHY_STOPPED: Final = b"\xc1"
 """Begins the question why the node's copy of a group has stopped. The group's id follows, as digits. No MessagePack
 begins with this byte."""
+
+HAS_GROUP: Final = WHY_STOPPED + b"?"
+"""Begins the question whether a group exists. "kind/name" follows. Former releases answer with an error."""
 
 _SHARED_ERROR_MODULES: Final = {module.__name__: module for module in (builtins, _errors)}
 """Modules whose exceptions every client has."""
@@ -114,6 +118,9 @@ def ask(machine: StateMachine[Any], kind: int, question: bytes) -> bytes:
     try:
         if kind == APPLICATION:
             return of_result(machine.query(question))
+        if question[:2] == HAS_GROUP:
+            kind_of_group, _, name = question[2:].decode().partition("/")
+            return of_result(vars(machine)["group_routes"].route(kind_of_group, name) is not None)
         if question[:1] == WHY_STOPPED:
             why_stopped: Callable[[int], str | None] | None = getattr(machine, "why_group_stopped", None)
             return of_result(why_stopped and why_stopped(int(question[1:])))

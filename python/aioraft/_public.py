@@ -53,7 +53,7 @@ from ._metrics import (
 )
 from ._node import Node
 from ._state_machine import SnapshotData, StateMachine
-from ._status import GroupCounts, GroupInfo, GroupOrder, MemoryStatus, PeerState, PeerStatus, Role, Status
+from ._status import GroupCounts, GroupHealth, GroupInfo, GroupOrder, MemoryStatus, PeerState, PeerStatus, Role, Status
 from .objects import Replicated, command, migration, query
 
 __all__ = [
@@ -78,6 +78,7 @@ __all__ = [
     "FatalError",
     "Group",
     "GroupCounts",
+    "GroupHealth",
     "GroupInfo",
     "GroupMetrics",
     "GroupOrder",

@@ -14,6 +14,7 @@ __all__ = [
     "ORDERS",
     "CopyRow",
     "GroupCounts",
+    "GroupHealth",
     "GroupInfo",
     "GroupOrder",
     "GroupRow",
@@ -78,6 +79,22 @@ class GroupCounts:
     """Groups of which this node has a copy, and knows no leader."""
     failed: int
     """Groups whose state machine has failed on this node, which applies no more commands to them until it restarts."""
+
+
+@dataclasses.dataclass(frozen=True, slots=True, kw_only=True)
+class GroupHealth:
+    """The state of all groups of the cluster, also of those without a copy on this node. It is about a second old."""
+
+    leaderless: int
+    """Groups without a connected majority, or in which no copy has known a leader for `Config.election_timeout`."""
+    failed: int
+    """Groups whose state has failed on at least one node."""
+    failures_tolerated: int
+    """How many more nodes may fail before the weakest group loses its majority, or its last working state."""
+    commits_per_s: int
+    """The entries that all groups have committed in the last second."""
+    trouble: str | None
+    """Names the first leaderless and failed groups; None if there are none."""
 
 
 def reserve_bytes(limit_bytes: int) -> int:
@@ -192,6 +209,8 @@ class Status:
     """What an operator must do about the certificates, in one sentence, from 30 days before one expires."""
     groups: GroupCounts | None = None
     """The groups beside the cluster's own log; None for a client, and in the status of a group."""
+    group_health: GroupHealth | None = None
+    """The state of all groups; None if there are none, after the node has ended, and in the status of a group."""
     memory: MemoryStatus | None = None
     """The node's memory; None for a moment after its start, and in the status of a copy of a group."""
     memory_trouble: str | None = None
@@ -210,22 +229,25 @@ class Status:
 
     @property
     def failures_tolerated(self) -> int:
-        """How many more voters may fail while the connected ones are still a majority; 0 also without a majority."""
-        return failures_tolerated(self.voters, self.voters_connected)
+        """How many more voters may fail before the cluster, or its weakest group, stops; 0 also if one has stopped."""
+        in_groups = None if self.group_health is None else self.group_health.failures_tolerated
+        return failures_tolerated(self.voters, self.voters_connected, in_groups)
 
 
-def failures_tolerated(voters: int, connected: int) -> int:
-    """Return how many of the connected voters may fail while the rest of them are still a majority."""
-    return max(0, connected - voters // 2 - 1)
+def failures_tolerated(voters: int, connected: int, in_groups: int | None) -> int:
+    """Return how many of the connected voters may fail while the rest are a majority, and at most `in_groups`."""
+    spare = max(0, connected - voters // 2 - 1)
+    return spare if in_groups is None else min(spare, in_groups)
 
 
 def from_core(figures: dict[str, Any]) -> Status:
     peers = tuple(PeerStatus(**peer) for peer in figures.pop("peers"))
-    groups, memory = figures.pop("groups"), figures.pop("memory")
+    groups, health, memory = figures.pop("groups"), figures.pop("group_health"), figures.pop("memory")
     return Status(
         **figures,
         peers=peers,
         groups=None if groups is None else GroupCounts(**groups),
+        group_health=None if health is None else GroupHealth(**health),
         memory=None if memory is None else MemoryStatus(**memory),
     )
 

@@ -18,7 +18,7 @@ from ._calls import Calls
 from ._client import Client
 from ._errors import RaftError
 from ._metrics import Histogram, Metrics
-from ._status import MemoryStatus, Status
+from ._status import GroupHealth, MemoryStatus, Status
 
 try:
     from prometheus_client.metrics_core import (
@@ -143,6 +143,13 @@ def _memory_gauge(name: str, text: str, value: Callable[[MemoryStatus], float]) 
     return _node_gauge(name, text, lambda status, _: None if status.memory is None else value(status.memory))
 
 
+def _groups_gauge(name: str, text: str, value: Callable[[GroupHealth], float]) -> _ScalarFamily:
+    """A gauge that running nodes have, in a cluster with groups."""
+    return _node_gauge(
+        name, text, lambda status, _: None if status.group_health is None else value(status.group_health)
+    )
+
+
 def _gauges(name: str, text: str, label: str, samples: Callable[[Status, Metrics], Iterable[Sample]]) -> _ScalarFamily:
     return _ScalarFamily(GaugeMetricFamily, name, text, label, samples)
 
@@ -196,7 +203,7 @@ _FAMILIES: Final[list[_ScalarFamily | _HistogramFamily]] = [
     ),
     _node_gauge(
         "aioraft_failures_tolerated",
-        "Connected voters that may fail before the cluster can commit nothing.",
+        "Connected voters that may fail before the cluster, or its weakest group, can commit nothing.",
         lambda status, _: status.failures_tolerated,
     ),
     _node_gauge(
@@ -340,6 +347,8 @@ _FAMILIES: Final[list[_ScalarFamily | _HistogramFamily]] = [
         "kind",
         lambda _, metrics: [(groups.kind, groups.led) for groups in metrics.groups],
     ),
+    _groups_gauge("aioraft_groups_leaderless", "Groups of the cluster without a leader.", lambda it: it.leaderless),
+    _groups_gauge("aioraft_groups_failed", "Groups whose state has failed on any node.", lambda it: it.failed),
     _gauge("aioraft_clients", "Clients connected to this node.", lambda _, metrics: metrics.clients.connected),
     _gauge("aioraft_client_sessions", "Clients known to the cluster.", lambda _, metrics: metrics.clients.sessions),
     _gauge("aioraft_client_calls", "Pending calls of clients on this node.", lambda _, metrics: metrics.clients.calls),

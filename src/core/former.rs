@@ -2,6 +2,7 @@
 //! every later release, and nodes of two releases run together. [`level`] says what a release can read.
 
 use crate::engine::epoch::INDEX_BITS;
+use crate::engine::group_table::TableAction;
 use crate::engine::level::{self, Level};
 use crate::engine::{Failure, NodeId, ReplicatedState, RetryAdvice};
 use crate::messages::wire::Fields;
@@ -59,6 +60,14 @@ pub(crate) fn level_of(hello: &Hello) -> Level {
         true => level::GROUPS,
         false => level::FIRST,
     }
+}
+
+/// What to propose before a group with this many replicas is created while the voters `down` are, if a member cannot
+/// read [`TableAction::CreateAvoiding`]. Marking them as absent also moves their other replicas early, so it is done
+/// only if the new group could otherwise lack a majority.
+pub(crate) fn before_placing(replicas: u64, down: &[NodeId]) -> Vec<TableAction> {
+    let marked = if 2 * down.len() as u64 >= replicas { down } else { &[] };
+    marked.iter().map(|node| TableAction::Absent { node: *node, is_absent: true }).collect()
 }
 
 /// The longest command that a peer accepts as the leader. A former release reports 0, and refuses it later.

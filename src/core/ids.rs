@@ -19,6 +19,9 @@ pub const WHOLE_LOG: GroupId = 0;
 /// No group has this id.
 pub const LED_GROUPS: GroupId = GroupId::MAX;
 
+/// Marks a Durable frame that carries a [`GroupReport`](crate::messages::GroupReport). Older releases ignore it too.
+pub const GROUP_REPORT: GroupId = GroupId::MAX - 1;
+
 /// Identifies a pending call. The application chooses it, and does not reuse it while the call is pending.
 pub type Token = u64;
 

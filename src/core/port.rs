@@ -23,8 +23,8 @@ use parking_lot::Mutex;
 pub(crate) use self::counters::message_with_counters;
 pub use self::counters::{EngineCounters, LogCounters};
 pub use self::messages::{
-    ApplicationAnswer, Completion, Exclusion, Fatal, GroupListing, GroupOrder, Proposal, ReplayRequest, Request,
-    UnstartedClient, CLAIM_TEXT_BYTES_MAX, URGENT_TOKEN,
+    ApplicationAnswer, Completion, Exclusion, Fatal, GroupListing, GroupOrder, Listing, Proposal, ReplayRequest,
+    Request, UnstartedClient, CLAIM_TEXT_BYTES_MAX, URGENT_TOKEN,
 };
 use self::results::Results;
 pub use self::status::{ClientCommandMetrics, NodeMetrics, PeerStatus, PeerTraffic, Progress, SnapshotCounts, Status};
@@ -59,7 +59,7 @@ pub struct InboxBatch {
     /// Other calls, in order.
     pub requests: Vec<Request>,
     /// Requests to list the cluster's Raft groups. Only nodes get them, not clients.
-    pub listings: Vec<GroupListing>,
+    pub listings: Vec<Listing>,
 }
 
 impl Inbox {
@@ -84,7 +84,7 @@ impl Inbox {
     }
 
     /// Adds a request to list the groups.
-    pub fn list_groups(&self, listing: GroupListing) {
+    pub fn list_groups(&self, listing: Listing) {
         self.push(|batch| batch.listings.push(listing));
     }
 

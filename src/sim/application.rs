@@ -170,6 +170,7 @@ impl World {
             | Completion::Leadership(_)
             | Completion::Locks { .. }
             | Completion::Groups { .. }
+            | Completion::GroupLocks(..)
             | Completion::Stopped { .. } => {}
         }
     }

@@ -244,6 +244,8 @@ pub struct FinalClusterState {
     pub lost_groups: BTreeSet<GroupId>,
     /// Members with a replica of a lost group. They cannot leave it, so their removal waits (rule G2).
     pub in_lost_groups: BTreeSet<NodeId>,
+    /// The most groups that any healthy node shows to operators as leaderless.
+    pub shown_leaderless: u64,
     /// The logs on the healthy machines, unless they are never compacted by size.
     pub logs: Vec<FinalLog>,
 }

@@ -207,6 +207,7 @@ pub fn event_of_packet(from: NodeId, packet: Packet) -> NetworkEvent {
         Packet::Formation(body) => NetworkEvent::Formation { from, body },
         Packet::Durable(group, index) => NetworkEvent::Durable { from, group, index },
         Packet::Load(load) => NetworkEvent::Durable { from, group: LED_GROUPS, index: load },
+        Packet::Groups(report) => NetworkEvent::Groups { from, report },
         Packet::Dropped(group, reason) => NetworkEvent::Dropped { from, group, reason },
     }
 }

@@ -488,6 +488,7 @@ pub(super) fn fingerprint(packet: &Packet) -> u64 {
             .fold(rejected.boot ^ (rejected.advice as u64) << 56, |sum, it| sum.wrapping_mul(31).wrapping_add(*it)),
         Packet::Formation(report) => hash_of(report),
         Packet::Dropped(_, reason) => hash_of(reason.as_bytes()),
+        Packet::Groups(report) => report.number,
         Packet::Durable(_, figure) | Packet::Load(figure) => *figure,
     }
 }

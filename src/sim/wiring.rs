@@ -387,8 +387,8 @@ impl World {
             format!("node {peer} -> node {recipient}: {}", describe(&packet))
         });
         let Some(process) = self.process(to) else { return };
-        // No call waits for a `Durable` or `Load` packet, so it does not wake the process. The next round handles it.
-        let is_for_later = matches!(packet, Packet::Durable(..) | Packet::Load(_));
+        // No call waits for a report, so it does not wake the process. The next round handles it.
+        let is_for_later = matches!(packet, Packet::Durable(..) | Packet::Load(_) | Packet::Groups(_));
         process.network.events.push(event_of_packet(peer, packet));
         if !is_for_later {
             self.wake_soon(to.machine);
@@ -516,6 +516,7 @@ fn describe(packet: &Packet) -> String {
         Packet::Reject(_, rejection) => format!("{rejection:?}"),
         Packet::Formation(_) => "formation report".into(),
         Packet::Durable(_, index) => format!("durable through {index}"),
+        Packet::Groups(report) => format!("{report:?}"),
         Packet::Load(load) => format!("load {load}"),
         Packet::Dropped(_, reason) => format!("dropped: {reason}"),
     }

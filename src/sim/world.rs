@@ -495,8 +495,12 @@ impl World {
         let is_limited = self.plan.takes_snapshots && self.plan.tuning.snapshot_bytes < u64::MAX;
         let processes = healthy.iter().filter_map(|(machine, _)| self.machines[*machine].process.as_ref());
         let logs = processes.filter(|_| is_limited).flat_map(|process| self.final_logs(process)).collect();
+        let shown =
+            healthy.iter().filter_map(|(machine, _)| self.machines[*machine].process.as_ref()?.node.group_health());
+        let shown_leaderless = shown.map(|health| health.leaderless).max().unwrap_or(0);
         FinalClusterState {
             logs,
+            shown_leaderless,
             healthy,
             must_recover,
             removed_but_running,

@@ -111,6 +111,8 @@ def test_each_alert_fires_for_its_fault(tmp_path: pathlib.Path, addresses: list[
             "RaftNodeIsLost",
             "RaftNodeStandsStill",
             "RaftStateDiffers",
+            "RaftGroupHasFailed",
+            "RaftGroupHasNoLeader",
             "RaftDiskFillsUp",
             "RaftMemoryFillsUp",
             "RaftCertificateExpires",
@@ -123,6 +125,8 @@ def test_each_alert_fires_for_its_fault(tmp_path: pathlib.Path, addresses: list[
             not_yet_fired.remove(name)
             assert not not_yet_fired & prometheus.firing().keys()
 
+        inject(nodes[1], "break a group")
+        expect_alert("RaftGroupHasFailed", cluster="alerts")
         inject(nodes[1], "fill the disk")
         expect_alert("RaftDiskFillsUp", node="1")
         inject(nodes[1], "fill the memory")
@@ -133,7 +137,9 @@ def test_each_alert_fires_for_its_fault(tmp_path: pathlib.Path, addresses: list[
         expect_alert("RaftNodeStandsStill", node="2")
         nodes[2].kill()
         nodes[2].wait()
+        not_yet_fired.remove("RaftGroupHasNoLeader")  # both fire at once
         expect_alert("RaftNodeIsLost", peer="2")
+        prometheus.wait("its group to be missed", lambda: "RaftGroupHasNoLeader" in prometheus.firing())
         inject(nodes[3], "differ")
         expect_alert("RaftStateDiffers", cluster="alerts")
         assert not not_yet_fired

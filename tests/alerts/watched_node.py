@@ -48,6 +48,13 @@ class Faulty(aioraft.StateMachine[int]):
         self.total = int(bytes(data))  # type: ignore[arg-type]
 
 
+class Broken(Faulty):
+    """The state of a group. Every command stops it."""
+
+    def apply(self, entry: aioraft.Entry) -> int:
+        raise OSError("no such device")
+
+
 async def main() -> None:
     number, folder = int(sys.argv[1]), sys.argv[4]
     members = {int(id): address for id, address in json.loads(sys.argv[2]).items()}
@@ -65,6 +72,7 @@ async def main() -> None:
     )
     prometheus_client.REGISTRY.register(RaftCollector(node))
     prometheus_client.start_http_server(int(sys.argv[3]), "127.0.0.1")
+    groups = node.groups("sums", Broken, replicas=1)
     async with node:
         working = asyncio.create_task(work(node))
         while fault := (await asyncio.to_thread(sys.stdin.readline)).strip():
@@ -73,6 +81,10 @@ async def main() -> None:
                     volume = Volume(free=1 << 30)
                 case "fill the memory":
                     _system.limits = lambda: [_system.Limit(1 << 30, 750 << 20)]
+                case "break a group":
+                    own, *_ = [await groups.open(name, timeout=30) for name in "abc"]  # one on each node
+                    with contextlib.suppress(aioraft.RaftError):
+                        await own.propose(b"1")
                 case "differ":
                     machine.factor = 2
                 case "stand still":

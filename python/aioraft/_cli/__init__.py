@@ -6,7 +6,7 @@ has which command. These modules have none:
 | module | what |
 |---|---|
 | `_command`, `_parser`, `_output` | what a command is and how it ends; parsing of arguments; tables and notices |
-| `_connect` | the options with which a command reaches a cluster, and its calls |
+| `_connect`, `_others` | the options with which a command reaches a cluster, and its calls; calls to all members |
 | `_files`, `_content`, `_kinds` | for commands that read or write data: files; values as JSON; the ready-made classes |
 | `_locked_command` | runs the command of `aioraft lock` |
 | `_serve_settings`, `_serve_node` | the settings of `aioraft serve`; its process, imported only to run a node |

@@ -3,40 +3,45 @@
 from __future__ import annotations
 
 import argparse
+import functools
 import json
 import sys
-from collections.abc import Callable, Iterator, Sequence
+from collections.abc import Iterator, Mapping, Sequence
 from typing import TYPE_CHECKING, NamedTuple, TypedDict, cast
 
 from aioraft._admin import AdminError
 from aioraft.coordination._holders import (
-    LockHolder,
     holder_from_core,
 )
 
 from ._command import ExitStatus, Subcommand
 from ._connect import (
     add_node_arguments,
-    admin_client_factory,
     call_cluster,
 )
-from ._locks import HOLDERS_MAX
+from ._locks import HOLDERS_MAX, HeldIn, fetch_group_holders
+from ._others import ask_others
 from ._output import columns, printable
 
 if TYPE_CHECKING:
     from aioraft import _core
 
-    from ._members import Member, Members
+    from ._members import Members, NodeStatus
 
 __all__ = [
     "COMMANDS",
 ]
 
 
+_FAILURE = "does not say which clients it has"
+
+
 class ListedClient(TypedDict):
     """A client of the cluster."""
 
     id: int
+    group: str | None
+    """The group of this session, as "kind/name"; None for the cluster's own log. Each group has its own ids."""
     note: str
     """The note of its locks: by default its machine and its process."""
     holds: list[str]
@@ -57,22 +62,28 @@ class ListedClient(TypedDict):
 class _NodeClients(NamedTuple):
     """The clients that one node knows."""
 
-    node: int
-    clients: list[tuple[int, int, tuple[str, int, int] | None]]
+    sessions: list[tuple[str | None, tuple[int, int, tuple[str, int, int] | None]]]
+    """Each with its group."""
     is_truncated: bool
     error: str | None = None
-    """Why the node did not answer."""
+    """Why the node did not answer, or did not answer for its groups."""
 
 
 def _show_clients(arguments: argparse.Namespace) -> ExitStatus:
-    first, members, (rows, is_truncated) = call_cluster(arguments, _query_first_node, changes=False)
-    others = [it for it in members["members"] if it["connected"] and it["id"] != first.node]
-    answers = [first, *_ask_others(others, admin_client_factory(arguments), arguments.timeout)]
-    clients = _merge_clients(answers, [holder_from_core(row) for row in rows])
-    is_truncated = is_truncated or any(answer.is_truncated for answer in answers)
-    errors = [
-        f"node {answer.node} does not say which clients it has: {answer.error}" for answer in answers if answer.error
-    ]
+    def query_all(client: _core.AdminClient, timeout: float) -> tuple[dict[int, _NodeClients], list[HeldIn], bool]:
+        status, members = cast("NodeStatus", client.status(timeout)), cast("Members", client.members(timeout))
+        rows, is_truncated = client.locks(HOLDERS_MAX, "", timeout)
+        query = functools.partial(_clients_of, has_groups=bool(status["groups"] and status["groups"]["known"]))
+        answers = {status["id"]: query(client, timeout)} | ask_others(
+            arguments, members, status["id"], query, _FAILURE
+        )[0]
+        return answers, [(None, holder_from_core(row)) for row in rows], is_truncated
+
+    answers, held, is_truncated = call_cluster(arguments, query_all, changes=False)
+    in_groups, has_more, _ = fetch_group_holders(arguments, "")  # a node that does not answer is named below
+    clients = _merge_clients(answers, held + in_groups)
+    is_truncated = is_truncated or has_more or any(answer.is_truncated for answer in answers.values())
+    errors = [f"node {node} {answer.error}" for node, answer in answers.items() if answer.error]
     if arguments.json:
         lines = [json.dumps({"clients": clients, "more": is_truncated, "troubles": errors}, indent=2)]
     else:
@@ -83,55 +94,43 @@ def _show_clients(arguments: argparse.Namespace) -> ExitStatus:
     return ExitStatus.OK
 
 
-def _query_first_node(
-    client: _core.AdminClient, timeout: float
-) -> tuple[_NodeClients, Members, tuple[list[tuple[str, int, int, int | None, int, str]], bool]]:
-    node_id = cast("int", client.status(timeout)["id"])
-    held = client.locks(HOLDERS_MAX, "", timeout)
-    return _clients_of(node_id, client, timeout), cast("Members", client.members(timeout)), held
-
-
-def _clients_of(node_id: int, client: _core.AdminClient, timeout: float) -> _NodeClients:
+def _clients_of(client: _core.AdminClient, timeout: float, *, has_groups: bool) -> _NodeClients:
     try:
-        return _NodeClients(node_id, *client.clients(timeout))
+        rows, is_truncated = client.clients(timeout)
     except AdminError as error:
-        return _NodeClients(node_id, [], is_truncated=False, error=str(error))
+        return _NodeClients([], is_truncated=False, error=f"{_FAILURE}: {error}")
+    own = _NodeClients([(None, row) for row in rows], is_truncated)
+    if not has_groups:
+        return own
+    try:
+        in_groups, has_more = client.group_clients(timeout)
+    except AdminError as error:
+        return own._replace(error=f"{_FAILURE} in groups: {error}")
+    return _NodeClients([*own.sessions, *in_groups], is_truncated or has_more)
 
 
-def _ask_others(
-    members: Sequence[Member], connect: Callable[[str], _core.AdminClient], timeout: float
-) -> Iterator[_NodeClients]:
-    """Ask all nodes at once, so that the timeouts of those that do not answer do not add up."""
-    from concurrent.futures import ThreadPoolExecutor  # most commands do not need it
-
-    def ask_one(member: Member) -> _NodeClients:
-        return _clients_of(member["id"], connect(member["address"]), timeout)
-
-    with ThreadPoolExecutor(max(1, len(members))) as threads:
-        yield from threads.map(ask_one, members)
-
-
-def _merge_clients(answers: Sequence[_NodeClients], held: Sequence[LockHolder]) -> list[ListedClient]:
-    clients: dict[int, ListedClient] = {}
-    for answer in answers:
-        for client_id, silent_ns, connection in answer.clients:
-            client = clients.setdefault(client_id, _empty_client(client_id))
+def _merge_clients(answers: Mapping[int, _NodeClients], held: Sequence[HeldIn]) -> list[ListedClient]:
+    clients: dict[tuple[str | None, int], ListedClient] = {}  # each group numbers its sessions by itself
+    for node, answer in answers.items():
+        for group, (client_id, silent_ns, connection) in answer.sessions:
+            client = clients.setdefault((group, client_id), _empty_client(group, client_id))
             client["heard_s"] = min(silent_ns / 1e9, client["heard_s"] or silent_ns / 1e9)
             if connection is not None:
                 address, connected_ns, idle_ns = connection
-                client["node"], client["address"] = answer.node, address
+                client["node"], client["address"] = node, address
                 client["connected_s"], client["idle_s"] = connected_ns / 1e9, idle_ns / 1e9
-    for it in held:
+    for group, it in held:
         if it.is_client:
-            client = clients.setdefault(it.holder, _empty_client(it.holder))
+            client = clients.setdefault((group, it.holder), _empty_client(group, it.holder))
             client["note"] = it.note
             client["holds"].append(f"{it.kind} {it.name}")
-    return sorted(clients.values(), key=lambda client: (client["node"] is None, client["node"] or 0, client["id"]))
+    return sorted(clients.values(), key=lambda it: (it["group"] or "", it["node"] is None, it["node"] or 0, it["id"]))
 
 
-def _empty_client(client_id: int) -> ListedClient:
+def _empty_client(group: str | None, client_id: int) -> ListedClient:
     return {
         "id": client_id,
+        "group": group,
         "note": "",
         "holds": [],
         "node": None,
@@ -143,11 +142,22 @@ def _empty_client(client_id: int) -> ListedClient:
 
 
 def _table_of_clients(clients: Sequence[ListedClient]) -> Iterator[tuple[object, ...]]:
-    yield ("client", "node", "comes from", "connected for", "idle for", "holds", "note")
+    has_groups = any(it["group"] for it in clients)
+    yield (
+        "client",
+        *(["group"] if has_groups else []),
+        "node",
+        "comes from",
+        "connected for",
+        "idle for",
+        "holds",
+        "note",
+    )
     for it in clients:
         where = ("-" if it["node"] is None else str(it["node"]), it["address"] or "-")
         yield (
             it["id"],
+            *([it["group"] or "-"] if has_groups else []),
             *where,
             _format_seconds(it["connected_s"]),
             _format_seconds(it["idle_s"]),
@@ -165,7 +175,8 @@ _CLIENTS = Subcommand(
     summary="show the clients of a cluster, and what they hold",
     description="""\
 Shows the clients of the cluster: where each comes from, how long it has been connected, how long ago it sent its last
-command or query, and the locks, elections and timers that it holds, with their note.
+command or query, and the locks, elections and timers that it holds, with their note. A client has a further row for
+each group that it uses. So has a node that uses a group without a copy of it.
 
 Each node knows this of its own clients, so all nodes are asked. "-" means not known: the client's node does not answer,
 or the client is gone.

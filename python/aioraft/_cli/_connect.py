@@ -20,6 +20,7 @@ from ._parser import check_argument, node_address, seconds
 if TYPE_CHECKING:
     from aioraft._client import Client
     from aioraft._config import Config
+    from aioraft._groups import Group
 
 __all__ = [
     "add_cluster_arguments",
@@ -30,6 +31,8 @@ __all__ = [
     "client_addresses",
     "connect_client",
     "exit_status_of",
+    "open_group",
+    "parse_group",
     "tls_from_arguments",
 ]
 
@@ -248,14 +251,33 @@ async def connect_client(
         await client.aclose()
 
 
-def add_group_argument(parser: argparse.ArgumentParser) -> None:
+async def open_group(client: Client, group: tuple[str, str], make: Callable[[], T], *, creates: bool) -> Group[T]:
+    """Open the group of `--group`. Raises CommandError if there is none, unless the command `creates` it."""
+    from aioraft._entries import OBJECT  # only clients need these
+    from aioraft._outcomes import HAS_GROUP, msgpack
+
+    kind, name = group
+    if not creates:
+        path = f"{kind}/{name}"
+        try:
+            _, answer = await client._core.query(HAS_GROUP + path.encode(), OBJECT, False, client.config.read_timeout)
+        except ValueError as error:
+            raise CommandError(
+                "the node runs a release that cannot look up a group: upgrade it", ExitStatus.REFUSED
+            ) from error
+        if not msgpack().decode(answer):
+            raise CommandError(f"there is no group {path!r}: `aioraft groups` lists all", ExitStatus.REFUSED)
+    return await client.groups(kind, make).open(name)
+
+
+def add_group_argument(parser: argparse._ActionsContainer) -> None:
     """Add `--group`, which applies a command to one group. Pass its value as `group` to the calls of `_core`."""
     parser.add_argument(
-        "--group", metavar="KIND/NAME", type=_parse_group, help="do it for this group, not for the cluster's own log"
+        "--group", metavar="KIND/NAME", type=parse_group, help="do it for this group, not for the cluster's own log"
     )
 
 
-def _parse_group(text: str) -> tuple[str, str]:
+def parse_group(text: str) -> tuple[str, str]:
     kind, slash, name = text.partition("/")
     if not kind or not slash or not name:
         raise argparse.ArgumentTypeError(f"{text!r} is not KIND/NAME: `aioraft groups` lists both")

@@ -13,7 +13,8 @@ __all__ = ["MODULES", "commands"]
 MODULES: Final = {
     "_data_dir": ("inspect", "recover"),
     "_backup": ("backup", "restore"),
-    "_members": ("status", "members", "add", "promote", "demote", "remove", "transfer", "snapshot", "groups"),
+    "_members": ("status", "members", "add", "promote", "demote", "remove", "transfer", "snapshot"),
+    "_groups": ("groups",),
     "_repair": ("repair", "replay"),
     "_top": ("top",),
     "_lock": ("lock", "elect"),

@@ -16,7 +16,15 @@ from aioraft._config import Config
 from aioraft._errors import ApplyError, RaftError
 
 from ._command import CommandError, ExitStatus, Subcommand, require_modules
-from ._connect import add_cluster_arguments, client_addresses, connect_client, exit_status_of, tls_from_arguments
+from ._connect import (
+    add_cluster_arguments,
+    add_group_argument,
+    client_addresses,
+    connect_client,
+    exit_status_of,
+    open_group,
+    tls_from_arguments,
+)
 from ._content import from_json, to_json
 from ._files import LineError, decode_text
 from ._output import printable
@@ -33,7 +41,9 @@ _PAGE_SIZE = 1000
 
 
 def _key_arguments(parser: argparse.ArgumentParser) -> None:
-    parser.add_argument(
+    target = parser.add_mutually_exclusive_group()
+    add_group_argument(target)
+    target.add_argument(
         "--object",
         metavar="NAME",
         default="keys",
@@ -59,8 +69,12 @@ def _with_keys(
     async def main() -> ExitStatus:
         tls, seconds = tls_from_arguments(arguments), arguments.timeout
         config = Config(tls=tls, propose_timeout=seconds, read_timeout=seconds)
-        async with connect_client(arguments, config, seconds, is_stale=getattr(arguments, "stale", False)) as client:
-            return await action(Dict[Any].on(client, arguments.object), arguments)
+        is_stale = getattr(arguments, "stale", False) and arguments.group is None  # opening a group needs a majority
+        async with connect_client(arguments, config, seconds, is_stale=is_stale) as client:
+            if arguments.group is None:
+                return await action(Dict[Any].on(client, arguments.object), arguments)
+            group = await open_group(client, arguments.group, Dict[Any], creates=action is _put)
+            return await action(group.state, arguments)
 
     try:
         return asyncio.run(main())
@@ -84,7 +98,9 @@ def _get_arguments(parser: argparse.ArgumentParser) -> None:
         help="list only keys that begin with TEXT; after KEY, print the keys that begin with KEY, with their values",
     )
     parser.add_argument(
-        "--stale", action="store_true", help="read the local copy of one node; works without a majority"
+        "--stale",
+        action="store_true",
+        help="read the local copy of one node; works without a majority, except with --group",
     )
     parser.add_argument("--json", action="store_true", help="print JSON")
     _key_arguments(parser)

@@ -9,6 +9,7 @@ from typing import TYPE_CHECKING
 
 from aioraft._config import Config
 from aioraft._errors import LockLostError, LockTimeoutError, RaftError
+from aioraft._state_machine import StateMachine
 from aioraft.coordination._holders import (
     DEFAULT_TTL,
     check_name,
@@ -21,15 +22,17 @@ from aioraft.coordination._lock import Lock
 from ._command import CommandError, ExitStatus, Subcommand, require_modules
 from ._connect import (
     add_cluster_arguments,
+    add_group_argument,
     client_addresses,
     connect_client,
+    open_group,
     tls_from_arguments,
 )
 from ._locked_command import LockedCommand, forward_signals
 from ._parser import check_argument, seconds
 
 if TYPE_CHECKING:
-    pass
+    from aioraft._core import Entry
 
 __all__ = ["COMMANDS"]
 
@@ -42,10 +45,18 @@ _GRACE_TTL_FRACTION = 0.08
 killed. The client treats the lock as lost `ttl / 10` seconds before another machine can get it."""
 
 
+class _AnyState(StateMachine[None]):
+    """Stands for a group's state, whose class a client need not know to use the group's locks."""
+
+    def apply(self, entry: Entry) -> None:
+        """Do nothing: a client applies no entries."""
+
+
 def _add_lock_arguments(parser: argparse.ArgumentParser) -> None:
     parser.add_argument("name", metavar="NAME", type=_parse_name, help="the name of the lock, or of the election")
     parser.add_argument("argv", metavar="COMMAND", nargs="+", help="what to run, after --, with its arguments")
     add_cluster_arguments(parser, role="client", addresses=client_addresses)
+    add_group_argument(parser)
     parser.add_argument(
         "--timeout",
         metavar="SECONDS",
@@ -119,9 +130,12 @@ async def _run_with_signals(kind: str, arguments: argparse.Namespace, config: Co
 
 async def _acquire_and_run(kind: str, arguments: argparse.Namespace, config: Config, child: LockedCommand) -> int:
     async with connect_client(arguments, config) as client:
+        home = (
+            client if arguments.group is None else await open_group(client, arguments.group, _AnyState, creates=False)
+        )
         # `Lock` serves for elections, too: an election is a lock of another kind, whose holder others can watch.
         lock = Lock(
-            client._claims,
+            home._claims,
             kind,
             arguments.name,
             permits=1,

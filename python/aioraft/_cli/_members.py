@@ -1,24 +1,23 @@
-"""Commands for a running cluster: `aioraft status`, `members` and `groups` show it; `add`, `remove`, `snapshot` and
+"""Commands for a running cluster: `aioraft status` and `members` show it; `add`, `remove`, `snapshot` and
 others act on it.
 """
 
 from __future__ import annotations
 
 import argparse
-import dataclasses
 import json
 import sys
-from collections.abc import Callable, Iterable, Iterator, Sequence
-from typing import TYPE_CHECKING, NamedTuple, TypeAlias, TypedDict, cast
+from collections.abc import Iterable, Iterator
+from typing import TYPE_CHECKING, TypeAlias, TypedDict, cast
 
 from aioraft._admin import AdminError
 from aioraft._errors import format_bytes
-from aioraft._status import ORDERS, GroupInfo, GroupRow, MemoryStatus, failures_tolerated, group_info_from_core
+from aioraft._status import MemoryStatus, failures_tolerated
 
 from ._command import CommandError, ExitStatus, Subcommand
-from ._connect import add_group_argument, add_node_arguments, admin_client_factory, call_cluster, exit_status_of_admin
-from ._output import columns, printable, sections
-from ._parser import count, member, node_address, node_id
+from ._connect import add_group_argument, add_node_arguments, call_cluster, exit_status_of_admin
+from ._output import columns, sections
+from ._parser import member, node_address, node_id
 
 if TYPE_CHECKING:
     from aioraft import _core
@@ -26,6 +25,7 @@ if TYPE_CHECKING:
 __all__ = [
     "COMMANDS",
     "CountedGroups",
+    "HealthOfGroups",
     "Member",
     "Members",
     "NodeMemory",
@@ -45,18 +45,21 @@ def _show_status(arguments: argparse.Namespace) -> ExitStatus:
     status = call_cluster(arguments, _fetch_status, changes=False)
     text = json.dumps(status, indent=2) + "\n" if arguments.json else sections(_status_sections(status))
     sys.stdout.write(text)
-    return ExitStatus.PROBLEM_FOUND if status["leader"] is None else ExitStatus.OK
+    health = status["group_health"]
+    is_troubled = status["leader"] is None or (health is not None and health["trouble"] is not None)
+    return ExitStatus.PROBLEM_FOUND if is_troubled else ExitStatus.OK
 
 
 def _fetch_status(client: _core.AdminClient, timeout: float) -> StatusAnswer:
     status, membership = cast("NodeStatus", client.status(timeout)), cast("Members", client.members(timeout))
     voters = [it for it in membership["members"] if it["votes"]]
     connected = sum(it["connected"] for it in voters)
+    in_groups = None if status["group_health"] is None else status["group_health"]["failures_tolerated"]
     return {
         **status,
         "voters": len(voters),
         "voters_connected": connected,
-        "failures_tolerated": failures_tolerated(len(voters), connected),
+        "failures_tolerated": failures_tolerated(len(voters), connected, in_groups),
     }
 
 
@@ -67,7 +70,7 @@ _STATUS = Subcommand(
 Shows the status of a running node: who leads, how far its log is committed and applied, its snapshot, its disk, and its
 connections to the others. Of several nodes it asks the first that can be reached.
 
-Ends with status 1 if the node knows of no leader.
+Ends with status 1 if the node knows of no leader, or if any group of the cluster has failed or has no leader.
 """,
     add_arguments=_add_query_arguments,
     run=_show_status,
@@ -94,7 +97,7 @@ def _status_sections(status: StatusAnswer) -> Iterator[tuple[str, list[str]]]:
     took = f"the last took {_format_ms(status['fsync_last_ns'])}, the longest {_format_ms(status['fsync_max_ns'])}"
     yield "fsyncs", [f"{status['fsyncs']}; {took}" if status["fsyncs"] else "none yet"]
     if status["groups"] is not None and status["groups"]["known"]:
-        yield "groups", [_groups_line(status["groups"])]
+        yield "groups", [_groups_line(status["groups"], status["group_health"])]
     if status["peers"]:
         yield "peers", columns(_peer_rows(status))
 
@@ -106,7 +109,8 @@ def _voters_line(status: StatusAnswer) -> str:
             f"{connected} of {voters} are connected: no majority, so nothing can be changed. Start the others again; "
             "if their disks are lost, see `aioraft recover`"
         )
-    return f"{connected} of {voters} are connected; failures tolerated: {tolerated}"
+    where = ", in the weakest group" if tolerated < failures_tolerated(voters, connected, None) else ""
+    return f"{connected} of {voters} are connected; failures tolerated: {tolerated}{where}"
 
 
 def _memory_line(memory: NodeMemory) -> str:
@@ -117,10 +121,10 @@ def _memory_line(memory: NodeMemory) -> str:
     )
 
 
-def _groups_line(counts: CountedGroups) -> str:
+def _groups_line(counts: CountedGroups, health: HealthOfGroups | None) -> str:
     text = f"{counts['known']}; this node leads {counts['led']}"
-    if counts["leaderless"]:
-        text += f"; {counts['leaderless']} without a leader"
+    if leaderless := (health or counts)["leaderless"]:
+        text += f"; {leaderless} without a leader"
     if counts["failed"]:
         text += f"; the state of {counts['failed']} has failed on this node: see its log, and restart it"
     return text
@@ -213,6 +217,16 @@ class CountedGroups(TypedDict):
     failed: int
 
 
+class HealthOfGroups(TypedDict):
+    """The state of all groups of the cluster: fields of `aioraft.GroupHealth`."""
+
+    leaderless: int
+    failed: int
+    failures_tolerated: int
+    commits_per_s: int
+    trouble: str | None
+
+
 class NodeMemory(TypedDict):
     """The fields of `aioraft.MemoryStatus`."""
 
@@ -238,7 +252,7 @@ class NodeStatus(TypedDict):
     term: int
     leader: int | None
     trouble: str | None
-    """One sentence that says why there is no leader, or which other nodes cannot be reached, and why."""
+    """Says why there is no leader, which nodes cannot be reached, and which groups have failed or have no leader."""
     difference: str | None
     memory: NodeMemory | None
     """None from a node of an older version."""
@@ -261,6 +275,8 @@ class NodeStatus(TypedDict):
     log_bytes: int
     groups: CountedGroups | None
     """None from a node of an older version."""
+    group_health: HealthOfGroups | None
+    """None without groups, and from a node of an older version."""
     peers: list[Peer]
 
 
@@ -272,7 +288,7 @@ class StatusAnswer(NodeStatus):
     voters_connected: int
     """How many of them this node is connected to, itself included."""
     failures_tolerated: int
-    """How many connected voters may fail before no majority is left."""
+    """How many connected voters may fail before the cluster, or its weakest group, stops."""
 
 
 class Member(TypedDict):
@@ -495,115 +511,6 @@ def _snapshot_groups(
 _SNAPSHOTS_AT_ONCE = 16
 
 
-def _groups_arguments(parser: argparse.ArgumentParser) -> None:
-    parser.add_argument("--kind", default="", help="list only groups of this kind")
-    parser.add_argument("--name", metavar="TEXT", default="", help="list only groups with this text in their names")
-    parser.add_argument(
-        "--sort", choices=ORDERS, default="name", help="what to sort by: the largest or busiest come first"
-    )
-    parser.add_argument("--limit", metavar="COUNT", type=count, help="list no more groups than this")
-    add_node_arguments(parser, timeout=10)
-
-
-class _NodeGroups(NamedTuple):
-    """The groups that one node knows."""
-
-    node: int
-    rows: list[GroupRow]
-    error: str | None = None
-    """Why it did not answer."""
-
-
-def _show_groups(arguments: argparse.Namespace) -> ExitStatus:
-    def query_first_node(client: _core.AdminClient, timeout: float) -> tuple[_NodeGroups, Members]:
-        rows = client.groups(arguments.kind, arguments.name, timeout)
-        return _NodeGroups(cast("int", client.status(timeout)["id"]), rows), cast("Members", client.members(timeout))
-
-    first, members = call_cluster(arguments, query_first_node, changes=False)
-    answers = [first]
-    if any(copy is None for *_, copy in first.rows):
-        others = [it for it in members["members"] if it["connected"] and it["id"] != first.node]
-        answers += _ask_others(others, admin_client_factory(arguments), arguments)
-    groups = sorted(_merge_groups(answers), key=_SORT_KEYS[arguments.sort])
-    shown = groups[: arguments.limit]
-    errors = [f"node {answer.node} does not list its groups: {answer.error}" for answer in answers if answer.error]
-    if arguments.json:
-        result = {"groups": [dataclasses.asdict(it) for it in shown], "found": len(groups), "troubles": errors}
-        lines = [json.dumps(result, indent=2)]
-    else:
-        lines = (
-            columns(_table_of_groups(shown))
-            if shown
-            else ["there is no such group" if arguments.kind or arguments.name else "there are no groups"]
-        )
-        lines += [f"and {len(groups) - len(shown)} more"] if len(shown) < len(groups) else []
-        lines += [printable(error) for error in errors]
-    sys.stdout.write("".join(f"{line}\n" for line in lines))
-    return ExitStatus.OK
-
-
-def _ask_others(
-    members: Sequence[Member], connect: Callable[[str], _core.AdminClient], arguments: argparse.Namespace
-) -> Iterator[_NodeGroups]:
-    """Ask all nodes at once, so that the timeouts of those that do not answer do not add up."""
-    from concurrent.futures import ThreadPoolExecutor  # most commands do not need it
-
-    def ask_one(member: Member) -> _NodeGroups:
-        try:
-            client = connect(member["address"])
-            return _NodeGroups(member["id"], client.groups(arguments.kind, arguments.name, arguments.timeout))
-        except AdminError as error:
-            return _NodeGroups(member["id"], [], str(error))
-
-    with ThreadPoolExecutor(max(1, len(members))) as threads:
-        yield from threads.map(ask_one, members)
-
-
-def _merge_groups(answers: Sequence[_NodeGroups]) -> list[GroupInfo]:
-    """Return the groups of the first answer. Each has the figures from the first node that has a copy of it."""
-    groups_by_id = {row[0]: group_info_from_core(row, answers[0].node) for row in answers[0].rows}
-    for answer in answers[1:]:
-        for row in answer.rows:
-            known = groups_by_id.get(row[0])
-            if known is not None and known.node is None:
-                groups_by_id[row[0]] = group_info_from_core(row, answer.node)
-    return list(groups_by_id.values())
-
-
-_SORT_KEYS: dict[str, Callable[[GroupInfo], tuple[object, ...]]] = {
-    "name": lambda it: (it.kind, it.name),
-    "size": lambda it: (-(it.size_bytes or 0), it.kind, it.name),
-    "rate": lambda it: (-(it.commands_per_s or 0), it.kind, it.name),
-}
-
-
-def _table_of_groups(groups: Sequence[GroupInfo]) -> Iterator[tuple[object, ...]]:
-    has_failures = any(it.has_failed for it in groups)
-    yield ("kind", "name", "leader", "members", "size", "commands/s", *(("state",) if has_failures else ()))
-    for it in groups:
-        leader = "-" if it.leader is None else str(it.leader)
-        members = ",".join(map(str, it.members))
-        size = "-" if it.size_bytes is None else format_bytes(it.size_bytes)
-        rate = "-" if it.commands_per_s is None else f"{it.commands_per_s:.1f}"
-        state = f"has failed on node {it.node}: see its log, and restart it" if it.has_failed else ""
-        yield (it.kind, it.name, leader, members, size, rate, *((state,) if has_failures else ()))
-
-
-_GROUPS = Subcommand(
-    name="groups",
-    summary="list the groups of a cluster, with their leaders, sizes and rates",
-    description="""\
-Lists the groups of a cluster: their leaders, their members, the size of their logs and snapshots on the node that is
-asked, and how many commands a second that node has applied to each lately.
-
-A node knows this of the groups of which it has a copy. For other groups, the other nodes are asked as well. "-" stands
-for what is not known, such as the leader of a group that has none.
-""",
-    add_arguments=_groups_arguments,
-    run=_show_groups,
-)
-
-
 def resolve_member_ids(arguments: argparse.Namespace, ids_or_names: Iterable[int | str]) -> list[int]:
     """Return the ids of members that are given by id or name. Raises CommandError."""
     wanted = list(dict.fromkeys(ids_or_names))
@@ -694,5 +601,4 @@ is then compacted. Only one node takes a snapshot: of several nodes, the first t
         add_arguments=_snapshot_arguments,
         run=_take_snapshot,
     ),
-    _GROUPS,
 )

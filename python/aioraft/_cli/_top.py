@@ -52,7 +52,7 @@ Shows each node of a cluster, refreshed every second: its role, the entries that
 it lacks, how long fsyncs take, and what is wrong. One node is enough to find the others; those that refuse commands
 from this machine are shown as the others see them. q ends it.
 
-Printed once, it ends with status 1 if there is no leader.
+Printed once, it ends with status 1 if there is no leader, or if a group has failed or has no leader.
 """,
     add_arguments=_add_arguments,
     run=_run,
@@ -197,6 +197,10 @@ class Overview:
     groups: int = 0
     """How many groups (further Raft logs on the same nodes) there are besides the cluster's own log."""
     groups_leaderless: int = 0
+    groups_trouble: str | None = None
+    """Names the groups that have failed or have no leader."""
+    group_commits_per_s: int = 0
+    """The groups' part of `commits_per_s`."""
     groups_failed: dict[int, int] = dataclasses.field(default_factory=dict[int, int])
     """For each node's id, the number of groups whose state machine has failed on that node."""
     rows: tuple[Row, ...]
@@ -233,16 +237,25 @@ def overview(nodes: Sequence[PolledNode], now: float) -> Overview:
     voters = {number for number, it in members.items() if it["votes"]}
     running = sum(row.is_running for row in rows if row.id in voters)
     status = most_current.answers[-1].status
+    # The most current node may run an older version, which knows only its own copies.
+    reports = (
+        node.answers[-1].status.get("group_health") for node in sorted(alive.values(), key=_recency, reverse=True)
+    )
+    health = next(filter(None, reports), None)
+    counts = health or status["groups"]
+    own_rate, group_rate = _commits_per_s(most_current.answers), health["commits_per_s"] if health else 0
     return Overview(
         name=status["cluster"],
         leader=status["leader"],
         term=status["term"],
         voters=len(voters),
         running=running,
-        commits_per_s=_commits_per_s(most_current.answers),
+        commits_per_s=None if own_rate is None else own_rate + group_rate,
+        group_commits_per_s=group_rate,
         trouble=_why_no_leader(status, running, len(voters)),
         groups=status["groups"]["known"] if status["groups"] else 0,
-        groups_leaderless=status["groups"]["leaderless"] if status["groups"] else 0,
+        groups_leaderless=counts["leaderless"] if counts else 0,
+        groups_trouble=health["trouble"] if health else None,
         groups_failed={number: failed for number, node in alive.items() if (failed := _failed_groups(node))},
         rows=tuple(rows),
     )
@@ -381,7 +394,7 @@ def show(poller: Poller, *, once: bool) -> ExitStatus:
     if once:
         width = console.width if console.is_terminal else sys.maxsize
         console.print(screen(cluster, history, width), soft_wrap=not console.is_terminal)
-        return ExitStatus.OK if cluster.trouble is None else ExitStatus.PROBLEM_FOUND
+        return ExitStatus.PROBLEM_FOUND if cluster.trouble or cluster.groups_trouble else ExitStatus.OK
     with _unbuffered_keys(), Live(console=console, screen=True, auto_refresh=False) as live:
         while True:
             live.update(screen(cluster, history, console.width), refresh=True)
@@ -440,12 +453,15 @@ def _lines(cluster: Overview, history: History, width: int) -> Iterator[Text]:
         rate = f"{cluster.commits_per_s:.0f} commits/s  "
         yield Text(rate + _sparkline(list(history.rates)[-max(1, width - len(rate)) :]))
     if cluster.groups:
-        yield Text(f"groups: {cluster.groups} (`aioraft groups` lists them)")
+        share = f", with {cluster.group_commits_per_s} commits/s" if cluster.group_commits_per_s else ""
+        yield Text(f"groups: {cluster.groups}{share} (`aioraft groups` lists them)")
     if cluster.groups_leaderless:
         yield Text(f"groups without a leader: {cluster.groups_leaderless}", style=_STYLES["bad"])
     for number, failed in cluster.groups_failed.items():
         text = f"groups whose state has failed on node {number}: {failed}; see its log, and restart it"
         yield Text(text, style=_STYLES["bad"])
+    if cluster.groups_trouble is not None:
+        yield Text(printable(cluster.groups_trouble), style=_STYLES["bad"])
     yield Text()
     titles, *lines = _table(cluster.rows, width)
     yield Text(titles, style="dim")

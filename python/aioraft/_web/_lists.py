@@ -14,7 +14,7 @@ from .._errors import (
 from .._node import Node
 from .._status import GroupOrder
 from ._messages import IS_CLIENT_MESSAGE, Answer, json_answer, text_answer
-from ._report import with_holder_text
+from ._report import all_holders, holder_as_dict, with_holder_text
 
 __all__ = ["answer_groups", "answer_locks", "answer_metrics"]
 
@@ -25,17 +25,19 @@ _SHOWN_MAX: Final = 100
 
 
 async def answer_locks(node: Calls[Any], search: str) -> Answer:
-    """Return the lock holders with `search` in their `kind`, `name`, `who` or `note`, and how many there are."""
+    """Return the lock holders with `search` in their `kind`, `name`, `who`, `note` or group, and how many there are."""
     try:
-        held = await node.locks(limit=_SEARCHED_MAX)
+        held, more = await all_holders(node, _SEARCHED_MAX)
     except RaftError as error:
         return json_answer(503, {"error": str(error)})
     wanted = search.casefold()
-    found = [it for it in held if wanted in f"{it.kind} {it.name} {it.who} {it.note}".casefold()]
-    shown_locks = with_holder_text(dataclasses.asdict(it) for it in found[:_SHOWN_MAX])
-    return json_answer(
-        200, {"locks": shown_locks, "found": len(found), "held": len(held), "more": len(held) == _SEARCHED_MAX}
-    )
+    found = [
+        (group, it)
+        for group, it in held
+        if wanted in f"{it.kind} {it.name} {it.who} {it.note} {group or ''}".casefold()
+    ]
+    shown_locks = with_holder_text(holder_as_dict(*it) for it in found[:_SHOWN_MAX])
+    return json_answer(200, {"locks": shown_locks, "found": len(found), "held": len(held), "more": more})
 
 
 async def answer_groups(node: Calls[Any], query: Mapping[str, str]) -> Answer:

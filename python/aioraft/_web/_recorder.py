@@ -19,7 +19,7 @@ from .._errors import (
     RaftError,
 )
 from .._leadership import Leadership, LeadershipChanges
-from .._metrics import Histogram
+from .._metrics import Histogram, Metrics
 from ._report import lock_holders, report, with_holder_text
 
 __all__ = ["Recorder"]
@@ -119,11 +119,13 @@ class Recorder:
         self._leaderships.append({"at": time.clock_gettime(_STEADY_CLOCK), **dataclasses.asdict(leadership)})
 
     def _record_sample(self, node: Calls[Any]) -> None:
-        """Record the commit index, and how long this node's proposals have taken since the last sample."""
-        latency = node.metrics().proposals.latency
+        """Record the commit index, the groups' rate, and how long this node's proposals took since the last time."""
+        status, latency = node.status(), _own_metrics(node).proposals.latency
         took = latency.since(self._latency)
         self._latency = latency
-        sample = {"at": time.clock_gettime(_STEADY_CLOCK), "commit": node.status().commit, "latencies": took.counts}
+        sample = {"at": time.clock_gettime(_STEADY_CLOCK), "commit": status.commit, "latencies": took.counts}
+        if status.group_health is not None:
+            sample["group_commits_per_s"] = status.group_health.commits_per_s
         self._samples.append(sample)
 
     def _with_unix_times(self, records: Iterable[dict[str, Any]]) -> list[dict[str, Any]]:
@@ -134,7 +136,7 @@ class Recorder:
         if not self.is_server_listening():
             self.end()
         try:
-            state, clients = report(node), dataclasses.asdict(node.metrics().clients)
+            state, clients = report(node), dataclasses.asdict(_own_metrics(node).clients)
         except RaftError as error:
             state, clients = {"trouble": str(error)}, {}
         now = time.time()
@@ -154,6 +156,11 @@ class Recorder:
     def _publish(self) -> None:
         updated, self._updated = self._updated, asyncio.Event()
         updated.set()
+
+
+def _own_metrics(node: Calls[Any]) -> Metrics:
+    """Return the metrics without what `Node` adds, which takes a call for each of thousands of groups."""
+    return Calls[Any].metrics(node)
 
 
 def _until_full_second_s() -> float:

@@ -13,9 +13,11 @@ from .._errors import (
     RaftError,
     ReadTimeoutError,
 )
+from .._node import Node
 from .._status import Status, describe_disconnected_peers, why_no_leader
+from ..coordination._holders import LockHolder, holder_from_core
 
-__all__ = ["lock_holders", "report", "why_not_ready", "with_holder_text"]
+__all__ = ["all_holders", "holder_as_dict", "lock_holders", "report", "why_not_ready", "with_holder_text"]
 
 
 # By default load balancers and Kubernetes wait a second for a probe. `readyz` should answer within that time, also
@@ -33,7 +35,7 @@ def report(node: Calls[Any]) -> dict[str, Any]:
         peers = tuple(dataclasses.replace(peer, connected=False) for peer in status.peers)
         status = dataclasses.replace(status, leader=None, peers=peers)
     troubles = describe_disconnected_peers(status)
-    # Only the most urgent trouble is reported.
+    # Only the most urgent trouble is reported, after that of the groups: it is often the cause of theirs.
     trouble = (
         (obstacle and f"no node serves this client: {obstacle}")
         or _why_unavailable(status)
@@ -43,6 +45,8 @@ def report(node: Calls[Any]) -> dict[str, Any]:
         or status.out_of_reach
         or status.certificates_trouble
     )
+    if status.leader is not None and status.group_health is not None and status.group_health.trouble:
+        trouble = "; ".join(filter(None, [status.group_health.trouble, trouble]))
     return {
         "cluster": node.cluster,
         "version": __version__,
@@ -58,9 +62,27 @@ async def lock_holders(node: Calls[Any]) -> list[dict[str, Any]]:
     """Return up to `_HOLDERS_MAX` holders of locks in the cluster, as far as the node knows."""
     try:
         async with asyncio.timeout(_READY_TIMEOUT_S):
-            return [dataclasses.asdict(held) for held in await node.locks(limit=_HOLDERS_MAX)]
+            held, _ = await all_holders(node, _HOLDERS_MAX)
+            return [holder_as_dict(*it) for it in held]
     except (RaftError, TimeoutError):  # the node is not started, or has ended; or a client is not connected
         return []
+
+
+async def all_holders(node: Calls[Any], limit: int) -> tuple[list[tuple[str | None, LockHolder]], bool]:
+    """Return up to `limit` holders of locks, each with its group, and whether there may be more.
+
+    A client knows only those outside of groups.
+    """
+    held: list[tuple[str | None, LockHolder]] = [(None, it) for it in await node.locks(limit=limit)]
+    lacks_reported = False
+    if isinstance(node, Node):
+        rows, _, lacks_reported = await node._groups.core.locks(limit - len(held))
+        held += [(group, holder_from_core(row)) for group, _, row in rows]
+    return held, lacks_reported or len(held) == limit
+
+
+def holder_as_dict(group: str | None, holder: LockHolder) -> dict[str, Any]:
+    return {**dataclasses.asdict(holder), "group": group}
 
 
 async def why_not_ready(node: Calls[Any]) -> str | None:

@@ -205,6 +205,13 @@ impl Applier {
                     groups.create(entry, Group { start, ..Group::new(&kind, &name, voters) }, replicas, &eligible);
                 (group.unwrap_or(0), group == Some(entry))
             }
+            TableAction::CreateAvoiding { kind, name, replicas, avoided } => {
+                let eligible = eligible(membership, &voters);
+                let start = groups.former.start_of(&kind, &name, membership.recoveries(), *timestamp_ns);
+                let group = Group { start, ..Group::new(&kind, &name, voters) };
+                let group = groups.create_avoiding(entry, group, replicas, &eligible, &avoided);
+                (group.unwrap_or(0), group == Some(entry))
+            }
             TableAction::Remove { group } => (group, groups.remove(group)),
             TableAction::RemoveNamed { kind, name } => {
                 let group = groups.find(&kind, &name).unwrap_or(0);

@@ -8,6 +8,7 @@ mod inspect;
 mod installs;
 mod members;
 mod opening;
+mod placing;
 mod proposing;
 mod repairs;
 mod replays;
@@ -94,6 +95,8 @@ struct Peers {
     pub forwarded: Vec<Command>,
     /// Members that have left all other Raft groups, and so may be removed from the cluster (rule G2).
     pub departed: BTreeSet<NodeId>,
+    /// The other members that leave the cluster, each with the names of the groups that still need it.
+    pub needed_by: BTreeMap<NodeId, String>,
     /// For each peer, the latest of its processes that is known to have exited. A leader releases the locks of that
     /// process (rule L3).
     pub exited: Vec<Origin>,

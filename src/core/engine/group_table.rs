@@ -102,6 +102,11 @@ impl Group {
         Self { kind, name, founders, placement: None, start: GroupStart::default(), is_being_removed: false }
     }
 
+    /// Its kind and name, as operators write them.
+    pub fn path(&self) -> String {
+        format!("{}/{}", self.kind, self.name)
+    }
+
     /// Whether this member is a host of the group, is leaving it, or has no replica.
     pub fn presence(&self, member: NodeId) -> Presence {
         match self.placement.as_ref().filter(|placement| !placement.hosts.contains(&member)) {
@@ -146,6 +151,8 @@ pub struct GroupTable {
     pub absent: BTreeSet<NodeId>,
     /// The number of replicas on each member. Only groups with a [`Placement`] count.
     loads: BTreeMap<NodeId, usize>,
+    /// How many groups want each number of replicas.
+    sizes: BTreeMap<u64, usize>,
     /// What is remembered of the groups that are gone.
     pub former: FormerGroups,
 }
@@ -171,6 +178,11 @@ impl GroupTable {
         !self.absent.is_empty() || !self.loads.is_empty()
     }
 
+    /// Whether any group wants fewer replicas than there are `voters`, so that one voter can replace another.
+    pub fn has_spare_among(&self, voters: usize) -> bool {
+        self.sizes.keys().next().is_some_and(|fewest| *fewest < voters as u64)
+    }
+
     /// The level that a node needs to read this table (rule R1).
     pub fn level(&self) -> Level {
         match (self.former.last_index, self.is_empty()) {
@@ -188,12 +200,32 @@ impl GroupTable {
     /// Returns the id of the group of this kind and name. If there is none, creates it with the id `index`, which is
     /// the qualified index of the entry, so that no id is ever used again (rule G1). `None` if there are too many groups. If
     /// `replicas` is not 0, the group gets that many hosts: the `eligible` members with the fewest replicas.
-    pub fn create(
+    pub fn create(&mut self, index: u64, group: Group, replicas: u64, eligible: &BTreeSet<NodeId>) -> Option<GroupId> {
+        self.create_on(index, group, replicas, &[eligible - &self.absent])
+    }
+
+    /// As [`Self::create`], but `avoided` members, and then absent ones, become hosts if the others are too few.
+    pub fn create_avoiding(
+        &mut self,
+        index: u64,
+        group: Group,
+        replicas: u64,
+        eligible: &BTreeSet<NodeId>,
+        avoided: &[NodeId],
+    ) -> Option<GroupId> {
+        self.raise_level();
+        let present = eligible - &self.absent;
+        let running = present.iter().copied().filter(|id| !avoided.contains(id)).collect();
+        self.create_on(index, group, replicas, &[running, present, eligible.clone()])
+    }
+
+    /// Takes the hosts from the first of `choices`, and those that are still missing from the next.
+    fn create_on(
         &mut self,
         index: u64,
         mut group: Group,
         replicas: u64,
-        eligible: &BTreeSet<NodeId>,
+        choices: &[BTreeSet<NodeId>],
     ) -> Option<GroupId> {
         let key = (group.kind.clone(), group.name.clone());
         if let Some(id) = self.ids.get(&key).filter(|_| !mutants::on(Mutant::CreateGroupTwice)) {
@@ -203,15 +235,15 @@ impl GroupTable {
             return None;
         }
         if replicas > 0 {
-            let mut eligible = eligible.difference(&self.absent).copied().collect::<BTreeSet<_>>();
+            let mut placement = Placement { replicas, version: epoch::plain(index), ..Placement::default() };
+            choices.iter().for_each(|members| add_missing_hosts(&mut placement, members, &mut self.loads));
             // If every voter is absent or about to leave, choose among all voters, which the caller has passed as
             // `founders`. Otherwise the group would have no initial voters: it could never start, and `from_stored`
             // would refuse a snapshot that contains it.
-            if eligible.is_empty() {
-                eligible.extend(&group.founders);
+            if placement.hosts.is_empty() {
+                add_missing_hosts(&mut placement, &group.founders.iter().copied().collect(), &mut self.loads);
             }
-            let mut placement = Placement { replicas, version: epoch::plain(index), ..Placement::default() };
-            add_missing_hosts(&mut placement, &eligible, &mut self.loads);
+            *self.sizes.entry(replicas).or_default() += 1;
             group.founders.clone_from(&placement.hosts);
             group.placement = Some(placement);
         }
@@ -224,6 +256,7 @@ impl GroupTable {
     pub fn remove(&mut self, id: GroupId) -> bool {
         let Some(Group { kind, name, placement, .. }) = self.groups.remove(&id) else { return false };
         self.ids.remove(&(kind, name));
+        placement.iter().for_each(|it| decrement_load(&mut self.sizes, it.replicas));
         placement.into_iter().flat_map(|it| it.hosts).for_each(|host| decrement_load(&mut self.loads, host));
         true
     }
@@ -295,6 +328,7 @@ impl GroupTable {
             for host in placement.iter().flat_map(|placement| &placement.hosts) {
                 *table.loads.entry(*host).or_default() += 1;
             }
+            placement.iter().for_each(|it| *table.sizes.entry(it.replicas).or_default() += 1);
             let is_new = table.ids.insert((kind.clone(), name.clone()), id).is_none();
             let is_valid = is_new && !founders.is_empty();
             let group = Group { kind, name, founders, placement, start: start.unwrap_or_default(), is_being_removed };
@@ -329,7 +363,7 @@ fn add_missing_hosts(placement: &mut Placement, eligible: &BTreeSet<NodeId>, loa
     placement.hosts.sort_unstable();
 }
 
-/// Counts one replica fewer for a member.
+/// Counts one replica fewer for a member, or one group fewer of a size.
 fn decrement_load(loads: &mut BTreeMap<NodeId, usize>, host: NodeId) {
     if let Some(load) = loads.get_mut(&host) {
         *load -= 1;
@@ -414,6 +448,17 @@ mod tests {
         assert!(loads(&table).is_empty());
     }
 
+    #[test]
+    fn members_that_are_down_or_absent_only_fill_up_a_new_group() {
+        let mut table = GroupTable::default();
+        table.absent.insert(1);
+        for (replicas, hosts) in [(3, vec![3, 4, 5]), (4, vec![2, 3, 4, 5]), (5, vec![1, 2, 3, 4, 5])] {
+            table.create_avoiding(replicas, room(&replicas.to_string()), replicas, &(1..=5).collect(), &[2]);
+            assert_eq!(table.get(replicas).unwrap().founders, hosts);
+        }
+        assert!(table.has_spare_among(4) && table.remove(3) && !table.has_spare_among(4));
+    }
+
     /// A recovery from a lost majority can make a node the only voter while the table still marks it as absent.
     #[test]
     fn a_group_gets_hosts_even_if_every_voter_is_absent() {
@@ -481,6 +526,7 @@ mod tests {
             TableAction::AwaitRemoval { kind: kind(), name: name() },
             TableAction::ForceRemoval { kind: kind(), name: name() },
             TableAction::Seal,
+            TableAction::CreateAvoiding { kind: kind(), name: name(), replicas: 3, avoided: vec![4, 5] },
             TableAction::FinishRemoval { group: 3, last_index: 4, last_token: 5, locks },
             TableAction::RaiseTokens { floor: 6 },
             TableAction::GroupsLost,

@@ -16,7 +16,9 @@ use prost::Message;
 use crate::engine::coordination::{HeldClaim, Holder};
 use crate::engine::{GroupId, NodeId};
 use crate::messages::admin::clients::ClientList;
-use crate::messages::admin::groups::{GroupCounts, GroupList, InGroup, ListGroups};
+use crate::messages::admin::groups::{
+    GroupCounts, GroupHealth, GroupList, GroupLockList, InGroup, ListGroups, RemoveGroup,
+};
 use crate::messages::wire::checked::{put_checksum, reserve_checksum, verify_checksum};
 use crate::messages::wire::{frame, FrameKind, WireError, PROTOCOL_VERSION};
 use crate::messages::MemoryReport;
@@ -45,7 +47,7 @@ pub struct AdminRequest {
     #[prost(uint64, tag = "2")]
     pub timeout_ms: u64,
     /// The content of the request; `None` if only newer builds know its kind.
-    #[prost(oneof = "AdminOperation", tags = "3, 4, 5, 6, 7, 8, 9, 10, 11, 12, 13, 14, 21, 22, 23, 24")]
+    #[prost(oneof = "AdminOperation", tags = "3, 4, 5, 6, 7, 8, 9, 10, 11, 12, 13, 14, 15, 16, 17, 21, 22, 23, 24")]
     pub ask: Option<AdminOperation>,
 }
 
@@ -88,6 +90,15 @@ pub enum AdminOperation {
     /// Have a member replace its application's state. The answer is [`Answer::Snapshot`].
     #[prost(message, tag = "14")]
     Repair(Repair),
+    /// List the holders of locks with this text in their names, in all groups besides the first one.
+    #[prost(string, tag = "15")]
+    GroupLocks(String),
+    /// List the sessions of clients in the node's copies of these groups. The answer is [`Answer::Clients`].
+    #[prost(message, tag = "16")]
+    GroupClients(()),
+    /// Remove a group. The answer is [`Answer::GroupRemoved`].
+    #[prost(message, tag = "17")]
+    RemoveGroup(RemoveGroup),
     /// Take a snapshot that this connection can download. The value says whether it may be stale. With `false`, it
     /// contains everything that was committed before the request. With `true`, it contains what this node has applied.
     #[prost(bool, tag = "21")]
@@ -196,7 +207,7 @@ pub struct Response {
     #[prost(uint64, tag = "1")]
     pub number: u64,
     /// The content of the answer; `None` if only newer builds know its kind.
-    #[prost(oneof = "Answer", tags = "2, 3, 4, 5, 6, 7, 8, 9, 10, 11, 12, 21, 22, 23, 24")]
+    #[prost(oneof = "Answer", tags = "2, 3, 4, 5, 6, 7, 8, 9, 10, 11, 12, 13, 21, 22, 23, 24")]
     pub answer: Option<Answer>,
 }
 
@@ -236,6 +247,9 @@ pub enum Answer {
     /// Answers [`AdminOperation::Groups`].
     #[prost(message, tag = "12")]
     Groups(GroupList),
+    /// Answers [`AdminOperation::GroupLocks`].
+    #[prost(message, tag = "13")]
+    GroupLocks(GroupLockList),
     /// Answers [`AdminOperation::Backup`]: the name of the snapshot's file, which includes its length and checksum.
     #[prost(message, tag = "21")]
     Backup(SnapshotName),
@@ -245,7 +259,7 @@ pub enum Answer {
     /// Answers [`AdminOperation::GroupBackup`].
     #[prost(message, tag = "23")]
     GroupFile(GroupFile),
-    /// Answers [`AdminOperation::GroupBackup`]: the group was removed.
+    /// Answers [`AdminOperation::GroupBackup`] and [`AdminOperation::RemoveGroup`]: the group was removed.
     #[prost(message, tag = "24")]
     GroupRemoved(()),
 }
@@ -303,21 +317,26 @@ impl LockList {
     /// counts as cut.
     pub fn new(held: Vec<HeldClaim>, most: usize, now_ns: u64) -> Self {
         let count = held.len();
-        let locks = held.into_iter().map(|HeldClaim { name, holder, since_ns, waiting, note }| {
-            let Holder { owner: holder, token, .. } = holder;
-            ListedLock { name, holder, token, since_ns, waiting: waiting as u64, note }
-        });
-        let locks = take_fitting(locks);
+        let locks = take_fitting(held.into_iter().map(ListedLock::from));
         Self { now_ns, is_cut: locks.len() < count || count >= most, locks }
     }
 
     /// The holders that were passed to [`Self::new`]. `Holder::claim` is not sent, so it is 0.
     pub fn held(self) -> Vec<HeldClaim> {
-        let held = self.locks.into_iter().map(|ListedLock { name, holder, token, since_ns, waiting, note }| {
-            let waiting = usize::try_from(waiting).unwrap_or(usize::MAX);
-            HeldClaim { name, holder: Holder { owner: holder, claim: 0, token }, since_ns, waiting, note }
-        });
-        held.collect()
+        self.locks.into_iter().map(HeldClaim::from).collect()
+    }
+}
+
+impl From<HeldClaim> for ListedLock {
+    fn from(HeldClaim { name, holder, since_ns, waiting, note }: HeldClaim) -> Self {
+        Self { name, holder: holder.owner, token: holder.token, since_ns, waiting: waiting as u64, note }
+    }
+}
+
+impl From<ListedLock> for HeldClaim {
+    fn from(ListedLock { name, holder, token, since_ns, waiting, note }: ListedLock) -> Self {
+        let waiting = usize::try_from(waiting).unwrap_or(usize::MAX);
+        Self { name, holder: Holder { owner: holder, claim: 0, token }, since_ns, waiting, note }
     }
 }
 
@@ -468,6 +487,9 @@ crate::counter_table!(message_with_counters {
         /// The groups besides the first one; `None` from older builds.
         #[prost(message, optional, tag = "28")]
         pub groups: Option<GroupCounts>,
+        /// The state of all these groups; `None` without groups, and from older builds.
+        #[prost(message, optional, tag = "42")]
+        pub group_health: Option<GroupHealth>,
         /// The other members.
         #[prost(message, repeated, tag = "25")]
         pub peers: Vec<ListedPeer>,
@@ -682,7 +704,12 @@ mod tests {
             Just(Some(Answer::Released(()))),
             (any::<[u64; 4]>(), ".{0,20}").prop_map(|([session, silent_ns, connected_ns, idle_ns], address)| {
                 let connection = Some(ClientConnection { address, connected_ns, idle_ns });
-                Some(Answer::Clients(ClientList::new(vec![ListedClient { session, silent_ns, connection }])))
+                Some(Answer::Clients(ClientList::new(vec![ListedClient {
+                    session,
+                    silent_ns,
+                    connection,
+                    group: None,
+                }])))
             }),
             (any::<[u64; 4]>(), ".{0,20}").prop_map(|([now_ns, holder, token, since_ns], name)| {
                 let lock = ListedLock { note: name.clone(), name, holder, token, since_ns, waiting: 1 };

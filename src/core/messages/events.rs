@@ -7,6 +7,7 @@ use raft::eraftpb::Message;
 
 use super::handshake::{Hello, RefusalCode};
 use super::wire::Rejected;
+use super::GroupReport;
 use crate::engine::command::Command;
 use crate::engine::{GroupId, NodeId, Origin};
 use crate::messages::admin::AdminRequest;
@@ -162,6 +163,13 @@ pub enum NetworkEvent {
         /// The number of the client's connection.
         connection: u64,
     },
+    /// A peer reports on its replicas.
+    Groups {
+        /// The peer.
+        from: NodeId,
+        /// Its report.
+        report: Box<GroupReport>,
+    },
     /// A connection was refused. Like the log line, this is reported at most once in ten seconds for the same reason.
     Refused {
         /// The other node. If that node dialled, this is only the id that it claims.
@@ -186,6 +194,7 @@ impl NetworkEvent {
                 | Self::Propose { .. }
                 | Self::Rejected { .. }
                 | Self::Durable { .. }
+                | Self::Groups { .. }
                 | Self::ClientRequests { .. }
                 | Self::ClientDisconnected { .. }
                 | Self::ClientExited { .. }

@@ -8,12 +8,14 @@
 //! | [`admin`] | requests of operators' tools, and their answers |
 //! | [`addresses`] | the known addresses of a peer |
 //! | `memory` | what a node reports about its memory |
+//! | `group_report` | what a node reports about its replicas |
 //! | `events` | what the network reports to a node |
 
 pub mod addresses;
 pub mod admin;
 pub mod client;
 mod events;
+mod group_report;
 pub mod handshake;
 mod memory;
 pub mod wire;
@@ -21,6 +23,7 @@ pub mod wire;
 pub use self::addresses::{Addresses, Source};
 pub use self::client::Address;
 pub use self::events::NetworkEvent;
+pub use self::group_report::{GroupReport, ReplicaHealth};
 pub use self::handshake::{DurableState, Gate, Hello, Refusal, RefusalCode, Role};
 pub use self::memory::MemoryReport;
 pub use self::wire::Rejected;

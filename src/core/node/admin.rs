@@ -17,7 +17,9 @@ mod release;
 use std::collections::BTreeMap;
 
 use self::backup::BackupRequest;
+use super::replica::LISTED_HOLDERS_MAX;
 use super::{Node, Output, Routes};
+use crate::engine::coordination::ClaimAnswer;
 use crate::engine::{CallEnd, Failure, GroupId, Token, FIRST_GROUP};
 use crate::messages::admin::groups::{Filter, GroupList, GroupOperation, ListGroups};
 use crate::messages::admin::{
@@ -129,7 +131,16 @@ impl Node {
         let answer = match ask.ok_or_else(|| self.unsupported_request_problem())? {
             AdminOperation::Status(()) => ToTool::Status,
             AdminOperation::Members(()) => answer(Answer::Members(self.members_for_operators(routes))),
-            AdminOperation::Clients(()) => answer(Answer::Clients(self.clients_for_operators(routes))),
+            AdminOperation::Clients(()) => {
+                answer(Answer::Clients(self.clients_for_operators([FIRST_GROUP].into_iter(), routes)))
+            }
+            AdminOperation::GroupClients(()) => {
+                answer(Answer::Clients(self.clients_for_operators(self.groups.iter().map(|it| it.group), routes)))
+            }
+            AdminOperation::GroupLocks(text) => {
+                answer(Answer::GroupLocks(self.group_locks(LISTED_HOLDERS_MAX, &text).fitting()))
+            }
+            AdminOperation::RemoveGroup(group) => return self.remove_for_operator(request, group),
             AdminOperation::Groups(ListGroups { after, kind, name }) => {
                 answer(Answer::Groups(GroupList::new(self.groups_after(after, &Filter { kind, name }))))
             }
@@ -188,6 +199,10 @@ impl Node {
                     Some(id) if purpose == Purpose::Join => Answer::Joined(self.join_answer(*id, routes)),
                     _ => Answer::Changed(Changed { index, ids }),
                 },
+                (CallEnd::Answered { answer: ClaimAnswer::Group(0), .. }, _) => {
+                    Answer::Problem(refused("there is no such group: `aioraft groups` lists all"))
+                }
+                (CallEnd::Answered { answer: ClaimAnswer::Group(_), .. }, _) => Answer::GroupRemoved(()),
                 (CallEnd::Answered { .. }, _) => Answer::Released(()),
                 // Only backups read.
                 (CallEnd::Barrier(_), _) => continue,

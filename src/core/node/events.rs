@@ -21,6 +21,7 @@ impl Node {
         match event {
             NetworkEvent::Up { peer, hello, .. } => {
                 self.closing.closed_peers.remove(&peer);
+                self.groups.survey.reset_peer(peer);
                 tracing::info!(node = self.id, peer, "connected to node {peer}");
                 self.replica.engine.handle_levels(self.members.borrow().record.levels.clone());
                 self.inform_each(|replica| {
@@ -51,6 +52,7 @@ impl Node {
                     tracing::warn!(node = self.id, peer, "connection to node {peer} lost: {reason}");
                 }
                 self.groups.balance.forget_peer(peer);
+                self.groups.survey.reset_peer(peer);
                 self.inform_each(|replica| replica.engine.handle_disconnected(peer));
                 self.note_disconnected(peer);
                 self.members.borrow_mut().formation.handle_disconnected(peer);
@@ -87,6 +89,7 @@ impl Node {
             NetworkEvent::Durable { from, group: LED_GROUPS, index: load } => {
                 self.groups.balance.set_peer_load(from, load)
             }
+            NetworkEvent::Groups { from, report } => self.groups.survey.handle_report(from, *report),
             NetworkEvent::Durable { group, .. } if group != self.replica.group => {}
             // Before its cluster is formed, a node neither votes nor acknowledges entries (rule M1). A Raft message
             // that arrives earlier is not a fault of its sender, so it is ignored without a warning.

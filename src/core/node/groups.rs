@@ -13,16 +13,21 @@
 //! | `changes` | the next membership changes of a group |
 //! | `load`, `balance` | the load of a replica; which leader moves to a node with less load |
 //! | `list` | the groups as operators see them |
+//! | `survey`, `health` | what nodes report to each other about their replicas; the verdict on all groups |
+//! | `locks` | the holders of locks in all groups |
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
 
 mod balance;
 mod changes;
+mod health;
 mod list;
 mod load;
+mod locks;
 mod removal;
 mod store;
+mod survey;
 mod table;
 mod turns;
 mod upkeep;
@@ -30,6 +35,7 @@ mod upkeep;
 use self::balance::LeaderBalancer;
 use self::load::Load;
 pub use self::store::{GroupStore, StoredGroup};
+use self::survey::{Observed, Survey};
 use self::turns::Turns;
 pub use self::turns::TURNS_AT_ONCE;
 use super::replica::Application;
@@ -69,6 +75,7 @@ struct GroupReplica {
     load: Load,
     /// What it adds to [`GroupReplicas::counts`].
     counted: GroupCounts,
+    observed: Observed,
 }
 
 /// The replicas of all groups besides the first one.
@@ -95,6 +102,7 @@ pub struct GroupReplicas {
     counts: GroupCounts,
     /// The load of the groups that each node leads.
     pub(super) balance: LeaderBalancer,
+    pub(super) survey: Survey,
 }
 
 impl GroupReplicas {
@@ -113,6 +121,7 @@ impl GroupReplicas {
             removing: BTreeMap::new(),
             counts: GroupCounts::default(),
             balance: LeaderBalancer::default(),
+            survey: Survey::default(),
         }
     }
 
@@ -290,6 +299,7 @@ impl Node {
         if local.load.update(&local.replica.engine.usage(), self.now.clock.boottime_ns) {
             self.groups.balance.note_work(group);
         }
+        self.groups.survey.observe(local, self.id, self.now.uptime);
         let (wakes_ns, is_ending) = (local.replica.wakes_at_ns(), local.is_ending());
         let before_ns = std::mem::replace(&mut local.wake_at_ns, wakes_ns);
         if local.replica.engine.has_more() {

@@ -51,6 +51,7 @@ impl Node {
     pub(super) fn update_peers(&mut self, routes: &dyn Routes) {
         self.push_output(Output::MembersChanged);
         self.request_turns_for_leaders();
+        self.groups.survey.request();
         let after = self.replica.engine.membership().clone();
         let before = {
             let formation = &mut self.members.borrow_mut().formation;

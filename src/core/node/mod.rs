@@ -336,8 +336,12 @@ impl Node {
                     replica.engine.handle_rejection(to, &Rejection { boot, numbers, ..Rejection::default() });
                 }
             }
-            Packet::Reject(..) | Packet::Formation(_) | Packet::Durable(..) | Packet::Load(_) | Packet::Dropped(..) => {
-            }
+            Packet::Reject(..)
+            | Packet::Formation(_)
+            | Packet::Durable(..)
+            | Packet::Load(_)
+            | Packet::Groups(_)
+            | Packet::Dropped(..) => {}
         }
     }
 
@@ -385,6 +389,7 @@ impl Node {
         for group in self.groups.take_due(now.clock.boottime_ns) {
             self.poll_group(group, routes)?;
         }
+        self.continue_survey(routes);
         self.answer_tools(routes);
         self.continue_last_checkpoints();
         self.open_pending_sessions(routes);
@@ -408,12 +413,6 @@ impl Node {
     /// `u64::MAX` for none.
     pub fn next_awaited_index(&self, group: GroupId) -> u64 {
         self.clients(group).map_or(u64::MAX, HostedClients::next_awaited_index)
-    }
-
-    /// Returns the connected clients of the first group that have a session: the connection, the session, the time
-    /// since the client connected, and the time since its last call.
-    pub fn connected_clients(&self) -> impl Iterator<Item = (u64, NodeId, Duration, Duration)> + '_ {
-        self.replica.clients.iter().flat_map(|clients| clients.connected_clients(self.now.uptime))
     }
 
     /// Returns the number of connected clients, the number of their pending calls, and the counts of their commands by

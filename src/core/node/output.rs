@@ -10,7 +10,7 @@ use crate::engine::command::Command;
 use crate::engine::membership::Change;
 use crate::engine::{GroupId, NodeId, PersistRequest, SnapshotMarker};
 use crate::messages::client::ReadFailure;
-use crate::messages::{Rejected, Source};
+use crate::messages::{GroupReport, Rejected, Source};
 use crate::port::measures::Limit;
 use crate::port::Completion;
 use crate::storage::snapshot::SnapshotName;
@@ -198,6 +198,8 @@ pub enum Packet {
     Durable(GroupId, u64),
     /// The load of all groups that the sender leads.
     Load(u64),
+    /// The state of the sender's replicas.
+    Groups(Box<GroupReport>),
     /// The sender of this packet drops messages that it gets from the receiver, for this reason.
     Dropped(GroupId, String),
 }

@@ -143,7 +143,7 @@ impl Node {
     }
 
     /// Sends what a peer may have missed: this node's stage of forming the cluster, the index up to which its disk
-    /// holds everything committed, and the load of the groups that it leads.
+    /// holds everything committed, the load of the groups that it leads, and the state of its replicas.
     pub(super) fn send_reports(&mut self, peer: NodeId) {
         let report = self.members.borrow().formation.report().encode();
         self.send(peer, Packet::Formation(report));
@@ -153,6 +153,9 @@ impl Node {
         }
         if let Some(load) = self.groups.balance.reported_load() {
             self.send(peer, Packet::Load(load));
+        }
+        if let Some(report) = self.groups.survey.report() {
+            self.send(peer, report);
         }
     }
 

@@ -29,7 +29,7 @@ pub(super) struct DeliveryLimits {
 }
 
 /// The most holders in one list of locks.
-const LISTED_HOLDERS_MAX: usize = 16 << 10;
+pub(super) const LISTED_HOLDERS_MAX: usize = 16 << 10;
 
 /// The replica of one Raft group.
 pub struct Replica {

@@ -16,7 +16,7 @@ use crate::engine::membership::Change;
 use crate::engine::replay::{ReplayRecord, Stop};
 use crate::engine::{AppliedCommand, CallEnd, GroupId, Leadership, NodeId, Token, WatchUntil};
 use crate::ids::DRIVER_TOKEN;
-use crate::messages::admin::groups::{Filter, ListedGroup};
+use crate::messages::admin::groups::{Filter, GroupLockList, ListedGroup};
 use crate::messages::MemoryReport;
 use crate::storage::snapshot::SnapshotFile;
 
@@ -233,6 +233,15 @@ pub enum ReplayRequest {
     Stopped(Stop),
 }
 
+/// A call for a list that covers all groups.
+#[derive(Clone, Debug)]
+pub enum Listing {
+    /// The groups themselves.
+    Groups(GroupListing),
+    /// At most this many holders of their locks ([`Completion::GroupLocks`]).
+    Locks(Token, usize),
+}
+
 /// A call for the list of groups ([`Completion::Groups`]).
 #[derive(Clone, Debug)]
 pub struct GroupListing {
@@ -327,6 +336,8 @@ pub enum Completion {
         /// The current replicated time.
         now_ns: u64,
     },
+    /// The answer to [`Listing::Locks`].
+    GroupLocks(Token, GroupLockList),
     /// The answer to a [`GroupListing`].
     Groups {
         /// The pending call.

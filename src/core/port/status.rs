@@ -5,7 +5,7 @@ use super::{EngineCounters, LogCounters};
 use crate::engine::formation::Identity;
 use crate::engine::membership::Metadata;
 use crate::engine::NodeId;
-use crate::messages::admin::groups::GroupCounts;
+use crate::messages::admin::groups::{GroupCounts, GroupHealth};
 use crate::messages::Address;
 use crate::messages::MemoryReport;
 
@@ -70,6 +70,8 @@ pub struct Status {
     pub peers: Vec<PeerStatus>,
     /// Counts of the Raft groups besides the cluster's own log; `None` in the status of a client or of such a group.
     pub groups: Option<GroupCounts>,
+    /// The state of all these groups; `None` if there are none, and in the status of such a group.
+    pub group_health: Option<GroupHealth>,
     /// Clients only: why the client has no session on any node; `None` while it has one.
     pub obstacle: Option<String>,
     /// Clients only: the address at which the client has last opened its session.

@@ -146,7 +146,8 @@ impl FaultFilter {
             match (delivery, &event) {
                 // The first members of a new cluster exchange `Formation` messages to form it. They rely on TCP to
                 // deliver these, and do not always send them again. So such a message is delayed instead of dropped.
-                (Delivery::Lost, NetworkEvent::Formation { .. }) => {
+                // The same holds for reports about groups.
+                (Delivery::Lost, NetworkEvent::Formation { .. } | NetworkEvent::Groups { .. }) => {
                     delayed.push_back((last_due.max(now + RESEND_DELAY), event))
                 }
                 (Delivery::Lost, _) => {}
@@ -174,7 +175,7 @@ impl FaultFilter {
                 // Random loss was decided on arrival. Only a cut is checked again here.
                 let is_cut = self.faults.is_cut((*peer, self.me));
                 match event {
-                    NetworkEvent::Formation { .. } if is_cut => {
+                    NetworkEvent::Formation { .. } | NetworkEvent::Groups { .. } if is_cut => {
                         delayed.push_front((now + RESEND_DELAY, event));
                         break;
                     }
@@ -197,6 +198,7 @@ fn sender(event: &NetworkEvent) -> Option<NodeId> {
         | NetworkEvent::Rejected { from, .. }
         | NetworkEvent::Dropped { from, .. }
         | NetworkEvent::Durable { from, .. }
+        | NetworkEvent::Groups { from, .. }
         | NetworkEvent::Formation { from, .. }
         | NetworkEvent::SnapshotReceived { from, .. } => Some(*from),
         NetworkEvent::Up { .. }

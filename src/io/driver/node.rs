@@ -310,6 +310,7 @@ impl Driver {
             Packet::Formation(report) => batch.formation(report),
             Packet::Durable(group, index) => batch.durable(*group, *index),
             Packet::Load(load) => batch.durable(LED_GROUPS, *load),
+            Packet::Groups(report) => batch.groups(report),
             Packet::Dropped(group, reason) => batch.dropped(*group, reason),
         })
     }

@@ -154,6 +154,7 @@ impl TestNode {
                 | Completion::Query { .. }
                 | Completion::Locks { .. }
                 | Completion::Groups { .. }
+                | Completion::GroupLocks(..)
                 | Completion::GroupAdded { .. }
                 | Completion::GroupRemoved { .. } => {}
                 Completion::Listening { .. } => self.listening = true,

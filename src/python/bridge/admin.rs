@@ -16,7 +16,7 @@ use super::changes::{self, ChangeRow};
 use super::dicts::AsDict;
 use super::errors::RaftError;
 use super::group_rows::{self, GroupRow};
-use super::locks::{self, LockRow};
+use super::locks::{self, GroupLockRow, LockRow};
 use super::rare_calls::RareCalls;
 use super::settings::{duration, tls_files};
 use crate::engine::formation::Identity;
@@ -24,7 +24,7 @@ use crate::engine::membership::{encode_changes, Metadata};
 use crate::engine::NodeId;
 use crate::hints::{AnyDict, FutureOf};
 use crate::messages::admin::clients::{ClientConnection, ClientList, ListedClient};
-use crate::messages::admin::groups::{Filter, GroupOperation, ListGroups};
+use crate::messages::admin::groups::{Filter, GroupOperation, ListGroups, RemoveGroup};
 use crate::messages::admin::{
     self as messages, AdminOperation, Answer, Changed, Join, Joined, ListLocks, Member, MemberList, Problem,
     ProblemKind, Release, Repair, Status,
@@ -201,13 +201,41 @@ impl AdminClient {
     fn clients(&self, py: Python<'_>, timeout: f64) -> PyResult<(Vec<ClientRow>, bool)> {
         match self.call(py, AdminOperation::Clients(()), timeout)? {
             Answer::Clients(ClientList { clients, is_cut }) => {
-                let row = |ListedClient { session, silent_ns, connection }| {
-                    let connection = connection
-                        .map(|ClientConnection { address, connected_ns, idle_ns }| (address, connected_ns, idle_ns));
-                    (session, silent_ns, connection)
-                };
-                Ok((clients.into_iter().map(row).collect(), is_cut))
+                Ok((clients.into_iter().map(client_row).collect(), is_cut))
             }
+            _ => Err(wrong_answer_error()),
+        }
+    }
+
+    /// As `clients`, for the groups of which the node has a copy. Each session comes with its group, as "kind/name".
+    #[pyo3(signature = (timeout: "float"))]
+    fn group_clients(&self, py: Python<'_>, timeout: f64) -> PyResult<(Vec<(String, ClientRow)>, bool)> {
+        match self.call(py, AdminOperation::GroupClients(()), timeout)? {
+            Answer::Clients(ClientList { clients, is_cut }) => {
+                let rows = clients.into_iter().map(|mut it| (it.group.take().unwrap_or_default(), client_row(it)));
+                Ok((rows.collect(), is_cut))
+            }
+            _ => Err(wrong_answer_error()),
+        }
+    }
+
+    /// Return the holders of the groups' locks with `text` in their names, whether the node knows more, and whether
+    /// other nodes have more than they have reported to it. Each is ("kind/name", the node from whose copy it was read,
+    /// the holder as in `Core.locks`).
+    #[pyo3(signature = (text: "str", timeout: "float"))]
+    fn group_locks(&self, py: Python<'_>, text: String, timeout: f64) -> PyResult<(Vec<GroupLockRow>, bool, bool)> {
+        match self.call(py, AdminOperation::GroupLocks(text), timeout)? {
+            Answer::GroupLocks(list) => Ok(locks::group_rows(list)),
+            _ => Err(wrong_answer_error()),
+        }
+    }
+
+    /// Remove a group with its state, and wait until it is gone. Without `force`, that needs the group's majority.
+    #[pyo3(signature = (group: "tuple[str, str]", force: "bool", timeout: "float"))]
+    fn remove_group(&self, py: Python<'_>, group: GroupName, force: bool, timeout: f64) -> PyResult<()> {
+        let (kind, name) = group;
+        match self.call(py, AdminOperation::RemoveGroup(RemoveGroup { kind, name, is_forced: force }), timeout)? {
+            Answer::GroupRemoved(()) => Ok(()),
             _ => Err(wrong_answer_error()),
         }
     }
@@ -324,6 +352,12 @@ impl AdminClient {
             }
         }
     }
+}
+
+fn client_row(ListedClient { session, silent_ns, connection, .. }: ListedClient) -> ClientRow {
+    let connection =
+        connection.map(|ClientConnection { address, connected_ns, idle_ns }| (address, connected_ns, idle_ns));
+    (session, silent_ns, connection)
 }
 
 fn panic_error() -> PyErr {

@@ -89,6 +89,18 @@ impl CallStats {
         }
     }
 
+    /// Adds the proposals that `other` has counted.
+    pub fn with_proposals_of(self, other: &Self) -> Self {
+        Self {
+            applied: self.applied + other.applied,
+            failed: self.failed + other.failed,
+            refused: self.refused + other.refused,
+            unknown: self.unknown + other.unknown,
+            latency: self.latency.merged(&other.latency),
+            ..self
+        }
+    }
+
     /// Counts that a limit was reached.
     pub fn record_limit(&mut self, limit: Limit) {
         if let Some(count) = self.refusals.get_mut(limit as usize) {

@@ -711,7 +711,7 @@ impl Core {
         let port = self.port.get();
         let state = self.state.lock();
         let application = metrics::ApplicationMetrics {
-            calls: state.stats,
+            calls: state.stats.with_proposals_of(&self.groups.stats.lock()),
             pending: state.calls.pending,
             pending_bytes: state.calls.pending_bytes,
             waiting: state.room_waiters.len(),

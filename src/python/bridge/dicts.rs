@@ -6,7 +6,7 @@ use pyo3::types::PyDict;
 use crate::driver::inspect::{EntryCounts, LogReport};
 use crate::engine::replay::Stop;
 use crate::engine::SessionStatus;
-use crate::messages::admin::groups::GroupCounts;
+use crate::messages::admin::groups::{GroupCounts, GroupHealth};
 use crate::messages::admin::{ListedPeer, Member, Status};
 use crate::messages::MemoryReport;
 
@@ -38,6 +38,7 @@ as_dict!(SessionStatus { origin, boot, floor, applied_ahead });
 as_dict!(EntryCounts { application, no_op, membership, coordination, unknown });
 as_dict!(LogReport { first_index, last_index, truncated_term, last_term, files, bytes, entries => AsDict(entries) });
 as_dict!(GroupCounts { known, copies, led, leaderless, failed });
+as_dict!(GroupHealth { leaderless, failed, failures_tolerated, commits_per_s, trouble });
 as_dict!(Member { id, address, votes, connected, identity, metadata });
 as_dict!(ListedPeer { id, address, connected, trouble, matched, state });
 as_dict!(MemoryReport {
@@ -62,6 +63,7 @@ aioraft_core::counter_table!(status_as_dict {
     memory_trouble, commit, applied, application_applied as python_applied, first_index, last_index, snapshot_index,
     snapshot_bytes, timestamp_ns, boot, pending_proposals,
     groups => groups.map(AsDict),
+    group_health => group_health.map(AsDict),
     peers => peers.into_iter().map(AsDict).collect::<Vec<_>>(),
     lists_locks,
 });

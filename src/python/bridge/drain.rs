@@ -276,6 +276,7 @@ impl Drain<'_> {
                     self.end_call(py, token, (self.core.qualify(index), ids))
                 }
                 Completion::Locks { token, held, now_ns } => self.end_call(py, token, locks::rows(held, now_ns)),
+                Completion::GroupLocks(token, list) => self.end_call(py, token, locks::group_rows(list)),
                 Completion::Groups { token, groups, found } => {
                     self.end_call(py, token, (group_rows::rows(groups), found));
                 }

@@ -13,18 +13,20 @@ use pyo3::exceptions::PyValueError;
 use pyo3::prelude::*;
 use pyo3::PyTraverseError;
 
+use super::call_stats::CallStats;
 use super::calls::Call;
 use super::core::Core;
 use super::drain::{self, SLICE};
 use super::group_rows::GroupRow;
 use super::lifecycle::Phase;
+use super::locks::GroupLockRow;
 use super::loop_waker::LoopWakerHandle;
 use crate::engine::command::{Command, CommandKind};
 use crate::engine::group_table::{check_kind_and_name, TableAction};
 use crate::hints::FutureOf;
 use crate::ids::GroupId;
 use crate::messages::admin::groups::Filter;
-use crate::port::{GroupListing, GroupOrder, Request};
+use crate::port::{GroupListing, GroupOrder, Listing, Request};
 
 /// A group's id, kind and name, whether this node has a replica, and whether that replica is moving away. Kind and name
 /// are `None` for a removed group.
@@ -36,6 +38,8 @@ pub type WokenGroups = Mutex<BTreeSet<u64>>;
 /// The `Core`s of a node's groups.
 #[derive(Default)]
 pub struct GroupCores {
+    /// The proposals to all copies that this node has had.
+    pub stats: Arc<Mutex<CallStats>>,
     woken: Arc<WokenGroups>,
     cores: Mutex<BTreeMap<u64, Py<Core>>>,
     /// The number of the `Core` that was served last. The next number is served first, so that a busy group delays no
@@ -216,8 +220,16 @@ impl Groups {
         let core = self.core.get();
         let port = core.port_for_call(py)?;
         core.call(py, Call::Read, |token| {
-            port.inbox.list_groups(GroupListing { token, filter: Filter { kind, name }, order, most });
+            port.inbox.list_groups(Listing::Groups(GroupListing { token, filter: Filter { kind, name }, order, most }));
         })
+    }
+
+    /// List at most `most` holders of locks in all groups, as `AdminClient.group_locks` does. Only for nodes.
+    #[pyo3(signature = (most: "int"))]
+    fn locks<'py>(&self, py: Python<'py>, most: usize) -> PyResult<FutureOf<'py, (Vec<GroupLockRow>, bool, bool)>> {
+        let core = self.core.get();
+        let port = core.port_for_call(py)?;
+        core.call(py, Call::Read, |token| port.inbox.list_groups(Listing::Locks(token, most)))
     }
 
     /// Let `state_machine` apply the entries of a group, and return the `Core` for calls to it. `name` is the group's
@@ -253,6 +265,7 @@ impl Groups {
         core.identity.group_name = Some(name);
         core.logs.queue = Arc::clone(&node.logs.queue);
         core.state.get_mut().lifecycle.phase = Phase::Running;
+        core.state.get_mut().node_stats = Some(Arc::clone(&node.groups.stats));
         if let Some(context) = node.context.get() {
             core.context.get_or_init(|| context.clone_ref(py));
         }

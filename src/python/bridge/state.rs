@@ -1,7 +1,9 @@
 //! All mutable state of a `Core`, behind one lock that only threads with the GIL take.
 
 use std::collections::VecDeque;
+use std::sync::Arc;
 
+use parking_lot::Mutex;
 use pyo3::prelude::*;
 use pyo3::PyTraverseError;
 
@@ -96,6 +98,8 @@ pub struct State {
     pub backlog: Backlog,
     /// Counters for `Node.metrics`.
     pub stats: CallStats,
+    /// In the copy of a group: where its calls are counted for the node's metrics too.
+    pub node_stats: Option<Arc<Mutex<CallStats>>>,
 }
 
 impl State {
@@ -103,6 +107,9 @@ impl State {
     pub fn end_waiter(&mut self, token: Token, outcome: CallOutcome, now_ns: u64) -> Option<Waiter> {
         let waiter = self.calls.take(token)?;
         self.stats.record_call(&waiter, outcome, now_ns);
+        if let Some(stats) = &self.node_stats {
+            stats.lock().record_call(&waiter, outcome, now_ns);
+        }
         Some(waiter)
     }
 

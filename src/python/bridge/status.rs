@@ -23,7 +23,7 @@ pub struct ApplicationStatus {
 /// Corrects the driver's last status after the node has ended: it has no leader and no connections.
 pub fn clear_connections(status: &mut Status, role: &'static str) {
     status.role = role;
-    (status.leader, status.out_of_reach) = (None, None);
+    (status.leader, status.out_of_reach, status.group_health) = (None, None, None);
     for peer in &mut status.peers {
         let PeerStatus { id, address, votes, metadata, traffic, .. } = std::mem::take(peer);
         let traffic = PeerTraffic { sending: None, receiving: None, ..traffic };
@@ -67,6 +67,7 @@ pub fn to_dict<'py>(py: Python<'py>, status: &Status, application: &ApplicationS
         incarnation: status.incarnation,
         pending_proposals: application.pending_proposals,
         groups: status.groups.map(AsDict),
+        group_health: status.group_health.clone().map(AsDict),
         longest_drain_ns: application.longest_drain_ns,
         clock_ahead_ns: clock::now().clock_skew_ns(connected.filter_map(|peer| peer.traffic.epoch_ns)),
         peers: peers,

@@ -145,6 +145,10 @@ impl Checker for GroupsChecker {
         if !ending.must_recover {
             return Ok(());
         }
+        let (shown, lost) = (ending.shown_leaderless, &ending.lost_groups);
+        if shown > lost.len() as u64 {
+            return Err(format!("a node shows {shown} groups without a leader, but only {lost:?} lack a majority"));
+        }
         let is_unresponsive = |(calls, answered): (u64, u64)| calls >= UNANSWERED_CALLS_MIN && answered == 0;
         let is_gone = |group| self.removed.contains(group) || ending.lost_groups.contains(group);
         let unresponsive =

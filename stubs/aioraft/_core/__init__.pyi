@@ -43,6 +43,16 @@ class AdminClient:
         """
         End the pending calls of all threads within a moment. Each raises `AdminError`.
         """
+    def group_clients(self, /, timeout: "float") -> tuple[list[tuple[str, tuple[int, int, tuple[str, int, int] | None]]], bool]:
+        """
+        As `clients`, for the groups of which the node has a copy. Each session comes with its group, as "kind/name".
+        """
+    def group_locks(self, /, text: "str", timeout: "float") -> tuple[list[tuple[str, int, tuple[str, int, int, int | None, int, str]]], bool, bool]:
+        """
+        Return the holders of the groups' locks with `text` in their names, whether the node knows more, and whether
+        other nodes have more than they have reported to it. Each is ("kind/name", the node from whose copy it was read,
+        the holder as in `Core.locks`).
+        """
     def groups(self, /, kind: "str", name: "str", timeout: "float") -> list[tuple[int, str, str, list[int], tuple[int | None, int, int, float, bool] | None]]:
         """
         Return all groups of this kind whose names contain `name`; empty strings match all. Each group is (id, kind,
@@ -68,6 +78,10 @@ class AdminClient:
         """
         Take the lock `name` from the holder with the fencing token `token`. A client can only lose all its locks at
         once: if it has others, this fails unless `with_others` is set.
+        """
+    def remove_group(self, /, group: "tuple[str, str]", force: "bool", timeout: "float") -> None:
+        """
+        Remove a group with its state, and wait until it is gone. Without `force`, that needs the group's majority.
         """
     def repair(self, /, node: "int", source: "int", timeout: "float", group: "tuple[str, str] | None" = None) -> int:
         """
@@ -668,6 +682,10 @@ class Groups:
         Call `follower` for each group that exists or is created, with its id, kind and name, whether this node has a
         copy (a replica), and whether that copy is moving to another node. `follower` is called again when these change.
         For a removed group, kind and name are None. Call `follow` only once.
+        """
+    def locks(self, /, most: "int") -> Future[tuple[list[tuple[str, int, tuple[str, int, int, int | None, int, str]]], bool, bool]]:
+        """
+        List at most `most` holders of locks in all groups, as `AdminClient.group_locks` does. Only for nodes.
         """
     def offer(self, /, kind: "str", replicas: "int") -> None:
         """

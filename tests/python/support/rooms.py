@@ -3,10 +3,11 @@
 from __future__ import annotations
 
 import asyncio
-from collections.abc import Callable, Iterable
+from collections.abc import Callable, Iterable, Sequence
 from typing import Any, TypeVar
 
 import aioraft
+from waiting import until
 
 S = TypeVar("S")
 
@@ -37,3 +38,8 @@ def groups_of(nodes: Iterable[aioraft.Node[Any]], kind: str, make: Callable[[], 
 async def open_on_all(groups: Iterable[aioraft.Groups[S]], name: str) -> list[aioraft.Group[S]]:
     """Open the same group on all nodes at the same time."""
     return await asyncio.gather(*(of_node.open(name) for of_node in groups))
+
+
+async def until_connected(nodes: Sequence[aioraft.Node[Any]]) -> None:
+    """Wait until these voters are connected to each other, and to no further one. New groups are placed by that."""
+    await until(lambda: all(node.status().voters_connected == len(nodes) for node in nodes), "the connections")

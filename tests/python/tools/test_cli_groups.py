@@ -167,7 +167,8 @@ async def test_a_state_that_has_failed_is_reported_with_its_group(raft_cluster: 
         assert "this node has stopped" not in str(stopped.value)
         await until(lambda: getattr(node.status().groups, "failed", 0) == 1, "the failure is counted")
         assert [(it.name, it.has_failed) for it in await node.list_groups()] == [("other", False), ("total", True)]
-        assert "the state of 1 has failed on this node" in await said("status", "--node", node.address)
+        shown = await said("status", "--node", node.address, status=Status.PROBLEM_FOUND)
+        assert "the state of 1 has failed on this node" in shown
         assert re.search(r"total .* has failed on node 1: see its log", await said("groups", "--node", node.address))
 
 

@@ -102,6 +102,33 @@ test("a voter that is short of memory is named before it refuses data", () => {
   assert.deepEqual(Object.values(states(streams)).map(([health]) => health), ["well", "well", "late"]);
 });
 
+test("the verdict is that of the weakest group", () => {
+  const well = { leaderless: 0, failed: 0, failures_tolerated: 1, commits_per_s: 0, trouble: null };
+  const shown = (status, health) => {
+    sources = [];
+    return view(open({ ...status, group_health: { ...well, ...health } })).verdict;
+  };
+  assert.equal(shown(node(1), {}).headline, "Healthy: 3 of 3 voters");
+  for (const status of [node(1), client(1)]) {
+    const { kind, headline, detail } = shown(status, { leaderless: 2, failed: 1, trouble: "it names them" });
+    assert.equal(kind, "bad");
+    assert.match(headline, /, and 2 groups have no leader, and 1 group has failed$/);
+    assert.match(detail, /It names them\./);
+  }
+  const weak = shown(node(1, { members: [1, 2, 3, 4, 5], down: [5] }), { failures_tolerated: 0 });
+  assert.equal(weak.headline, "4 of 5 voters: one more failure stops some groups");
+  assert.match(weak.detail, /Failures tolerated: 0/);
+});
+
+test("the plot of writes counts those of groups", () => {
+  const streams = open(node(1));
+  for (let second = 0; second < 30; second += 1) {
+    mock.timers.tick(1000);
+    say(sources[0], node(1), { samples: [{ at: now_s(), commit: second * 100, group_commits_per_s: 50, latencies: [0, 0] }] });
+  }
+  assert.deepEqual(new Set(series(streams.received, 20, now_s()).points.map(({ rate }) => Math.round(rate))), new Set([150]));
+});
+
 test("a client that no node serves says so", () => {
   const { verdict } = view(open(client(null, { leader: null, trouble: "no node serves this client: refused" })));
   assert.equal(verdict.kind, "bad");

@@ -48,7 +48,7 @@ function show() {
   text(verdict.querySelector(".detail"), shown.verdict.detail);
   text(byId("changes"), shown.changes && `Under way: ${shown.changes}`);
   for (const table of [showNodes, showMembers, showLeaderships, showLocks]) table(shown);
-  groups.show(shown.groups, shown.names);
+  groups.show(shown.groups, shown.names, shown.hasFailedGroups);
 
   const data = series(streams.received, span_s, now_s());
   const marks = shown.leaderships.map(({ at, leader }) => ({ at, name: shown.names.short(leader).slice(0, 8) }));
@@ -99,11 +99,13 @@ function showLeaderships({ leaderships, names }) {
   ]), "No leader has been seen since these nodes started.");
 }
 
+const lockName = ({ name, group }) => (group ? `${name} in ${group}` : name);
+
 function showLocks({ locks: listed, clients, names }) {
   const { locks, found, held, more } = search.find(listed);
   const none = search.text ? "No lock, holder or client matches." : "Nothing is locked.";
   fill(byId("locks"), locks.map((lock) => [
-    lock.name,
+    lockName(lock),
     TIMERS.includes(lock.kind) ? "timer" : lock.kind,
     (isClient(lock.holder) ? "client" : names.short(lock.holder)) + (lock.note ? `: ${lock.note}` : ""),
     lock.held_s == null ? "–" : duration(lock.held_s),
@@ -115,9 +117,10 @@ function showLocks({ locks: listed, clients, names }) {
   const holding = new Map();
   for (const lock of locks.filter(({ holder }) => isClient(holder))) {
     // JavaScript rounds the 64-bit number `holder`, so the text is preferred. Older nodes send only the number.
-    const id = lock.holder_text ?? lock.holder;
+    // Each group numbers its sessions by itself.
+    const id = `${lock.holder_text ?? lock.holder} ${lock.group ?? ""}`;
     if (!holding.has(id)) holding.set(id, { note: lock.note, names: [] });
-    holding.get(id).names.push(lock.name);
+    holding.get(id).names.push(lockName(lock));
   }
   const rows = [...holding.values()].map((client) => [client.note || "a client", client.names.join(", ")]);
   fill(byId("clients"), rows, search.text ? none : "No client holds a lock.");

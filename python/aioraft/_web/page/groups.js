@@ -1,5 +1,5 @@
 // The groups of the cluster. There may be thousands, so the page requests only the first hundred. It asks one node, or
-// all nodes if some groups have no replica on that node.
+// all nodes if some groups have no replica on that node, or have failed.
 
 import { choose } from "./choices.js";
 import { bytes, count } from "./format.js";
@@ -24,11 +24,11 @@ export class Groups {
 
   // `counts` are the group counts in a node's status; a client and older nodes have none. Without groups there is no
   // table.
-  show(counts, names) {
+  show(counts, names, hasFailures) {
     const wasHidden = this.section.hidden;
     this.section.hidden = !counts?.known;
     this.names = names;
-    this.lacksSomeCopies = counts?.copies < counts?.known;
+    this.asksAll = hasFailures || counts?.copies < counts?.known;
     if (wasHidden && !this.section.hidden) this.refresh();
     this.fill();
   }
@@ -38,7 +38,7 @@ export class Groups {
     const query = new URLSearchParams({ search: this.search.value.trim(), order: this.order });
     this.abortController?.abort();
     const { signal } = (this.abortController = new AbortController());
-    const urls = this.lacksSomeCopies ? this.nodeUrls() : this.nodeUrls().slice(0, 1);
+    const urls = this.asksAll ? this.nodeUrls() : this.nodeUrls().slice(0, 1);
     const requests = urls.map(async (url) => (await fetch(`${url}groups?${query}`, { signal })).json());
     const answers = (await Promise.allSettled(requests)).map(({ value }) => value).filter((value) => value?.groups);
     if (signal.aborted || !answers.length) return; // the last answer stays
@@ -63,11 +63,12 @@ export class Groups {
 }
 
 // Merges the nodes' answers. For each group it prefers a node with a replica: only such a node has the group's figures.
+// A failed replica comes before a working one.
 function mergeAnswers(answers, sortField) {
   const rows = new Map();
   for (const group of answers.flatMap(({ groups }) => groups)) {
     const key = JSON.stringify([group.kind, group.name]);
-    if (rows.get(key)?.node == null) rows.set(key, group);
+    if (rows.get(key)?.node == null || group.has_failed) rows.set(key, group);
   }
   const groups = [...rows.values()];
   if (sortField) groups.sort((one, other) => (other[sortField] ?? -1) - (one[sortField] ?? -1));

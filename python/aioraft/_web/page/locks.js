@@ -22,7 +22,7 @@ export class Locks {
     if (!this.needsRequests) return { locks: listed, found: listed.length, held: listed.length, more: false };
     if (this.answer?.text === this.text) return this.answer;
     const words = this.text.toLowerCase();
-    const locks = listed.filter((one) => `${one.kind} ${one.name} ${one.note}`.toLowerCase().includes(words));
+    const locks = listed.filter((one) => `${one.kind} ${one.name} ${one.note} ${one.group ?? ""}`.toLowerCase().includes(words));
     return { locks, found: locks.length, held: listed.length, more: listed.length >= LISTED_MAX };
   }
 

@@ -17,11 +17,13 @@ export function series(received, span_s, until_s) {
   const counts = latencies(nodes, bounds_s, first, last, width_s);
   const commitOf = (at) => highest(nodes.map((samples) => commitAt(samples, at)));
   const window_s = [...received.keys()].every(isClient) ? Math.max(width_s, CLIENT_WINDOW_S) : width_s;
+  const groupRates = nodes.map((samples) => ratesOfGroups(samples, width_s));
+  const inGroups = (place) => highest(groupRates.map((rates) => rates.get(place) ?? rates.get(place - 1))) ?? 0;
   const points = [];
   for (let place = first; place <= last; place += 1) {
     const at = place * width_s;
     const [before, commit] = [commitOf(at - window_s), commitOf(at)];
-    const rate = commit == null || before == null ? null : Math.max(0, commit - before) / window_s;
+    const rate = commit == null || before == null ? null : Math.max(0, commit - before) / window_s + inGroups(place);
     const [p50, p99] = [0.5, 0.99].map((part) => quantile(bounds_s, counts[place - first], part));
     points.push({ at, rate, p50, p99 });
   }
@@ -29,6 +31,17 @@ export function series(received, span_s, until_s) {
 }
 
 const highest = (values) => values.reduce((one, other) => (other == null || one > other ? one : other), null);
+
+// The commits per second of all groups, as a node has reported them: the mean for each point that has samples.
+function ratesOfGroups(samples, width_s) {
+  const sums = new Map();
+  for (const { at, group_commits_per_s = 0 } of samples) {
+    const place = Math.ceil(Math.round(at) / width_s);
+    const [sum, count] = sums.get(place) ?? [0, 0];
+    sums.set(place, [sum + group_commits_per_s, count + 1]);
+  }
+  return new Map([...sums].map(([place, [sum, count]]) => [place, sum / count]));
+}
 
 // The commit index that a node knew at some time, interpolated between two samples.
 function commitAt(samples, at) {

@@ -1,6 +1,6 @@
 // One sentence about the cluster, and the details that an operator needs next.
 
-import { duration, moment } from "./format.js";
+import { count, duration, moment } from "./format.js";
 import { hasEnded, now_s } from "./streams.js";
 
 // Returns {kind, headline, detail}; `kind` is "well", "late" or "bad".
@@ -43,11 +43,12 @@ function forClient({ newest: { node }, leader, history, names }, ownDown) {
       detail: `${capitalised(node.trouble ?? "no node serves this client")}.${served}${note}${ownDown}`,
     };
   }
+  const ofGroups = groupsHeadline(node.group_health);
   return {
-    kind: node.difference ? "bad" : ownDown || node.memory_trouble ? "late" : "well",
-    headline: `${capitaliseLabel(names.short(leader))} leads${node.difference ? ", and copies differ" : ""}`,
+    kind: node.difference || ofGroups ? "bad" : ownDown || node.memory_trouble ? "late" : "well",
+    headline: `${capitaliseLabel(names.short(leader))} leads${node.difference ? ", and copies differ" : ""}${ofGroups}`,
     detail: `${leaderText({ leader, history, names }, node.term)}${sentence(node.difference)}${sentence(node.memory_trouble)}`
-      + `${served}${note}${ownDown}`,
+      + `${sentence(node.group_health?.trouble)}${served}${note}${ownDown}`,
   };
 }
 
@@ -102,8 +103,12 @@ function withLeader(cluster, members, ownDown) {
   const differing = members.map(({ id }) => streams.live(id)?.node.difference).find(Boolean);
   const shortage = members.map(({ id }) => streams.live(id)?.node.memory_trouble).find(Boolean);
   const reached = voters.filter((id) => !lacking.includes(id)).length;
-  const spare = Math.max(0, reached - quorum);
+  // The leader may run an older release, which does not report on groups.
+  const groups = [cluster.reporter, ...cluster.live].find(({ node }) => node.leader === leader && node.group_health)?.node.group_health;
+  const ofGroups = groupsHeadline(groups);
+  const spare = Math.max(0, Math.min(reached - quorum, groups?.failures_tolerated ?? Infinity));
   const troubles = [
+    sentence(groups?.trouble),
     sentence(differing),
     sentence(shortage),
     ended.length ? ` ${capitaliseLabel(names.all(ended))} ${ended.length > 1 ? "have" : "has"} stopped.` : "",
@@ -115,14 +120,21 @@ function withLeader(cluster, members, ownDown) {
   ].join("");
   const voting = `${reached} of ${voters.length} voters`;
   return {
-    kind: differing ? "bad" : troubles ? "late" : "well",
-    headline: differing ? `${voting}, and their copies differ`
+    kind: differing || ofGroups ? "bad" : troubles ? "late" : "well",
+    headline: differing ? `${voting}, and their copies differ${ofGroups}`
+      : ofGroups ? `${voting}${ofGroups}`
       : shortage && reached === voters.length ? `${voting}, and memory is short`
       : reached === voters.length ? `${troubles ? "" : "Healthy: "}${voting}`
       : spare ? `${voting}: ${spare} more may fail`
-      : `${voting}: one more failure stops writes`,
+      : `${voting}: one more failure stops ${reached > quorum ? "some groups" : "writes"}`,
     detail: `${leaderText(cluster, newest.node.term)} Failures tolerated: ${spare}.${troubles}`,
   };
+}
+
+// The end of the headline if groups have failed or have no leader; otherwise "".
+function groupsHeadline(health) {
+  const part = (number, what) => (number ? `, and ${count(number)} ${number > 1 ? "groups have" : "group has"} ${what}` : "");
+  return part(health?.leaderless, "no leader") + part(health?.failed, "failed");
 }
 
 function votersOf(members) {

@@ -36,6 +36,7 @@ export function view(streams) {
     locks: reporter.locks,
     clients: isClient(reporter.node.id) ? {} : (reporter.clients ?? {}), // a client knows of no others
     groups: reporter.node.groups,
+    hasFailedGroups: live.some(({ node }) => node.groups?.failed),
     reporters: live.map(({ node }) => node.id).sort((one, other) => one - other),
   };
 }
@@ -92,6 +93,7 @@ function nodeOf(member, cluster) {
       : lag > LAG_OF_A_BUSY_NODE ? ["late", "catching up"]
       : disconnected.length ? ["late", `no connection to ${names.all(disconnected)}`]
       : own.difference ? ["bad", own.difference]
+      : own.groups?.failed ? ["bad", `failed groups: ${count(own.groups.failed)}`]
       : own.memory_trouble?.includes(`node ${own.id} is`) ? ["late", "short of memory"]
       : own.out_of_reach ? ["late", own.out_of_reach]
       : own.certificates_trouble ? ["late", own.certificates_trouble]

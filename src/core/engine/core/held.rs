@@ -41,7 +41,7 @@ impl Engine {
     }
 
     /// Whether the members at the applied index are probably the current ones.
-    fn knows_members(&self) -> bool {
+    pub(super) fn knows_members(&self) -> bool {
         self.leader().0.is_some() && !self.is_replaying() && self.raw.raft.commit_to_current_term()
     }
 
@@ -88,7 +88,10 @@ impl Engine {
         let is_first = self.group() == FIRST_GROUP;
         let below = if is_first { self.members_below(level::needed_for(entry.as_bytes())) } else { Vec::new() };
         if below.is_empty() {
-            self.calls.proposals.add(caller.token, entry, caller.deadline_ns);
+            match self.avoid_lost_voters(entry, caller.deadline_ns) {
+                Some(entry) => self.calls.proposals.add(caller.token, entry, caller.deadline_ns),
+                None => self.calls.held.push(caller, command),
+            }
         } else if self.knows_members() {
             let failure = Failure::Refused { reason: upgrade_reason(&below) };
             self.effects.push(Effect::Ended(caller.token, CallEnd::Failed(failure)));

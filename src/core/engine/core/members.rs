@@ -1,6 +1,6 @@
 //! Changes of the members (rules M2, M3, S3).
 
-use std::collections::BTreeSet;
+use std::collections::{BTreeMap, BTreeSet};
 
 use prost::Message as _;
 use raft::eraftpb::{
@@ -133,9 +133,9 @@ impl Engine {
     }
 
     /// These members have left all other Raft groups of the cluster, so they may now be removed from the cluster itself
-    /// (rule G2).
-    pub fn handle_departed(&mut self, members: BTreeSet<NodeId>) {
-        self.peers.departed = members;
+    /// (rule G2). `needed_by` names the groups that the other leaving members are still in.
+    pub fn handle_departed(&mut self, members: BTreeSet<NodeId>, needed_by: BTreeMap<NodeId, String>) {
+        (self.peers.departed, self.peers.needed_by) = (members, needed_by);
     }
 
     /// If a change that removes members waits on this leader, returns the change that must precede it, and whether it
@@ -251,7 +251,13 @@ impl Engine {
         let still_in_groups = plan.removed().find(|id| has_groups && !self.peers.departed.contains(id));
         if let Some(id) = still_in_groups {
             if !mutants::on(Mutant::RemoveFromClusterFirst) {
-                return Err(format!("node {id} must leave all other groups before it is removed"));
+                let groups = self.peers.needed_by.get(&id).map_or_else(String::new, |names| {
+                    format!(
+                        ", and is still in {names}: each needs a majority of its copies for that. If one has lost it \
+                         for good, see `aioraft groups --remove KIND/NAME --force`"
+                    )
+                });
+                return Err(format!("node {id} must leave all other groups before it is removed{groups}"));
             }
         }
         let raft = &self.raw.raft;

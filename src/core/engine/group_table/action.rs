@@ -18,6 +18,18 @@ pub enum TableAction {
         /// The wanted number of replicas; 0 for one on every member.
         replicas: u64,
     },
+    /// As [`Self::Create`], while voters are down. These, and then the absent ones, get a replica only if the others are
+    /// too few. A node proposes this in place of its caller's [`Self::Create`].
+    CreateAvoiding {
+        /// The kind.
+        kind: String,
+        /// The name.
+        name: String,
+        /// The wanted number of replicas.
+        replicas: u64,
+        /// The voters that are down.
+        avoided: Vec<NodeId>,
+    },
     /// As [`Self::RemoveNamed`], by the group's id.
     Remove {
         /// The group.
@@ -104,6 +116,8 @@ struct WireTableAction {
     locks: Vec<HeldLock>,
     #[prost(uint64, tag = "9")]
     token: u64,
+    #[prost(uint64, repeated, tag = "10")]
+    avoided: Vec<u64>,
 }
 
 const CREATE: u32 = 1;
@@ -121,6 +135,7 @@ const FINISH_REMOVAL: u32 = 11;
 const FORCE_REMOVAL: u32 = 12;
 const GROUPS_LOST: u32 = 13;
 const RAISE_TOKENS: u32 = 14;
+const PLACE_AVOIDING: u32 = 15;
 
 impl TableAction {
     /// The level that a node needs to apply it (rule R1).
@@ -133,6 +148,7 @@ impl TableAction {
             | Self::Absent { .. } => level::GROUPS,
             Self::BeginRemoval { .. }
             | Self::AwaitRemoval { .. }
+            | Self::CreateAvoiding { .. }
             | Self::Seal
             | Self::FinishRemoval { .. }
             | Self::ForceRemoval { .. }
@@ -148,6 +164,9 @@ impl TableAction {
             Self::Create { kind, name, replicas } => {
                 let verb = if replicas == 0 { CREATE } else { PLACE };
                 WireTableAction { verb, kind, name, replicas, ..Default::default() }
+            }
+            Self::CreateAvoiding { kind, name, replicas, avoided } => {
+                WireTableAction { replicas, avoided, ..named(PLACE_AVOIDING, kind, name) }
             }
             Self::Remove { group } => WireTableAction { verb: REMOVE, group, ..Default::default() },
             Self::RemoveNamed { kind, name } => named(REMOVE_NAMED, kind, name),
@@ -174,11 +193,12 @@ impl TableAction {
 
     /// Decodes [`Self::encode`]; `None` if it is invalid in this build.
     pub fn decode(bytes: &[u8]) -> Option<Self> {
-        let WireTableAction { verb, kind, name, group, replicas, settled, last_index, locks, token } =
+        let WireTableAction { verb, kind, name, group, replicas, settled, last_index, locks, token, avoided } =
             WireTableAction::decode(bytes).ok()?;
         match verb {
             CREATE => Some(Self::Create { kind, name, replicas: 0 }),
             PLACE if replicas > 0 => Some(Self::Create { kind, name, replicas }),
+            PLACE_AVOIDING if replicas > 0 => Some(Self::CreateAvoiding { kind, name, replicas, avoided }),
             SETTLE => Some(Self::FinishMoves(settled.chunks_exact(2).map(|pair| (pair[0], pair[1])).collect())),
             ABSENT | RETURNED => Some(Self::Absent { node: group, is_absent: verb == ABSENT }),
             REMOVE => Some(Self::Remove { group }),

@@ -156,9 +156,14 @@ impl FormerGroups {
 }
 
 impl GroupTable {
+    /// From now on, [`Self::level`] keeps out the releases that cannot read the entry that is being applied (rule R1).
+    pub(super) fn raise_level(&mut self) {
+        self.former.last_index = self.former.last_index.max(BOOTSTRAP.0);
+    }
+
     /// Marks a group for removal. Returns whether this changed the table.
     pub fn begin_removal(&mut self, id: GroupId) -> bool {
-        self.former.last_index = self.former.last_index.max(BOOTSTRAP.0);
+        self.raise_level();
         self.groups.get_mut(&id).is_some_and(|group| !std::mem::replace(&mut group.is_being_removed, true))
     }
 

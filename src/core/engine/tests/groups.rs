@@ -134,7 +134,7 @@ fn g2_a_member_is_removed_once_it_has_left_all_other_groups() {
     assert_eq!((conf.voters, conf.learners), (vec![1, 2], vec![3]));
     assert_eq!(world.machine(1).engine.change_before_removal(), None, "node 3 is already leaving");
     assert_eq!(world.machine(2).changed, [], "node 3 is not removed before it has left the other group");
-    world.machine(1).engine.handle_departed([3].into());
+    world.machine(1).engine.handle_departed([3].into(), [].into());
     world.tick(3);
     assert_eq!(world.machine(2).changed, [(11, vec![3])]);
 }

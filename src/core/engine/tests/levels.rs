@@ -51,6 +51,23 @@ fn r1_beside_an_older_release_a_group_is_removed_by_force_as_that_release_does_i
 }
 
 #[test]
+fn r1_a_new_group_avoids_a_voter_that_is_down_in_a_way_that_all_members_can_read() {
+    for (of_node_2, absent) in [(level::OWN, 0), (level::GROUPS, 1)] {
+        let mut world = TestCluster::led_by(1, 3);
+        set_levels(&mut world, of_node_2, level::OWN);
+        let create = |name: &str, replicas| TableAction::Create { kind: "rooms".into(), name: name.into(), replicas };
+        assert_eq!(refusal(&mut world, &create("before", 2)), None);
+        world.machine(1).engine.handle_disconnected(3);
+        assert_eq!([create("before", 2), create("on all", 3)].map(|it| refusal(&mut world, &it)), [None, None]);
+        assert_eq!(world.machine(1).engine.groups().level(), level::GROUPS, "there was nothing to choose");
+        assert_eq!(refusal(&mut world, &create("new", 2)), None);
+        let table = world.machine(1).engine.groups();
+        assert_eq!(table.iter().last().unwrap().1.founders, [1, 2]);
+        assert_eq!((table.level(), table.absent.len()), (of_node_2, absent));
+    }
+}
+
+#[test]
 fn r1_a_call_waits_while_the_members_are_not_known() {
     let mut world = TestCluster::new(3);
     world.machine(1).engine.handle_proposal(7, Command::of(CommandKind::Group, &create().encode()), u64::MAX);

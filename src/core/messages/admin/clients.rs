@@ -30,6 +30,9 @@ pub struct ListedClient {
     /// The client's connection, if it is connected to the answering node.
     #[prost(message, optional, tag = "3")]
     pub connection: Option<ClientConnection>,
+    /// The session's group, as "kind/name"; `None` for the first group.
+    #[prost(string, optional, tag = "4")]
+    pub group: Option<String>,
 }
 
 /// The connection of a client to the answering node.
@@ -65,7 +68,7 @@ mod tests {
     fn a_long_list_is_truncated_and_connected_clients_come_first() {
         let connection =
             |address: &str| Some(ClientConnection { address: address.into(), connected_ns: 9, idle_ns: 5 });
-        let other = |session| ListedClient { session, silent_ns: 1 << 40, connection: None };
+        let other = |session| ListedClient { session, silent_ns: 1 << 40, connection: None, group: None };
         let own = ListedClient { connection: connection("[::1]:7400"), ..other(u64::MAX) };
         let few = ClientList::new(vec![other(1), own.clone()]);
         assert_eq!((few.clients, few.is_cut), (vec![own.clone(), other(1)], false));

@@ -3,7 +3,7 @@
 use prost::Message;
 
 use crate::engine::{GroupId, NodeId};
-use crate::messages::admin::{take_fitting, AdminOperation, ListLocks, Release, Repair};
+use crate::messages::admin::{take_fitting, AdminOperation, ListLocks, ListedLock, Release, Repair};
 
 /// Which groups to list.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
@@ -105,6 +105,90 @@ pub struct GroupCounts {
     /// Groups whose state machine has failed on the node.
     #[prost(uint64, tag = "5")]
     pub failed: u64,
+}
+
+/// The state of all groups of the cluster, also of those without a copy on the answering node.
+#[derive(Clone, PartialEq, Eq, Message)]
+pub struct GroupHealth {
+    /// Groups without a connected majority, or in which no copy has known a leader for an election timeout.
+    #[prost(uint64, tag = "1")]
+    pub leaderless: u64,
+    /// Groups whose state has failed on at least one node.
+    #[prost(uint64, tag = "2")]
+    pub failed: u64,
+    /// How many more nodes may fail before the weakest group stops.
+    #[prost(uint64, tag = "3")]
+    pub failures_tolerated: u64,
+    /// The entries that all groups have committed in the last second.
+    #[prost(uint64, tag = "4")]
+    pub commits_per_s: u64,
+    /// Names leaderless and failed groups, if there are any.
+    #[prost(string, optional, tag = "5")]
+    pub trouble: Option<String>,
+}
+
+/// The holder of a lock in a group.
+#[derive(Clone, PartialEq, Message)]
+pub struct GroupLock {
+    /// The group's id.
+    #[prost(uint64, tag = "1")]
+    pub id: GroupId,
+    /// The group, as "kind/name".
+    #[prost(string, tag = "2")]
+    pub group: String,
+    /// The node from whose copy this was read.
+    #[prost(uint64, tag = "3")]
+    pub node: NodeId,
+    /// The replicated time of that copy.
+    #[prost(uint64, tag = "4")]
+    pub now_ns: u64,
+    /// The lock and its holder.
+    #[prost(message, required, tag = "5")]
+    pub lock: ListedLock,
+}
+
+/// Holders of locks in several groups.
+#[derive(Clone, PartialEq, Message)]
+pub struct GroupLockList {
+    /// The holders.
+    #[prost(message, repeated, tag = "1")]
+    pub locks: Vec<GroupLock>,
+    /// Whether the node knows more.
+    #[prost(bool, tag = "2")]
+    pub is_cut: bool,
+    /// Whether other nodes have more than they have reported to this one.
+    #[prost(bool, tag = "3")]
+    pub lacks_reported: bool,
+}
+
+impl GroupLockList {
+    /// The first `most` holders.
+    pub fn first(mut all: impl Iterator<Item = GroupLock>, most: usize) -> Self {
+        let locks = all.by_ref().take(most).collect();
+        Self { locks, is_cut: all.next().is_some(), lacks_reported: false }
+    }
+
+    /// Cuts it to what fits into an answer.
+    #[must_use]
+    pub fn fitting(self) -> Self {
+        let count = self.locks.len();
+        let locks = take_fitting(self.locks);
+        Self { is_cut: self.is_cut || locks.len() < count, locks, ..self }
+    }
+}
+
+/// A group to remove.
+#[derive(Clone, PartialEq, Message)]
+pub struct RemoveGroup {
+    /// Its kind.
+    #[prost(string, tag = "1")]
+    pub kind: String,
+    /// Its name.
+    #[prost(string, tag = "2")]
+    pub name: String,
+    /// Whether to remove it without its majority.
+    #[prost(bool, tag = "3")]
+    pub is_forced: bool,
 }
 
 /// A request about a group other than the first one. It is a separate kind of request, so that older builds (versions

@@ -1,8 +1,10 @@
 //! Operators' requests that concern one Raft group: the cluster's own, which is called the first group, or another.
 
 use super::{refused, Purpose, ToolRequest};
+use crate::engine::command::{Command, CommandKind};
+use crate::engine::group_table::{check_kind_and_name, TableAction};
 use crate::engine::{level, Engine, GroupId, NodeId, Reader, Token, FIRST_GROUP};
-use crate::messages::admin::groups::{GroupOperation, InGroup};
+use crate::messages::admin::groups::{GroupOperation, InGroup, RemoveGroup};
 use crate::messages::admin::{Answer, ListLocks, Problem, ProblemKind, Release, Repair};
 use crate::node::{Node, Replica, Routes};
 
@@ -55,6 +57,19 @@ impl Node {
         })
     }
 
+    /// Removes a group as an application does. This node needs no replica of it.
+    pub(super) fn remove_for_operator(&mut self, request: ToolRequest, group: RemoveGroup) -> Result<(), Problem> {
+        let RemoveGroup { kind, name, is_forced } = group;
+        check_kind_and_name(&kind, &name).map_err(refused)?;
+        tracing::warn!(node = self.id, is_forced, "an operator removes the group {name:?} of {kind:?}");
+        let action =
+            if is_forced { TableAction::ForceRemoval { kind, name } } else { TableAction::RemoveNamed { kind, name } };
+        let command = Command::of(CommandKind::Group, &action.encode());
+        self.call_engine(request, FIRST_GROUP, |engine, call| {
+            engine.handle_proposal(call, command, request.deadline_ns)
+        })
+    }
+
     /// Makes a call of a group's engine, whose end answers the request.
     fn call_engine(
         &mut self,
@@ -87,7 +102,8 @@ impl Node {
             return Ok(id);
         }
         let hosts = group.placement.as_ref().map_or(&group.founders, |placement| &placement.hosts);
-        let leader = hosts.iter().copied().find(|host| *host != me).unwrap_or_default();
+        let others = hosts.iter().copied().filter(|host| *host != me);
+        let leader = others.min_by_key(|host| !routes.is_connected(*host)).unwrap_or_default();
         let leader_address = self.address_of(leader, routes);
         let reason = format!("node {me} has no copy of group {name:?} of {kind:?}: ask node {leader}");
         Err(Problem { leader, leader_address, ..Problem::new(ProblemKind::NotLeader, reason) })

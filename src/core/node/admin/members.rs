@@ -5,12 +5,13 @@ use std::time::Duration;
 
 use super::{refused, Purpose, ToolRequest};
 use crate::engine::formation::Identity;
+use crate::engine::group_table::Group;
 use crate::engine::membership::{self, decode_changes, is_guarded, Change, Metadata};
-use crate::engine::NodeId;
+use crate::engine::{GroupId, NodeId};
 use crate::messages::admin::clients::{ClientConnection, ClientList, ListedClient};
 use crate::messages::admin::{Join, Joined, Member, MemberList, Problem, ProblemKind};
 use crate::node::auto_changes::{running_member_named, NAME_KEY};
-use crate::node::{Node, Routes};
+use crate::node::{Node, Replica, Routes};
 
 impl Node {
     /// Requests the membership changes that an operator has sent.
@@ -87,20 +88,32 @@ impl Node {
         Joined { id, members: addresses.collect() }
     }
 
-    pub(super) fn clients_for_operators(&self, routes: &dyn Routes) -> ClientList {
+    /// The sessions of clients in this node's replicas of these groups.
+    pub(super) fn clients_for_operators(
+        &self,
+        groups: impl Iterator<Item = GroupId>,
+        routes: &dyn Routes,
+    ) -> ClientList {
+        let replicas = groups.filter(|group| !self.groups.has_moved_away(*group)).filter_map(|group| self.group(group));
+        let used = replicas.filter(|replica| !replica.engine.clients().is_empty());
+        ClientList::new(used.flat_map(|replica| self.sessions_in(replica, routes)).collect())
+    }
+
+    fn sessions_in(&self, replica: &Replica, routes: &dyn Routes) -> Vec<ListedClient> {
         let ns = |ago: Duration| u64::try_from(ago.as_nanos()).unwrap_or(u64::MAX);
-        let connections = self.connected_clients().map(|(connection, session, connected, idle)| {
+        let connected = replica.clients.iter().flat_map(|clients| clients.connected_clients(self.now.uptime));
+        let connections = connected.map(|(connection, session, connected, idle)| {
             let address = routes.client_address(connection);
             (session, ClientConnection { address, connected_ns: ns(connected), idle_ns: ns(idle) })
         });
-        let (mut connections, now_ns) =
-            (connections.collect::<BTreeMap<_, _>>(), self.replica.engine.status().timestamp_ns);
-        let sessions = self.replica.engine.clients().renewal_times().map(|(session, renewed_ns)| ListedClient {
+        let (mut connections, now_ns) = (connections.collect::<BTreeMap<_, _>>(), replica.engine.status().timestamp_ns);
+        let sessions = replica.engine.clients().renewal_times().map(|(session, renewed_ns)| ListedClient {
             session,
             silent_ns: now_ns.saturating_sub(renewed_ns),
             connection: connections.remove(&session),
+            group: self.replica.engine.groups().get(replica.group).map(Group::path),
         });
-        ClientList::new(sessions.collect())
+        sessions.collect()
     }
 
     pub(super) fn members_for_operators(&self, routes: &dyn Routes) -> MemberList {

@@ -94,6 +94,25 @@ pub(super) fn next_moves(
     changes
 }
 
+/// The placement that a group's leader works towards, if it is not that of the table. The table drops an absent host
+/// even if no member can replace it. Such a host keeps its vote: two voters tolerate no more failures than two of three,
+/// and could not count on the third when it returns.
+///
+/// The move then stays unfinished in the table. So this does not apply if another former host waits for its end.
+pub(super) fn with_irreplaceable_voters(
+    placement: &Placement,
+    group_conf: &ConfState,
+    is_absent_voter: impl Fn(&NodeId) -> bool,
+) -> Option<Placement> {
+    let missing = (placement.replicas as usize).saturating_sub(placement.hosts.len());
+    let mut kept = placement.leaving.iter().filter(|id| group_conf.voters.contains(id)).take(missing).peekable();
+    (kept.peek().is_some() && placement.leaving.iter().all(is_absent_voter)).then(|| {
+        let mut hosts = placement.hosts.iter().chain(kept).copied().collect::<Vec<_>>();
+        hosts.sort_unstable();
+        Placement { hosts, leaving: Vec::new(), ..*placement }
+    })
+}
+
 #[cfg(test)]
 mod tests {
     use super::*;
@@ -150,6 +169,16 @@ mod tests {
         let next = |group_conf: &ConfState| next_changes(7, (&group, group_conf), (&cluster, &voters), |_| true);
         assert_eq!(next(&conf(&[3, 5], &[2])), [Change::Promote(2)]);
         assert_eq!(next(&conf(&[2, 3, 5], &[])), [Change::Remove(3), Change::Remove(5)]);
+    }
+
+    #[test]
+    fn an_absent_voter_stays_unless_it_is_replaced_or_leaves_the_cluster() {
+        let hosts = |hosts: &[NodeId], is_absent_voter| {
+            let placement = Placement { replicas: 3, hosts: hosts.to_vec(), leaving: vec![3], version: 9 };
+            with_irreplaceable_voters(&placement, &conf(&[1, 2, 3], &[]), |_| is_absent_voter).map(|it| it.hosts)
+        };
+        assert_eq!(hosts(&[1, 2], true), Some(vec![1, 2, 3]));
+        assert_eq!([hosts(&[1, 2, 4], true), hosts(&[1, 2], false)], [None, None]);
     }
 
     #[test]

@@ -1,6 +1,6 @@
 //! Adds and removes this node's replicas when the table of groups changes.
 
-use super::{Application, GroupReplica, Load, LEADER_TRANSFER_INTERVAL};
+use super::{Application, GroupReplica, Load, Observed, LEADER_TRANSFER_INTERVAL};
 use crate::engine::group_table::{Group, Presence};
 use crate::engine::{Fault, GroupId};
 use crate::messages::admin::groups::GroupCounts;
@@ -18,6 +18,7 @@ impl Node {
     /// The log of a group cannot be continued.
     pub(in crate::node) fn update_groups(&mut self, changed: &[GroupId], routes: &dyn Routes) -> Result<(), Fault> {
         let is_replaying = self.replica.engine.is_replaying();
+        self.groups.survey.request();
         for group in changed {
             let Some(info) = self.replica.engine.groups().get(*group).cloned() else {
                 self.remove_group(*group);
@@ -72,6 +73,7 @@ impl Node {
             is_being_removed: group.is_being_removed,
             remove_at: None,
             counted: GroupCounts::default(),
+            observed: Observed::default(),
         };
         self.groups.replicas.insert(id, Box::new(added));
         self.groups.share_memory();
@@ -108,6 +110,7 @@ impl Node {
             snapshots = local.replica.engine.snapshots_in_use();
             self.groups.alarms.remove(&(local.wake_at_ns, group));
             self.groups.due.remove(&group);
+            self.groups.survey.with_locks.remove(&group);
             self.groups.put_to_rest(group);
             self.groups.share_memory();
             self.close_application(group, Some(GROUP_REMOVED_REASON), ReadFailure::Refused, GROUP_REMOVED_REASON);

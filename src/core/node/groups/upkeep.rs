@@ -2,14 +2,15 @@
 //! nodes, and records unreachable voters in the table of groups. That table lists the groups and their hosts (the
 //! members that should have a replica). It is part of the state of the first group, the cluster's own.
 
-use std::collections::BTreeSet;
+use std::collections::{BTreeMap, BTreeSet};
 
 use super::balance::TransferCandidate;
-use super::changes::{next_changes, next_moves};
+use super::changes::{next_changes, next_moves, with_irreplaceable_voters};
+use super::health::{label, name_some};
 use super::removal::REMOVAL_TOKEN;
 use super::{GroupReplica, GroupReplicas, LEADER_TRANSFER_INTERVAL};
 use crate::engine::command::{Command, CommandKind};
-use crate::engine::group_table::{self, Placement};
+use crate::engine::group_table::{self, Group, Placement};
 use crate::engine::membership::Change;
 use crate::engine::{epoch, level, preferred_leader, Engine, GroupId, NodeId, Token};
 use crate::node::members::OWN;
@@ -28,18 +29,23 @@ impl Node {
             return false;
         }
         let has_retired = |group: &Engine, id| group.has_durable_members() && group.membership().retired.contains(id);
-        let has_left = |id: NodeId, since: u64| {
-            engine.groups().iter().all(|(group, info)| match (&info.placement, self.groups.replicas.get(&group)) {
-                (Some(_), _) => !info.has_replica_on(id),
-                (None, Some(local)) => epoch::plain(group) >= since || has_retired(&local.replica.engine, id),
-                (None, None) => false,
-            })
-        };
-        let members = engine.membership().members.iter().filter(|(_, member)| member.leaving_since > 0);
-        let departed = members.filter(|(id, member)| has_left(**id, member.leaving_since)).map(|(id, _)| *id);
-        let departed = departed.collect::<BTreeSet<_>>();
+        let (mut departed, mut needed_by) = (BTreeSet::new(), BTreeMap::new());
+        for (id, member) in engine.membership().members.iter().filter(|(_, member)| member.leaving_since > 0) {
+            let has_left = |group: GroupId, info: &Group| match info.placement {
+                Some(_) => !info.has_replica_on(*id),
+                None => self.groups.get(group).is_some_and(|replica| {
+                    epoch::plain(group) >= member.leaving_since || has_retired(&replica.engine, *id)
+                }),
+            };
+            let blocking = engine.groups().iter().filter(|(group, info)| !has_left(*group, info)).collect::<Vec<_>>();
+            if blocking.is_empty() {
+                departed.insert(*id);
+            } else {
+                needed_by.insert(*id, name_some(&blocking, |(_, info)| label(info)));
+            }
+        }
         let removals = departed.iter().map(|id| Change::Remove(*id)).collect::<Vec<_>>();
-        engine.handle_departed(departed);
+        engine.handle_departed(departed, needed_by);
         let before = engine.change_before_removal();
         let next = before.or_else(|| (!removals.is_empty()).then_some((removals, false)));
         let Some((changes, is_guarded)) = next else { return false };
@@ -84,6 +90,9 @@ impl Node {
             let group_conf = engine.conf_state();
             let is_connected = |id| id == me || routes.is_connected(id);
             let placement = table.get(*group).and_then(|group| group.placement.as_ref());
+            let is_absent_voter = |id: &NodeId| table.absent.contains(id) && conf.voters.contains(id);
+            let kept = placement.and_then(|it| with_irreplaceable_voters(it, &group_conf, is_absent_voter));
+            let placement = kept.as_ref().or(placement);
             let changes = match placement {
                 None => next_changes(*group, (engine.membership(), &group_conf), (cluster, &conf), is_connected),
                 Some(placement) => next_moves(placement, (engine.membership(), &group_conf), cluster, is_connected),
@@ -189,9 +198,10 @@ impl Node {
             unreached.entry(*id).or_insert(now);
         }
         let timeout = self.settings.tuning.absence_timeout;
+        let is_replaceable = table.has_spare_among(voters.len());
         let absence_change = voters.into_iter().find_map(|node| {
             let is_absent = match unreached.get(&node) {
-                Some(since) => table.absent.contains(&node) || now.saturating_sub(*since) >= timeout,
+                Some(since) => table.absent.contains(&node) || is_replaceable && now.saturating_sub(*since) >= timeout,
                 None => false,
             };
             (is_absent != table.absent.contains(&node)).then_some((node, is_absent))

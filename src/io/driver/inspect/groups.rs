@@ -89,7 +89,7 @@ fn name_from_log(log: &LogContents, group: GroupId) -> Option<GroupName> {
     let data = entries.into_iter().next()?.data;
     let command = Command::from_bytes(data).ok().filter(|command| CommandKind::Group.is_kind_of(command.as_bytes()))?;
     match TableAction::decode(command.payload())? {
-        TableAction::Create { kind, name, .. } => Some((kind, name)),
+        TableAction::Create { kind, name, .. } | TableAction::CreateAvoiding { kind, name, .. } => Some((kind, name)),
         _ => None,
     }
 }

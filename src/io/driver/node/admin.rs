@@ -81,7 +81,8 @@ impl Driver {
     pub(super) fn status_for_operators(&mut self) -> Status {
         self.publish_status();
         let status = self.port.status.lock().clone();
-        let troubles = [self.node.obstacle(&self.network), status.out_of_reach, status.certificates_trouble];
+        let of_groups = status.group_health.as_ref().and_then(|health| health.trouble.clone());
+        let troubles = [self.node.obstacle(&self.network), of_groups, status.out_of_reach, status.certificates_trouble];
         let trouble = troubles.into_iter().flatten().collect::<Vec<_>>();
         Status {
             cluster: self.options.cluster.clone(),
@@ -108,6 +109,7 @@ impl Driver {
             memory: status.memory,
             memory_trouble: status.memory_trouble,
             groups: status.groups,
+            group_health: status.group_health,
             ..Status::default().with_engine_counters(status.engine_counters).with_log_counters(status.log_counters)
         }
     }
@@ -129,6 +131,7 @@ impl Driver {
             snapshot_index: engine.snapshot_index,
             snapshot_bytes: engine.snapshot_bytes,
             timestamp_ns: engine.timestamp_ns,
+            group_health: None,
             ..status.with_engine_counters(engine.counters)
         }
     }

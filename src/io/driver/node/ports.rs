@@ -7,7 +7,7 @@ use std::collections::BTreeMap;
 use super::status::GroupStatusVersion;
 use super::{Driver, Stop};
 use crate::engine::{GroupId, FIRST_GROUP};
-use crate::port::{Completion, Fatal, InboxBatch, Port, Request};
+use crate::port::{Completion, Fatal, InboxBatch, Listing, Port, Request};
 
 /// The ports of the groups that an application uses.
 #[derive(Default)]
@@ -126,8 +126,14 @@ impl Driver {
             }
         }
         for listing in inbox.listings.drain(..) {
-            let (groups, found) = self.node.list_groups(&listing);
-            self.ports.deliver(group, Completion::Groups { token: listing.token, groups, found });
+            let answer = match listing {
+                Listing::Groups(listing) => {
+                    let (groups, found) = self.node.list_groups(&listing);
+                    Completion::Groups { token: listing.token, groups, found }
+                }
+                Listing::Locks(token, most) => Completion::GroupLocks(token, self.node.group_locks(most, "")),
+            };
+            self.ports.deliver(group, answer);
         }
         if is_first {
             self.ports.spare_inbox = inbox;

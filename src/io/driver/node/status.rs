@@ -230,6 +230,7 @@ impl Driver {
         status.difference = (!differences.is_empty()).then(|| differences.join("; "));
         // Only the node's own status counts groups. That of a group would be outdated while the group rests.
         if status.groups.is_some() {
+            status.group_health = self.node.group_health();
             status.memory = self.network.memory();
             status.memory_trouble.clone_from(&self.reported.memory_trouble);
         }

@@ -4,7 +4,9 @@ use raft::eraftpb::Message;
 
 use crate::engine::command::Command;
 use crate::engine::GroupId;
+use crate::ids::GROUP_REPORT;
 use crate::messages::wire::{self, FrameKind, Rejected, Size, WireError, HEADER_LEN, PROTOCOL_VERSION};
+use crate::messages::GroupReport;
 
 /// The maximum weight (memory once decoded, [`wire`]) of a frame with several items. Further items start another frame,
 /// so that the receiver can already handle the first.
@@ -73,6 +75,14 @@ impl FrameBatch {
     /// It is too large for a frame. The batch is unchanged.
     pub fn formation(&mut self, body: &[u8]) -> Result<(), WireError> {
         self.add_frame(FrameKind::Formation, 0, |bytes| bytes.extend_from_slice(body))
+    }
+
+    /// Appends a report about groups.
+    ///
+    /// # Errors
+    /// It is too large for a frame. The batch is unchanged.
+    pub fn groups(&mut self, report: &GroupReport) -> Result<(), WireError> {
+        self.add_frame(FrameKind::Durable, GROUP_REPORT, |bytes| report.put(bytes))
     }
 
     /// Appends a Dropped frame.

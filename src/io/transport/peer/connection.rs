@@ -14,9 +14,10 @@ use super::peers::Peers;
 use super::socket_writer::SocketWriter;
 use super::traffic::TrafficCounters;
 use crate::engine::NodeId;
+use crate::ids::GROUP_REPORT;
 use crate::messages::handshake::{decode_refusal, encode_refusal, Hello, Refusal, RefusalCode};
 use crate::messages::wire::{self, FrameKind, Header, WireError};
-use crate::messages::NetworkEvent;
+use crate::messages::{GroupReport, NetworkEvent};
 use crate::port::measures::Limit;
 use crate::transport::framing::read_buffer::ReadBuffer;
 use crate::transport::snapshots::frames::DIAL_REQUEST;
@@ -315,6 +316,11 @@ impl Connection {
             FrameKind::Dropped => {
                 let reason = wire::decode_dropped(body)?;
                 peers.events.push(NetworkEvent::Dropped { from, group: header.group, reason }, body.len());
+            }
+            FrameKind::Durable if header.group == GROUP_REPORT => {
+                let report = Box::new(GroupReport::read(body)?);
+                let weight = report.weight() + body.len();
+                peers.events.push(NetworkEvent::Groups { from, report }, weight);
             }
             FrameKind::Durable => {
                 let index = wire::decode_durable(body)?;

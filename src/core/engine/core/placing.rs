@@ -1,0 +1,45 @@
+//! Keeps new groups off the voters that are down. A group whose first voters lack a majority never elects a leader, so
+//! it could not even move to other members.
+//!
+//! Connections are not replicated state. So the node that proposes a group names these voters in the command.
+
+use super::Engine;
+use crate::engine::command::{Command, CommandKind};
+use crate::engine::group_table::TableAction;
+use crate::engine::{level, NodeId};
+use crate::former;
+use crate::ids::DRIVER_TOKEN;
+
+impl Engine {
+    /// The command to propose in place of one that may create a group; `None` if it must wait until the members are
+    /// known. It stays as it is, and older releases can read it, unless a voter that is down makes a difference.
+    pub(super) fn avoid_lost_voters(&mut self, command: Command, deadline_ns: u64) -> Option<Command> {
+        let Some(TableAction::Create { kind, name, replicas: replicas @ 1.. }) = TableAction::decode(command.payload())
+        else {
+            return Some(command);
+        };
+        let (table, voters) = (self.groups(), self.sorted_conf_state().voters);
+        let present = voters.iter().copied().filter(|id| !table.absent.contains(id)).collect::<Vec<_>>();
+        let is_down = |id: &NodeId| *id != self.id && !self.peers.connected.contains(id);
+        let avoided = present.iter().copied().filter(is_down).collect::<Vec<_>>();
+        let has_choice = !avoided.is_empty() && present.len() as u64 > replicas;
+        let would_be_short = (present.len() as u64) < replicas.min(voters.len() as u64);
+        let exists = table.find(&kind, &name).is_some_and(|group| !table.is_being_removed(group));
+        if exists || !(has_choice || would_be_short) {
+            return Some(command);
+        }
+        if !self.knows_members() {
+            return None;
+        }
+        if self.members_below(level::EPOCHS).is_empty() {
+            return Some(command.with_payload(&TableAction::CreateAvoiding { kind, name, replicas, avoided }.encode()));
+        }
+        if has_choice {
+            for action in former::before_placing(replicas, &avoided) {
+                // No caller has this token.
+                self.calls.proposals.add(DRIVER_TOKEN, Command::of(CommandKind::Group, &action.encode()), deadline_ns);
+            }
+        }
+        Some(command)
+    }
+}

@@ -1,0 +1,89 @@
+//! What a node tells its peers about its replicas, so that each node can speak for all groups.
+
+use prost::Message;
+
+use super::admin::groups::GroupLockList;
+use super::wire::{FrameKind, WireError};
+use crate::engine::GroupId;
+
+/// The state of a node's replicas. It is sent when it changes, and to each peer that connects. Only operators see it:
+/// no decision depends on it.
+#[derive(Clone, PartialEq, Message)]
+pub struct GroupReport {
+    /// Counts the reports of the sender's run. One may overtake another when a connection is replaced.
+    #[prost(uint64, tag = "1")]
+    pub number: u64,
+    /// What is wrong with the replicas.
+    #[prost(message, required, tag = "2")]
+    pub health: ReplicaHealth,
+    /// The entries that the groups which the sender leads have committed in the last second.
+    #[prost(uint64, tag = "3")]
+    pub commits_per_s: u64,
+    /// The first holders of locks in these groups, as far as they are not on all members.
+    #[prost(message, required, tag = "4")]
+    pub locks: GroupLockList,
+}
+
+/// What is wrong with the replicas of a node. Ids ascend.
+#[derive(Clone, PartialEq, Eq, Message)]
+pub struct ReplicaHealth {
+    /// The groups whose state has failed there.
+    #[prost(uint64, repeated, tag = "1")]
+    pub failed: Vec<GroupId>,
+    /// The groups whose replica has known no leader for an election timeout.
+    #[prost(uint64, repeated, tag = "2")]
+    pub leaderless: Vec<GroupId>,
+    /// How many more voters the weakest group that the node leads may lose; `None` if it leads none.
+    #[prost(uint64, optional, tag = "3")]
+    pub failures_tolerated: Option<u64>,
+}
+
+/// Older releases read an index from every Durable frame, and ignore what follows it.
+const UNUSED_INDEX: [u8; 8] = [0; 8];
+
+impl GroupReport {
+    /// Appends the body of a Durable frame for [`GROUP_REPORT`](crate::ids::GROUP_REPORT).
+    pub fn put(&self, buffer: &mut Vec<u8>) {
+        buffer.extend_from_slice(&UNUSED_INDEX);
+        self.encode_raw(buffer);
+    }
+
+    /// The memory of its lists, without their texts.
+    pub fn weight(&self) -> usize {
+        size_of_val(&*self.locks.locks) + size_of_val(&*self.health.failed) + size_of_val(&*self.health.leaderless)
+    }
+
+    /// Reads [`Self::put`].
+    ///
+    /// # Errors
+    /// The body is damaged.
+    pub fn read(body: &[u8]) -> Result<Self, WireError> {
+        // Two lists of all groups, and a full list of locks, are shorter. This bounds what decoding allocates.
+        const BYTES_MAX: usize = 512 << 10;
+        let encoded = body.get(UNUSED_INDEX.len()..).filter(|encoded| encoded.len() <= BYTES_MAX);
+        let damaged = || WireError::Body { kind: FrameKind::Durable, problem: "it is no report about groups".into() };
+        encoded.and_then(|encoded| Self::decode(encoded).ok()).ok_or_else(damaged)
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::engine::group_table::GROUPS_MAX;
+    use crate::messages::admin::groups::GroupLock;
+    use crate::messages::wire::decode_durable;
+
+    #[test]
+    fn the_longest_report_is_read_and_older_releases_take_it_for_an_index() {
+        let all = vec![GroupId::MAX; GROUPS_MAX];
+        let health = ReplicaHealth { failed: all.clone(), leaderless: all, failures_tolerated: Some(0) };
+        let lock = GroupLock { group: "x".repeat(500), ..GroupLock::default() };
+        let locks = GroupLockList::first(std::iter::repeat(lock), 1000).fitting();
+        for report in [GroupReport::default(), GroupReport { number: 1, health, commits_per_s: 2, locks }] {
+            let mut body = Vec::new();
+            report.put(&mut body);
+            assert_eq!((decode_durable(&body), GroupReport::read(&body)), (Ok(0), Ok(report)));
+        }
+        assert!(GroupReport::read(&[0; 7]).is_err() && GroupReport::read(&[0xff; 9]).is_err());
+    }
+}
