@@ -15,6 +15,8 @@
 //! | `changes` | the next membership changes of a group |
 //! | `load`, `balance` | the load of a replica; which leader moves to a node with less load |
 //! | `list` | the groups as operators see them |
+//! | `survey`, `health` | what nodes report to each other about their replicas; the verdict on all groups |
+//! | `locks` | the holders of locks in all groups |
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
@@ -22,11 +24,14 @@ use std::time::Duration;
 mod balance;
 mod changes;
 mod failed;
+mod health;
 mod leaving;
 mod list;
 mod load;
+mod locks;
 mod removal;
 mod store;
+mod survey;
 mod table;
 mod turns;
 mod upkeep;
@@ -35,6 +40,7 @@ use self::balance::LeaderBalancer;
 pub(super) use self::failed::REBUILD_TOKEN;
 use self::load::Load;
 pub use self::store::{GroupStore, StoredGroup};
+use self::survey::{Observed, Survey};
 use self::turns::Turns;
 pub use self::turns::TURNS_AT_ONCE;
 use super::replica::Application;
@@ -77,6 +83,7 @@ struct GroupReplica {
     load: Load,
     /// What it adds to [`GroupReplicas::counts`].
     counted: GroupCounts,
+    observed: Observed,
 }
 
 /// The replicas of all groups besides the first one.
@@ -103,6 +110,7 @@ pub struct GroupReplicas {
     counts: GroupCounts,
     /// The load of the groups that each node leads.
     pub(super) balance: LeaderBalancer,
+    pub(super) survey: Survey,
 }
 
 impl GroupReplicas {
@@ -121,6 +129,7 @@ impl GroupReplicas {
             removing: BTreeMap::new(),
             counts: GroupCounts::default(),
             balance: LeaderBalancer::default(),
+            survey: Survey::default(),
         }
     }
 
@@ -298,6 +307,7 @@ impl Node {
         if local.load.update(&local.replica.engine.usage(), self.now.clock.boottime_ns) {
             self.groups.balance.note_work(group);
         }
+        self.groups.survey.observe(local, self.id, self.now.uptime);
         let (wakes_ns, is_ending, has_failed) = (local.replica.wakes_at_ns(), local.is_ending(), local.has_failed());
         let before_ns = std::mem::replace(&mut local.wake_at_ns, wakes_ns);
         if local.replica.engine.has_more() {

@@ -3,10 +3,11 @@
 from __future__ import annotations
 
 import asyncio
-from collections.abc import Callable, Iterable
+from collections.abc import Callable, Iterable, Sequence
 from typing import Any, TypeVar
 
 import aioraft
+from waiting import until
 
 S = TypeVar("S")
 
@@ -45,3 +46,8 @@ def has_copy(groups: aioraft.Groups[Any], name: str) -> bool:
     except KeyError:
         return False
     return True
+
+
+async def until_connected(nodes: Sequence[aioraft.Node[Any]]) -> None:
+    """Wait until these voters are connected to each other, and to no further one. New groups are placed by that."""
+    await until(lambda: all(node.status().voters_connected == len(nodes) for node in nodes), "the connections")
