@@ -667,6 +667,11 @@ class ReplicaCalls(Calls[R]):
         """
         return ()
 
+    def _failed_states(self) -> str | None:
+        """Return a sentence that names the groups whose state has failed on any node, if there are some."""
+        health = self.status().group_health
+        return health.trouble if health is not None and health.failed else None
+
     def _nodes_below(self, level: int) -> list[int]:
         """Return the other members of the cluster that are not known to run a release of this level (rule R1)."""
         return self._core.peers_below(level)

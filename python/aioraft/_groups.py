@@ -212,6 +212,9 @@ class LocalGroup(Group[S]):
     def _leads(self) -> bool:
         return self._core.leads
 
+    def _failed_states(self) -> str | None:
+        return self._node._failed_states()
+
     def _nodes_below(self, level: int) -> list[int]:
         return self._node._nodes_below(level)
 
@@ -1053,7 +1056,7 @@ class RemoteGroup(Group[S]):
         while True:
             await asyncio.sleep(_OBSTACLE_POLL_S)
             if "has stopped" in (core.obstacle or ""):
-                self.obstacle = f"{core.obstacle}: the log of that node says why"
+                self.obstacle = core.obstacle
                 if not isinstance(self._home, ReplicaCalls):
                     with contextlib.suppress(RaftError, ValueError):  # the first release does not know the question
                         question = WHY_STOPPED + b"%d" % self._group_id

@@ -78,7 +78,7 @@ class GroupCounts:
     leaderless: int
     """Groups of which this node has a copy, and knows no leader."""
     failed: int
-    """Groups whose state machine has failed on this node, which applies no more commands to them until it restarts."""
+    """Groups whose state machine has failed on this node, until they are rebuilt or the node restarts."""
 
 
 @dataclasses.dataclass(frozen=True, slots=True, kw_only=True)

@@ -175,21 +175,22 @@ impl World {
         let removes = self.callers.group_clients.rng.u32(0..one_in) == 0;
         let deadline_ns = Some(self.machines[machine].clock.now(self.now).boottime_ns + timeout);
         let Some(mut process) = self.machines[machine].process.take() else { return };
-        let known = process.groups.routes.route(KIND, &name).map(|(group, _)| group);
-        let known = known.filter(|group| process.groups.applications.contains_key(group));
+        let route = process.groups.routes.route(KIND, &name);
+        let to_host = route.filter(|(_, route)| *route != Route::Copy && self.plan.has_node_sessions && !removes);
+        let known = route.map(|(group, _)| group).filter(|group| process.groups.applications.contains_key(group));
         let may_fail = self.plan.fails_copies && machine == 0 && self.now < LAST_FAILURE;
-        match known {
-            Some(group) if may_fail && self.callers.group_clients.rng.u32(0..20) == 0 => {
+        match (known, to_host) {
+            (Some(group), _) if may_fail && self.callers.group_clients.rng.u32(0..20) == 0 => {
                 self.fail_group_application(machine, &mut process, group)
             }
-            Some(group) if !removes && !process.groups.is_routed_to_copy(group) => {}
-            Some(group) if !removes => {
-                let token = self.callers.group_clients.next_number();
+            (_, Some(route)) => {
+                let number = self.begin_group_call(machine, route.0);
+                self.propose_in_session(&process, route, number, timeout);
+            }
+            (Some(group), None) if !removes && !process.groups.is_routed_to_copy(group) => {}
+            (Some(group), None) if !removes => {
+                let token = self.begin_group_call(machine, group);
                 self.callers.group_clients.pending.insert(token, machine);
-                self.trace.note(self.now, &[50, token, group], || {
-                    format!("machine {machine}: proposes {token} to group {group}")
-                });
-                self.report(machine, &MachineEvent::GroupCalled { group, number: token });
                 let command = Command::new(&token.to_le_bytes());
                 process.groups.inbox.push((group, Proposal { token, command, deadline_ns }));
             }
@@ -223,6 +224,15 @@ impl World {
         }
         self.machines[machine].process = Some(process);
         self.wake_soon(machine);
+    }
+
+    /// Returns the number that a client on this machine proposes next.
+    fn begin_group_call(&mut self, machine: MachineId, group: GroupId) -> u64 {
+        let number = self.callers.group_clients.next_number();
+        self.trace
+            .note(self.now, &[50, number, group], || format!("machine {machine}: proposes {number} to group {group}"));
+        self.report(machine, &MachineEvent::GroupCalled { group, number });
+        number
     }
 
     /// The application of the first group learns that there is another group, and uses it.
@@ -361,6 +371,7 @@ impl World {
 
     /// A process has ended, and its pending calls with it.
     pub(super) fn lose_group_calls(&mut self, machine: MachineId) {
+        self.lose_sessions(machine);
         self.callers.group_clients.pending.retain(|_, at| *at != machine);
         self.callers.group_clients.pending_table_calls.retain(|_, at| *at != machine);
     }

@@ -16,7 +16,7 @@
 //! | `lockers` | applications that use locks |
 //! | `remotes` | the calls of processes without a replica |
 //! | `remote_round`, `remote_wiring` | the real client in such a process, and its connections to nodes |
-//! | `groups`, `group_remotes` | groups besides the first one, with their applications and clients |
+//! | `groups`, `group_remotes`, `node_sessions` | groups besides the first one, with their applications and clients |
 //! | `snapshots` | how snapshots get from one machine to another |
 //! | `replays` | checks of replays, checkpoints, and repairs |
 //! | `transfers` | calls for leadership transfers |
@@ -59,6 +59,7 @@ mod lockers;
 mod machine;
 mod members;
 mod network;
+mod node_sessions;
 mod objects;
 mod operator;
 mod plan;

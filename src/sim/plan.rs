@@ -287,6 +287,8 @@ pub struct Plan {
     pub applies_in_steps: bool,
     /// Whether the applications of groups sometimes fail on the first machine.
     pub fails_copies: bool,
+    /// Whether nodes also call the groups of which they have no copy.
+    pub has_node_sessions: bool,
     /// If all faults strike one machine: that machine.
     pub only_faulty: Option<usize>,
     /// Whether the operator keeps using tools, and asks for membership changes with them, not through applications.
@@ -818,6 +820,7 @@ impl Plan {
         (self.group_lock_ttl, self.group_pause) = (Some(7 * SECOND), PAUSE);
         (self.groups, self.replicas) = (5, if self.nodes > 3 { 3 } else { 2 });
         self.tuning.absence_timeout = Duration::from_millis(500);
+        (self.has_node_sessions, self.session_ttl) = (self.edition >= 33, self.session_ttl.max(SECOND));
         for at in (6 * SECOND..HEALED_AT - 3 * SECOND).step_by(3 * SECOND as usize) {
             let (target, lasts) = (Target::Machine(rng.usize(0..self.nodes)), rng.u64(1000..2500) * MS);
             self.faults.push(scheduled(at, Fault::Isolate { target, lasts }));
@@ -1023,6 +1026,7 @@ impl Plan {
             checks_replays: false,
             applies_in_steps: false,
             fails_copies: false,
+            has_node_sessions: false,
             only_faulty: None,
             uses_tools: false,
             releases_locks_of_clients: false,

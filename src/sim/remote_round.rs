@@ -46,12 +46,13 @@ pub(super) struct RunningClient {
 }
 
 impl World {
-    /// Starts a client of this group; `None` for the first group.
-    pub(super) fn start_remote_client(&mut self, remote: usize, group: Option<GroupId>) {
+    /// Starts a client of this group; `None` for the first group. It dials the machine `first` before the others.
+    pub(super) fn start_remote_client(&mut self, remote: usize, group: Option<GroupId>, first: Option<MachineId>) {
         let now = self.remote_moment();
         let rng = &mut self.callers.remotes.rng;
         let mut addresses = (0..self.plan.machines()).map(given_address).collect::<Vec<_>>();
         rng.shuffle(&mut addresses);
+        addresses.sort_by_key(|address| first.is_none_or(|first| *address != given_address(first)));
         let timeout = rng.u64(1000..2500) * MS;
         let settings = ClientSettings {
             addresses,

@@ -49,6 +49,8 @@ pub(super) struct Remotes {
 pub(super) struct Remote {
     /// Its client. When one is over, the application starts another.
     pub running: Option<Box<RunningClient>>,
+    /// Set if it is a session of the node on this machine, whose application makes the calls.
+    pub node: Option<MachineId>,
     is_closing: bool,
     /// The numbers of the commands that this client has sent.
     pub sent: BTreeSet<u64>,
@@ -117,6 +119,10 @@ impl Remotes {
 }
 
 impl Remote {
+    pub fn of_node(machine: MachineId, group: GroupId) -> Self {
+        Self { node: Some(machine), group: Some(group), ..Self::default() }
+    }
+
     fn inbox(&mut self) -> &mut InboxBatch {
         &mut self.running.as_mut().expect("only an application with a client makes calls").inbox
     }
@@ -169,7 +175,7 @@ impl World {
         if uses_group && group.is_none() {
             return;
         }
-        self.start_remote_client(remote, group);
+        self.start_remote_client(remote, group, None);
         let Remotes { rng, all, .. } = &mut self.callers.remotes;
         (all[remote].group, all[remote].sent) = (group, BTreeSet::new());
         if rng.u32(0..4) == 0 {

@@ -300,9 +300,8 @@ class Caller:
         ]
         if self._node._is_group:
             stateless = [node_id for node_id in lacking if node_id not in (*unreported, *self._known_commands.nodes)]
-            reasons += [
-                f"node {node_id} has no state for it: call groups() there with the same kind" for node_id in stateless
-            ]
+            advice = self._node._failed_states() or "call groups() there with the same kind"
+            reasons += [f"node {node_id} has no state for it: {advice}" for node_id in stateless]
             unreported += stateless
         if outdated := [node_id for node_id in lacking if node_id not in unreported]:
             reasons.append(describe_unknown_version(method.version, outdated))

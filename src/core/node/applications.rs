@@ -4,7 +4,6 @@
 use std::sync::Arc;
 use std::time::Duration;
 
-use super::group_clients::GROUP_STOPPED_REASON;
 use super::replica::{Application, DeliveryLimits};
 use super::{Node, Output, Routes};
 use crate::engine::membership::Change;
@@ -102,7 +101,7 @@ impl Node {
             Request::Close { .. } => {
                 self.end_calls(group, |_| true, routes);
                 self.begin_failure(group);
-                self.close_application(group, None, ReadFailure::Elsewhere, GROUP_STOPPED_REASON);
+                self.close_application(group, None, ReadFailure::Elsewhere, &self.why_stopped(group));
             }
             Request::ApplicationAnswers(answers) => {
                 self.with_clients_no_wake(group, routes, |clients, context| {

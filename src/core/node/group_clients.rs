@@ -16,7 +16,7 @@ use crate::messages::handshake::EXIT_WAIT;
 pub(super) const GROUP_REMOVED_REASON: &str = "the group was removed, with its state";
 
 /// The reason why clients leave a node whose application has failed in a group.
-pub(super) const GROUP_STOPPED_REASON: &str = "the node's copy of the group has stopped";
+const GROUP_STOPPED_REASON: &str = "the node's copy of the group has stopped";
 
 /// Which group each client uses.
 #[derive(Default)]
@@ -156,6 +156,12 @@ impl Node {
         }
     }
 
+    /// The reason for the clients of a group whose application has failed here.
+    pub(super) fn why_stopped(&self, group: GroupId) -> String {
+        let failure = self.describe_failure(group).map(|failure| format!(", because {failure}"));
+        format!("{GROUP_STOPPED_REASON}{}", failure.unwrap_or_default())
+    }
+
     /// The other members that have replicas of a group.
     fn other_members_of(&self, group: GroupId) -> Vec<NodeId> {
         let engine = &self.replica.engine;
@@ -183,7 +189,7 @@ impl Node {
         let elsewhere = |reason| GroupAccess::Refused(ReadFailure::Elsewhere, reason, self.other_members_of(group));
         match self.groups.is_in_use(group) {
             Some(true) => GroupAccess::Granted,
-            Some(false) if self.groups.has_stopped(group) => elsewhere(GROUP_STOPPED_REASON.to_owned()),
+            Some(false) if self.groups.has_stopped(group) => elsewhere(self.why_stopped(group)),
             Some(false) if self.hosting.group_clients.kinds.contains_key(kind) => GroupAccess::Pending,
             Some(false) => elsewhere(format!("the program of node {} has not called groups({kind:?}, ...)", self.id)),
             None => elsewhere(format!("node {} has no copy of the group", self.id)),

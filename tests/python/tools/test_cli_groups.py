@@ -18,7 +18,7 @@ from aioraft._status import GroupInfo, GroupRow
 from aioraft.testing.plugin import RaftCluster
 from beside import for_ever
 from leaders import STEADY
-from machines import Adder, Kept
+from machines import Adder, Kept, Stopping
 from rooms import Room, groups_of, open_on_all
 from test_cli_nodes import all_connected, as_json, complaint, said
 from waiting import until
@@ -319,3 +319,19 @@ def test_an_argument_that_is_not_utf8_is_refused(typed: tuple[str, str], capsys:
         _cli.main([*typed, "a/\udcff", "--node", "a:1"])  # how Python decodes an argument with the byte 0xff
     assert ended.value.code == Status.USAGE
     assert "is not UTF-8" in capsys.readouterr().err
+
+
+@pytest.mark.asyncio
+async def test_tools_and_clients_learn_why_a_state_has_failed(raft_cluster: RaftCluster, tmp_path: Any) -> None:
+    async with raft_cluster(1, Kept) as cluster, cluster.connect() as client:
+        [node] = cluster.nodes
+        total = await node.groups("sums", Stopping).open("total")
+        from_afar = await client.groups("sums", Kept).open("total")
+        with pytest.raises(aioraft.FatalError):
+            await total.propose(b"0")
+        await until(lambda: getattr(node.status().groups, "failed", 0) == 1, "the failure is counted")
+        cause = "its state has failed on node 1 (apply raised OSError)"
+        for command in (["snapshot"], ["backup", str(tmp_path / "backup")]):
+            assert cause in await complaint(*command, "--node", node.address, status=Status.REFUSED)
+        with pytest.raises(aioraft.ReadTimeoutError, match=re.escape(cause)):
+            await from_afar.read_barrier(timeout=0.5)

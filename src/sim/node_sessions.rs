@@ -1,0 +1,43 @@
+//! A node's calls to a group of which it has no copy, or only one that is moving away. They go through a session on a
+//! host, for which the process runs the real client, as a *remote* does. That client ends with the process.
+
+use super::clock::Time;
+use super::machine::Process;
+use super::network::MachineId;
+use super::remotes::{Remote, RemoteCall};
+use super::world::World;
+use crate::caller::Route;
+use crate::engine::command::Command;
+use crate::engine::GroupId;
+
+impl World {
+    /// Proposes a number through the session of this process in a group, which the first call opens.
+    pub(super) fn propose_in_session(
+        &mut self,
+        process: &Process,
+        (group, route): (GroupId, Route),
+        number: u64,
+        timeout: Time,
+    ) {
+        let (machine, all) = (process.pid.machine, &mut self.callers.remotes.all);
+        let is_it = |it: &Remote| (it.node, it.group) == (Some(machine), Some(group)) && it.running.is_some();
+        let remote = all.iter().position(is_it).unwrap_or(all.len());
+        if remote == all.len() {
+            all.push(Remote::of_node(machine, group));
+            self.start_remote_client(remote, Some(group), (route == Route::HostHereFirst).then_some(machine));
+        }
+        let command = Command::new(&number.to_le_bytes());
+        self.propose_remotely(remote, RemoteCall::Number { number }, command, Some(self.now + timeout));
+        self.wake_remote(remote, self.now);
+    }
+
+    /// The process on this machine has ended.
+    pub(super) fn lose_sessions(&mut self, machine: MachineId) {
+        for remote in 0..self.callers.remotes.all.len() {
+            let session = &mut self.callers.remotes.all[remote];
+            if session.node == Some(machine) && session.running.take().is_some() {
+                self.break_wires(remote, false);
+            }
+        }
+    }
+}
