@@ -7,6 +7,7 @@
     python tests/formats/make_archive.py export-2
     python tests/formats/make_archive.py objects-2
     python tests/formats/make_archive.py objects-3
+    python tests/formats/make_archive.py placed-3
 
 Run it before a release whose files differ in any way from the last archive's, with a name that identifies the format.
 Existing archives are never rewritten: `test_formats.py` and `test_cli_round_trip.py` open each of them.
@@ -27,6 +28,7 @@ from typing import Any
 import aioraft
 from aioraft import _core
 from aioraft.objects import Counter, Dict, List, Map, Queue, Set
+from aioraft.testing import Cluster
 
 HERE = pathlib.Path(__file__).parent
 
@@ -107,6 +109,21 @@ async def fill_shop(shop: aioraft.Group[Stock]) -> int:
     snapshot_index = await shop.snapshot()
     await shop.propose(b'["axe", 3]')
     return snapshot_index
+
+
+async def place(home: pathlib.Path) -> dict[str, object]:
+    """Create a group while one of three nodes is down. The log of another node has the entry that avoids it."""
+    async with Cluster(3, Stock, data_dir=home / "all") as cluster:
+        await cluster.wait_agreement()
+        await cluster.crash(1)
+        second, third = cluster.nodes[1:]
+        shops, _ = (it.groups("shops", Stock, replicas=2) for it in (second, third))
+        await second.propose(b'["bolt", 1]')
+        north = await shops.open("north")
+        await fill_shop(north)
+        await cluster.crash(2)
+    sorted((home / "all").iterdir())[1].rename(home / "data")
+    return {"aioraft": aioraft.__version__, "cluster": second.cluster, "items": north.state.items}
 
 
 async def back_up(home: pathlib.Path, *shops: str) -> dict[str, object]:
@@ -204,6 +221,8 @@ def main() -> None:
         elif sys.argv[1].startswith("objects"):
             filled = fill_objects(pathlib.Path(home) / "data", unions=sys.argv[1] != "objects-2")
             content, expected = "data", asyncio.run(filled)
+        elif sys.argv[1].startswith("placed"):
+            content, expected = "data", asyncio.run(place(pathlib.Path(home)))
         else:
             replicas = 1 if sys.argv[1].endswith("replicas") else None
             filling = fill(pathlib.Path(home) / "data", "north", replicas=replicas, again="format-3" in sys.argv[1])

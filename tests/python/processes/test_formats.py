@@ -63,6 +63,20 @@ async def test_a_directory_of_format_2_gets_format_3_with_the_first_removal_of_a
         assert stock.items == expected["items"]
 
 
+@pytest.mark.asyncio
+async def test_a_group_that_was_placed_around_a_lost_node_opens(tmp_path: pathlib.Path) -> None:
+    data_dir, expected = unpacked(make_archive.HERE / "placed-3.tar.gz", tmp_path)
+    assert _core.inspect(str(data_dir))["format"] == 3
+    _core.recover(str(data_dir), foresee=False)
+    members, stock = {2: "127.0.0.1:0"}, make_archive.Stock()
+    async with aioraft.Node(
+        id=2, members=members, cluster=expected["cluster"], data_dir=data_dir, state_machine=stock
+    ) as node:
+        north = await node.groups("shops", make_archive.Stock, replicas=2).open("north")
+        await north.ready()
+        assert north.state.items == expected["items"]
+
+
 @pytest.mark.parametrize("archive", ARCHIVES, ids=lambda archive: archive.name)
 @pytest.mark.asyncio
 async def test_a_directory_of_an_earlier_format_opens(archive: pathlib.Path, tmp_path: pathlib.Path) -> None:
