@@ -238,6 +238,8 @@ pub enum Mutant {
     NeverRest,
     /// A group does not rest while one of its members is down (rule G3).
     RestOnlyWithAll,
+    /// Each group's log is compacted only by its own thresholds, however long all of them are together (rule P5).
+    NoLogBudget,
     /// The logs of all groups but the first are never compacted.
     CompactOnlyFirstGroup,
 }
@@ -245,7 +247,7 @@ pub enum Mutant {
 #[cfg(feature = "mutants")]
 impl Mutant {
     /// All bugs.
-    pub const ALL: [Self; 108] = [
+    pub const ALL: [Self; 109] = [
         Self::AcknowledgeBeforeFsync,
         Self::AnswerEmptyReadyAtOnce,
         Self::PersistOutOfOrder,
@@ -353,6 +355,7 @@ impl Mutant {
         Self::IgnoreSendBudget,
         Self::NeverRest,
         Self::RestOnlyWithAll,
+        Self::NoLogBudget,
         Self::CompactOnlyFirstGroup,
     ];
 }

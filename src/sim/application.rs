@@ -252,10 +252,10 @@ impl World {
                 true => Err("there was no room for it".into()),
                 false => write_snapshot(world.machines[pid.machine].storage.snapshots.as_ref(), head, state),
             };
-            match outcome.is_ok() {
-                true => process.application.failed_snapshots.remove(&head.group),
-                false => process.application.failed_snapshots.insert(head.group),
-            };
+            let (failures, _) = process.application.failed_snapshots.remove(&head.group).unwrap_or_default();
+            if outcome.is_err() {
+                process.application.failed_snapshots.insert(head.group, (failures + 1, world.now));
+            }
             world.figures.snapshots += u64::from(outcome.is_ok());
             process.queues.captured.push((head.group, head.index, outcome));
         });

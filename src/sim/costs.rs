@@ -147,19 +147,26 @@ impl World {
         }
     }
 
-    /// The logs of all groups that a process applies, unless their last snapshot has failed. The pause before the next
-    /// attempt counts in ticks, which a resting group does not get.
+    /// The logs of all groups that a process applies, unless their last snapshot has failed so recently that the
+    /// next attempt may not have ended.
     pub(super) fn final_logs(&self, process: &Process) -> Vec<FinalLog> {
         let groups = process.groups.applications.keys().copied().chain([FIRST_GROUP]);
-        let groups = groups.filter(|group| !process.application.failed_snapshots.contains(group));
+        let tick = self.plan.tuning.tick_interval().as_millis() as Time * MS;
+        let is_retried = |(failures, at): &(u32, Time)| at + (40 << failures.min(&5)) * tick + 3 * SECOND < self.now;
+        let groups = groups.filter(|group| process.application.failed_snapshots.get(group).is_none_or(is_retried));
         let logs = groups.filter_map(|group| process.node.group(group)).map(|replica| {
             let (group, status) = (replica.group, replica.engine.status());
             // The last entries may not be on the disk yet.
             let read = |index| process.persister.reader.entries(group, index, index + 1, u64::MAX).ok()?.pop();
             let applied = if group == FIRST_GROUP { process.application.applied } else { status.applied };
-            let entries = (status.first_index + self.plan.tuning.snapshot_trail..=applied).map_while(read);
-            let bytes = entries.map(|entry| entry.data.len() as u64).sum();
-            FinalLog { machine: process.pid.machine, group, bytes }
+            let bytes_from = |first| (first..=applied).map_while(read).map(|entry| entry.data.len() as u64).sum();
+            FinalLog {
+                machine: process.pid.machine,
+                group,
+                bytes: bytes_from(status.first_index + self.plan.tuning.snapshot_trail),
+                bytes_with_trail: bytes_from(status.first_index),
+                is_taking_snapshot: replica.engine.is_taking_snapshot(),
+            }
         });
         logs.collect()
     }

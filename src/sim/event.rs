@@ -255,6 +255,8 @@ pub struct FinalLog {
     pub group: GroupId,
     /// The bytes of its applied entries, without the first `snapshot_trail` entries.
     pub bytes: u64,
+    pub bytes_with_trail: u64,
+    pub is_taking_snapshot: bool,
 }
 
 /// The applied index of each group, and a hash of its state.

@@ -1,6 +1,6 @@
 //! A machine, the process that runs on it, and the application in that process.
 
-use std::collections::{BTreeMap, BTreeSet, VecDeque};
+use std::collections::{BTreeMap, VecDeque};
 use std::sync::Arc;
 
 use super::clock::{Clock, Time};
@@ -214,7 +214,8 @@ pub struct Application {
     /// The index up to which `commits()` was read.
     pub read_through: u64,
     /// The groups whose last snapshot has failed.
-    pub failed_snapshots: BTreeSet<GroupId>,
+    /// Each has its failures in a row, and the time of the last.
+    pub failed_snapshots: BTreeMap<GroupId, (u32, Time)>,
     /// The locks that it holds or waits for.
     pub locks: ApplicationLocks,
 }

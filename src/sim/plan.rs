@@ -309,7 +309,7 @@ pub struct Plan {
 /// The edition of the rules by which plans are drawn now. A change that draws something new must increase it, and draw
 /// from a random generator of its own: then a seed in the corpus (`tests/corpus.txt`, seeds that once failed) still
 /// stands for the plan with which it failed.
-pub const EDITION: u32 = 32;
+pub const EDITION: u32 = 33;
 
 impl Plan {
     /// The plan of `seed`.
@@ -497,6 +497,9 @@ impl Plan {
         }
         if let Some(mut rng) = rare(31, 0x42, 6) {
             plan.draw_bandwidths(&mut rng);
+        }
+        if let Some(mut rng) = rare(33, 0x50, 2) {
+            plan.tuning.log_bytes = *pick(&mut rng, &[1000, 6000]);
         }
         // These plans have nothing of the above, because any other fault or caller would change what is counted.
         let plain = |nodes| Self { edition, uses_files: false, ..Self::first_edition(seed, Some(nodes)) };
@@ -1223,6 +1226,7 @@ mod tests {
         assert_eq!(drawn(30), drawn(25));
         assert_eq!(drawn(31), 0xa776f269c6405152);
         assert_eq!(drawn(32), 0x68002ab2955bd25a);
-        assert_eq!(EDITION, 32, "a new edition needs a line of its own here");
+        assert_eq!(drawn(33), drawn(32));
+        assert_eq!(EDITION, 33, "a new edition needs a line of its own here");
     }
 }

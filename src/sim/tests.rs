@@ -134,6 +134,7 @@ fn deliberate_bugs_are_found() {
         (Mutant::IgnoreSendBudget, "an overload drains"),
         (Mutant::NeverRest, "idle groups rest"),
         (Mutant::RestOnlyWithAll, "idle groups rest"),
+        (Mutant::NoLogBudget, "one budget for all logs"),
         (Mutant::CompactOnlyFirstGroup, "bounded logs"),
         (Mutant::NumberClaimsAnew, "one holder at a time"),
     ];

@@ -12,6 +12,7 @@ mod proposing;
 mod repairs;
 mod replays;
 mod rest;
+mod shortening;
 mod status;
 #[cfg(test)]
 mod tests;

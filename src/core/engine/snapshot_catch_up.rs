@@ -63,6 +63,11 @@ impl SnapshotCatchUp {
         self.peers.clear();
     }
 
+    /// Whether the last compaction has kept entries for a follower.
+    pub fn is_deferring(&self) -> bool {
+        self.deferred_compaction.is_some()
+    }
+
     /// Whether the entries that the last compaction kept for followers are no longer needed. Returns true only once.
     pub fn take_resume_compaction(&mut self) -> bool {
         let peers = &self.peers;

@@ -67,6 +67,10 @@ pub struct Snapshots {
     pub is_low_space_reported: bool,
     /// The disk is almost full, and everything committed is applied: a snapshot is taken now, without a trail.
     pub must_free_space: bool,
+    /// The node wants the log compacted through this index, whatever the trail is (`core/shortening.rs`).
+    pub shortened_through: u64,
+    /// The log has no snapshot for that yet, or was not compacted since.
+    pub is_shortening: bool,
     pub catch_up: SnapshotCatchUp,
     attempts: Attempts,
     /// A snapshot of another node that raft-rs is about to install.
@@ -158,10 +162,11 @@ impl Snapshots {
 
     /// Where the log may begin after a snapshot of `index`. The trail is limited to about [`SnapshotPolicy::bytes`].
     pub fn trail_start(&mut self, index: u64) -> u64 {
+        self.is_shortening &= index < self.shortened_through;
         if std::mem::take(&mut self.must_free_space) {
             return index;
         }
-        let by_entries = index.saturating_sub(self.policy.trail);
+        let by_entries = index.saturating_sub(self.policy.trail).max(self.shortened_through.min(index));
         while self.earlier_positions.front().is_some_and(|point| point.0 <= by_entries) {
             self.earlier_positions.pop_front();
         }
@@ -212,7 +217,22 @@ impl Snapshots {
         let (entries, bytes) =
             (applied.saturating_sub(self.last_position.0), bytes.saturating_sub(self.last_position.1));
         let has_log_grown = (entries >= self.policy.entries && bytes >= self.bytes()) || bytes >= self.policy.bytes;
-        (has_log_grown || self.is_wanted || self.must_free_space) && self.attempts.ticks >= self.attempts.retry_tick
+        let is_too_old = self.is_shortening && self.newest_index() < self.shortened_through;
+        (has_log_grown || self.is_wanted || self.must_free_space || is_too_old) && self.may_attempt()
+    }
+
+    /// Whether the application supports snapshots, and none has just failed.
+    pub fn may_attempt(&self) -> bool {
+        self.policy.is_supported && self.pause_ticks() == 0
+    }
+
+    /// Ticks until a failed snapshot is tried again.
+    pub fn pause_ticks(&self) -> u32 {
+        u32::try_from(self.attempts.retry_tick.saturating_sub(self.attempts.ticks)).unwrap_or(u32::MAX)
+    }
+
+    pub fn end_pause(&mut self) {
+        self.attempts.retry_tick = 0;
     }
 
     /// A snapshot begins at index `applied`.

@@ -260,10 +260,13 @@ impl Node {
             // snapshot.
             Err(_) => self.replica.snapshots.failed += 1,
         }
-        // The pause before the next attempt counts in ticks.
-        let needs_ticks = outcome.is_err() || group == FIRST_GROUP;
-        if let Some(replica) = if needs_ticks { self.replica_of(group) } else { self.groups.poll_soon(group) } {
+        let has_failed = outcome.is_err();
+        if let Some(replica) = if group == FIRST_GROUP { Some(&mut self.replica) } else { self.groups.poll_soon(group) }
+        {
             replica.engine.handle_captured(index, outcome);
+        }
+        if has_failed {
+            self.schedule_snapshot_retry(group);
         }
     }
 

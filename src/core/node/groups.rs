@@ -10,6 +10,7 @@
 //! | `removal` | seals a group that is being removed, and then removes it from the table |
 //! | `upkeep` | what a node does for its groups by itself, at each tick |
 //! | `turns` | wakes resting groups a few at a time, when a peer comes or goes |
+//! | `log_budget` | shortens logs when all of them together are too long |
 //! | `changes` | the next membership changes of a group |
 //! | `load`, `balance` | the load of a replica; which leader moves to a node with less load |
 //! | `list` | the groups as operators see them |
@@ -21,6 +22,7 @@ mod balance;
 mod changes;
 mod list;
 mod load;
+mod log_budget;
 mod removal;
 mod store;
 mod table;
@@ -29,6 +31,7 @@ mod upkeep;
 
 use self::balance::LeaderBalancer;
 use self::load::Load;
+use self::log_budget::{LogBudget, LogSize};
 pub use self::store::{GroupStore, StoredGroup};
 use self::turns::Turns;
 pub use self::turns::TURNS_AT_ONCE;
@@ -49,11 +52,6 @@ const LEADER_TRANSFER_INTERVAL: Duration = Duration::from_secs(10);
 /// into at least this many shares, and each group gets one.
 const MEMORY_SHARES_MIN: usize = 16;
 
-/// When disk space is low, a group's log is compacted if it has this many entries, or if the group has applied
-/// `LONG_LOG_BYTES` of commands since the node's start.
-const LONG_LOG_ENTRIES: u64 = 1000;
-const LONG_LOG_BYTES: u64 = 4 << 20;
-
 /// A replica, with what the first group does not need: it never rests, moves or is removed.
 struct GroupReplica {
     replica: Replica,
@@ -67,6 +65,8 @@ struct GroupReplica {
     /// When to remove the group from the table; `None` until it is sealed.
     remove_at: Option<Duration>,
     load: Load,
+    /// What it adds to [`GroupReplicas::logs`].
+    log_size: LogSize,
     /// What it adds to [`GroupReplicas::counts`].
     counted: GroupCounts,
 }
@@ -83,6 +83,7 @@ pub struct GroupReplicas {
     /// When groups must be polled without an event, in nanoseconds of boottime.
     alarms: BTreeSet<(u64, GroupId)>,
     turns: Turns,
+    logs: LogBudget,
     /// Into how many parts the memory for entries is divided.
     shares: usize,
     /// On the first group's leader: the disconnected voters, and since when they are disconnected.
@@ -107,6 +108,7 @@ impl GroupReplicas {
             due: BTreeSet::new(),
             alarms: BTreeSet::new(),
             turns: Turns::default(),
+            logs: LogBudget::default(),
             shares: 1,
             disconnected_since: BTreeMap::new(),
             is_table_change_pending: false,
@@ -287,7 +289,10 @@ impl Node {
     /// Decides when a replica that was just polled is polled again, and whether it rests until then (rule G3).
     pub(super) fn reschedule(&mut self, group: GroupId) {
         let Some(local) = self.groups.replicas.get_mut(&group) else { return };
-        if local.load.update(&local.replica.engine.usage(), self.now.clock.boottime_ns) {
+        let usage = local.replica.engine.usage();
+        local.load.measure_log(&usage, |low, high| self.groups.store.reader.bytes(group, low, high));
+        self.groups.logs.recount(local);
+        if local.load.update(&usage, self.now.clock.boottime_ns) {
             self.groups.balance.note_work(group);
         }
         let (wakes_ns, is_ending) = (local.replica.wakes_at_ns(), local.is_ending());
@@ -321,19 +326,6 @@ impl Node {
     /// Why a group's log could not be read, if that is what made raft-rs panic.
     pub fn take_read_failure(&self) -> Option<crate::storage::StorageError> {
         self.replicas().find_map(|replica| replica.engine.take_read_failure())
-    }
-
-    /// The disk is almost full, or the log is much too long. The first group, and all groups with a long log, take a
-    /// snapshot and remove the entries before it.
-    pub fn handle_disk_shortage(&mut self) {
-        self.replica.engine.handle_low_disk_space();
-        self.groups.inform_each(|replica| {
-            let (status, volume) = (replica.engine.status(), replica.engine.usage());
-            let entries = status.last_index.saturating_sub(status.first_index);
-            if entries >= LONG_LOG_ENTRIES || volume.bytes >= LONG_LOG_BYTES {
-                replica.engine.handle_low_disk_space();
-            }
-        });
     }
 }
 

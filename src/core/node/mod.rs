@@ -385,6 +385,7 @@ impl Node {
         for group in self.groups.take_due(now.clock.boottime_ns) {
             self.poll_group(group, routes)?;
         }
+        self.keep_log_budget();
         self.answer_tools(routes);
         self.continue_last_checkpoints();
         self.open_pending_sessions(routes);

@@ -118,6 +118,12 @@ pub trait LogWriter: Send {
 pub trait LogReader: Send + Sync {
     /// Reads the entries `low..high` of a group: as many as fit into `max_bytes`, but at least one.
     fn entries(&self, group: GroupId, low: u64, high: u64, max_bytes: u64) -> Result<Vec<Entry>, StorageError>;
+
+    /// About how many bytes the entries `low..high` of a group take; 0 if they are not in the log.
+    fn bytes(&self, group: GroupId, low: u64, high: u64) -> u64 {
+        let entries = self.entries(group, low, high, u64::MAX).unwrap_or_default();
+        entries.iter().map(|entry| prost::Message::encoded_len(entry) as u64).sum()
+    }
 }
 
 /// Counters and durations of the log.

@@ -153,6 +153,8 @@ fn run(mut writer: Box<dyn LogWriter>, shared: &PersisterState) {
 /// Reports at once that the disk is almost full, also if nothing is being written.
 fn report_shortage(writer: &dyn LogWriter, shared: &PersisterState) {
     let (figures, mut report) = (writer.stats(), shared.report.lock());
+    // A purge may have deleted files.
+    report.figures.bytes = figures.bytes;
     if figures.compaction_requests > report.figures.compaction_requests {
         report.figures = figures;
         drop(report);

@@ -9,7 +9,7 @@
 //! | `guard` | the tail guard, which records what was durable (`disk/guard.rs`) |
 //! | `reserve` | disk space for when the disk is full; created with the log's second file (`disk/reserve.rs`) |
 //! | `log/*.raftlog` | raft-engine's append queue. A file takes a quarter of `Config.log_bytes`, or less on a small volume |
-//! | `log/*.rewrite` | raft-engine's rewrite queue: live data that a purge has copied from old append files |
+//! | `log/*.rewrite` | raft-engine's rewrite queue: live data that a former release has copied from old append files. The next purge empties it |
 //! | `log/LOCK` | raft-engine's lock |
 //! | `snapshots/*.snapshot` | complete snapshots. One is in use once a record in the log names it (rule D1) |
 //! | `snapshots/*.part` | incomplete snapshots (`snapshot/file_name.rs`) |
@@ -23,9 +23,9 @@
 //! Each [`WriteBatch`](super::WriteBatch) is one batch of raft-engine. An entry is stored in its group as a version
 //! byte and the entry's protobuf encoding. A record has a version and the group's id in front (`disk/records.rs`).
 //! Besides the caller's records, each group has three records: its first and last index, the terms of its entries, and
-//! its hard state with the index of the last configuration change. So opening a log reads no entries. The log uses four
-//! groups of its own at the end of the id space: one for the sequence number of the batch, one for the node's records,
-//! and two for the probe entries that clear raft-engine's block cache (defect 8).
+//! its hard state with the index of the last configuration change. So opening a log decodes no entries. The log uses
+//! four groups of its own at the end of the id space: one for the sequence number of the batch, one for the node's
+//! records, and two for the probe entries that clear raft-engine's block cache (defect 8).
 //!
 //! # Defects of raft-engine
 //!
@@ -42,8 +42,8 @@
 //!    raft-engine opens them, and each group's recovered entries are compared with its bounds.
 //! 5. It accepts entries with a gap, and can then not open the log. `GroupState::apply` refuses them before the write.
 //! 6. It does not sync directory entries. [`open`] does.
-//! 7. By default it purges only logs of more than 10 GB. `LogOptions` sets a smaller size, and `disk/purge.rs` decides
-//!    when to purge.
+//! 7. Its purge copies the entries of all small groups in one call, and keeps 1.7 KB of memory for each group that was
+//!    ever removed. So raft-engine only deletes files: `disk/purge.rs` decides when, and what is copied before.
 //! 8. Its block cache mixes up the logs that one thread reads (`disk/block_cache.rs`).
 //! 9. `Engine::sync` does nothing: it writes an empty batch, which returns early. aioraft never calls it, and writes no
 //!    empty batches, because each contains its sequence number.
@@ -52,13 +52,16 @@
 //!     raft-engine writes one of an older version, so both versions are valid.
 //! 11. When it opens a log, it checks the end of each batch, but not its entries. If power loss has torn a batch in its
 //!     middle, reading it later fails. `disk/torn_batch.rs` searches the newest file for such a batch.
+//! 12. To read one entry, it reads those of all groups in that batch. `disk/places.rs` knows where each entry is.
 
+mod batch_items;
 mod block_cache;
 mod directory;
 mod files;
 mod guard;
 mod guard_timer;
 mod page_cache;
+mod places;
 #[cfg(feature = "mutants")]
 pub mod power;
 mod presence;
@@ -78,6 +81,8 @@ mod faults;
 #[cfg(fuzzing)]
 #[path = "../../../fuzz/support/log.rs"]
 mod fuzzing;
+#[cfg(test)]
+mod group_tests;
 #[cfg(test)]
 mod presence_tests;
 #[cfg(test)]
@@ -104,7 +109,6 @@ use self::files::LogFiles;
 pub use self::fuzzing::read_anything;
 use self::guard::{Guard, GuardFile};
 use self::presence::PresenceCheck;
-use self::purge::PurgePlan;
 use self::reader::DiskReader;
 use self::records::Record;
 use self::reserve::Reserve;
@@ -124,9 +128,6 @@ const NODE_GROUP: GroupId = GroupId::MAX - 4;
 
 /// The directory of the snapshot files, inside the data directory.
 pub(crate) const SNAPSHOTS_DIR: &str = "snapshots";
-
-/// A rewrite queue of at most this size has only headers.
-const EMPTY_REWRITE_BYTES: u64 = 128;
 
 /// Sizes and intervals of a log. Tests use smaller ones.
 #[derive(Clone, Copy, Debug)]
@@ -274,16 +275,14 @@ fn open_with(dir: &Path, options: LogOptions) -> Result<(DiskWriter, DiskReader,
         tracing::info!(file = %cut.path.display(), bytes = cut.bytes, "cut off the incomplete end of the log");
     }
     let recovered = read_records(&store, sequence)?;
+    store.files.find_places(&recovered.groups)?;
 
     // The log is complete. Only now may its files be changed.
     store.files.apply_deferred()?;
     directory::sync(&log_dir)?;
-    let has_rewritten_data = guard.rewrite_bytes > EMPTY_REWRITE_BYTES;
-    let span = store.files.span(FileQueue::Append);
-    let plan = PurgePlan::new(options.purge_threshold_bytes, span, has_rewritten_data, &recovered.groups);
     let store = Arc::new(store);
     let presence = options.presence_period.map(|period| PresenceCheck::new(dir, period)).transpose()?;
-    let mut writer = DiskWriter::new(store.clone(), &recovered, options, plan, presence);
+    let mut writer = DiskWriter::new(store.clone(), &recovered, options, presence);
     writer.start()?;
     Ok((writer, DiskReader(store), recovered))
 }
@@ -350,7 +349,7 @@ fn open_engine(
         // Most batches are small, and large commands are often compressed already.
         batch_compression_threshold: ReadableSize(0),
         target_file_size: ReadableSize(options.file_bytes),
-        // The lowest possible value: `PurgePlan` decides when to purge.
+        // Unused, since `PurgePlan` decides when to purge. It must not be less than a file.
         purge_threshold: ReadableSize(options.file_bytes),
         // Free the space of purged files instead of keeping them for reuse.
         enable_log_recycle: false,

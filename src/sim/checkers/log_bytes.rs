@@ -32,7 +32,7 @@ impl Checker for LogBytes {
     }
 
     fn on_end(&mut self, ending: &FinalClusterState) -> Verdict {
-        for FinalLog { machine, group, bytes } in ending.logs.iter().filter(|_| ending.must_recover) {
+        for FinalLog { machine, group, bytes, .. } in ending.logs.iter().filter(|_| ending.must_recover) {
             let starts = self.starts.get(machine).copied().filter(|_| self.has_checkpoints).unwrap_or(1);
             // One more snapshot may be under way, or its compaction may have waited for a follower.
             let allowed = self.snapshot_bytes.saturating_mul(starts + 1);

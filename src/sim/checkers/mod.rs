@@ -14,7 +14,7 @@
 //! | `members`, `incarnations`, `sessions` | membership changes, `aioraft recover`, and clients' sessions after it |
 //! | `locks`, `groups` | locks and timers, and the Raft groups besides the cluster's own log |
 //! | `backups` | a backup has everything that was applied before its request |
-//! | `entries`, `drain`, `idle`, `log_bytes` | costs: of a command, of an overload, of idle groups, and of the log |
+//! | `entries`, `drain`, `idle`, `log_bytes`, `log_budget` | costs: of a command, of an overload, of idle groups, and of the log |
 //! | `stops`, `recovery`, `bounds` | no stop without a reason, progress after the last fault, and bounded memory |
 //!
 //! `logs` checks nothing: it is the model of all logs that the checkers read.
@@ -39,6 +39,7 @@ mod incarnations;
 mod linearizability;
 pub mod linearizable;
 mod locks;
+mod log_budget;
 mod log_bytes;
 mod logs;
 mod matching;
@@ -218,6 +219,7 @@ impl Checkers {
             ("an overload drains", Box::new(drain::Drain::new(plan))),
             ("idle groups rest", Box::new(idle::Idle::new(plan))),
             ("bounded logs", Box::new(log_bytes::LogBytes::new(plan))),
+            ("one budget for all logs", Box::new(log_budget::LogBudget::new(plan))),
         ];
         let (logs, applied, outsiders) = (Logs::default(), BTreeMap::new(), BTreeSet::new());
         Self { logs, checkers, applied, outsiders, violation: None }

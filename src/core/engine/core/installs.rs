@@ -237,6 +237,9 @@ impl Engine {
         {
             return self.compact_up_to(name); // the snapshot exists; only the log before it must go
         }
+        if is_possible {
+            self.shorten_to_recorded_snapshot();
+        }
         let is_requested =
             self.calls.snapshots.iter().any(|index| *index <= applied) && self.snapshots.is_possible(applied);
         let compacts = is_requested || self.snapshots.is_due(applied, bytes);

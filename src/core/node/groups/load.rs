@@ -1,8 +1,6 @@
 //! The load of a replica, and the size of its log. Both are updated when the replica is polled, so a group without work
 //! costs nothing.
 
-use std::collections::VecDeque;
-
 use crate::engine::ReplicaUsage;
 
 /// The time over which the rate is an average, in seconds. Older commands count exponentially less.
@@ -11,8 +9,8 @@ const AVERAGING_WINDOW_S: f64 = 10.0;
 /// This many bytes of commands count as one more command in the load, because the leader sends them to all followers.
 const BYTES_PER_COMMAND: f64 = 1024.0;
 
-/// The most samples in [`Load::samples`].
-const SAMPLES_MAX: usize = 16;
+/// About how many bytes an entry has besides its command.
+const ENTRY_OVERHEAD_BYTES: u64 = 10;
 
 /// The load of one replica.
 #[derive(Debug, Default)]
@@ -25,9 +23,8 @@ pub struct Load {
     commands_per_s: f64,
     bytes_per_s: f64,
     updated_ns: u64,
-    /// Samples of the log: an index, and the bytes of all commands applied up to it, both ascending. The first one is
-    /// at the beginning of the log, or before it.
-    samples: VecDeque<(u64, u64)>,
+    /// The usage when the log was last measured, and the bytes of its applied entries then.
+    measured: Option<(ReplicaUsage, u64)>,
 }
 
 impl Load {
@@ -49,22 +46,6 @@ impl Load {
             self.bytes_per_s = self.bytes_per_s * decay + new_bytes as f64 / AVERAGING_WINDOW_S;
             self.updated_ns = now_ns;
         }
-        while self.samples.get(1).is_some_and(|(index, _)| *index <= volume.truncated) {
-            self.samples.pop_front();
-        }
-        // The samples divide the log into parts of about the same length.
-        let length = volume.applied.saturating_sub(volume.truncated);
-        let is_due = |last: &(u64, u64)| volume.applied > last.0 + length / (SAMPLES_MAX as u64 / 2);
-        if self.samples.back().is_none_or(is_due) {
-            self.samples.push_back((volume.applied, volume.bytes));
-        }
-        if self.samples.len() > SAMPLES_MAX {
-            let mut position = 0;
-            self.samples.retain(|_| {
-                position += 1;
-                position % 2 == 1
-            });
-        }
         has_worked
     }
 
@@ -84,15 +65,20 @@ impl Load {
         (self.commands_per_s + self.bytes_per_s / BYTES_PER_COMMAND) * self.decay(now_ns)
     }
 
-    /// An estimate of the size of the commands in the log, in bytes. Between two samples, all commands count as equally
-    /// long. What was applied before the node's start is not counted.
+    /// Measures the log if it is new here, or was compacted. `bytes` returns the size of the entries `low..high`.
+    pub fn measure_log(&mut self, volume: &ReplicaUsage, bytes: impl FnOnce(u64, u64) -> u64) {
+        if self.measured.is_none_or(|(then, _)| then.truncated != volume.truncated) {
+            let (low, high) = (volume.truncated.saturating_add(1), volume.applied.saturating_add(1));
+            self.measured = Some((*volume, if low < high { bytes(low, high) } else { 0 }));
+        }
+    }
+
+    /// About how many bytes the applied entries in the log have.
     pub fn log_bytes(&self, volume: &ReplicaUsage) -> u64 {
-        let next = self.samples.iter().position(|(index, _)| *index > volume.truncated).unwrap_or(self.samples.len());
-        let after = self.samples.get(next).copied().unwrap_or((volume.applied, volume.bytes));
-        let before = next.checked_sub(1).and_then(|last| self.samples.get(last)).copied().unwrap_or((after.0, 0));
-        let fraction = (volume.truncated.saturating_sub(before.0)) as f64 / (after.0 - before.0).max(1) as f64;
-        let removed = before.1 + ((after.1 - before.1) as f64 * fraction.min(1.0)) as u64;
-        volume.bytes.saturating_sub(removed)
+        self.measured.map_or(0, |(then, bytes)| {
+            let entries = volume.applied.saturating_sub(then.applied);
+            bytes + volume.bytes.saturating_sub(then.bytes) + entries * ENTRY_OVERHEAD_BYTES
+        })
     }
 }
 
@@ -121,35 +107,15 @@ mod tests {
     }
 
     #[test]
-    fn the_size_of_a_log_is_estimated_well_from_few_samples() {
-        let mut load = Load::new(0);
-        // Each command is a little longer than the one before it.
-        let bytes = |index: u64| index * index / 2;
-        let mut truncated = 0;
-        for index in 1..=50_000 {
-            if index % 10_000 == 0 {
-                truncated = index - 3_000;
-            }
-            let volume = volume(truncated, index, bytes(index));
-            load.update(&volume, S);
-            assert!(load.samples.len() <= SAMPLES_MAX);
-            if index % 997 == 0 {
-                let (found, exact) = (load.log_bytes(&volume), bytes(index) - bytes(truncated));
-                assert!(found.abs_diff(exact) <= exact / 10 + 100, "{found} instead of {exact} at {index}");
-            }
-        }
-    }
-
-    #[test]
-    fn a_log_that_a_snapshot_has_replaced_is_empty() {
-        let mut load = Load::new(0);
-        assert_eq!(load.log_bytes(&volume(1, 1, 0)), 0);
-        load.update(&volume(1, 50, 5000), S);
-        assert_eq!(load.log_bytes(&volume(1, 50, 5000)), 5000);
-        let installed = volume(900, 900, 5000);
-        load.update(&installed, S);
-        assert_eq!(load.log_bytes(&installed), 0);
-        load.update(&volume(900, 901, 5070), S);
-        assert_eq!(load.log_bytes(&volume(900, 901, 5070)), 70);
+    fn a_log_is_measured_at_the_start_and_after_each_compaction() {
+        let (mut load, mut measurements) = (Load::new(0), 0);
+        let sizes = [volume(1, 51, 0), volume(1, 61, 900), volume(56, 61, 900), volume(900, 900, 900)].map(|volume| {
+            load.measure_log(&volume, |low, high| {
+                measurements += 1;
+                100 * (high - low)
+            });
+            load.log_bytes(&volume)
+        });
+        assert_eq!((sizes, measurements), ([5000, 6000, 500, 0], 2));
     }
 }

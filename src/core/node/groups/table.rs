@@ -65,6 +65,7 @@ impl Node {
         routes.connected_peers().into_iter().for_each(|peer| replica.engine.handle_connected(peer));
         let added = GroupReplica {
             load: Load::new(replica.engine.status().commit),
+            log_size: Default::default(),
             replica,
             wake_at_ns: u64::MAX,
             next_transfer_at: self.now.uptime + LEADER_TRANSFER_INTERVAL,
@@ -108,6 +109,7 @@ impl Node {
             snapshots = local.replica.engine.snapshots_in_use();
             self.groups.alarms.remove(&(local.wake_at_ns, group));
             self.groups.due.remove(&group);
+            self.groups.logs.forget(&local);
             self.groups.put_to_rest(group);
             self.groups.share_memory();
             self.close_application(group, Some(GROUP_REMOVED_REASON), ReadFailure::Refused, GROUP_REMOVED_REASON);

@@ -53,6 +53,7 @@ impl Node {
         if self.closing.has_begun() {
             return;
         }
+        self.tick_log_budget();
         self.tick_turns();
         self.tick_absence(routes);
         let chosen = self.tick_balance(routes);

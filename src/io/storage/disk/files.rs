@@ -10,8 +10,8 @@
 //! - **A log can be opened read-only** ([`LogFiles::read_only`]). raft-engine then works in a temporary directory with
 //!   empty files of the same names, and reads the log's own files instead. All its changes stay deferred.
 //! - **The tail guard is updated before a file is deleted.** The guard records durably that the file may be missing. It
-//!   also records how much of raft-engine's rewrite queue must exist: raft-engine has copied the file's live data to
-//!   the files of that queue.
+//!   also records how much of raft-engine's rewrite queue must exist: former releases have copied live data to the
+//!   files of that queue.
 
 use std::cell::Cell;
 use std::collections::BTreeMap;
@@ -19,18 +19,19 @@ use std::fs::{self, File, OpenOptions};
 use std::io::{self, Read, Seek, SeekFrom, Write};
 use std::os::unix::fs::FileExt;
 use std::path::{Path, PathBuf};
-use std::sync::atomic::{AtomicU64, Ordering};
-use std::sync::Arc;
+use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
+use std::sync::{Arc, Weak};
 
-use parking_lot::Mutex;
+use parking_lot::{Mutex, RwLock};
 use raft_engine::env::{FileSystem, Handle, Permission, WriteExt};
 
-use super::directory::{file_name, parse_name, FileQueue};
+use super::directory::{file_name, header_len, parse_name, FileQueue};
 use super::guard::{Guard, GuardFile};
+use super::places::{FileKey, Places};
 use super::presence::FileId;
 use super::reserve::{is_disk_full, Reserve};
-use crate::storage::file_error;
-use crate::storage::StorageError;
+use crate::ids::GroupId;
+use crate::storage::{file_error, GroupState, StorageError};
 
 /// Whether log files are preallocated. Their size then changes only every few MiB, which makes fdatasync a third faster
 /// (measured on ext4). macOS gains nothing: it has no fdatasync, and its sync (F_FULLFSYNC) always writes the size and
@@ -72,6 +73,11 @@ struct FilesState {
     written: Mutex<BTreeMap<(FileQueue, u64), u64>>,
     /// The files that raft-engine has opened, and not deleted.
     open_files: Mutex<BTreeMap<PathBuf, FileId>>,
+    /// The same files, for reading entries from their places.
+    handles: Mutex<BTreeMap<FileKey, Weak<OpenFile>>>,
+    places: RwLock<Places>,
+    /// See [`LogFiles::unwind_on_failure`].
+    unwinds: AtomicBool,
     /// Open files with deferred changes.
     deferred: Mutex<Vec<Arc<OpenFile>>>,
     /// The last synced file of the rewrite queue, and how many of its bytes are durable.
@@ -151,6 +157,9 @@ impl LogFiles {
             access,
             written: Mutex::new(BTreeMap::new()),
             open_files: Mutex::new(BTreeMap::new()),
+            handles: Mutex::default(),
+            places: RwLock::default(),
+            unwinds: AtomicBool::new(false),
             deferred: Mutex::new(Vec::new()),
             torn: Mutex::new(BTreeMap::new()),
             reserve,
@@ -191,9 +200,52 @@ impl LogFiles {
         self.0.written.lock().values().sum()
     }
 
-    /// Bytes in the files of a queue.
-    pub fn bytes_of(&self, queue: FileQueue) -> u64 {
-        self.0.written.lock().range((queue, 0)..=(queue, u64::MAX)).map(|(_, bytes)| bytes).sum()
+    /// The append files but the newest. Each has the bytes of itself, of all older ones, and of the rewrite queue.
+    pub fn closed_files(&self) -> Vec<(FileKey, u64)> {
+        let written = self.0.written.lock();
+        let files_of = |queue| written.range((queue, 0)..=(queue, u64::MAX));
+        let mut sum = files_of(FileQueue::Rewrite).map(|(_, bytes)| bytes).sum::<u64>();
+        let mut closed = Vec::new();
+        for ((queue, number), bytes) in files_of(FileQueue::Append) {
+            sum += bytes;
+            closed.push((FileKey::new(*queue, *number), sum));
+        }
+        closed.pop();
+        closed
+    }
+
+    /// Where the entries are in these files.
+    pub fn places(&self) -> &RwLock<Places> {
+        &self.0.places
+    }
+
+    /// Finds the places of the entries of these groups, which raft-engine has recovered. Reads each file once.
+    pub fn find_places(&self, groups: &BTreeMap<GroupId, GroupState>) -> Result<(), StorageError> {
+        let (mut places, handles) = (Places::default(), self.0.handles.lock().clone());
+        for (key, open) in handles.iter().filter_map(|(key, open)| Some((*key, open.upgrade()?))) {
+            let error = |error| file_error::io(&open.path, "read", error);
+            let mut header = Vec::new();
+            Cursor { file: open.clone(), offset: 0 }.take(256).read_to_end(&mut header).map_err(error)?;
+            let (Some(start), Some((queue, number))) = (header_len(&header), open.name) else { continue };
+            places.add_file(key, &open.file, start as u64..self.written_bytes(queue, number)).map_err(error)?;
+        }
+        places.fit_to(groups);
+        *self.0.places.write() = places;
+        Ok(())
+    }
+
+    /// Fills `bytes` from a file; `None` if that fails, or the file was purged.
+    pub fn read_at(&self, file: FileKey, offset: u64, bytes: &mut [u8]) -> Option<()> {
+        let open = self.0.handles.lock().get(&file)?.upgrade()?;
+        open.file.read_exact_at(bytes, offset).ok()
+    }
+
+    /// Calls a function of raft-engine that answers an error with a panic, which would print a stack trace. A failed
+    /// file operation leaves `f` by unwinding instead, silently. `LogStore::change` catches that, and reports the error.
+    pub fn unwind_on_failure(&self, f: impl FnOnce()) {
+        self.0.unwinds.store(true, Ordering::Relaxed);
+        f();
+        self.0.unwinds.store(false, Ordering::Relaxed);
     }
 
     /// The reserved disk space, if the log checks the free space.
@@ -305,6 +357,9 @@ impl LogFiles {
         };
         inner.set_written(size);
         let inner = Arc::new(inner);
+        if let Some((queue, number)) = inner.name {
+            self.0.handles.lock().insert(FileKey::new(queue, number), Arc::downgrade(&inner));
+        }
         if let Some((bytes, is_deferred)) = inner.name.and_then(|name| self.0.torn.lock().get(&name).copied()) {
             inner.hide_torn_end(bytes, is_deferred);
         }
@@ -320,6 +375,9 @@ impl FilesState {
     fn freeze(&self, error: StorageError) {
         *self.phase.lock() = Phase::Frozen;
         self.failure.lock().get_or_insert(error);
+        if self.unwinds.swap(false, Ordering::Relaxed) {
+            std::panic::resume_unwind(Box::new(()));
+        }
     }
 
     fn release_reserve(&self) -> bool {
@@ -435,6 +493,11 @@ impl OpenFile {
                 Err(error) if is_disk_full(&error) && inner.shared.release_reserve() => inner.write_now(offset, bytes),
                 outcome => outcome,
             })?;
+            // After a file's header, each write of raft-engine is one batch.
+            if let Some((queue, number)) = self.name.filter(|_| offset > 0) {
+                let file = FileKey::new(queue, number);
+                self.try_io("write", |inner| inner.shared.places.write().add_written(file, offset, bytes))?;
+            }
         }
         let end = offset.saturating_add(bytes.len() as u64);
         self.size.fetch_max(end, Ordering::AcqRel);
@@ -533,6 +596,7 @@ impl FileSystem for LogFiles {
         self.0.open_files.lock().remove(path);
         if let Some(name) = name {
             self.0.written.lock().remove(&name);
+            self.0.handles.lock().remove(&FileKey::new(name.0, name.1));
         }
         Ok(())
     }

@@ -1,206 +1,190 @@
-//! Decides when to purge the log, so that a purge is always short (rule P4).
+//! Decides when to purge the log, and divides a purge into short steps (rule P4).
 //!
-//! raft-engine writes the log to *append files*, and its purge deletes those without live data. If a group still has
-//! many entries in old files, the purge at first only reports that the group should be compacted. If that has not
-//! happened by the tenth purge, raft-engine rewrites all these entries, up to 70 % of the log, at once and on the
-//! calling thread. [`PurgePlan`] tracks which file holds which entries, and allows a purge only if no group would be
-//! reported. The purge then deletes files, and rewrites fewer than [`REWRITE_ENTRIES_LIMIT`] entries of each group.
+//! A purge deletes the oldest files. What is still needed of them is first written again, at the log's end: the records
+//! of all groups, and the entries of those groups that have any in these files. Such a group *moves*. It moves in one
+//! batch, because entries replace all later ones. So a large group does not move: the log asks the node to compact it.
 //!
-//! A group that grows is compacted now and then. An idle group is not, and its old entries would prevent the deletion
-//! of their file and all later ones. So the writer writes them again, at the log's end (`DiskWriter::reappend`).
+//! The longer the log is, the more a purge may copy. It always frees more than it copies.
+//!
+//! | size of the log | a purge copies, of what it frees | the largest group that moves |
+//! |---|---|---|
+//! | over the threshold | a quarter | a 64th of the threshold |
+//! | over 1.5 times the threshold | two thirds | a 16th of the log |
+//! | any, if disk space is low | two thirds, and half of the free space | a quarter of the free space |
 
-use std::collections::{BTreeMap, VecDeque};
+use super::places::FileKey;
 
-use crate::ids::GroupId;
-use crate::storage::GroupState;
+/// No larger group moves, however long the log is.
+const MOVE_BYTES_MAX: u64 = 256 << 20;
 
-/// If a group has fewer entries than this in old files, raft-engine 0.4.2 rewrites them at once. The value is
-/// raft-engine's.
-const REWRITE_ENTRIES_LIMIT: u64 = 32;
-
-/// An append file that takes no more entries.
-struct ClosedFile {
-    number: u64,
-    /// Each group's last index when the file was closed. The group's entries in this and older files are not above it.
-    last_index: BTreeMap<GroupId, u64>,
+/// A group with entries in the log.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
+pub(super) struct Extent {
+    /// The file with its first entry.
+    pub oldest: FileKey,
+    pub bytes: u64,
 }
 
-/// The closed append files, and which entries they can hold.
+/// What the log's files hold.
+pub(super) struct LogUsage {
+    /// The size of all files.
+    pub bytes: u64,
+    /// The append files that take no more batches, oldest first. Each has the bytes of itself and all older files.
+    pub closed: Vec<(FileKey, u64)>,
+    /// In ascending order.
+    pub extents: Vec<Extent>,
+    /// The size of the records of all groups.
+    pub record_bytes: u64,
+    /// The free bytes of the disk, if they are few.
+    pub low_space: Option<u64>,
+}
+
+/// What to do about a log that is too long.
+#[derive(Debug, PartialEq, Eq)]
+pub(super) enum Decision {
+    /// Purge this file and all older ones.
+    Purge(FileKey),
+    /// Ask the node to compact its large groups.
+    Compact,
+    Wait,
+}
+
+/// Decides about the purges of one log.
+#[derive(Default)]
 pub(super) struct PurgePlan {
-    closed: VecDeque<ClosedFile>,
     threshold_bytes: u64,
-    /// The first and last append file after the last purge. Until one of them changes, another purge has no effect.
-    last_purge: Option<(u64, u64)>,
-    /// The size of the append files after the last purge.
-    pub bytes_after_purge: u64,
+    /// The size of the log at the last decision, unless that was to purge.
+    waited_at_bytes: Option<u64>,
+    /// How many groups were compacted or removed since then.
+    compactions: usize,
+    /// The oldest file and the logarithm of the log's size at the last [`Decision::Compact`]. A group may be unable to
+    /// take snapshots, so the log asks again only when one of the two has changed.
+    asked_at: Option<(FileKey, u32)>,
 }
 
 impl PurgePlan {
-    /// The plan for a log that was just opened. It is unknown which file holds which entries, so each file counts as
-    /// holding all of them. The rewrite queue, which holds the entries that purges have rewritten, counts as file 0.
-    pub fn new(
-        threshold_bytes: u64,
-        span: Option<(u64, u64)>,
-        has_rewritten_data: bool,
-        groups: &BTreeMap<GroupId, GroupState>,
-    ) -> Self {
-        let mut plan = Self { closed: VecDeque::new(), threshold_bytes, last_purge: None, bytes_after_purge: 0 };
-        if has_rewritten_data {
-            plan.record_closed_files(0..1, groups);
-        }
-        if let Some((first, last)) = span {
-            plan.record_closed_files(first..last, groups);
-        }
-        plan
+    pub fn new(threshold_bytes: u64) -> Self {
+        Self { threshold_bytes, ..Self::default() }
     }
 
-    /// Records that these files were closed.
-    pub fn record_closed_files(&mut self, numbers: std::ops::Range<u64>, groups: &BTreeMap<GroupId, GroupState>) {
-        for number in numbers {
-            let last_index = groups.iter().map(|(group, state)| (*group, state.last_index)).collect();
-            self.closed.push_back(ClosedFile { number, last_index });
-        }
+    /// How much a step copies after a write of `written_bytes`. A purge must be faster than the writes, or the log would
+    /// grow far beyond its size meanwhile.
+    pub fn step_bytes(&self, written_bytes: u64) -> u64 {
+        written_bytes.saturating_mul(4).clamp(self.threshold_bytes / 64, self.threshold_bytes / 4)
     }
 
-    /// The groups whose old entries prevent a purge; empty if the log can be purged now, and `None` if no purge is
-    /// needed. `bytes` is the size of all append files. If disk space is low, the log is purged even below the
-    /// threshold.
-    pub fn blocking_groups(
-        &mut self,
-        (first, last): (u64, u64),
-        bytes: u64,
-        is_space_low: bool,
-        groups: &BTreeMap<GroupId, GroupState>,
-    ) -> Option<Vec<GroupId>> {
-        let files = last.saturating_sub(first).saturating_add(1);
-        if first >= last || (bytes <= self.threshold_bytes && !is_space_low) || self.last_purge == Some((first, last)) {
-            return None;
-        }
-        while self
-            .closed
-            .front()
-            .is_some_and(|file| !groups.iter().any(|(group, state)| file.live_entries_max(*group, state) > 0))
-        {
-            self.closed.pop_front();
-        }
-        // raft-engine's watermarks: it reports groups with entries in the oldest 20 % of the files, and rewrites
-        // entries in the oldest 70 %.
-        let compact_below = (first + files / 5).min(last - 1);
-        let rewrite_to = (first + files * 7 / 10).min(last - 1);
-        let blocks_purge = |(group, state): &(&GroupId, &GroupState)| {
-            let oldest = self
-                .closed
-                .iter()
-                .find(|file| file.live_entries_max(**group, state) > 0)
-                .map_or(last, |file| file.number);
-            let old_entries = self
-                .closed
-                .iter()
-                .rev()
-                .find(|file| file.number <= rewrite_to)
-                .map_or(0, |file| file.live_entries_max(**group, state));
-            old_entries >= REWRITE_ENTRIES_LIMIT && (oldest < compact_below || oldest <= first)
+    pub fn record_compaction(&mut self) {
+        self.compactions += 1;
+    }
+
+    /// Makes the next decision due, however little the log has changed.
+    pub fn reconsider(&mut self) {
+        self.waited_at_bytes = None;
+    }
+
+    /// Whether to [`decide`](Self::decide) about a log of this size. That looks at all `groups`, so it waits until the
+    /// log has changed enough.
+    pub fn is_due(&self, bytes: u64, groups: usize, is_space_low: bool) -> bool {
+        let has_grown = self.waited_at_bytes.is_none_or(|before| bytes >= before + self.step_bytes(0));
+        let was_compacted = self.compactions > if is_space_low { 0 } else { groups / 64 };
+        (bytes > self.threshold_bytes || is_space_low) && (has_grown || was_compacted)
+    }
+
+    /// Chooses the fewest files that are worth a purge.
+    pub fn decide(&mut self, log: &LogUsage) -> Decision {
+        let threshold = self.threshold_bytes;
+        let movable_bytes = (log.bytes / 16).min(MOVE_BYTES_MAX);
+        let (copied_percent, copied_max, group_bytes_max) = match log.low_space {
+            // A full disk would stop the node, which is worse than one slow write.
+            Some(free) => (66, free / 2, (free.min(threshold) / 4).min(MOVE_BYTES_MAX)),
+            None if log.bytes > threshold + threshold / 2 => (66, u64::MAX, movable_bytes),
+            None => (25, u64::MAX, self.step_bytes(0).min(MOVE_BYTES_MAX)),
         };
-        Some(groups.iter().filter(blocks_purge).map(|(group, _)| *group).collect())
-    }
-
-    /// Records that all entries of these groups were written again, to file `number` and later ones.
-    pub fn record_reappend(&mut self, groups: &[GroupId], number: u64) {
-        for file in self.closed.iter_mut().filter(|file| file.number < number) {
-            file.last_index.retain(|group, _| !groups.contains(group));
+        (self.waited_at_bytes, self.compactions) = (None, 0);
+        let (mut extents, mut moved) = (log.extents.iter().peekable(), 0);
+        for (file, freed) in &log.closed {
+            while let Some(extent) = extents.next_if(|it| it.oldest <= *file && it.bytes <= group_bytes_max) {
+                moved += extent.bytes;
+            }
+            if extents.peek().is_some_and(|large| large.oldest <= *file) || moved > copied_max {
+                break;
+            }
+            if *freed >= freed_bytes_min(threshold) && moved + log.record_bytes <= freed / 100 * copied_percent {
+                return Decision::Purge(*file);
+            }
         }
-    }
-
-    /// Allows another purge of the same files, because the log was compacted.
-    pub fn allow_repeat(&mut self) {
-        self.last_purge = None;
-    }
-
-    /// Records a purge, the files that it has left, and their size.
-    pub fn record_purge(&mut self, (first, last): (u64, u64), bytes: u64) {
-        self.last_purge = Some((first, last));
-        self.bytes_after_purge = bytes;
+        self.waited_at_bytes = Some(log.bytes);
+        // The small groups have yet to move, which makes the log still longer.
+        let sizes = || log.extents.iter().map(|extent| extent.bytes);
+        let peak_bytes = log.bytes + sizes().filter(|bytes| *bytes <= movable_bytes).sum::<u64>();
+        let is_blocked = peak_bytes > 2 * threshold && sizes().any(|bytes| bytes > movable_bytes);
+        let now = log.closed.first().map(|(file, _)| (*file, (peak_bytes / threshold.max(1)).max(1).ilog2()));
+        match is_blocked && std::mem::replace(&mut self.asked_at, now) != now {
+            true => Decision::Compact,
+            false => Decision::Wait,
+        }
     }
 }
 
-impl ClosedFile {
-    /// The largest possible number of the group's live entries in this and older files.
-    fn live_entries_max(&self, group: GroupId, state: &GroupState) -> u64 {
-        self.last_index.get(&group).copied().unwrap_or(0).min(state.last_index).saturating_sub(state.truncated.0)
-    }
+/// The least that a purge frees. Each purge closes a file, which must not be a reason for the next one.
+pub(super) fn freed_bytes_min(threshold_bytes: u64) -> u64 {
+    threshold_bytes / 32
 }
 
 #[cfg(test)]
 mod tests {
+    use super::super::directory::FileQueue;
     use super::*;
 
-    fn groups(bounds: &[(u64, u64)]) -> BTreeMap<GroupId, GroupState> {
-        (1..)
-            .zip(bounds)
-            .map(|(group, (truncated, last_index))| {
-                (group, GroupState { truncated: (*truncated, 1), last_index: *last_index, ..Default::default() })
-            })
-            .collect()
+    const THRESHOLD: u64 = 64_000;
+
+    fn file(number: u64) -> FileKey {
+        FileKey::new(FileQueue::Append, number)
     }
 
-    fn is_due(
-        plan: &mut PurgePlan,
-        span: (u64, u64),
-        bytes: u64,
-        is_space_low: bool,
-        groups: &BTreeMap<GroupId, GroupState>,
-    ) -> bool {
-        plan.blocking_groups(span, bytes, is_space_low, groups).is_some_and(|obstacles| obstacles.is_empty())
+    /// A log with `files` of a quarter of the threshold. Each group has its oldest file and its bytes.
+    fn log(files: u64, groups: &[(u64, u64)]) -> LogUsage {
+        let extents = groups.iter().map(|(oldest, bytes)| Extent { oldest: file(*oldest), bytes: *bytes });
+        let closed = (1..files).map(|number| (file(number), number * THRESHOLD / 4)).collect();
+        LogUsage { bytes: files * THRESHOLD / 4, closed, extents: extents.collect(), record_bytes: 0, low_space: None }
     }
 
-    /// Ten files with a hundred entries of one group in each, and a few of another in the first.
-    fn plan() -> PurgePlan {
-        let mut plan = PurgePlan::new(400, None, false, &BTreeMap::new());
-        for file in 1..10 {
-            plan.record_closed_files(file..file + 1, &groups(&[(0, file * 100), (0, 5)]));
-        }
-        plan
+    fn decide(log: &LogUsage) -> Decision {
+        PurgePlan::new(THRESHOLD).decide(log)
     }
 
     #[test]
-    fn nothing_is_purged_while_raft_engine_would_report_a_group() {
-        for (truncated, due) in [(0, false), (99, false), (150, false), (199, false), (200, true), (950, true)] {
-            assert_eq!(
-                is_due(&mut plan(), (1, 10), 1000, false, &groups(&[(truncated, 1000), (0, 5)])),
-                due,
-                "{truncated}"
-            );
-        }
+    fn p4_a_longer_log_may_copy_more_but_never_more_than_it_frees() {
+        assert_eq!(decide(&log(5, &[(1, 1000), (2, 60_000)])), Decision::Purge(file(1)));
+        assert_eq!(decide(&log(5, &[(1, 1001)])), Decision::Wait);
+        assert_eq!(decide(&log(5, &[(1, 1000); 30])), Decision::Wait);
+        assert_eq!(decide(&log(7, &[(1, 1000); 30])), Decision::Purge(file(3)));
+        assert_eq!(decide(&log(20, &[(1, 1000); 250])), Decision::Wait);
+        assert_eq!(decide(&LogUsage { record_bytes: 250_000, ..log(20, &[]) }), Decision::Wait);
     }
 
     #[test]
-    fn a_short_log_is_not_purged_and_a_purge_is_not_repeated() {
-        let all = groups(&[(1000, 1000), (5, 5)]);
-        assert!(!is_due(&mut plan(), (7, 10), 400, false, &all));
-        assert!(is_due(&mut plan(), (7, 10), 400, true, &all), "a short log is purged if disk space is low");
-        let mut plan = plan();
-        assert!(is_due(&mut plan, (1, 10), 1000, false, &all));
-        plan.record_purge((1, 10), 1000);
-        assert!(!is_due(&mut plan, (1, 10), 1000, true, &all));
-        assert!(is_due(&mut plan, (1, 11), 1100, false, &all));
+    fn a_purge_does_not_fill_a_disk_that_is_almost_full() {
+        let with_free = |free| decide(&LogUsage { low_space: Some(free), ..log(2, &[(1, 1000); 5]) });
+        assert_eq!([10_000, 9000].map(with_free), [Decision::Purge(file(1)), Decision::Wait]);
+        let after_purge = LogUsage { closed: vec![(file(1), 500)], low_space: Some(9000), ..log(1, &[]) };
+        assert_eq!(decide(&after_purge), Decision::Wait);
     }
 
     #[test]
-    fn after_opening_everything_counts_as_old() {
-        let mut plan = PurgePlan::new(400, Some((1, 10)), true, &groups(&[(0, 1000)]));
-        assert!(!is_due(&mut plan, (1, 11), 1100, false, &groups(&[(960, 1500)])));
-        assert!(is_due(&mut plan, (1, 11), 1100, false, &groups(&[(970, 1500)])));
+    fn a_large_group_is_asked_to_compact_each_time_that_the_log_has_doubled() {
+        let mut plan = PurgePlan::new(THRESHOLD);
+        let asked = (5..40).filter(|files| plan.decide(&log(*files, &[(1, 60_000)])) == Decision::Compact);
+        assert_eq!(asked.collect::<Vec<_>>(), [9, 16, 32]);
     }
 
     #[test]
-    fn uncompacted_groups_block_a_purge_until_their_entries_are_written_again() {
-        let mut plan = plan();
-        let all = groups(&[(950, 1000), (0, 5), (0, 40)]);
-        for file in &mut plan.closed {
-            file.last_index.insert(3, 40);
-        }
-        assert_eq!(plan.blocking_groups((1, 10), 1000, false, &all), Some(vec![3]));
-        plan.record_reappend(&[3], 10);
-        assert_eq!(plan.blocking_groups((1, 10), 1000, false, &all), Some(vec![]));
+    fn a_decision_is_repeated_only_after_a_change() {
+        let mut plan = PurgePlan::new(THRESHOLD);
+        assert!(!plan.is_due(THRESHOLD, 1, false) && plan.is_due(THRESHOLD, 1, true));
+        assert_eq!(plan.decide(&log(5, &[(1, 60_000)])), Decision::Wait);
+        assert!(!plan.is_due(80_999, 1, true) && plan.is_due(81_000, 1, false));
+        plan.record_compaction();
+        assert!(plan.is_due(80_000, 1, false) && plan.is_due(80_000, 1000, true) && !plan.is_due(80_000, 1000, false));
     }
 }

@@ -7,8 +7,9 @@ use raft::eraftpb::Entry;
 use raft_engine::Error;
 
 use super::files;
+use super::places::Place;
 use super::store::LogStore;
-use super::stored_entry::{Entries, StoredEntry};
+use super::stored_entry::{read_entry, Entries, StoredEntry};
 use crate::ids::GroupId;
 use crate::storage::file_error;
 use crate::storage::{ByteLimit, LogReader, StorageError};
@@ -35,7 +36,8 @@ impl LogReader for DiskReader {
             let end = high.min(next.saturating_add(CHUNK_ENTRIES));
             // On disk, each entry has an extra byte for its format version, so the limit grows by one byte per entry.
             let bytes = limit.bytes_left.saturating_add(CHUNK_ENTRIES).min(CHUNK_BYTES_MAX);
-            let chunk = self.read_chunk(group, next, end, bytes)?;
+            let (places, end) = self.locate(group, next, end, bytes);
+            let chunk = self.read_chunk(group, next..end, &places, bytes)?;
             let is_cut_by_limit = (chunk.len() as u64) < end - next && bytes < CHUNK_BYTES_MAX;
             next += chunk.len() as u64;
             for stored in chunk {
@@ -50,14 +52,59 @@ impl LogReader for DiskReader {
         }
         Ok(entries)
     }
+
+    fn bytes(&self, group: GroupId, low: u64, high: u64) -> u64 {
+        let places = self.0.files.places().read();
+        places.starting_at(group, low).take_while(|place| place.index < high).map(|place| u64::from(place.bytes)).sum()
+    }
 }
 
 impl DiskReader {
+    /// Finds the first entries of `low..high` that are read in the same way. Returns the index after them; and, unless
+    /// they are left to raft-engine, the places of as many as fit into `max_bytes`, but at least one.
+    fn locate(&self, group: GroupId, low: u64, high: u64, max_bytes: u64) -> (Vec<Place>, u64) {
+        let places = self.0.files.places().read();
+        let (mut found, mut bytes, mut next) = (Vec::new(), 0, low);
+        for place in places.starting_at(group, low) {
+            bytes += u64::from(place.bytes);
+            if next >= high || !found.is_empty() && place.offset.is_some() && bytes > max_bytes {
+                break;
+            }
+            if next > low && place.offset.is_some() == found.is_empty() {
+                return (found, next);
+            }
+            found.extend(place.offset.map(|_| place));
+            next = place.index.saturating_add(1);
+        }
+        (found, high)
+    }
+
+    /// Reads the entries at these places; `None` if one is damaged, or was moved and purged meanwhile.
+    fn read_places(&self, places: &[Place]) -> Option<Vec<StoredEntry>> {
+        let is_adjacent = |one: &Place, next: &Place| {
+            one.file == next.file && one.offset.and_then(|offset| offset.checked_add(one.bytes.into())) == next.offset
+        };
+        let (mut entries, mut buffer) = (Vec::with_capacity(places.len()), Vec::new());
+        for run in places.chunk_by(is_adjacent) {
+            buffer.resize(run.iter().map(|place| place.bytes as usize).sum(), 0);
+            self.0.files.read_at(run.first()?.file, run.first()?.offset?.get(), &mut buffer)?;
+            let mut rest = buffer.as_slice();
+            for place in run {
+                let bytes;
+                (bytes, rest) = rest.split_at_checked(place.bytes as usize)?;
+                let entry = (crc32fast::hash(bytes) == place.checksum).then(|| read_entry(bytes))?;
+                entries.push(StoredEntry::new(entry.ok().filter(|entry| entry.index == place.index)?));
+            }
+        }
+        Some(entries)
+    }
+
+    /// Reads entries from their `places`. Without any, or if that fails, raft-engine reads them or finds the damage.
     fn read_chunk(
         &self,
         group: GroupId,
-        low: u64,
-        high: u64,
+        Range { start: low, end: high }: Range<u64>,
+        places: &[Place],
         max_bytes: u64,
     ) -> Result<Vec<StoredEntry>, StorageError> {
         let max_bytes = usize::try_from(max_bytes).unwrap_or(usize::MAX);
@@ -70,7 +117,10 @@ impl DiskReader {
             if high > last.saturating_add(1) {
                 return Err(StorageError::Unavailable { group, index: high - 1, last });
             }
-            let mut chunk = Vec::new();
+            let mut chunk = self.read_places(places).unwrap_or_default();
+            if !chunk.is_empty() {
+                return Ok(chunk);
+            }
             let read = self.0.read(|engine| {
                 engine.fetch_entries_to::<Entries>(group, low, high, Some(max_bytes), &mut chunk).map(drop)
             });

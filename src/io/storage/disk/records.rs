@@ -24,7 +24,7 @@ pub(super) const VERSION: u8 = 1;
 
 /// Key of the log's bounds: the index and term of the entry before its first one, and its last index.
 pub(super) const BOUNDS: &[u8] = b"b";
-/// Key of the term runs: the first index of each term in the log. They are stored so that opening a log reads no
+/// Key of the term runs: the first index of each term in the log. They are stored so that opening a log decodes no
 /// entries.
 pub(super) const TERMS: &[u8] = b"t";
 /// Key of the hard state and of the index of the last configuration change. The two share a record because every
@@ -169,6 +169,15 @@ pub(super) fn encode_group(group: GroupId, state: &GroupState) -> Vec<Record> {
     ];
     all.extend(state.records.iter().map(|(key, value)| (record_key(key), seal(group, value))));
     all
+}
+
+/// The most bytes that [`encode_group`] takes in a batch.
+pub(super) fn group_bytes(state: &GroupState) -> u64 {
+    /// The header of a record, and raft-engine's group, type and lengths.
+    const FRAME_LEN: usize = HEADER_LEN + 18;
+    const BOUNDS_AND_HARD_STATE_LEN: usize = 24 + 44;
+    let others = state.records.iter().map(|(key, value)| FRAME_LEN + key.len() + value.len()).sum::<usize>();
+    (3 * FRAME_LEN + BOUNDS_AND_HARD_STATE_LEN + 16 * state.terms.len() + others) as u64
 }
 
 fn encode_words(words: impl IntoIterator<Item = u64>) -> Vec<u8> {

@@ -102,7 +102,7 @@ fn d1_a_compaction_keeps_later_entries_and_records_its_snapshot_atomically() {
     assert_eq!(snapshot_name(&after).unwrap(), Some(name));
 }
 
-/// A purge is how raft-engine frees old files: it copies their live entries to a rewrite file, or keeps the old file.
+/// A purge frees old files. Former releases have copied their live entries to a rewrite file.
 /// An installation removes entries by a raft-engine command, which can be in another file than the entries. The entries
 /// must not reappear when a purge deletes the file with that command.
 #[test]
@@ -128,6 +128,7 @@ fn d1_entries_that_an_installation_removed_never_reappear() {
             let first = writer.store.files.span(FileQueue::Append).unwrap().0;
             churn(&mut writer, 20);
             assert!(writer.store.files.span(FileQueue::Append).unwrap().0 > first, "nothing was purged");
+            super::tests::purge_as_former_release(&writer);
             let rewritten = writer.store.files.span(FileQueue::Rewrite).map(|(_, last)| last);
             assert!(
                 writer.store.files.written_bytes(FileQueue::Rewrite, rewritten.unwrap()) > 1_000,

@@ -5,6 +5,7 @@
 
 use super::directory::FileQueue;
 use super::files::LogFiles;
+use super::purge::freed_bytes_min;
 
 /// How many more compactions the log requests when disk space is low and the first one did not free enough. There is a
 /// limit because a group that cannot be compacted may keep all files in use, and then another compaction frees nothing.
@@ -28,27 +29,30 @@ pub(super) struct DiskSpace {
 }
 
 impl DiskSpace {
-    /// Creates the reserve if it is missing, and checks whether fewer than `low_bytes` are free.
-    pub fn check(&mut self, files: &LogFiles, low_bytes: u64) {
-        let Some(reserve) = files.reserve() else { return };
+    /// Creates the reserve if it is missing, and checks whether fewer bytes are free than the log's purge threshold.
+    /// Returns false if no check was due.
+    pub fn check(&mut self, files: &LogFiles, threshold_bytes: u64) -> bool {
+        let Some(reserve) = files.reserve() else { return false };
         let was_released = reserve.take_was_released();
         if !std::mem::take(&mut self.must_check) && !was_released {
-            return;
+            return false;
         }
-        let (first, last) = files.span(FileQueue::Append).unwrap_or_default();
+        let (_, last) = files.span(FileQueue::Append).unwrap_or_default();
         // A log with only one file needs no reserve yet. A reserve that was just released is not created again here,
         // because a purge must free space first.
         if last > 1 && !was_released {
             reserve.allocate();
         }
-        let Some(free) = reserve.free_bytes() else { return };
-        self.is_low = was_released || (first < last && free < low_bytes);
-        self.needs_purge = self.is_low && first < last;
+        let Some(free) = reserve.free_bytes() else { return true };
+        let can_free = files.closed_files().last().is_some_and(|(_, bytes)| *bytes >= freed_bytes_min(threshold_bytes));
+        self.is_low = was_released || (can_free && free < threshold_bytes);
+        self.needs_purge = self.is_low && can_free;
         // The write that released the reserve may have exceeded a quota. Then the volume has more free space than this
         // node may use, so only the reserve's size counts as free.
         self.free_bytes = if was_released { free.min(reserve.bytes()) } else { free };
         self.compaction_requests += u64::from(self.is_low);
         self.retries_left = RETRIES_MAX;
+        true
     }
 
     /// The log was compacted, but still cannot be purged: requests another compaction.

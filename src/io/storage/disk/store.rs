@@ -47,12 +47,14 @@ impl LogStore {
         self.change(|engine| engine.write(batch, sync).map(drop))
     }
 
-    /// Deletes files without live data.
+    /// Begins a new file in each queue, and deletes the files before the first with live data. Copies nothing.
+    ///
+    /// The rewrite queue must have no live data. Its files then go first, and durably. Otherwise entries of a removed
+    /// group could stay there, and reappear once the append file with the removal is deleted.
     pub fn purge(&self) -> Result<(), StorageError> {
         self.change(|engine| {
-            // A purge reads entries too, and this thread's block cache in raft-engine may hold data of another log.
-            block_cache::evict_foreign_block(engine, self.log_id)?;
-            engine.purge_expired_files().map(drop)
+            self.files.unwind_on_failure(|| engine.purge_manager().must_purge_all_stale());
+            Ok(())
         })
     }
 

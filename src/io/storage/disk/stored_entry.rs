@@ -54,7 +54,7 @@ fn invalid_data(what: impl ToString) -> io::Error {
     io::Error::new(io::ErrorKind::InvalidData, what.to_string())
 }
 
-fn read_entry(bytes: &[u8]) -> io::Result<Entry> {
+pub(super) fn read_entry(bytes: &[u8]) -> io::Result<Entry> {
     match bytes.split_first() {
         Some((&VERSION, entry)) => Entry::decode(entry).map_err(invalid_data),
         Some((found, _)) => Err(invalid_data(format!("an entry of format {found}; this aioraft reads {VERSION}"))),

@@ -67,6 +67,12 @@ pub(super) fn newest_log_file(dir: &Path) -> PathBuf {
     dir.join("log").join(file_name(FileQueue::Append, *listing.append.last().unwrap()))
 }
 
+/// Copies all live data to the rewrite queue, and deletes the append files.
+pub(super) fn purge_as_former_release(writer: &DiskWriter) {
+    writer.store.peek(|engine| engine.purge_manager().must_rewrite_append_queue(None, None));
+    writer.store.files.find_places(&read_records(&writer.store, 0).unwrap().groups).unwrap();
+}
+
 fn last_index_of(found: &Recovered, group: GroupId) -> u64 {
     found.groups.get(&group).map_or(0, |state| state.last_index)
 }
@@ -255,6 +261,7 @@ fn defect_1_a_disk_error_causes_no_panic() {
         assert!(failed.is_some());
         drop((writer, reader));
     }
+    super::group_tests::fail_purges();
     assert_eq!(PANICS.get(), 0);
 }
 
@@ -764,19 +771,10 @@ fn defect_7_a_large_group_that_cannot_be_compacted_does_not_prevent_purges() {
 fn compacted_entries_that_reappear_after_a_purge_are_dropped_again() {
     let dir = tempfile::tempdir().unwrap();
     let (mut writer, reader, _) = open_small(dir.path());
-    let mut next = 1;
-    let mut churn = |writer: &mut DiskWriter| {
-        for _ in 0..200 {
-            writer.write(WriteBatch { sync: false, ..batch([entries(1, next..next + 10, 1, 400)]) }).unwrap();
-            writer.write(WriteBatch { sync: false, ..batch([truncated(1, next, 1)]) }).unwrap();
-            writer.maintain().unwrap();
-            next += 10;
-        }
-    };
     writer.write(batch([entries(2, 1..20, 1, 40)])).unwrap();
-    churn(&mut writer);
+    purge_as_former_release(&writer);
     writer.write(batch([truncated(2, 19, 1)])).unwrap();
-    churn(&mut writer);
+    purge_as_former_release(&writer);
     drop((writer, reader));
     let (writer, _reader, found) = open_small(dir.path());
     assert_eq!((found.groups[&2].truncated, last_index_of(&found, 2)), ((19, 1), 19));
@@ -791,10 +789,8 @@ fn a_log_that_is_not_compacted_is_never_rewritten() {
         writer.write(WriteBatch { sync: false, ..batch([entries(1, index..index + 10, 1, 400)]) }).unwrap();
         writer.maintain().unwrap();
     }
-    let (_, last) = writer.store.files.span(FileQueue::Rewrite).unwrap();
-    assert_eq!(last, 1);
-    assert!(writer.store.files.written_bytes(FileQueue::Rewrite, 1) < EMPTY_REWRITE_BYTES);
-    assert!(writer.stats().bytes > 1_200_000);
+    assert_eq!(writer.store.files.span(FileQueue::Append).unwrap().0, 1);
+    assert!((1_200_000..1_300_000).contains(&writer.stats().bytes));
     assert_eq!(reader.entries(1, 1, 3_001, u64::MAX).unwrap().len(), 3_000);
 }
 
@@ -803,11 +799,7 @@ fn a_rewrite_queue_that_lost_its_end_is_refused() {
     let dir = tempfile::tempdir().unwrap();
     let (mut writer, reader, _) = open_small(dir.path());
     writer.write(batch([entries(2, 1..20, 1, 40)])).unwrap();
-    for index in (1..3_000).step_by(10) {
-        writer.write(WriteBatch { sync: false, ..batch([entries(1, index..index + 10, 1, 400)]) }).unwrap();
-        writer.write(WriteBatch { sync: false, ..batch([truncated(1, index, 1)]) }).unwrap();
-        writer.maintain().unwrap();
-    }
+    purge_as_former_release(&writer);
     drop((writer, reader));
     let path = dir.path().join("log").join(file_name(FileQueue::Rewrite, 1));
     let intact = fs::read(&path).unwrap();
@@ -939,6 +931,7 @@ enum Step {
     Snapshot { group: u64, ahead: u64 },
     HardState { group: u64, term: u64 },
     Maintain,
+    FormerPurge,
     Reopen,
     Crash,
 }
@@ -951,6 +944,7 @@ fn any_step() -> impl Strategy<Value = Step> {
         1 => (1..4u64, 0..20u64).prop_map(|(group, ahead)| Step::Snapshot { group, ahead }),
         1 => (1..4u64, 0..9u64).prop_map(|(group, term)| Step::HardState { group, term }),
         3 => Just(Step::Maintain),
+        1 => Just(Step::FormerPurge),
         1 => Just(Step::Reopen),
         1 => Just(Step::Crash),
     ]
@@ -989,7 +983,7 @@ fn batch_for(step: &Step, groups: &BTreeMap<GroupId, GroupState>) -> Option<Writ
             let hard_state = Some(HardState { term: *term, vote: 1, commit: 0 });
             Some(batch([GroupWrite { group: *group, hard_state, ..Default::default() }]))
         }
-        Step::Maintain | Step::Reopen | Step::Crash => None,
+        Step::Maintain | Step::FormerPurge | Step::Reopen | Step::Crash => None,
     }
 }
 
@@ -1015,6 +1009,7 @@ proptest! {
                 Step::Maintain => {
                     writer.maintain().unwrap();
                 }
+                Step::FormerPurge => purge_as_former_release(&writer),
                 Step::Reopen | Step::Crash => {
                     if matches!(step, Step::Crash) {
                         let copy = crash_copy(dir.path());

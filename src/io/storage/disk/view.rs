@@ -177,6 +177,11 @@ impl DirectoryView {
         };
         let recovered = read_records(&store, sequence.unwrap_or(0));
         let Some(recovered) = self.record_damage(recovered)? else { return Ok(()) };
+        // A node that is about to start reads no entries here.
+        if recovered.groups.len() > 1 && fallback_temp_dir.is_none() {
+            // The places only make reads faster. A running node may change the files meanwhile.
+            let _ = store.files.find_places(&recovered.groups);
+        }
         let bounds = recovered.groups.iter().map(|(group, state)| (*group, (state.truncated.0, state.last_index)));
         *store.bounds.write() = bounds.collect();
         let bytes = store.files.bytes();

@@ -65,6 +65,8 @@ fn purged_log(dir: &Path) -> (DiskWriter, DiskReader) {
         while writer.maintain().unwrap().is_some_and(|pause| pause.is_zero()) {}
     }
     assert!(writer.store.files.span(FileQueue::Append).unwrap().0 > 1, "nothing was purged");
+    super::tests::purge_as_former_release(&writer);
+    writer.write(batch([entries(2, 9..12, 1, 40)])).unwrap();
     (writer, reader)
 }
 

@@ -1,14 +1,15 @@
 //! Writes the log on disk. Only this code calls raft-engine's write and purge.
 
+mod purging;
+
 use std::collections::BTreeMap;
 use std::sync::Arc;
 use std::time::{Duration, Instant};
 
-use prost::Message as _;
-use raft_engine::{Command, Engine, LogBatch};
+use raft_engine::{Command, LogBatch};
 
+use self::purging::Purge;
 use super::directory::{self, FileQueue};
-use super::files::LogFiles;
 use super::guard_timer::GuardTimer;
 use super::presence::PresenceCheck;
 use super::purge::PurgePlan;
@@ -19,12 +20,6 @@ use super::{block_cache, records, LogOptions, Recovered, NODE_GROUP, SEQUENCE_GR
 use crate::ids::{GroupId, FIRST_GROUP};
 use crate::storage::snapshot::snapshot_name;
 use crate::storage::{check_group, GroupState, GroupWrite, LogStats, LogWriter, StorageError, WriteBatch};
-
-/// Limits on how much one [`DiskWriter::reappend`] writes: 1/64 of the purge threshold, or 1/16 of the log (at most
-/// 256 MiB) if the log is over twice the threshold.
-const REAPPEND_DIVISOR: u64 = 64;
-const REAPPEND_DIVISOR_LARGE_LOG: u64 = 16;
-const REAPPEND_BYTES_MAX: u64 = 256 << 20;
 
 /// The log's writer, with the state of all groups and records after the last write. A record is a key and a value that
 /// the log stores besides its entries, such as a group's hard state.
@@ -37,10 +32,13 @@ pub(super) struct DiskWriter {
     /// Sequence number of the last synced batch.
     synced: u64,
     options: LogOptions,
-    purge: PurgePlan,
-    /// Groups that were too large for `reappend`: the index before their first entry, and the byte limit at that time.
-    /// `reappend` tries again when one of the two has changed.
-    oversized_groups: BTreeMap<GroupId, (u64, usize)>,
+    plan: PurgePlan,
+    purge: Option<Purge>,
+    /// The size of the writes since the last maintenance.
+    written_bytes: u64,
+    /// Groups whose entries a purge could not read, with the index before their first entry. They do not move until
+    /// they are compacted.
+    unreadable: BTreeMap<GroupId, u64>,
     guard_timer: GuardTimer,
     presence: Option<PresenceCheck>,
     space: DiskSpace,
@@ -58,7 +56,6 @@ impl DiskWriter {
         store: Arc<LogStore>,
         recovered: &Recovered,
         options: LogOptions,
-        purge: PurgePlan,
         presence: Option<PresenceCheck>,
     ) -> Self {
         Self {
@@ -68,8 +65,10 @@ impl DiskWriter {
             sequence: recovered.sequence,
             synced: 0,
             options,
-            purge,
-            oversized_groups: BTreeMap::new(),
+            plan: PurgePlan::new(options.purge_threshold_bytes),
+            purge: None,
+            written_bytes: 0,
+            unreadable: BTreeMap::new(),
             guard_timer: GuardTimer { updated_at: Instant::now(), last_duration: Duration::ZERO },
             presence,
             space: DiskSpace { must_check: true, ..DiskSpace::default() },
@@ -118,6 +117,7 @@ impl DiskWriter {
         if log.is_empty() && !batch.sync {
             return Ok(());
         }
+        self.written_bytes += log.approximate_size() as u64;
         self.commit(log, batch.sync)?;
         self.publish_bounds(touched);
         Ok(())
@@ -138,7 +138,7 @@ impl DiskWriter {
         let group = write.group;
         if write.is_removed {
             self.groups.remove(&group);
-            self.oversized_groups.remove(&group);
+            self.plan.record_compaction();
             log.add_command(group, Command::Clean);
             return Ok(());
         }
@@ -146,6 +146,9 @@ impl DiskWriter {
         let state = self.groups.entry(group).or_default();
         let change = state.apply(&write)?;
         self.space.was_compacted |= change.compact_below.is_some();
+        if write.truncated.is_some() {
+            self.plan.record_compaction();
+        }
         if change.is_reset {
             // `Compact` would keep conflicting entries after the snapshot. `Clean` also removes the group's records,
             // with the vote: all are written again below.
@@ -197,7 +200,6 @@ impl DiskWriter {
         }
         let after = files.span(FileQueue::Append).map_or(0, |(_, last)| last);
         self.space.must_check |= before < after;
-        self.purge.record_closed_files(before..after, &self.groups);
         Ok(())
     }
 
@@ -223,96 +225,6 @@ impl DiskWriter {
         }
     }
 
-    fn purge_if_due(&mut self) -> Result<(), StorageError> {
-        let Some((first, last)) = self.store.files.span(FileQueue::Append) else { return Ok(()) };
-        let bytes = self.store.files.bytes_of(FileQueue::Append);
-        match self.purge.blocking_groups((first, last), bytes, self.space.is_low, &self.groups) {
-            None => return Ok(()),
-            Some(obstacles) if !obstacles.is_empty() => return self.reappend(&obstacles, bytes),
-            Some(_) => {}
-        }
-        // A record that was written long ago would keep its file from being deleted. So all records are written again
-        // first. The probes are written again too, because they must never share a block, as they could if the purge
-        // rewrote both. Now at most one probe is in a file that the purge rewrites.
-        let mut batch = LogBatch::default();
-        for (group, state) in &self.groups {
-            for (key, value) in records::encode_group(*group, state) {
-                put(&mut batch, *group, key, value)?;
-            }
-        }
-        for (key, value) in &self.node_records {
-            put(&mut batch, NODE_GROUP, records::record_key(key), records::seal(NODE_GROUP, value))?;
-        }
-        self.write_probes(batch)?;
-        self.store.purge()?;
-        if let Some(span) = self.store.files.span(FileQueue::Append) {
-            self.purge.record_purge(span, self.store.files.bytes_of(FileQueue::Append));
-        }
-        (self.space.must_check, self.space.needs_purge) = (true, false);
-        Ok(())
-    }
-
-    /// Writes the entries of these groups again, at the log's end, so that the old files can be deleted. One call
-    /// writes only a little, so that no fsync waits long. It writes more while disk space is low.
-    ///
-    /// Does nothing until the log has doubled since the last purge, unless disk space is low: if most of the log is
-    /// needed, there is little to gain. If a group is too large for one call and the log is over twice the purge
-    /// threshold, this increases [`LogStats::compaction_requests`], so that the node compacts the group.
-    fn reappend(&mut self, groups: &[GroupId], log_bytes: u64) -> Result<(), StorageError> {
-        let is_space_low = self.space.is_low;
-        if !is_space_low && log_bytes < self.purge.bytes_after_purge.saturating_mul(2) {
-            return Ok(());
-        }
-        let is_log_oversized = log_bytes > self.options.purge_threshold_bytes.saturating_mul(2);
-        let bytes_max = match is_log_oversized {
-            // A group that cannot be compacted must not keep all files from being deleted, so the limit grows with the
-            // log. The limit is a power of two, so a group that is too large is tried again when the log has doubled.
-            true => 1 << (log_bytes / REAPPEND_DIVISOR_LARGE_LOG).clamp(1, REAPPEND_BYTES_MAX).ilog2(),
-            false => usize::try_from(self.options.purge_threshold_bytes / REAPPEND_DIVISOR).unwrap_or(usize::MAX),
-        };
-        // A full disk would stop the node, which is worse than one slow write.
-        let low_bytes = self.space.free_bytes.min(self.options.purge_threshold_bytes) / 4;
-        let low_bytes = usize::try_from(low_bytes).unwrap_or(usize::MAX);
-        let bytes_max = if is_space_low { 1 << low_bytes.max(1).ilog2() } else { bytes_max };
-        let truncated_index = |group: &GroupId| self.groups.get(group).map_or(0, |state| state.truncated.0);
-        if groups.iter().any(|group| self.oversized_groups.get(group) == Some(&(truncated_index(group), bytes_max))) {
-            return Ok(());
-        }
-        let (mut log, mut reappended, mut bytes_left) = (LogBatch::default(), Vec::new(), bytes_max);
-        for group in groups {
-            let Some((entries, bytes)) = self.all_entries(*group, bytes_left) else {
-                if reappended.is_empty() {
-                    self.oversized_groups.insert(*group, (truncated_index(group), bytes_max));
-                    self.space.compaction_requests += u64::from(is_log_oversized);
-                }
-                break;
-            };
-            log.add_entries::<Entries>(*group, &entries).map_err(|error| too_large_error(&error))?;
-            reappended.push(*group);
-            bytes_left = bytes_left.saturating_sub(bytes);
-        }
-        if reappended.is_empty() {
-            return Ok(());
-        }
-        self.commit(log, false)?;
-        let (_, file) = self.store.files.span(FileQueue::Append).unwrap_or_default();
-        self.purge.record_reappend(&reappended, file);
-        Ok(())
-    }
-
-    /// All entries of a group and their size; `None` if they take more than `bytes_max`, or cannot be read.
-    fn all_entries(&self, group: GroupId, bytes_max: usize) -> Option<(Vec<StoredEntry>, usize)> {
-        let (first, last) = self.store.peek(|engine| Some((engine.first_index(group)?, engine.last_index(group)?)))?;
-        let mut entries = Vec::new();
-        let limit = Some(bytes_max.saturating_add(1));
-        let read = |engine: &Engine<LogFiles>| {
-            engine.fetch_entries_to::<Entries>(group, first, last + 1, limit, &mut entries).map(drop)
-        };
-        self.store.read(read).ok()?;
-        let bytes = entries.iter().map(|stored| stored.entry.encoded_len()).sum::<usize>();
-        (entries.len() as u64 == last + 1 - first && bytes <= bytes_max).then_some((entries, bytes))
-    }
-
     /// Calls `f` unless an earlier call has failed. Keeps the first error.
     fn unless_failed<T>(&mut self, f: impl FnOnce(&mut Self) -> Result<T, StorageError>) -> Result<T, StorageError> {
         if let Some(reason) = &self.failure {
@@ -332,18 +244,16 @@ impl LogWriter for DiskWriter {
             let snapshots = writer.groups.values().filter_map(|state| snapshot_name(state).ok().flatten());
             let check = writer.presence.as_mut().map(|presence| presence.run_if_due(&writer.store.files, snapshots));
             let check_in = check.transpose()?;
-            writer.space.check(&writer.store.files, writer.options.purge_threshold_bytes);
-            if writer.space.was_compacted && writer.space.needs_purge {
-                writer.purge.allow_repeat();
+            if writer.space.check(&writer.store.files, writer.options.purge_threshold_bytes) {
+                writer.plan.reconsider();
             }
-            writer.purge_if_due()?;
-            // The compaction did not make a purge possible, so request another compaction. After a restart, a purge is
-            // possible only once the log is compacted up to the last index that it had when it was opened.
-            if std::mem::take(&mut writer.space.was_compacted) && writer.space.needs_purge {
+            let step_in = writer.continue_purge()?.then_some(Duration::ZERO);
+            // The compaction did not make a purge possible, so request another compaction.
+            if std::mem::take(&mut writer.space.was_compacted) && writer.space.needs_purge && step_in.is_none() {
                 writer.space.request_another_compaction();
             }
             let guard_in = writer.guard_timer.update_if_due(&writer.store.files, &writer.options)?;
-            Ok(guard_in.into_iter().chain(check_in).min())
+            Ok(guard_in.into_iter().chain(check_in).chain(step_in).min())
         })
     }
 

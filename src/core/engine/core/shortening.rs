@@ -1,0 +1,48 @@
+//! Shortens the log before the group's own thresholds would, because the node's logs together are too long (rule P5).
+
+use super::Engine;
+
+impl Engine {
+    /// Whether [`Self::shorten_log`] can begin now: snapshots work, none is under way, and no follower that has got one
+    /// still needs the log.
+    pub fn can_shorten_log(&self) -> bool {
+        let snapshots = &self.snapshots;
+        let is_last_request_met = snapshots.shortened_through <= self.raw.store().truncated_index();
+        snapshots.may_attempt() && is_last_request_met && !snapshots.is_busy() && !snapshots.catch_up.is_deferring()
+    }
+
+    /// Removes the applied entries from the log, after a snapshot unless the newest one contains them. If the log
+    /// `keeps_trail`, up to a quarter of them stay.
+    pub fn shorten_log(&mut self, keeps_trail: bool) {
+        let entries = self.applied().saturating_sub(self.raw.store().truncated_index());
+        let trail = if keeps_trail { self.snapshots.policy.trail.min(entries / 4) } else { 0 };
+        (self.snapshots.shortened_through, self.snapshots.is_shortening) = (self.applied() - trail, true);
+    }
+
+    /// Whether [`Self::shorten_log`] waits for the application, or for its snapshot.
+    pub fn is_shortening_log(&self) -> bool {
+        self.snapshots.is_shortening && self.snapshots.may_attempt()
+    }
+
+    /// Ticks until a failed snapshot is tried again.
+    pub fn snapshot_pause_ticks(&self) -> u32 {
+        self.snapshots.pause_ticks()
+    }
+
+    /// The time of [`Self::snapshot_pause_ticks`] has passed, with or without ticks.
+    pub fn end_snapshot_pause(&mut self) {
+        self.snapshots.end_pause();
+    }
+
+    /// Shortens the log if the snapshot that it names is new enough, and the application has reached it (rule C1).
+    pub(super) fn shorten_to_recorded_snapshot(&mut self) {
+        let snapshots = &self.snapshots;
+        if !snapshots.is_shortening || snapshots.is_busy() {
+            return;
+        }
+        let usable = snapshots.shortened_through..=self.applier.queue.applied;
+        if let Some(name) = snapshots.recorded.filter(|name| usable.contains(&name.index)) {
+            self.compact_up_to(name);
+        }
+    }
+}

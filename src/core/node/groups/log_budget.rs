@@ -1,0 +1,172 @@
+//! One budget for the logs of all groups besides the first one (rule P5).
+//!
+//! Each group takes snapshots by its own thresholds, which small groups never reach. So when their logs together exceed
+//! the budget, the node *shortens* some: first those that free the most for the size of their snapshot. That concerns
+//! no peer, so a group that rests goes on resting.
+//!
+//! Only logs that can be shortened now are counted. A copy that cannot take a snapshot would otherwise use up the
+//! budget, and make all others take one for each command.
+
+use std::collections::BTreeMap;
+use std::time::Duration;
+
+use super::GroupReplica;
+use crate::engine::GroupId;
+use crate::mutants::{self, Mutant};
+use crate::node::{Node, Tuning};
+
+/// How many logs are shortened at the same time. Each snapshot needs a thread.
+const AT_ONCE: usize = 32;
+
+/// After this time, a snapshot no longer holds up others. Its application may hang.
+const PATIENCE: Duration = Duration::from_secs(10);
+
+/// Besides its bytes, a snapshot costs about as much as writing this many.
+const SNAPSHOT_COST_BYTES: u64 = 16 << 10;
+
+/// This many entries of each log are not counted. Thousands of groups would otherwise spend their time on snapshots.
+const FREE_ENTRIES: u64 = 128;
+
+/// The size of logs. Bytes take disk space, and each entry takes memory.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
+pub(super) struct LogSize {
+    bytes: u64,
+    entries: u64,
+}
+
+impl LogSize {
+    /// The budget. Its bytes leave room in the log's files for compacted entries, so that a purge copies little. Its
+    /// entries are twice what one group keeps.
+    fn budget(tuning: &Tuning) -> Self {
+        Self {
+            bytes: if tuning.snapshot_bytes == u64::MAX { u64::MAX } else { tuning.log_bytes / 2 },
+            entries: tuning.snapshot_entries.saturating_add(tuning.snapshot_trail).saturating_mul(2),
+        }
+    }
+
+    fn excess_over(self, other: Self) -> Self {
+        Self { bytes: self.bytes.saturating_sub(other.bytes), entries: self.entries.saturating_sub(other.entries) }
+    }
+}
+
+/// The logs of a node, and which of them are being shortened.
+#[derive(Default)]
+pub(super) struct LogBudget {
+    used: LogSize,
+    /// The logs to shorten, the next one last.
+    waiting: Vec<GroupId>,
+    /// Whether these keep no trail, because the disk is almost full.
+    is_urgent: bool,
+    /// The logs that are being shortened, each with the end of the [`PATIENCE`].
+    running: BTreeMap<GroupId, Duration>,
+    /// When failed snapshots are tried again. An engine counts that pause in ticks, which it lacks while it rests.
+    retries: BTreeMap<GroupId, Duration>,
+}
+
+impl LogBudget {
+    /// Counts the log of a replica that was just polled.
+    pub fn recount(&mut self, local: &mut GroupReplica) {
+        let (engine, mut size) = (&local.replica.engine, LogSize::default());
+        if engine.can_shorten_log() && !local.is_ending() {
+            let usage = engine.usage();
+            size.bytes = local.load.log_bytes(&usage);
+            // As for one group: entries alone cause no snapshot that is larger than they are.
+            if size.bytes >= usage.snapshot_bytes {
+                size.entries = usage.applied.saturating_sub(usage.truncated).saturating_sub(FREE_ENTRIES);
+            }
+        }
+        if !engine.is_shortening_log() {
+            self.running.remove(&local.replica.group);
+        }
+        let others = self.used.excess_over(std::mem::replace(&mut local.log_size, size));
+        self.used = LogSize { bytes: others.bytes + size.bytes, entries: others.entries + size.entries };
+    }
+
+    /// A replica was removed.
+    pub fn forget(&mut self, local: &GroupReplica) {
+        self.used = self.used.excess_over(local.log_size);
+        self.running.remove(&local.replica.group);
+    }
+}
+
+impl GroupReplica {
+    /// How many bytes of the log go for each byte that its snapshot costs.
+    fn gain(&self) -> f64 {
+        self.log_size.bytes as f64 / (self.replica.engine.usage().snapshot_bytes + SNAPSHOT_COST_BYTES) as f64
+    }
+}
+
+impl Node {
+    /// Begins to shorten logs, if they exceed the budget.
+    pub(in crate::node) fn keep_log_budget(&mut self) {
+        let (budget, logs) = (LogSize::budget(&self.settings.tuning), &self.groups.logs);
+        let is_kept = logs.used.excess_over(budget) == LogSize::default() || mutants::on(Mutant::NoLogBudget);
+        if is_kept && logs.waiting.is_empty() || self.closing.has_begun() {
+            return;
+        }
+        let now = self.now.uptime;
+        let mut free = AT_ONCE.saturating_sub(logs.running.values().filter(|until| now < **until).count());
+        if logs.waiting.is_empty() {
+            // Choosing looks at all groups, so it frees more than it must.
+            let target = LogSize { bytes: budget.bytes / 8 * 7, entries: budget.entries / 8 * 7 };
+            let mut excess = logs.used.excess_over(target);
+            self.choose_logs(false, |local| {
+                let left = excess.excess_over(local.log_size);
+                std::mem::replace(&mut excess, left) != left
+            });
+        }
+        let groups = &mut self.groups;
+        while free > 0 {
+            let Some(group) = groups.logs.waiting.pop() else { break };
+            let Some(local) = groups.replicas.get_mut(&group).filter(|it| it.log_size.bytes > 0) else { continue };
+            local.replica.engine.shorten_log(!groups.logs.is_urgent);
+            groups.logs.running.insert(group, now + PATIENCE);
+            groups.due.insert(group);
+            free -= 1;
+        }
+    }
+
+    /// Chooses the logs to shorten. `is_chosen` gets those with the highest gain first.
+    fn choose_logs(&mut self, is_urgent: bool, mut is_chosen: impl FnMut(&GroupReplica) -> bool) {
+        let counted = self.groups.replicas.values().filter(|local| local.log_size.bytes > 0);
+        let mut logs = counted.map(|local| (local.gain(), local)).collect::<Vec<_>>();
+        logs.sort_by(|one, other| other.0.total_cmp(&one.0));
+        logs.retain(|(_, local)| is_chosen(local));
+        self.groups.logs.waiting = logs.iter().rev().map(|(_, local)| local.replica.group).collect();
+        self.groups.logs.is_urgent = is_urgent;
+    }
+
+    /// The disk is almost full, or the log is much too long. The first group, and those that are too large for a purge
+    /// to copy, take a snapshot and remove all entries before it. Then all others do for which that frees space.
+    pub fn handle_disk_shortage(&mut self) {
+        self.replica.engine.handle_low_disk_space();
+        let large_bytes = self.settings.tuning.log_bytes / 64;
+        let is_large = |local: &GroupReplica| local.load.log_bytes(&local.replica.engine.usage()) >= large_bytes;
+        for (group, local) in self.groups.replicas.iter_mut().filter(|(_, local)| is_large(local)) {
+            local.replica.engine.handle_low_disk_space();
+            self.groups.due.insert(*group);
+        }
+        self.choose_logs(true, |local| local.gain() >= 1.0 && !is_large(local));
+    }
+
+    /// A group's snapshot has failed. It is tried again after its pause, even if the group rests meanwhile.
+    pub(in crate::node) fn schedule_snapshot_retry(&mut self, group: GroupId) {
+        let Some(replica) = self.groups.get(group) else { return };
+        let pause = self.settings.tuning.tick_interval() * replica.engine.snapshot_pause_ticks();
+        self.groups.logs.retries.insert(group, self.now.uptime + pause);
+    }
+
+    /// Ends the pauses that are over. Polls the logs that are being shortened, which may wait for their applications.
+    pub(super) fn tick_log_budget(&mut self) {
+        let (groups, now) = (&mut self.groups, self.now.uptime);
+        groups.due.extend(groups.logs.running.keys());
+        let mut retries = std::mem::take(&mut groups.logs.retries);
+        retries.retain(|group, at| {
+            if *at <= now {
+                groups.poll_soon(*group).into_iter().for_each(|replica| replica.engine.end_snapshot_pause());
+            }
+            *at > now
+        });
+        groups.logs.retries = retries;
+    }
+}
