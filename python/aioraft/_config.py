@@ -114,7 +114,8 @@ class Config:
     log_bytes: int = 256 * _MIB
     """When the log's files have this many bytes, the node deletes the files whose entries are all in a
     snapshot. `log_bytes`, `snapshot_bytes` and `max_uncommitted_bytes` are each capped at an eighth of the data
-    directory's volume."""
+    directory's volume. If you use `Node.groups`, groups take snapshots so that all their entries together fit into half
+    of `log_bytes`."""
     snapshot_rate: int = 64 * _MIB
     """A node sends at most this many bytes of snapshots per second, to all followers together."""
     max_clients: int = 4096

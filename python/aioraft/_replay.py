@@ -52,6 +52,9 @@ _CHECKPOINT_BYTES_MIN: Final = 32 << 10
 _COMPLETE_BYTES_PER_S: Final = 32 << 10
 """What a node writes for the snapshots of one state whose digests are complete, and which so needs them less."""
 
+_SWEPT_PER_S: Final = 1000
+"""How many states that wait for a snapshot are asked whether they have ended."""
+
 _UNCHECKED_S_MAX: Final = 6.0
 """A part whose type has changed has another digest. Its replay passes only if it covers no more than this time."""
 
@@ -239,7 +242,7 @@ class ReplayCheck:
     def store(self) -> None:
         """Store a check of the present state."""
         if self._core is None or not self._is_passed:
-            if self._core is None or self._core.stopped is None:
+            if not self.has_ended:
                 self._schedule.add(self)
             return
         if self._must_compare:
@@ -270,6 +273,10 @@ class ReplayCheck:
         }
         return json.dumps(check, separators=(",", ":")).encode()
 
+    @property
+    def has_ended(self) -> bool:
+        return self._core is not None and self._core.stopped is not None
+
     def snapshot_bytes(self) -> int:
         return self._status("snapshot_bytes")
 
@@ -296,6 +303,7 @@ class CheckSchedule:
         """The states that have changed since their last snapshot, each with the time of its first check since then."""
         self._turns: deque[ReplayCheck] = deque()
         self._checkpoint_timer: asyncio.TimerHandle | None = None
+        self._sweep_at_s = 0.0
         self._is_closed = False
 
     def add(self, check: ReplayCheck) -> None:
@@ -354,6 +362,11 @@ class CheckSchedule:
     def _checkpoint(self) -> None:
         """Take the next snapshot that is due, and pause according to its size."""
         pause_s, now_s = _CHECK_PAUSE_S, time.monotonic()
+        if now_s >= self._sweep_at_s:
+            # Groups can be removed much faster than they get their turns, and each check holds a whole state.
+            self._sweep_at_s = now_s + len(self._turns) / _SWEPT_PER_S
+            self._turns = deque(check for check in self._turns if not check.has_ended)
+            self._unsaved = {check: self._unsaved[check] for check in self._turns}
         for _ in range(min(len(self._turns), 16)):
             check = self._turns.popleft()
             size = check.snapshot_bytes()

@@ -14,8 +14,13 @@ use super::log_view::LogView;
 use super::time::Now;
 use super::NodeId;
 
-/// Longest delay of a commit index.
+/// The delay of a commit index.
 const DELAY_NS: u64 = 1_000_000;
+
+/// With many busy groups, a caller's next command waits for the work of all others. So the delay is this much for each
+/// group in the node's round, up to a limit. Otherwise each command would take twice as many messages.
+const DELAY_PER_GROUP_NS: u64 = 250_000;
+const BUSY_DELAY_MAX_NS: u64 = 25_000_000;
 
 #[derive(Debug)]
 pub struct CommitBroadcast {
@@ -25,12 +30,17 @@ pub struct CommitBroadcast {
     /// The range of entries after `sent` that contains commands which other nodes have forwarded.
     forwarded: Option<RangeInclusive<u64>>,
     due_ns: u64,
+    delay_ns: u64,
 }
 
 impl CommitBroadcast {
     /// The state of the leader `id`, which has sent no commit index yet.
     pub fn new(id: NodeId) -> Self {
-        Self { id, sent: INVALID_INDEX, forwarded: None, due_ns: u64::MAX }
+        Self { id, sent: INVALID_INDEX, forwarded: None, due_ns: u64::MAX, delay_ns: DELAY_NS }
+    }
+
+    pub fn set_groups_in_round(&mut self, groups: usize) {
+        self.delay_ns = (groups as u64).saturating_mul(DELAY_PER_GROUP_NS).clamp(DELAY_NS, BUSY_DELAY_MAX_NS);
     }
 
     /// Records that the leader has sent entries, and with them the commit index, to all peers.
@@ -61,7 +71,9 @@ impl CommitBroadcast {
             self.due_ns = u64::MAX;
             return;
         }
-        self.due_ns = self.due_ns.min(now.boottime_ns.saturating_add(DELAY_NS));
+        if self.due_ns == u64::MAX {
+            self.due_ns = now.boottime_ns.saturating_add(self.delay_ns);
+        }
         let is_awaited = self.forwarded.as_ref().is_some_and(|forwarded| *forwarded.start() <= log.committed);
         if is_awaited || now.boottime_ns >= self.due_ns {
             raw.raft.bcast_append();

@@ -55,6 +55,7 @@ pub(super) use self::inspect::mix_digest;
 pub use self::inspect::{EngineProgress, EngineSizes, FollowerIndexes};
 pub use self::opening::{preferred_leader, EngineSettings, InitialState};
 pub use self::rest::{lets_leader_rest, SEEKING_ELECTION_TIMEOUTS};
+pub use self::shortening::LogRoom;
 pub use self::status::{EngineStatus, PeerProgress, ReplicaUsage};
 
 /// The most bytes of committed entries in one Ready (raft-rs's batch of work), and in one poll. A starting node replays
@@ -71,6 +72,7 @@ const SLOW_WRITE_ELECTION_TIMEOUTS_MAX: usize = 10;
 #[derive(Debug, Default)]
 struct Writes {
     pub queue: PersistQueue,
+    pub room: LogRoom,
     /// Number of the last Ready with a new term or vote.
     pub term_ready: Option<u64>,
     /// Number of the last Ready that has changed the members.
@@ -406,6 +408,9 @@ impl Engine {
         self.seek_leader();
         self.observe_vote_request(&message);
         self.observe_rest_request(from, &mut message);
+        if self.writes.room == LogRoom::Full && message.msg_type == MessageType::MsgAppend as i32 {
+            return Ok(());
+        }
         self.step_with_time(message);
         Ok(())
     }

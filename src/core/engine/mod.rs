@@ -71,8 +71,8 @@ pub use self::application_queue::{ApplicationStep, AppliedBatch, SnapshotMarker}
 pub use self::applier::Origin;
 pub use self::calls::Waiter as Reader;
 pub use self::core::{
-    lets_leader_rest, preferred_leader, Engine, EngineSettings, EngineStatus, InitialState, PeerProgress, ReplicaUsage,
-    SEEKING_ELECTION_TIMEOUTS,
+    lets_leader_rest, preferred_leader, Engine, EngineSettings, EngineStatus, InitialState, LogRoom, PeerProgress,
+    ReplicaUsage, SEEKING_ELECTION_TIMEOUTS,
 };
 #[cfg(feature = "sim")]
 pub use self::core::{EngineProgress, EngineSizes, FollowerIndexes};

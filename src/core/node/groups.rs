@@ -169,11 +169,6 @@ impl GroupReplicas {
         self.replicas.get(&group).is_some_and(|local| local.has_moved_away())
     }
 
-    /// How many replicas get ticks.
-    pub(super) fn awake_count(&self) -> usize {
-        self.awake.len()
-    }
-
     /// Takes the groups that must be polled now.
     pub(super) fn take_due(&mut self, now_ns: u64) -> BTreeSet<GroupId> {
         while let Some((_, group)) = self.alarms.first().copied().filter(|(at_ns, _)| *at_ns <= now_ns) {
@@ -181,6 +176,14 @@ impl GroupReplicas {
             self.wake(group);
         }
         std::mem::take(&mut self.due)
+    }
+
+    /// Tells a replica what it shares with the others, before a round that polls this many.
+    pub(super) fn prepare_poll(&mut self, group: GroupId, groups_in_round: usize) {
+        let Some(local) = self.replicas.get_mut(&group) else { return };
+        local.replica.engine.share_send_budget(self.awake.len());
+        local.replica.engine.set_groups_in_round(groups_in_round);
+        local.replica.engine.set_log_room(self.logs.room_for(local.log_size));
     }
 
     /// Marks a replica to be polled in the next round, without waking it. Returns the replica.

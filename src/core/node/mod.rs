@@ -382,7 +382,9 @@ impl Node {
         // The first group comes first, because its table may add, wake and remove the others.
         self.poll_group(self.replica.group, routes)?;
         self.begin_turns();
-        for group in self.groups.take_due(now.clock.boottime_ns) {
+        let due = self.groups.take_due(now.clock.boottime_ns);
+        for &group in &due {
+            self.groups.prepare_poll(group, due.len());
             self.poll_group(group, routes)?;
         }
         self.keep_log_budget();

@@ -12,13 +12,9 @@ impl Node {
         let (now, is_first) = (self.now.clock, group == self.replica.group);
         let is_past_deadline = self.group(group).is_some_and(|it| now.boottime_ns >= it.engine.next_deadline_ns());
         let obstacle = is_past_deadline.then(|| self.obstacle(routes));
-        let awake = self.groups.awake_count();
         let Some(replica) = self.groups.get_or_first(&mut self.replica, group) else { return Ok(()) };
         replica.sync_applied_index();
         self.closing.fail_hopeless_calls(&mut replica.engine);
-        if !is_first {
-            replica.engine.share_send_budget(awake);
-        }
         if let Some(obstacle) = obstacle {
             replica.engine.set_no_leader_reason(obstacle);
         }

@@ -3,12 +3,17 @@
 from __future__ import annotations
 
 import asyncio
+import gc
 import pathlib
+import time
+import weakref
+from collections.abc import Callable
 from typing import Any
 
 import pytest
 
 import aioraft
+from aioraft import _replay
 from aioraft.testing.plugin import RaftCluster
 from machines import Adder
 from waiting import until
@@ -73,6 +78,32 @@ async def test_p5_small_groups_keep_the_budget_and_a_node_that_was_down_catches_
         await until(lambda: all(group.state.count == 80 for group in three), "node 3 has all commands")
 
 
+class SlowlySaved(Unsaved):
+    def snapshot(self) -> Callable[[], bytes]:
+        data = str(self.count).encode()
+
+        def serialise() -> bytes:
+            time.sleep(0.3)
+            return data
+
+        return serialise
+
+    def restore(self, data: bytes) -> None:
+        self.count = int(data)
+
+
+@pytest.mark.parametrize("size", [1, pytest.param(3, marks=pytest.mark.nightly)])
+async def test_p5_commands_that_outrun_the_snapshots_wait(raft_cluster: RaftCluster, size: int) -> None:
+    config = aioraft.Config(log_bytes=LOG_BYTES, election_timeout=5)
+    async with raft_cluster(size, Adder, config=config) as cluster:
+        slow, *others = cluster.nodes
+        kinds = [slow.groups("slow", SlowlySaved), *(node.groups("slow", Saved) for node in others)]
+        groups = await asyncio.gather(*(kinds[-1].open(str(number), timeout=30) for number in range(200)))
+        for _ in range(24):
+            await asyncio.gather(*(group.propose(bytes(2000), timeout=60) for group in groups))
+            assert slow.status().log_bytes < 1.5 * LOG_BYTES
+
+
 async def test_p5_resting_groups_count_also_after_a_restart(raft_cluster: RaftCluster, tmp_path: pathlib.Path) -> None:
     async with raft_cluster(1, Adder, config=SMALL_LOG, data_dir=tmp_path) as cluster:
         groups = await open_groups(cluster.nodes[0], 40)
@@ -110,3 +141,16 @@ async def test_a_resting_group_tries_a_failed_snapshot_again(raft_cluster: RaftC
         with pytest.raises(aioraft.SnapshotError):
             await group.snapshot()
         await until(lambda: entries([group]) <= 0, "the log is compacted")
+
+
+async def test_removed_groups_do_not_wait_in_memory_for_their_checkpoints(
+    raft_cluster: RaftCluster, tmp_path: pathlib.Path, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    monkeypatch.setattr(_replay, "_CHECKPOINT_BYTES_PER_S", 32 << 10)  # one a second
+    async with raft_cluster(1, Adder, data_dir=tmp_path) as cluster:
+        kind = cluster.nodes[0].groups("saved", Saved)
+        names = [str(number) for number in range(100)]
+        await write(await asyncio.gather(*(kind.open(name, timeout=30) for name in names)), 1)
+        states = weakref.WeakSet(kind[name].state for name in names)
+        await asyncio.gather(*(kind.remove(name, timeout=30) for name in names))
+        await until(lambda: gc.collect() >= 0 and not states, "the states are freed")

@@ -5,7 +5,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use raft::eraftpb::{Entry, Message, MessageType};
 use raft::{Progress, ProgressState, StateRole};
 
-use super::{members, Engine};
+use super::{members, Engine, LogRoom};
 use crate::engine::calls::Waiter;
 use crate::engine::command::{self, Command, CommandKind, Header};
 use crate::engine::leader_state::LeaderState;
@@ -28,6 +28,13 @@ impl Engine {
     /// commands in flight.
     pub fn share_send_budget(&mut self, groups: usize) {
         self.calls.proposals.share_budget(groups);
+    }
+
+    /// This round of the node polls this many groups.
+    pub fn set_groups_in_round(&mut self, groups: usize) {
+        if let Some(leading) = &mut self.leader_state {
+            leading.broadcast.set_groups_in_round(groups);
+        }
     }
 
     /// Drops the proposals that no caller waits for any more. They may still be applied.
@@ -106,8 +113,10 @@ impl Engine {
             leading.stamper.begin_term(term, log_ns.max(self.applier.state.timestamp_ns), now);
         }
         self.append_forwarded(leading, now);
-        self.append_own(leading, now);
-        self.report_room(leading);
+        if self.writes.room == LogRoom::Free {
+            self.append_own(leading, now);
+            self.report_room(leading);
+        }
         self.release_exited(leading, now);
         self.append_time_entry(leading, now);
         self.append_changes(leading, now);
@@ -155,6 +164,10 @@ impl Engine {
         }
         if !self.accepts_proposals() {
             let reason = "the leader was removed, or is transferring leadership";
+            return self.refuse_until_room(leading, &forwarded, reason);
+        }
+        if self.writes.room != LogRoom::Free {
+            let reason = "the leader's groups wait for snapshots, because their logs exceed its Config.log_bytes";
             return self.refuse_until_room(leading, &forwarded, reason);
         }
         let mut uncommitted = self.raw.raft.uncommitted_size() as u64;

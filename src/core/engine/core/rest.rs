@@ -249,6 +249,7 @@ impl Engine {
         self.has_more
             || self.writes.is_commit_unsaved
             || self.writes.snapshot_ready.is_some()
+            || self.leader_state.as_ref().is_some_and(|leading| !leading.waiting_for_room.is_empty())
             || self.snapshots.catch_up.is_deferring()
             || !self.repairs.is_idle()
             || self.has_pending_calls()

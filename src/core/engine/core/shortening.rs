@@ -2,7 +2,24 @@
 
 use super::Engine;
 
+/// Whether a log may grow. It does not while commands come faster than the node's snapshots shorten its logs.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
+pub enum LogRoom {
+    /// It may.
+    #[default]
+    Free,
+    /// A leader lets commands wait.
+    Tight,
+    /// A follower also drops entries, as if the network had lost them. Its leader sends them again.
+    Full,
+}
+
 impl Engine {
+    /// Sets whether the log may grow.
+    pub fn set_log_room(&mut self, room: LogRoom) {
+        self.writes.room = room;
+    }
+
     /// Whether [`Self::shorten_log`] can begin now: snapshots work, none is under way, and no follower that has got one
     /// still needs the log.
     pub fn can_shorten_log(&self) -> bool {

@@ -39,6 +39,19 @@ fn without_new_entries_a_commit_is_broadcast_soon() {
 }
 
 #[test]
+fn among_many_busy_groups_the_commit_index_waits_longer_for_the_next_entries() {
+    for (groups, delay_ms) in [(4, 1), (40, 10), (10_000, 25)] {
+        let mut world = TestCluster::led_by(1, 3);
+        world.machine(1).engine.set_groups_in_round(groups);
+        world.propose(1, 1, b"one of many");
+        world.run_until_idle();
+        world.machine(1).engine.set_groups_in_round(1);
+        world.run_until_idle();
+        assert_eq!(world.machine(1).engine.wakes_at_ns() - world.now.boottime_ns, delay_ms * 1_000_000);
+    }
+}
+
+#[test]
 fn a_commands_origin_gets_its_commit_at_once() {
     let mut world = TestCluster::led_by(1, 3);
     world.propose(2, 20, b"forwarded");

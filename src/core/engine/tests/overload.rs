@@ -187,3 +187,24 @@ fn a_leader_steps_down_in_the_end_if_the_disks_of_its_followers_hang() {
     cluster.run(4 * ELECTION_TICKS as u64, 1);
     assert_eq!(cluster.world.machine(1).leadership.leader, None);
 }
+
+#[test]
+fn p5_a_log_without_room_does_not_grow_and_loses_no_command() {
+    use crate::engine::LogRoom;
+
+    let mut world = TestCluster::led_by(1, 3);
+    let begin = world.machine(1).engine.status().last_index;
+    world.propose(1, 10, b"the leader's");
+    world.propose(2, 20, b"forwarded");
+    for (leader, follower, appended) in [
+        (LogRoom::Tight, LogRoom::Free, [0, 0, 0]),
+        (LogRoom::Free, LogRoom::Full, [2, 2, 0]),
+        (LogRoom::Free, LogRoom::Tight, [2, 2, 2]),
+    ] {
+        world.machine(1).engine.set_log_room(leader);
+        world.machine(3).engine.set_log_room(follower);
+        world.tick(ELECTION_TICKS);
+        assert_eq!([1, 2, 3].map(|id| world.machine(id).engine.status().last_index - begin), appended);
+    }
+    assert!(world.machine(1).resolved.contains_key(&10) && world.machine(2).resolved.contains_key(&20));
+}

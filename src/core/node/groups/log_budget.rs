@@ -6,12 +6,15 @@
 //!
 //! Only logs that can be shortened now are counted. A copy that cannot take a snapshot would otherwise use up the
 //! budget, and make all others take one for each command.
+//!
+//! Commands can come faster than snapshots are written. Then the longer logs stop growing for a moment ([`LogRoom`]),
+//! but only while snapshots succeed: an application that hangs must not stop its groups on the other nodes.
 
 use std::collections::BTreeMap;
 use std::time::Duration;
 
 use super::GroupReplica;
-use crate::engine::GroupId;
+use crate::engine::{GroupId, LogRoom};
 use crate::mutants::{self, Mutant};
 use crate::node::{Node, Tuning};
 
@@ -61,9 +64,38 @@ pub(super) struct LogBudget {
     running: BTreeMap<GroupId, Duration>,
     /// When failed snapshots are tried again. An engine counts that pause in ticks, which it lacks while it rests.
     retries: BTreeMap<GroupId, Duration>,
+    /// Whether a log was shortened in this round.
+    has_progressed: bool,
+    /// When a log was last shortened, or none had to be.
+    progressed_at: Duration,
+    /// The room of the logs that have more than `short_bytes`.
+    room: LogRoom,
+    short_bytes: u64,
 }
 
 impl LogBudget {
+    pub fn room_for(&self, size: LogSize) -> LogRoom {
+        if size.bytes > self.short_bytes {
+            self.room
+        } else {
+            LogRoom::Free
+        }
+    }
+
+    fn update_room(&mut self, tuning: &Tuning, groups: usize, now: Duration) {
+        if std::mem::take(&mut self.has_progressed) || self.running.is_empty() {
+            self.progressed_at = now;
+        }
+        let quarter = (LogSize::budget(tuning).bytes / 4).max(1);
+        self.short_bytes = quarter / groups.max(1) as u64;
+        self.room = match self.used.bytes / quarter {
+            _ if now.saturating_sub(self.progressed_at) > tuning.election_timeout => LogRoom::Free,
+            ..5 => LogRoom::Free,
+            5 => LogRoom::Tight,
+            6.. => LogRoom::Full,
+        };
+    }
+
     /// Counts the log of a replica that was just polled.
     pub fn recount(&mut self, local: &mut GroupReplica) {
         let (engine, mut size) = (&local.replica.engine, LogSize::default());
@@ -76,7 +108,7 @@ impl LogBudget {
             }
         }
         if !engine.is_shortening_log() {
-            self.running.remove(&local.replica.group);
+            self.has_progressed |= self.running.remove(&local.replica.group).is_some();
         }
         let others = self.used.excess_over(std::mem::replace(&mut local.log_size, size));
         self.used = LogSize { bytes: others.bytes + size.bytes, entries: others.entries + size.entries };
@@ -99,12 +131,16 @@ impl GroupReplica {
 impl Node {
     /// Begins to shorten logs, if they exceed the budget.
     pub(in crate::node) fn keep_log_budget(&mut self) {
-        let (budget, logs) = (LogSize::budget(&self.settings.tuning), &self.groups.logs);
-        let is_kept = logs.used.excess_over(budget) == LogSize::default() || mutants::on(Mutant::NoLogBudget);
-        if is_kept && logs.waiting.is_empty() || self.closing.has_begun() {
+        if self.groups.replicas.is_empty() || self.closing.has_begun() || mutants::on(Mutant::NoLogBudget) {
+            self.groups.logs.room = LogRoom::Free;
             return;
         }
-        let now = self.now.uptime;
+        let (tuning, now, logs) = (&self.settings.tuning, self.now.uptime, &mut self.groups.logs);
+        logs.update_room(tuning, self.groups.replicas.len(), now);
+        let budget = LogSize::budget(tuning);
+        if logs.used.excess_over(budget) == LogSize::default() && logs.waiting.is_empty() {
+            return;
+        }
         let mut free = AT_ONCE.saturating_sub(logs.running.values().filter(|until| now < **until).count());
         if logs.waiting.is_empty() {
             // Choosing looks at all groups, so it frees more than it must.
@@ -168,5 +204,24 @@ impl Node {
             *at > now
         });
         groups.logs.retries = retries;
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::node::tuning::short_timeouts;
+
+    #[test]
+    fn p5_long_logs_stop_growing_beyond_the_budget_unless_snapshots_hang() {
+        let tuning = Tuning { log_bytes: 8000, snapshot_bytes: 8000, ..short_timeouts() };
+        let size = |bytes| LogSize { bytes, entries: 0 };
+        let room = |used, own, waited_s| {
+            let mut logs = LogBudget { used: size(used), running: [(2, PATIENCE)].into(), ..LogBudget::default() };
+            logs.update_room(&tuning, 10, Duration::from_secs(waited_s));
+            logs.room_for(size(own))
+        };
+        assert_eq!([4999, 5000, 6000].map(|used| room(used, 101, 0)), [LogRoom::Free, LogRoom::Tight, LogRoom::Full]);
+        assert_eq!([room(6000, 100, 0), room(6000, 101, 1)], [LogRoom::Free; 2]);
     }
 }

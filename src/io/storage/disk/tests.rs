@@ -800,6 +800,7 @@ fn a_rewrite_queue_that_lost_its_end_is_refused() {
     let (mut writer, reader, _) = open_small(dir.path());
     writer.write(batch([entries(2, 1..20, 1, 40)])).unwrap();
     purge_as_former_release(&writer);
+    write_small(&mut writer, 1..2);
     drop((writer, reader));
     let path = dir.path().join("log").join(file_name(FileQueue::Rewrite, 1));
     let intact = fs::read(&path).unwrap();

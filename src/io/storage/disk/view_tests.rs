@@ -66,7 +66,7 @@ fn purged_log(dir: &Path) -> (DiskWriter, DiskReader) {
     }
     assert!(writer.store.files.span(FileQueue::Append).unwrap().0 > 1, "nothing was purged");
     super::tests::purge_as_former_release(&writer);
-    writer.write(batch([entries(2, 9..12, 1, 40)])).unwrap();
+    (9..30).for_each(|index| writer.write(batch([entries(2, index..index + 1, 1, 8000)])).unwrap());
     (writer, reader)
 }
 
