@@ -107,6 +107,8 @@ pub enum MachineEvent<'a> {
     Acknowledged { term: u64, from: NodeId, to: NodeId, index: u64 },
     /// The node has a replica of this Raft group. Not reported for the first group, which is the cluster's own log.
     GroupAdded { group: GroupId, name: &'a str },
+    /// The node's copy of a group has moved away, perhaps while work under a lock in it went on.
+    CopyMoved { group: GroupId, holds_lock: bool },
     /// A client asks for the removal of a group.
     GroupRemoval { group: GroupId },
     /// A client asks for the removal of the group that has this name when the request is applied.
@@ -244,6 +246,8 @@ pub struct FinalClusterState {
     pub lost_groups: BTreeSet<GroupId>,
     /// Members with a replica of a lost group. They cannot leave it, so their removal waits (rule G2).
     pub in_lost_groups: BTreeSet<NodeId>,
+    /// The most groups that any healthy node shows to operators as leaderless.
+    pub shown_leaderless: u64,
     /// The logs on the healthy machines, unless they are never compacted by size.
     pub logs: Vec<FinalLog>,
 }

@@ -451,7 +451,7 @@ impl World {
         process.reported.followers = followers;
         self.report_members(machine, process);
         // A client's burst can be over within a few rounds, and the checker of memory must see it.
-        let is_in_burst = process.node.client_metrics().1 >= BURST_CALLS_MIN;
+        let is_in_burst = process.node.client_metrics().0 >= BURST_CALLS_MIN;
         if process.rounds % ROUNDS_PER_DIGEST != 0 && !is_in_burst {
             return;
         }
@@ -488,6 +488,7 @@ pub(super) fn fingerprint(packet: &Packet) -> u64 {
             .fold(rejected.boot ^ (rejected.advice as u64) << 56, |sum, it| sum.wrapping_mul(31).wrapping_add(*it)),
         Packet::Formation(report) => hash_of(report),
         Packet::Dropped(_, reason) => hash_of(reason.as_bytes()),
+        Packet::Groups(report) => report.number,
         Packet::Durable(_, figure) | Packet::Load(figure) => *figure,
     }
 }

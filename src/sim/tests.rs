@@ -90,9 +90,22 @@ fn packets_are_lost_late_and_repeated_and_so_are_clients_commands() {
             expired,
             leader_ends_detected,
             remote_calls_of_groups,
+            rests,
+            attached,
             ..
         } = total;
-        if ![lost, late, repeated, resent_commands, expired, leader_ends_detected, remote_calls_of_groups].contains(&0)
+        if ![
+            lost,
+            late,
+            repeated,
+            resent_commands,
+            expired,
+            leader_ends_detected,
+            remote_calls_of_groups,
+            rests,
+            attached,
+        ]
+        .contains(&0)
         {
             return;
         }
@@ -136,6 +149,8 @@ fn deliberate_bugs_are_found() {
         (Mutant::RestOnlyWithAll, "idle groups rest"),
         (Mutant::NoLogBudget, "one budget for all logs"),
         (Mutant::CompactOnlyFirstGroup, "bounded logs"),
+        (Mutant::WithdrawUnderLocks, "locks outlive moves"),
+        (Mutant::NeverRebuild, "groups are isolated"),
         (Mutant::NumberClaimsAnew, "one holder at a time"),
     ];
     let tried = &expected[..expected.len().min(rounds(5, u64::MAX) as usize)];

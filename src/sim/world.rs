@@ -150,6 +150,10 @@ pub struct RunFigures {
     pub remote_calls: u64,
     /// Answered calls of clients without a replica to groups besides the first one.
     pub remote_calls_of_groups: u64,
+    /// Unused sessions that their clients have closed.
+    pub rests: u64,
+    /// Requests of resting clients to be served by another host.
+    pub attached: u64,
     /// Commands of clients without a replica, to any group, that were sent more than once.
     pub resent_commands: u64,
     /// Sessions of clients without a replica that expired while the client still ran.
@@ -495,8 +499,12 @@ impl World {
         let is_limited = self.plan.takes_snapshots && self.plan.tuning.snapshot_bytes < u64::MAX;
         let processes = healthy.iter().filter_map(|(machine, _)| self.machines[*machine].process.as_ref());
         let logs = processes.filter(|_| is_limited).flat_map(|process| self.final_logs(process)).collect();
+        let shown =
+            healthy.iter().filter_map(|(machine, _)| self.machines[*machine].process.as_ref()?.node.group_health());
+        let shown_leaderless = shown.map(|health| health.leaderless).max().unwrap_or(0);
         FinalClusterState {
             logs,
+            shown_leaderless,
             healthy,
             must_recover,
             removed_but_running,

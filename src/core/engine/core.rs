@@ -2,12 +2,14 @@
 
 mod claims;
 mod elections;
+mod failures;
 mod held;
 #[cfg(feature = "sim")]
 mod inspect;
 mod installs;
 mod members;
 mod opening;
+mod placing;
 mod proposing;
 mod repairs;
 mod replays;
@@ -26,6 +28,7 @@ use raft::eraftpb::{Entry, EntryType, Message, MessageType};
 use raft::{RawNode, StateRole};
 
 use self::elections::Elections;
+use self::failures::Failures;
 use self::held::EarlierRuns;
 use self::repairs::{is_of_repair, Repairs};
 use self::rest::Rest;
@@ -97,6 +100,8 @@ struct Peers {
     pub forwarded: Vec<Command>,
     /// Members that have left all other Raft groups, and so may be removed from the cluster (rule G2).
     pub departed: BTreeSet<NodeId>,
+    /// The other members that leave the cluster, each with the names of the groups that still need it.
+    pub needed_by: BTreeMap<NodeId, String>,
     /// For each peer, the latest of its processes that is known to have exited. A leader releases the locks of that
     /// process (rule L3).
     pub exited: Vec<Origin>,
@@ -122,6 +127,7 @@ pub struct Engine {
     snapshots: Snapshots,
     replay: ReplayRecord,
     repairs: Repairs,
+    failures: Failures,
     writes: Writes,
     peers: Peers,
     rest: Rest,
@@ -412,6 +418,7 @@ impl Engine {
             return Ok(());
         }
         self.step_with_time(message);
+        self.report_failure_to(from);
         Ok(())
     }
 
@@ -430,6 +437,7 @@ impl Engine {
     pub fn handle_disconnected(&mut self, peer: NodeId) {
         self.peers.connected.remove(&peer);
         self.repairs.handle_disconnected(peer);
+        self.failures.handle_disconnected(peer, self.raw.raft.leader_id == peer);
         if let Some(leading) = &mut self.leader_state {
             leading.waiting_for_room.remove(&peer);
         }

@@ -7,6 +7,7 @@ use raft::eraftpb::Message;
 
 use super::handshake::{Hello, RefusalCode};
 use super::wire::Rejected;
+use super::GroupReport;
 use crate::engine::command::Command;
 use crate::engine::{GroupId, NodeId, Origin};
 use crate::messages::admin::AdminRequest;
@@ -146,7 +147,8 @@ pub enum NetworkEvent {
     },
     /// Requests of a client. `Network::send_to_client` answers them.
     ClientRequests {
-        /// The connection's number, unique among this node's connections to clients.
+        /// The connection's number, unique among this node's connections to clients. Each
+        /// [channel](super::client::channels) counts as a connection.
         connection: u64,
         /// The requests, in order.
         requests: Requests,
@@ -161,6 +163,13 @@ pub enum NetworkEvent {
     ClientExited {
         /// The number of the client's connection.
         connection: u64,
+    },
+    /// A peer reports on its replicas.
+    Groups {
+        /// The peer.
+        from: NodeId,
+        /// Its report.
+        report: Box<GroupReport>,
     },
     /// A connection was refused. Like the log line, this is reported at most once in ten seconds for the same reason.
     Refused {
@@ -186,6 +195,7 @@ impl NetworkEvent {
                 | Self::Propose { .. }
                 | Self::Rejected { .. }
                 | Self::Durable { .. }
+                | Self::Groups { .. }
                 | Self::ClientRequests { .. }
                 | Self::ClientDisconnected { .. }
                 | Self::ClientExited { .. }

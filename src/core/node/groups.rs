@@ -8,31 +8,42 @@
 //! | `store` | makes a replica from its log |
 //! | `table` | adds and removes replicas when the table changes |
 //! | `removal` | seals a group that is being removed, and then removes it from the table |
+//! | `leaving` | keeps a replica that moves away until its calls and locks have ended |
+//! | `failed` | hands over and rebuilds a replica whose application has failed |
 //! | `upkeep` | what a node does for its groups by itself, at each tick |
 //! | `turns` | wakes resting groups a few at a time, when a peer comes or goes |
 //! | `log_budget` | shortens logs when all of them together are too long |
 //! | `changes` | the next membership changes of a group |
 //! | `load`, `balance` | the load of a replica; which leader moves to a node with less load |
 //! | `list` | the groups as operators see them |
+//! | `survey`, `health` | what nodes report to each other about their replicas; the verdict on all groups |
+//! | `locks` | the holders of locks in all groups |
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
 
 mod balance;
 mod changes;
+mod failed;
+mod health;
+mod leaving;
 mod list;
 mod load;
+mod locks;
 mod log_budget;
 mod removal;
 mod store;
+mod survey;
 mod table;
 mod turns;
 mod upkeep;
 
 use self::balance::LeaderBalancer;
+pub(super) use self::failed::REBUILD_TOKEN;
 use self::load::Load;
 use self::log_budget::{LogBudget, LogSize};
 pub use self::store::{GroupStore, StoredGroup};
+use self::survey::{Observed, Survey};
 use self::turns::Turns;
 pub use self::turns::TURNS_AT_ONCE;
 use super::replica::Application;
@@ -60,6 +71,9 @@ struct GroupReplica {
     /// The earliest time of the next automatic leadership transfer.
     next_transfer_at: Duration,
     presence: Presence,
+    /// On the leader: until when a former host may stay for its calls.
+    calls_end_at: Option<Duration>,
+    failure: Option<Box<failed::Failure>>,
     /// Whether the table has marked the group for removal.
     is_being_removed: bool,
     /// When to remove the group from the table; `None` until it is sealed.
@@ -69,6 +83,7 @@ struct GroupReplica {
     log_size: LogSize,
     /// What it adds to [`GroupReplicas::counts`].
     counted: GroupCounts,
+    observed: Observed,
 }
 
 /// The replicas of all groups besides the first one.
@@ -96,6 +111,7 @@ pub struct GroupReplicas {
     counts: GroupCounts,
     /// The load of the groups that each node leads.
     pub(super) balance: LeaderBalancer,
+    pub(super) survey: Survey,
 }
 
 impl GroupReplicas {
@@ -115,6 +131,7 @@ impl GroupReplicas {
             removing: BTreeMap::new(),
             counts: GroupCounts::default(),
             balance: LeaderBalancer::default(),
+            survey: Survey::default(),
         }
     }
 
@@ -298,7 +315,8 @@ impl Node {
         if local.load.update(&usage, self.now.clock.boottime_ns) {
             self.groups.balance.note_work(group);
         }
-        let (wakes_ns, is_ending) = (local.replica.wakes_at_ns(), local.is_ending());
+        self.groups.survey.observe(local, self.id, self.now.uptime);
+        let (wakes_ns, is_ending, has_failed) = (local.replica.wakes_at_ns(), local.is_ending(), local.has_failed());
         let before_ns = std::mem::replace(&mut local.wake_at_ns, wakes_ns);
         if local.replica.engine.has_more() {
             self.groups.due.insert(group);
@@ -318,6 +336,8 @@ impl Node {
         self.groups.recount(group, self.id);
         if is_ending {
             self.continue_removal(group);
+        } else if has_failed && self.groups.is_awake(group) {
+            self.rebuild_if_due(group);
         }
     }
 

@@ -157,7 +157,7 @@ pub struct Node {
 /// What a node keeps for the clients that it serves (as their *host*).
 #[derive(Default)]
 struct Hosting {
-    /// The groups that have had clients since the node's start.
+    /// The groups whose clients need ticks. Those of thousands of others may rest.
     groups: BTreeSet<GroupId>,
     group_clients: GroupClients,
     /// The commands of all clients, counted by outcome.
@@ -336,8 +336,12 @@ impl Node {
                     replica.engine.handle_rejection(to, &Rejection { boot, numbers, ..Rejection::default() });
                 }
             }
-            Packet::Reject(..) | Packet::Formation(_) | Packet::Durable(..) | Packet::Load(_) | Packet::Dropped(..) => {
-            }
+            Packet::Reject(..)
+            | Packet::Formation(_)
+            | Packet::Durable(..)
+            | Packet::Load(_)
+            | Packet::Groups(_)
+            | Packet::Dropped(..) => {}
         }
     }
 
@@ -388,6 +392,7 @@ impl Node {
             self.poll_group(group, routes)?;
         }
         self.keep_log_budget();
+        self.continue_survey(routes);
         self.answer_tools(routes);
         self.continue_last_checkpoints();
         self.open_pending_sessions(routes);
@@ -413,18 +418,9 @@ impl Node {
         self.clients(group).map_or(u64::MAX, HostedClients::next_awaited_index)
     }
 
-    /// Returns the connected clients of the first group that have a session: the connection, the session, the time
-    /// since the client connected, and the time since its last call.
-    pub fn connected_clients(&self) -> impl Iterator<Item = (u64, NodeId, Duration, Duration)> + '_ {
-        self.replica.clients.iter().flat_map(|clients| clients.connected_clients(self.now.uptime))
-    }
-
-    /// Returns the number of connected clients, the number of their pending calls, and the counts of their commands by
-    /// outcome, for all groups.
-    pub fn client_metrics(&self) -> (u64, u64, ClientCommandMetrics) {
-        let counts = self.hosting.groups.iter().filter_map(|group| self.clients(*group)).map(HostedClients::counts);
-        let (clients, calls) = counts.fold((0, 0), |all, (clients, calls)| (all.0 + clients, all.1 + calls));
-        (clients, calls, self.hosting.counts)
+    /// Returns the number of the clients' pending calls, and the counts of their commands by outcome, for all groups.
+    pub fn client_metrics(&self) -> (u64, ClientCommandMetrics) {
+        (self.hosting.group_clients.call_count, self.hosting.counts)
     }
 
     /// Whether the last round was cut short, and has left work for the next one.

@@ -16,7 +16,7 @@ use crate::engine::membership::Change;
 use crate::engine::replay::{ReplayRecord, Stop};
 use crate::engine::{AppliedCommand, CallEnd, GroupId, Leadership, NodeId, Token, WatchUntil};
 use crate::ids::DRIVER_TOKEN;
-use crate::messages::admin::groups::{Filter, ListedGroup};
+use crate::messages::admin::groups::{Filter, GroupLockList, ListedGroup};
 use crate::messages::MemoryReport;
 use crate::storage::snapshot::SnapshotFile;
 
@@ -231,6 +231,20 @@ pub enum ReplayRequest {
     },
     /// Store where and why the application has stopped.
     Stopped(Stop),
+    /// The application has failed, and closes next.
+    Failed {
+        /// A few words for operators, which quote no command.
+        cause: String,
+    },
+}
+
+/// A call for a list that covers all groups.
+#[derive(Clone, Debug)]
+pub enum Listing {
+    /// The groups themselves.
+    Groups(GroupListing),
+    /// At most this many holders of their locks ([`Completion::GroupLocks`]).
+    Locks(Token, usize),
 }
 
 /// A call for the list of groups ([`Completion::Groups`]).
@@ -327,6 +341,8 @@ pub enum Completion {
         /// The current replicated time.
         now_ns: u64,
     },
+    /// The answer to [`Listing::Locks`].
+    GroupLocks(Token, GroupLockList),
     /// The answer to a [`GroupListing`].
     Groups {
         /// The pending call.
@@ -350,6 +366,12 @@ pub enum Completion {
         is_here: bool,
         /// Whether that replica is moving to another member.
         is_leaving: bool,
+    },
+    /// The replica of a group whose application has failed has got the state of a healthy one. A new application can
+    /// open the group.
+    GroupRebuilt {
+        /// The group.
+        group: GroupId,
     },
     /// A group was removed, with its state.
     GroupRemoved {
@@ -388,6 +410,9 @@ pub struct Fatal {
     /// The disk failed while the node ran. Only another process can open the data directory again.
     pub is_disk_failure: bool,
 }
+
+/// The [`Fatal::message`] for the application of a group whose replica has moved to another member.
+pub const COPY_MOVED_REASON: &str = "this node's copy of the group has moved to another node";
 
 impl Fatal {
     /// A reason with only a message: not a misconfiguration, a removal from the cluster or a disk failure.

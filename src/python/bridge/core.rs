@@ -253,7 +253,7 @@ impl Core {
                 core.identity.group_name = Some(name);
                 let port = host.get().running_port(r#loop.0.py())?;
                 let options = options.for_group(group, port.status.lock().host_address.clone());
-                Start::SharedThreadClient(Box::new(options), Arc::clone(&port.inbox))
+                Start::SharedThreadClient(Box::new(options), Box::new(port.clone()))
             }
         });
         Ok(core)
@@ -711,7 +711,7 @@ impl Core {
         let port = self.port.get();
         let state = self.state.lock();
         let application = metrics::ApplicationMetrics {
-            calls: state.stats,
+            calls: state.stats.with_proposals_of(&self.groups.stats.lock()),
             pending: state.calls.pending,
             pending_bytes: state.calls.pending_bytes,
             waiting: state.room_waiters.len(),

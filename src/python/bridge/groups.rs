@@ -13,18 +13,20 @@ use pyo3::exceptions::PyValueError;
 use pyo3::prelude::*;
 use pyo3::PyTraverseError;
 
+use super::call_stats::CallStats;
 use super::calls::Call;
 use super::core::Core;
 use super::drain::{self, SLICE};
 use super::group_rows::GroupRow;
 use super::lifecycle::Phase;
+use super::locks::GroupLockRow;
 use super::loop_waker::LoopWakerHandle;
 use crate::engine::command::{Command, CommandKind};
 use crate::engine::group_table::{check_kind_and_name, TableAction};
 use crate::hints::FutureOf;
 use crate::ids::GroupId;
 use crate::messages::admin::groups::Filter;
-use crate::port::{GroupListing, GroupOrder, Request};
+use crate::port::{GroupListing, GroupOrder, Listing, Request};
 
 /// A group's id, kind and name, whether this node has a replica, and whether that replica is moving away. Kind and name
 /// are `None` for a removed group.
@@ -36,6 +38,8 @@ pub type WokenGroups = Mutex<BTreeSet<u64>>;
 /// The `Core`s of a node's groups.
 #[derive(Default)]
 pub struct GroupCores {
+    /// The proposals to all copies that this node has had.
+    pub stats: Arc<Mutex<CallStats>>,
     woken: Arc<WokenGroups>,
     cores: Mutex<BTreeMap<u64, Py<Core>>>,
     /// The number of the `Core` that was served last. The next number is served first, so that a busy group delays no
@@ -43,6 +47,8 @@ pub struct GroupCores {
     last_served: AtomicU64,
     /// The callback of `Groups.follow`, for created and removed groups.
     on_change: OnceLock<Py<PyAny>>,
+    /// Its callback for rebuilt copies.
+    on_rebuilt: OnceLock<Py<PyAny>>,
     /// The changes that occurred before `on_change` was set.
     buffered_changes: Mutex<Vec<ChangeRow>>,
 }
@@ -53,6 +59,13 @@ impl GroupCores {
         let Some(on_change) = self.on_change.get() else { return self.buffered_changes.lock().push(change) };
         if let Err(error) = on_change.call1(py, change) {
             error.write_unraisable(py, Some(on_change.bind(py)));
+        }
+    }
+
+    /// Reports that a failed copy has got the state of a healthy one.
+    pub fn report_rebuilt(&self, py: Python<'_>, group: GroupId) {
+        if let Some(Err(error)) = self.on_rebuilt.get().map(|on_rebuilt| on_rebuilt.call1(py, (group,))) {
+            error.write_unraisable(py, None);
         }
     }
 
@@ -68,7 +81,7 @@ impl GroupCores {
 
     /// For the garbage collector.
     pub fn traverse(&self, visit: pyo3::PyVisit<'_>) -> Result<(), PyTraverseError> {
-        self.on_change.get().map_or(Ok(()), |on_change| visit.call(on_change))?;
+        [&self.on_change, &self.on_rebuilt].iter().filter_map(|it| it.get()).try_for_each(|it| visit.call(it))?;
         // Skipping a locked `cores` is safe: the garbage collector sees fewer references, and so only collects less.
         self.cores.try_lock().map_or(Ok(()), |cores| cores.values().try_for_each(|core| visit.call(core)))
     }
@@ -153,11 +166,13 @@ impl Groups {
 
     /// Call `follower` for each group that exists or is created, with its id, kind and name, whether this node has a
     /// copy (a replica), and whether that copy is moving to another node. `follower` is called again when these change.
-    /// For a removed group, kind and name are None. Call `follow` only once.
-    fn follow(&self, py: Python<'_>, follower: Py<PyAny>) -> PyResult<()> {
+    /// For a removed group, kind and name are None. `on_rebuilt` gets the id of a group whose failed copy can be opened
+    /// again. Call `follow` only once.
+    fn follow(&self, py: Python<'_>, follower: Py<PyAny>, on_rebuilt: Py<PyAny>) -> PyResult<()> {
         let core = self.core.get();
         core.check_loop(py)?;
         core.groups.on_change.get_or_init(|| follower);
+        core.groups.on_rebuilt.get_or_init(|| on_rebuilt);
         let buffered_changes = std::mem::take(&mut *core.groups.buffered_changes.lock());
         buffered_changes.into_iter().for_each(|change| core.groups.report_change(py, change));
         Ok(())
@@ -216,8 +231,16 @@ impl Groups {
         let core = self.core.get();
         let port = core.port_for_call(py)?;
         core.call(py, Call::Read, |token| {
-            port.inbox.list_groups(GroupListing { token, filter: Filter { kind, name }, order, most });
+            port.inbox.list_groups(Listing::Groups(GroupListing { token, filter: Filter { kind, name }, order, most }));
         })
+    }
+
+    /// List at most `most` holders of locks in all groups, as `AdminClient.group_locks` does. Only for nodes.
+    #[pyo3(signature = (most: "int"))]
+    fn locks<'py>(&self, py: Python<'py>, most: usize) -> PyResult<FutureOf<'py, (Vec<GroupLockRow>, bool, bool)>> {
+        let core = self.core.get();
+        let port = core.port_for_call(py)?;
+        core.call(py, Call::Read, |token| port.inbox.list_groups(Listing::Locks(token, most)))
     }
 
     /// Let `state_machine` apply the entries of a group, and return the `Core` for calls to it. `name` is the group's
@@ -253,6 +276,7 @@ impl Groups {
         core.identity.group_name = Some(name);
         core.logs.queue = Arc::clone(&node.logs.queue);
         core.state.get_mut().lifecycle.phase = Phase::Running;
+        core.state.get_mut().node_stats = Some(Arc::clone(&node.groups.stats));
         if let Some(context) = node.context.get() {
             core.context.get_or_init(|| context.clone_ref(py));
         }

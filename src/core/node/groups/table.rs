@@ -1,6 +1,6 @@
 //! Adds and removes this node's replicas when the table of groups changes.
 
-use super::{Application, GroupReplica, Load, LEADER_TRANSFER_INTERVAL};
+use super::{Application, GroupReplica, Load, Observed, LEADER_TRANSFER_INTERVAL};
 use crate::engine::group_table::{Group, Presence};
 use crate::engine::{Fault, GroupId};
 use crate::messages::admin::groups::GroupCounts;
@@ -9,7 +9,7 @@ use crate::node::group_clients::GROUP_REMOVED_REASON;
 use crate::node::members::OWN;
 use crate::node::poll::is_tool_token;
 use crate::node::{Node, Output, Routes, WriteTask};
-use crate::port::Completion;
+use crate::port::{Completion, COPY_MOVED_REASON};
 
 impl Node {
     /// Adapts this node's replicas after the `changed` groups were created, moved or removed in the table.
@@ -18,6 +18,7 @@ impl Node {
     /// The log of a group cannot be continued.
     pub(in crate::node) fn update_groups(&mut self, changed: &[GroupId], routes: &dyn Routes) -> Result<(), Fault> {
         let is_replaying = self.replica.engine.is_replaying();
+        self.groups.survey.request();
         for group in changed {
             let Some(info) = self.replica.engine.groups().get(*group).cloned() else {
                 self.remove_group(*group);
@@ -70,9 +71,12 @@ impl Node {
             wake_at_ns: u64::MAX,
             next_transfer_at: self.now.uptime + LEADER_TRANSFER_INTERVAL,
             presence: group.presence(self.id),
+            calls_end_at: None,
+            failure: None,
             is_being_removed: group.is_being_removed,
             remove_at: None,
             counted: GroupCounts::default(),
+            observed: Observed::default(),
         };
         self.groups.replicas.insert(id, Box::new(added));
         self.groups.share_memory();
@@ -87,13 +91,13 @@ impl Node {
     /// The replica of a group has moved to another member.
     fn leave_group(&mut self, group: GroupId, routes: &dyn Routes) {
         let for_clients = "the group has moved to other nodes";
+        self.end_failure(group);
+        // The application's calls end when its group is closed, with the move as the reason.
+        self.end_calls(group, |token| token == OWN || is_tool_token(token), routes);
         if !self.group(group).is_some_and(|replica| matches!(replica.application, Application::Open(_))) {
             return self.redirect_group_clients(group, ReadFailure::Elsewhere, for_clients);
         }
-        // The application's calls end when its group is closed, with the move as the reason.
-        self.end_calls(group, |token| token == OWN || is_tool_token(token), routes);
-        let reason = "its copy has moved to another node: open it again";
-        self.close_application(group, Some(reason), ReadFailure::Elsewhere, for_clients);
+        self.close_application(group, Some(COPY_MOVED_REASON), ReadFailure::Elsewhere, for_clients);
     }
 
     fn remove_group(&mut self, group: GroupId) {
@@ -110,6 +114,7 @@ impl Node {
             self.groups.alarms.remove(&(local.wake_at_ns, group));
             self.groups.due.remove(&group);
             self.groups.logs.forget(&local);
+            self.groups.survey.with_locks.remove(&group);
             self.groups.put_to_rest(group);
             self.groups.share_memory();
             self.close_application(group, Some(GROUP_REMOVED_REASON), ReadFailure::Refused, GROUP_REMOVED_REASON);

@@ -183,8 +183,8 @@ impl Driver {
         }
         self.reported.measured.snapshots = self.node.first().snapshots;
         self.reported.measured.client_sessions = engine.clients as u64;
-        (self.reported.measured.clients, self.reported.measured.client_calls, self.reported.measured.for_clients) =
-            self.node.client_metrics();
+        self.reported.measured.clients = self.network.client_connections() as u64;
+        (self.reported.measured.client_calls, self.reported.measured.for_clients) = self.node.client_metrics();
         self.reported.measured.refusals = self.network.limits().refusals();
         self.reported.measured.refusals[Limit::Keys as usize] = engine.key_refusals;
         let Some(count) = self.reported.measured.refusals.get_mut(Limit::MaxUncommittedBytes as usize) else { return };
@@ -230,6 +230,7 @@ impl Driver {
         status.difference = (!differences.is_empty()).then(|| differences.join("; "));
         // Only the node's own status counts groups. That of a group would be outdated while the group rests.
         if status.groups.is_some() {
+            status.group_health = self.node.group_health();
             status.memory = self.network.memory();
             status.memory_trouble.clone_from(&self.reported.memory_trouble);
         }
