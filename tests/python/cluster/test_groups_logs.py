@@ -109,7 +109,7 @@ async def test_p5_resting_groups_count_also_after_a_restart(raft_cluster: RaftCl
         groups = await open_groups(cluster.nodes[0], 40)
         await write(groups[:10], 22)
         await asyncio.gather(*(group.snapshot() for group in groups[:10]))
-        assert entries(groups[:10]) >= 220, "within the budget, each keeps its trail"
+        await until(lambda: entries(groups[:10]) >= 220, "within the budget, each keeps its trail")
         await cluster.crash(1)
         groups = await open_groups(await cluster.restart(1), 40)
         await write(groups[10:], 6)
@@ -129,7 +129,7 @@ async def test_p5_a_group_without_snapshots_does_not_use_up_the_budget(raft_clus
         await write([await cluster.nodes[0].groups("unsaved", Unsaved).open("large")], 2 * BUDGET)
         groups = await open_groups(cluster.nodes[0], 2)
         await write(groups, 100)
-        assert entries(groups) >= 200
+        await until(lambda: entries(groups) >= 200, "the status shows that all entries are kept")
 
 
 async def test_a_resting_group_tries_a_failed_snapshot_again(raft_cluster: RaftCluster) -> None:
