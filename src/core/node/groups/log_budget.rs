@@ -24,6 +24,9 @@ const AT_ONCE: usize = 32;
 /// After this time, a snapshot no longer holds up others. Its application may hang.
 const PATIENCE: Duration = Duration::from_secs(10);
 
+/// If no log was shortened for this many election timeouts, commands no longer wait.
+const STALLED_ELECTION_TIMEOUTS: u32 = 3;
+
 /// Besides its bytes, a snapshot costs about as much as writing this many.
 const SNAPSHOT_COST_BYTES: u64 = 16 << 10;
 
@@ -89,7 +92,9 @@ impl LogBudget {
         let quarter = (LogSize::budget(tuning).bytes / 4).max(1);
         self.short_bytes = quarter / groups.max(1) as u64;
         self.room = match self.used.bytes / quarter {
-            _ if now.saturating_sub(self.progressed_at) > tuning.election_timeout => LogRoom::Free,
+            _ if now.saturating_sub(self.progressed_at) > tuning.election_timeout * STALLED_ELECTION_TIMEOUTS => {
+                LogRoom::Free
+            }
             ..5 => LogRoom::Free,
             5 => LogRoom::Tight,
             6.. => LogRoom::Full,
