@@ -504,6 +504,9 @@ impl Plan {
         if let Some(mut rng) = rare(31, 0x42, 6) {
             plan.draw_bandwidths(&mut rng);
         }
+        if let Some(mut rng) = rare(33, 0x50, 2) {
+            plan.tuning.log_bytes = *pick(&mut rng, &[1000, 6000]);
+        }
         // These plans have nothing of the above, because any other fault or caller would change what is counted.
         let plain = |nodes| Self { edition, uses_files: false, ..Self::first_edition(seed, Some(nodes)) };
         if let Some(mut rng) = rare(31, 0x43, 20) {
@@ -1250,6 +1253,7 @@ mod tests {
         assert_eq!(drawn(30), drawn(25));
         assert_eq!(drawn(31), 0xa776f269c6405152);
         assert_eq!(drawn(32), 0x68002ab2955bd25a);
-        assert_eq!(EDITION, 32, "a new edition needs a line of its own here");
+        assert_eq!(drawn(33), drawn(32));
+        assert_eq!(EDITION, 33, "a new edition needs a line of its own here");
     }
 }

@@ -66,6 +66,7 @@ impl Node {
         routes.connected_peers().into_iter().for_each(|peer| replica.engine.handle_connected(peer));
         let added = GroupReplica {
             load: Load::new(replica.engine.status().commit),
+            log_size: Default::default(),
             replica,
             wake_at_ns: u64::MAX,
             next_transfer_at: self.now.uptime + LEADER_TRANSFER_INTERVAL,
@@ -112,6 +113,7 @@ impl Node {
             snapshots = local.replica.engine.snapshots_in_use();
             self.groups.alarms.remove(&(local.wake_at_ns, group));
             self.groups.due.remove(&group);
+            self.groups.logs.forget(&local);
             self.groups.survey.with_locks.remove(&group);
             self.groups.put_to_rest(group);
             self.groups.share_memory();
