@@ -309,10 +309,12 @@ impl<C: Connection> Client<C> {
         let is_overdue = now.saturating_sub(since) >= self.hosts.hang_timeout(host.hang_timeout, now);
         if is_overdue && is_waiting && !host.health.is_hung {
             let id = host.id;
-            tracing::warn!(
-                host = id,
-                "the application of node {id} hangs at entry {applied_index}, looking for another node"
-            );
+            if !self.is_idle() {
+                tracing::warn!(
+                    host = id,
+                    "the application of node {id} hangs at entry {applied_index}, looking for another node"
+                );
+            }
             host.health.is_hung = true;
             self.hosts.avoid(id, now);
         }

@@ -83,7 +83,8 @@ impl<C: Connection> Client<C> {
         self.links.next_host = None;
     }
 
-    /// Whether the client rests, and awaits no answer. Any host will do then.
+    /// Whether the client rests, and awaits no answer. Its troubles are no cause for warnings then: there may be
+    /// thousands like it.
     pub(super) fn is_idle(&self) -> bool {
         self.rest.is_resting && !self.awaits_answers()
     }

@@ -363,8 +363,9 @@ impl<C: Connection> Client<C> {
         }
         match &self.links.host {
             Some(link) if !link.host.needs_replacement() => {
-                let seeks_leader = link.host.is_open && !link.host.is_waking && self.close_deadline_ns.is_none();
-                self.hosts.next_leader_dial_at().filter(|_| seeks_leader && !self.is_idle())
+                // Reads gain little from the leader, and thousands of watches would rush to a node that has returned.
+                let seeks_leader = link.host.is_open && !self.rest.is_resting && self.close_deadline_ns.is_none();
+                self.hosts.next_leader_dial_at().filter(|_| seeks_leader)
             }
             _ if self.is_unused() => Some(self.hosts.next_unused_dial_at()),
             _ => Some(self.hosts.next_dial_at()),
@@ -383,10 +384,11 @@ impl<C: Connection> Client<C> {
     pub fn learn_addresses<S: std::ops::Deref<Target = Status>>(&mut self, home: impl FnOnce() -> S) {
         if self.hosts.has_any_failed() && self.links.host.as_ref().is_none_or(|link| link.host.needs_replacement()) {
             let home = home();
-            let reached = home.peers.iter().filter(|peer| peer.connected && !peer.address.is_empty());
+            let reached = home.peers.iter().filter(|peer| peer.connected).map(|peer| &peer.address);
+            let reached = reached.chain([&home.address]).filter(|address| !address.is_empty());
             match &home.host_address {
                 Some(address) => self.hosts.add_addresses([address.clone()]),
-                None => self.hosts.add_addresses(reached.map(|peer| Address::Tcp(peer.address.clone()))),
+                None => self.hosts.add_addresses(reached.cloned().map(Address::Tcp)),
             }
         }
     }

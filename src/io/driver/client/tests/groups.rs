@@ -58,3 +58,33 @@ fn a_group_with_too_much_pending_is_held_back_and_the_others_are_not() {
         slow.wait_for_results(2).await;
     });
 }
+
+/// The group sends no heartbeats, and knows no other address.
+#[test]
+fn an_idle_group_leaves_a_silent_node_for_the_one_that_its_client_uses() {
+    run(async {
+        let cluster = Rc::default();
+        let [silent, current] = [1, 2].map(|id| Host::start(id, &cluster, NetworkOptions::default()));
+        let home = App::started(options(vec![address_of_host(&current)])).await;
+        let proxy = tokio::net::TcpListener::bind("127.0.0.1:0").await.unwrap();
+        let mut options = options(vec![Address::Tcp(proxy.local_addr().unwrap().to_string())]);
+        options.dialling.silence_timeout = Duration::from_millis(900);
+        let mut sockets = None;
+        let forward = async {
+            let (client, _) = { proxy }.accept().await.unwrap();
+            let (client, node) =
+                sockets.insert((client, tokio::net::TcpStream::connect(silent.address).await.unwrap()));
+            tokio::io::copy_bidirectional(client, node).await
+        };
+        let use_group = async {
+            let mut group = open_group(&home, options).await;
+            group.propose([1], None);
+            group.wait_for_results(1).await;
+        };
+        tokio::select! {
+            () = use_group => {}
+            ended = forward => panic!("{ended:?}"),
+        }
+        with_deadline("the group", current.until(|host| host.clients() == 2)).await;
+    });
+}
