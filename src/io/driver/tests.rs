@@ -154,7 +154,9 @@ impl TestNode {
                 | Completion::Query { .. }
                 | Completion::Locks { .. }
                 | Completion::Groups { .. }
+                | Completion::GroupLocks(..)
                 | Completion::GroupAdded { .. }
+                | Completion::GroupRebuilt { .. }
                 | Completion::GroupRemoved { .. } => {}
                 Completion::Listening { .. } => self.listening = true,
             }

@@ -2,14 +2,16 @@
 //! nodes, and records unreachable voters in the table of groups. That table lists the groups and their hosts (the
 //! members that should have a replica). It is part of the state of the first group, the cluster's own.
 
-use std::collections::BTreeSet;
+use std::collections::{BTreeMap, BTreeSet};
 
 use super::balance::TransferCandidate;
-use super::changes::{next_changes, next_moves};
+use super::changes::{next_changes, next_moves, with_irreplaceable_voters};
+use super::health::{label, name_some};
+use super::leaving::{waits_for_locks, withdraws_by_itself};
 use super::removal::REMOVAL_TOKEN;
 use super::{GroupReplica, GroupReplicas, LEADER_TRANSFER_INTERVAL};
 use crate::engine::command::{Command, CommandKind};
-use crate::engine::group_table::{self, Placement};
+use crate::engine::group_table::{self, Group, Placement};
 use crate::engine::membership::Change;
 use crate::engine::{epoch, level, preferred_leader, Engine, GroupId, NodeId, Token};
 use crate::node::members::OWN;
@@ -28,18 +30,23 @@ impl Node {
             return false;
         }
         let has_retired = |group: &Engine, id| group.has_durable_members() && group.membership().retired.contains(id);
-        let has_left = |id: NodeId, since: u64| {
-            engine.groups().iter().all(|(group, info)| match (&info.placement, self.groups.replicas.get(&group)) {
-                (Some(_), _) => !info.has_replica_on(id),
-                (None, Some(local)) => epoch::plain(group) >= since || has_retired(&local.replica.engine, id),
-                (None, None) => false,
-            })
-        };
-        let members = engine.membership().members.iter().filter(|(_, member)| member.leaving_since > 0);
-        let departed = members.filter(|(id, member)| has_left(**id, member.leaving_since)).map(|(id, _)| *id);
-        let departed = departed.collect::<BTreeSet<_>>();
+        let (mut departed, mut needed_by) = (BTreeSet::new(), BTreeMap::new());
+        for (id, member) in engine.membership().members.iter().filter(|(_, member)| member.leaving_since > 0) {
+            let has_left = |group: GroupId, info: &Group| match info.placement {
+                Some(_) => !info.has_replica_on(*id),
+                None => self.groups.get(group).is_some_and(|replica| {
+                    epoch::plain(group) >= member.leaving_since || has_retired(&replica.engine, *id)
+                }),
+            };
+            let blocking = engine.groups().iter().filter(|(group, info)| !has_left(*group, info)).collect::<Vec<_>>();
+            if blocking.is_empty() {
+                departed.insert(*id);
+            } else {
+                needed_by.insert(*id, name_some(&blocking, |(_, info)| label(info)));
+            }
+        }
         let removals = departed.iter().map(|id| Change::Remove(*id)).collect::<Vec<_>>();
-        engine.handle_departed(departed);
+        engine.handle_departed(departed, needed_by);
         let before = engine.change_before_removal();
         let next = before.or_else(|| (!removals.is_empty()).then_some((removals, false)));
         let Some((changes, is_guarded)) = next else { return false };
@@ -79,14 +86,28 @@ impl Node {
             }
             if leader != me {
                 local.next_transfer_at = now + LEADER_TRANSFER_INTERVAL;
+                local.calls_end_at = None;
+                if let Some(changes) = local.withdrawal(me, &self.replica) {
+                    local.replica.internal_calls.begin(now);
+                    local.replica.engine.handle_change(OWN, &changes, true, deadline_ns);
+                }
                 continue;
             }
             let group_conf = engine.conf_state();
             let is_connected = |id| id == me || routes.is_connected(id);
             let placement = table.get(*group).and_then(|group| group.placement.as_ref());
+            let is_absent_voter = |id: &NodeId| table.absent.contains(id) && conf.voters.contains(id);
+            let kept = placement.and_then(|it| with_irreplaceable_voters(it, &group_conf, is_absent_voter));
+            let placement = kept.as_ref().or(placement);
+            let has_time = local.waits_for_calls(placement, now, self.settings.tuning.election_timeout);
+            let engine = &mut local.replica.engine;
             let changes = match placement {
                 None => next_changes(*group, (engine.membership(), &group_conf), (cluster, &conf), is_connected),
-                Some(placement) => next_moves(placement, (engine.membership(), &group_conf), cluster, is_connected),
+                Some(placement) => {
+                    let by_itself =
+                        |id| withdraws_by_itself(&self.replica.engine, engine, id, has_time && is_connected(id));
+                    next_moves(placement, (engine.membership(), &group_conf), cluster, is_connected, by_itself)
+                }
             };
             // The move of a replica to another member is complete only once its last change is durable here. If a power
             // loss undid that change, this replica would need the votes of former hosts again.
@@ -102,15 +123,20 @@ impl Node {
                 engine.handle_change(OWN, &changes, true, deadline_ns);
                 continue;
             }
+            if local.hand_over_if_failed(now, self.settings.tuning.election_timeout, deadline_ns) {
+                continue;
+            }
+            let engine = &mut local.replica.engine;
             let less_busy = chosen.filter(|(chosen, _)| chosen == group).map(|(_, to)| to);
             let target = less_busy.or_else(|| preferred_leader(*group, &group_conf.voters));
             // A group must not rest while one of its replicas has to move, unless the move waits for a host to connect.
             let is_moving = |plan: &Placement| match plan.has_only_hosts(&group_conf) {
                 true => !plan.leaving.is_empty(),
-                false => plan.hosts.iter().all(|id| is_connected(*id)),
+                false => plan.hosts.iter().all(|id| is_connected(*id)) && !waits_for_locks(plan, engine),
             };
+            let is_moving = placement.is_some_and(is_moving);
             let load = || local.load.per_s(now_ns);
-            match target.filter(|target| *target != me && routes.is_connected(*target)) {
+            match target.filter(|target| routes.is_connected(*target) && engine.is_healthy_peer(*target)) {
                 Some(target)
                     if now >= local.next_transfer_at
                         && (less_busy.is_some() || balance.allows_transfer(target, load())) =>
@@ -120,7 +146,7 @@ impl Node {
                     local.replica.internal_calls.begin(now);
                     engine.handle_transfer(OWN, Some(target), deadline_ns);
                 }
-                _ if placement.is_some_and(is_moving) || !engine.try_rest_as_leader() => {}
+                _ if is_moving || !engine.try_rest_as_leader() => {}
                 target => {
                     resting.push(*group);
                     if target.is_some() {
@@ -157,7 +183,7 @@ impl Node {
                 leads(local) && local.replica.internal_calls.may_begin(now) && now >= local.next_transfer_at
             })?;
             let mut voters = local.replica.engine.conf_state().voters;
-            voters.retain(|id| *id != me && routes.is_connected(*id));
+            voters.retain(|id| routes.is_connected(*id) && local.replica.engine.is_healthy_peer(*id));
             Some(TransferCandidate { group, load: local.load.per_s(now_ns), voters })
         });
         let candidates = candidates.collect::<Vec<_>>();
@@ -189,9 +215,10 @@ impl Node {
             unreached.entry(*id).or_insert(now);
         }
         let timeout = self.settings.tuning.absence_timeout;
+        let is_replaceable = table.has_spare_among(voters.len());
         let absence_change = voters.into_iter().find_map(|node| {
             let is_absent = match unreached.get(&node) {
-                Some(since) => table.absent.contains(&node) || now.saturating_sub(*since) >= timeout,
+                Some(since) => table.absent.contains(&node) || is_replaceable && now.saturating_sub(*since) >= timeout,
                 None => false,
             };
             (is_absent != table.absent.contains(&node)).then_some((node, is_absent))
