@@ -117,11 +117,11 @@ impl<C: Connection> Client<C> {
                 }
             }
             Reply::Applied(index) => {
-                host.is_settled = false;
+                host.unsettled_at.get_or_insert(self.now);
                 self.deliveries.advance(index);
             }
             Reply::Leadership { term, leader, address } => {
-                host.is_settled = false;
+                host.unsettled_at.get_or_insert(self.now);
                 self.check_epoch(term, host);
                 self.handle_leadership(term, leader, address, host);
             }
@@ -257,6 +257,10 @@ impl<C: Connection> Client<C> {
         if term < self.leadership.term {
             return;
         }
+        if self.rest.is_resting {
+            let status = self.status.edit();
+            (status.term, status.leader) = (term, leader);
+        }
         if newest != self.leadership {
             self.leadership = newest;
             self.complete(Completion::Leadership(newest));
@@ -290,7 +294,7 @@ impl<C: Connection> Client<C> {
         }
         self.check_application(host, &status);
         self.check_leader(host, &status);
-        host.is_settled = status.leader != 0 && host.health.stuck_at.is_none();
+        host.unsettled_at = (status.leader == 0 || host.health.stuck_at.is_some()).then_some(self.now);
         self.refresh_status(host.id, status);
     }
 

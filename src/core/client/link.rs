@@ -148,8 +148,8 @@ pub struct Host {
     pub has_channels: bool,
     /// Whether the attached client has requested a session.
     pub is_waking: bool,
-    /// Whether the host's last status has shown a leader and no work, and the host has reported no change since.
-    pub is_settled: bool,
+    /// When the host's last status became outdated, or showed work or no leader. `None` while neither is the case.
+    pub unsettled_at: Option<Duration>,
     pub health: HostHealth,
     /// The requested session, or 0 for a new one.
     pub session: u64,
@@ -241,7 +241,7 @@ impl<C: Connection> Link<C> {
             is_resumed: false,
             has_channels,
             is_waking: false,
-            is_settled: false,
+            unsettled_at: Some(now),
             health: HostHealth::default(),
             session: 0,
             payload_bytes_max: 0,

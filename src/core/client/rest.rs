@@ -96,7 +96,13 @@ impl<C: Connection> Client<C> {
 
     /// When to send the next heartbeat to a host; `None` if its answer would bring no news.
     pub(super) fn heartbeat_at(&self, host: &Host) -> Option<Duration> {
-        let is_quiet = self.settings.group.is_some() && host.has_channels && host.is_settled && !self.awaits_answers();
-        (host.is_open && !is_quiet).then(|| host.heartbeat_at())
+        let at = host.is_open.then(|| host.heartbeat_at())?;
+        if self.settings.group.is_none() || !host.has_channels || self.awaits_answers() {
+            return Some(at);
+        }
+        // The loss of a node unsettles thousands of groups. Their elections must not compete with their heartbeats.
+        let is_electing = self.rest.is_resting && self.leadership.leader.is_none();
+        let pause = if is_electing { self.settings.silence_timeout } else { Duration::ZERO };
+        Some(at.max(host.unsettled_at? + pause))
     }
 }

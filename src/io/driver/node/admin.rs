@@ -80,6 +80,10 @@ impl Driver {
 
     pub(super) fn status_for_operators(&mut self) -> Status {
         self.publish_status();
+        self.published_status()
+    }
+
+    fn published_status(&self) -> Status {
         let status = self.port.status.lock().clone();
         let of_groups = status.group_health.as_ref().and_then(|health| health.trouble.clone());
         let troubles = [self.node.obstacle(&self.network), of_groups, status.out_of_reach, status.certificates_trouble];
@@ -116,8 +120,11 @@ impl Driver {
 
     /// The status that the clients of a group get.
     pub(super) fn status_for_clients(&mut self, group: GroupId) -> Status {
-        let status = self.status_for_operators();
-        let Some(replica) = self.node.group(group).filter(|_| group != FIRST_GROUP) else { return status };
+        let Some(replica) = self.node.group(group).filter(|_| group != FIRST_GROUP) else {
+            return self.status_for_operators();
+        };
+        // Thousands of groups may ask in one round.
+        let status = self.published_status();
         let engine = replica.engine.status();
         Status {
             role: engine.role.into(),

@@ -48,6 +48,7 @@ fn a_group_with_too_much_pending_is_held_back_and_the_others_are_not() {
         let (kind, payload) = (CommandKind::Object, vec![0; 4 << 20]);
         slow.request(Request::Query { token: 1, kind, is_stale: true, payload, deadline_ns: None });
         with_deadline("the query", host.until(|host| !host.requests.borrow().is_empty())).await;
+        host.fault.set(HostFault::None);
         slow.propose([2], None);
         for count in 1..=3 {
             home.propose([count as Token], None);
@@ -80,11 +81,12 @@ fn an_idle_group_leaves_a_silent_node_for_the_one_that_its_client_uses() {
             let mut group = open_group(&home, options).await;
             group.propose([1], None);
             group.wait_for_results(1).await;
+            group
         };
-        tokio::select! {
-            () = use_group => {}
+        let _group = tokio::select! {
+            group = use_group => group,
             ended = forward => panic!("{ended:?}"),
-        }
+        };
         with_deadline("the group", current.until(|host| host.clients() == 2)).await;
     });
 }
