@@ -18,6 +18,12 @@ pub(super) const GROUP_REMOVED_REASON: &str = "the group was removed, with its s
 /// The reason why clients leave a node whose application has failed in a group.
 const GROUP_STOPPED_REASON: &str = "the node's copy of the group has stopped";
 
+/// After this many election timeouts without a leader of the first group, a node may be cut off.
+const CUT_OFF_ELECTION_TIMEOUTS: u32 = 3;
+
+/// How many groups such a node checks in a tick.
+const CHECKS_PER_TICK: usize = 16;
+
 /// Which group each client uses.
 #[derive(Default)]
 pub(super) struct GroupClients {
@@ -28,6 +34,8 @@ pub(super) struct GroupClients {
     /// The number of pending calls in each group that has had clients, and their sum.
     call_counts: BTreeMap<GroupId, u64>,
     pub call_count: u64,
+    /// Since when the first group has had no leader, and the last group that was checked for that reason.
+    leaderless: Option<(Duration, GroupId)>,
     /// The connections that wait for their group.
     pending_opens: BTreeMap<u64, (GroupId, PendingOpen)>,
     /// Clients that have disconnected recently, oldest first.
@@ -104,6 +112,24 @@ impl Node {
         let disconnected = self.hosting.group_clients.disconnected.iter().rfind(|it| it.connection == connection);
         if let Some(&DisconnectedClient { group, session, .. }) = disconnected {
             self.with_clients(group, routes, |clients, context| clients.close_session(context, session));
+        }
+    }
+
+    /// If this node may be cut off, lets each group with clients check its leader once. A resting replica does not miss
+    /// the leader while its peers look connected, and its idle clients would wait here for changes that never come.
+    pub(super) fn check_groups_if_cut_off(&mut self, routes: &dyn Routes) {
+        let (now, timeout) = (self.now.uptime, CUT_OFF_ELECTION_TIMEOUTS * self.settings.tuning.election_timeout);
+        if self.replica.engine.leader().0.is_some() {
+            self.hosting.group_clients.leaderless = None;
+            return;
+        }
+        for _ in 0..CHECKS_PER_TICK {
+            let GroupClients { leaderless, connections, .. } = &mut self.hosting.group_clients;
+            let (since, checked) = leaderless.get_or_insert((now, self.replica.group));
+            let next = connections.range((checked.saturating_add(1), 0)..).next();
+            let Some(&(group, _)) = next.filter(|_| now >= *since + timeout) else { return };
+            *checked = group;
+            self.serve_at_rest(group, routes, |clients, context| clients.check_leader(context, timeout));
         }
     }
 

@@ -401,6 +401,7 @@ impl Node {
 
     /// Renews the sessions of connected clients, and removes the results of ended sessions.
     fn tick_clients(&mut self, routes: &dyn Routes) {
+        self.check_groups_if_cut_off(routes);
         let now = self.now.uptime;
         if now.saturating_sub(self.hosting.swept_at) >= SWEEP_INTERVAL {
             self.hosting.swept_at = now;

@@ -1,9 +1,11 @@
 //! Clients that only read: those that rest without a session, and those whose certificate allows nothing else.
 
+use std::time::Duration;
+
 use super::{ClientCall, ClientContext, ConnectedClient, HostedClients, READ_ONLY_REASON};
 use crate::engine::coordination::ClaimAnswer;
 use crate::engine::group_table::{check_kind_and_name, TableAction};
-use crate::engine::{epoch, FIRST_GROUP};
+use crate::engine::{epoch, Reader, FIRST_GROUP};
 use crate::messages::client::answers::encode_claims;
 use crate::node::output::ToClient;
 
@@ -28,6 +30,14 @@ impl HostedClients {
         (client.session, client.ttl, client.must_reopen) = (0, None, false);
         if let Some(session) = own_session {
             self.close_session(context, session);
+        }
+    }
+
+    /// Begins a read barrier, which keeps the replica awake until its leader is confirmed, or has been missed.
+    pub(in crate::node) fn check_leader(&mut self, context: &mut ClientContext<'_>, timeout: Duration) {
+        if context.replica.engine.leader().0.is_some() {
+            let deadline_ns = context.now.clock.boottime_ns.saturating_add(timeout.as_nanos() as u64);
+            context.replica.engine.handle_read(Reader { token: self.next_token(), deadline_ns });
         }
     }
 
