@@ -44,8 +44,8 @@ async def next_data(commits: Any) -> bytes:
 async def test_a_client_or_node_has_one_connection_to_each_node(raft_cluster: RaftCluster) -> None:
     async with raft_cluster(2, Adder) as cluster, cluster.connect() as client:
         sums, _ = (node.groups("sums", Kept, replicas=1) for node in cluster.nodes)
-        for total, groups in enumerate((sums, client.groups("sums", Kept)), 1):
-            opened = await asyncio.gather(*(groups.open(str(number)) for number in range(20)))
+        for total, open_group in enumerate((sums.open, client.groups("sums", Kept).open), 1):
+            opened = await asyncio.gather(*(open_group(str(number)) for number in range(20)))
             assert set(await asyncio.gather(*(group.propose(b"1") for group in opened))) == {total}
         await until(lambda: [node.metrics().clients.connected for node in cluster.nodes] == [1, 2], "one of each")
 
@@ -90,7 +90,7 @@ async def test_l1_only_an_unused_session_ends_and_its_group_stays_usable(raft_cl
                     pass
         await unused.read_barrier()
         assert unused.id == session, "a read needs no session"
-        assert await asyncio.gather(unused.propose(b"1"), unused.propose(b"1")) == [2, 3]
+        assert await unused.propose_many([b"1", b"1"]) == [2, 3]
         assert unused.id != session
         await sums.remove("removed")
         with pytest.raises(aioraft.FatalError, match="removed"):
