@@ -308,15 +308,18 @@ fn memory_shares(groups: usize) -> usize {
 impl Node {
     /// Decides when a replica that was just polled is polled again, and whether it rests until then (rule G3).
     pub(super) fn reschedule(&mut self, group: GroupId) {
+        if self.groups.has_stopped(group) && self.groups.is_awake(group) {
+            self.rebuild_if_due(group);
+        }
         let Some(local) = self.groups.replicas.get_mut(&group) else { return };
         let usage = local.replica.engine.usage();
         local.load.measure_log(&usage, |low, high| self.groups.store.reader.bytes(group, low, high));
-        self.groups.logs.recount(local);
+        self.groups.logs.recount(local, self.now.uptime);
         if local.load.update(&usage, self.now.clock.boottime_ns) {
             self.groups.balance.note_work(group);
         }
         self.groups.survey.observe(local, self.id, self.now.uptime);
-        let (wakes_ns, is_ending, has_failed) = (local.replica.wakes_at_ns(), local.is_ending(), local.has_failed());
+        let (wakes_ns, is_ending) = (local.replica.wakes_at_ns(), local.is_ending());
         let before_ns = std::mem::replace(&mut local.wake_at_ns, wakes_ns);
         if local.replica.engine.has_more() {
             self.groups.due.insert(group);
@@ -336,8 +339,6 @@ impl Node {
         self.groups.recount(group, self.id);
         if is_ending {
             self.continue_removal(group);
-        } else if has_failed && self.groups.is_awake(group) {
-            self.rebuild_if_due(group);
         }
     }
 

@@ -115,3 +115,22 @@ async def test_a_rebuilt_copy_makes_new_claims_and_releases_those_of_the_failed_
                 await third.lock("new", timeout=0).__aenter__()
         async with first.lock("old", timeout=DEADLINE_S):
             pass
+
+
+async def test_small_failed_copies_count_for_the_budget_of_their_node(raft_cluster: RaftCluster) -> None:
+    """Rule P5. The second batch shows that the budget has caused the snapshots, not the pause after the failure."""
+
+    class Unfit(Kept):
+        def apply(self, entry: aioraft.Entry) -> int:
+            raise GeneratorExit  # not an Exception, so the copy gets no new state
+
+    async with raft_cluster(3, Adder, config=dataclasses.replace(TEST_CONFIG, log_bytes=4 << 20)) as cluster:
+        *healthy, failing = cluster.nodes
+        failing.groups("g", Unfit)
+        first, _ = groups_of(healthy, "g", Kept)
+        groups = [await first.open(str(number)) for number in range(8)]
+        for _ in range(2):
+            await asyncio.gather(*(group.propose_many([b"1" + b" " * 4000] * 150) for group in groups))
+            async with asyncio.timeout(DEADLINE_S):
+                while sum(it.log_bytes or 0 for it in await failing.list_groups()) > 2 << 20:
+                    await asyncio.sleep(0.05)

@@ -44,6 +44,20 @@ impl Failure {
         self.is_current
     }
 
+    pub fn is_rebuilding(&self) -> bool {
+        self.is_current && self.is_rebuilding
+    }
+
+    /// Whether a rebuild could begin.
+    pub fn may_rebuild(&self, now: Duration) -> bool {
+        self.is_current && self.can_rebuild && !self.is_rebuilding && now >= self.retry_at
+    }
+
+    /// Makes the rebuild due, because the node's logs exceed their budget (rule P5).
+    pub fn hasten(&mut self) {
+        self.rebuild_at = Some(Duration::ZERO);
+    }
+
     /// `time`, doubled for each failed attempt.
     fn grown(&self, time: Duration) -> Duration {
         time.saturating_mul(1 << self.attempts.min(10))
@@ -101,9 +115,8 @@ impl Node {
             return;
         };
         let (engine, Some(failure)) = (&mut local.replica.engine, &mut local.failure) else { return };
-        let may_begin = failure.can_rebuild && !failure.is_rebuilding && now >= failure.retry_at;
         let is_due = failure.rebuild_at.is_some_and(|at| now >= at) || engine.needs_compaction();
-        if !may_begin || !is_due || self.closing.has_begun() {
+        if !failure.may_rebuild(now) || !is_due || self.closing.has_begun() {
             return;
         }
         // The leader comes first: a failed one hands over.
@@ -130,6 +143,8 @@ impl Node {
         failure.is_rebuilding = false;
         if let CallEnd::Snapshot(index) = *end {
             (failure.attempts, failure.rebuild_at) = (0, None);
+            failure.retry_at = now + self.settings.tuning.election_timeout;
+            self.groups.turns.request_at(failure.retry_at, group);
             tracing::info!(node, group, index, "the failed copy of group {group} has got the state of a healthy one");
             return self.deliver(Completion::GroupRebuilt { group });
         }

@@ -5,7 +5,7 @@
 //! no peer, so a group that rests goes on resting.
 //!
 //! Only logs that can be shortened now are counted. A copy that cannot take a snapshot would otherwise use up the
-//! budget, and make all others take one for each command.
+//! budget, and make all others take one for each command. A copy whose application has failed is shortened by a rebuild.
 //!
 //! Commands can come faster than snapshots are written. Then the longer logs stop growing for a moment ([`LogRoom`]),
 //! but only while snapshots succeed: an application that hangs must not stop its groups on the other nodes.
@@ -102,9 +102,10 @@ impl LogBudget {
     }
 
     /// Counts the log of a replica that was just polled.
-    pub fn recount(&mut self, local: &mut GroupReplica) {
+    pub fn recount(&mut self, local: &mut GroupReplica, now: Duration) {
         let (engine, mut size) = (&local.replica.engine, LogSize::default());
-        if engine.can_shorten_log() && !local.is_ending() {
+        let may_rebuild = local.failure.as_ref().is_some_and(|failure| failure.may_rebuild(now));
+        if (engine.can_shorten_log() || may_rebuild) && !local.is_ending() {
             let usage = engine.usage();
             size.bytes = local.load.log_bytes(&usage);
             // As for one group: entries alone cause no snapshot that is larger than they are.
@@ -112,7 +113,7 @@ impl LogBudget {
                 size.entries = usage.applied.saturating_sub(usage.truncated).saturating_sub(FREE_ENTRIES);
             }
         }
-        if !engine.is_shortening_log() {
+        if !engine.is_shortening_log() && !local.failure.as_ref().is_some_and(|failure| failure.is_rebuilding()) {
             self.has_progressed |= self.running.remove(&local.replica.group).is_some();
         }
         let others = self.used.excess_over(std::mem::replace(&mut local.log_size, size));
@@ -160,7 +161,12 @@ impl Node {
         while free > 0 {
             let Some(group) = groups.logs.waiting.pop() else { break };
             let Some(local) = groups.replicas.get_mut(&group).filter(|it| it.log_size.bytes > 0) else { continue };
-            local.replica.engine.shorten_log(!groups.logs.is_urgent);
+            if let Some(failure) = local.failure.as_mut().filter(|failure| failure.is_current()) {
+                failure.hasten();
+                groups.wake(group);
+            } else {
+                local.replica.engine.shorten_log(!groups.logs.is_urgent);
+            }
             groups.logs.running.insert(group, now + PATIENCE);
             groups.due.insert(group);
             free -= 1;

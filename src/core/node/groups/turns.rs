@@ -119,6 +119,7 @@ impl Node {
                 self.groups.wake(group).into_iter().for_each(|replica| replica.engine.seek_leader());
             } else if local.has_failed() {
                 self.rebuild_if_due(group);
+                self.groups.poll_soon(group); // its log may count for the budget again
                 if self.groups.is_awake(group) {
                     self.groups.turns.running.insert(group, ends_at);
                 }
