@@ -1,0 +1,18 @@
+"""Many Raft logs on the nodes of one cluster, each with its own leader, state and locks. A node's replica of a group is
+called its copy.
+
+| module | what |
+|---|---|
+| `_group` | `Group`, the public class |
+| `_copy`, `_remote` | a group through this node's copy; through a session on a node that has one |
+| `_handle` | what a node's application holds: it changes between these two when copies move |
+| `_of_node`, `_of_client` | the groups of one kind, by their names |
+| `_table` | what these two share when they create and remove groups |
+"""
+
+from ._group import Group
+from ._of_client import ClientGroups
+from ._of_node import Groups, NodeGroups
+from ._remote import RemoteGroup, close_all
+
+__all__ = ["ClientGroups", "Group", "Groups", "NodeGroups", "RemoteGroup", "close_all"]
