@@ -34,7 +34,9 @@ TIMEOUT_S = 600
 """For one step of a node."""
 
 
-async def put_into_all(groups: aioraft.Groups[Dict[int]] | aioraft.ClientGroups[Dict[int]], count: int, ttl: float | None) -> None:
+async def put_into_all(
+    groups: aioraft.Groups[Dict[int]] | aioraft.ClientGroups[Dict[int]], count: int, ttl: float | None
+) -> None:
     names = map(str, range(count))
 
     async def work() -> None:

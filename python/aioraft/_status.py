@@ -78,7 +78,8 @@ class GroupCounts:
     leaderless: int
     """Groups of which this node has a copy, and knows no leader."""
     failed: int
-    """Groups whose state machine has failed on this node, which applies no more commands to them until it restarts."""
+    """Groups whose state machine has failed on this node, which applies no more commands to them until they are
+    rebuilt."""
 
 
 @dataclasses.dataclass(frozen=True, slots=True, kw_only=True)
@@ -306,8 +307,8 @@ class GroupInfo:
     commands_per_s: float | None
     """Commands that the node has applied to it per second: an average in which the last ten seconds count most."""
     has_failed: bool | None
-    """Whether its state machine has failed on that node, where its calls raise `FatalError`. Until the node starts
-    again, it applies no more commands to its copy."""
+    """Whether its state machine has failed on that node, where its calls raise `FatalError`. Until the copy is
+    rebuilt, the node applies no more commands to it."""
 
     @property
     def size_bytes(self) -> int | None:

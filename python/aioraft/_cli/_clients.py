@@ -40,6 +40,7 @@ class ListedClient(TypedDict):
     """A client of the cluster."""
 
     id: int
+    """The id of its session; 0 in a group in which it has none, because it only reads or is idle."""
     group: str | None
     """The group of this session, as "kind/name"; None for the cluster's own log. Each group has its own ids."""
     note: str
@@ -113,7 +114,8 @@ def _merge_clients(answers: Mapping[int, _NodeClients], held: Sequence[HeldIn]) 
     clients: dict[tuple[str | None, int], ListedClient] = {}  # each group numbers its sessions by itself
     for node, answer in answers.items():
         for group, (client_id, silent_ns, connection) in answer.sessions:
-            client = clients.setdefault((group, client_id), _empty_client(group, client_id))
+            key = client_id or -len(clients)  # clients without a session are not the same one
+            client = clients.setdefault((group, key), _empty_client(group, client_id))
             client["heard_s"] = min(silent_ns / 1e9, client["heard_s"] or silent_ns / 1e9)
             if connection is not None:
                 address, connected_ns, idle_ns = connection
@@ -176,7 +178,8 @@ _CLIENTS = Subcommand(
     description="""\
 Shows the clients of the cluster: where each comes from, how long it has been connected, how long ago it sent its last
 command or query, and the locks, elections and timers that it holds, with their note. A client has a further row for
-each group that it uses. So has a node that uses a group without a copy of it.
+each group that it uses, with the id 0 while it needs no session there.
+So has a node that uses a group without a copy of it.
 
 Each node knows this of its own clients, so all nodes are asked. "-" means not known: the client's node does not answer,
 or the client is gone.

@@ -132,7 +132,7 @@ def _table_of_groups(groups: Sequence[GroupInfo]) -> Iterator[tuple[object, ...]
         members = ",".join(map(str, it.members))
         size = "-" if it.size_bytes is None else format_bytes(it.size_bytes)
         rate = "-" if it.commands_per_s is None else f"{it.commands_per_s:.1f}"
-        state = f"has failed on node {it.node}: see its log, and restart it" if it.has_failed else ""
+        state = f"has failed on node {it.node}: see its log" if it.has_failed else ""
         yield (it.kind, it.name, leader, members, size, rate, *((state,) if has_failures else ()))
 
 

@@ -126,7 +126,7 @@ def _groups_line(counts: CountedGroups, health: HealthOfGroups | None) -> str:
     if leaderless := (health or counts)["leaderless"]:
         text += f"; {leaderless} without a leader"
     if counts["failed"]:
-        text += f"; the state of {counts['failed']} has failed on this node: see its log, and restart it"
+        text += f"; the state of {counts['failed']} has failed on this node: see its log"
     return text
 
 

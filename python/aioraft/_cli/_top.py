@@ -458,7 +458,7 @@ def _lines(cluster: Overview, history: History, width: int) -> Iterator[Text]:
     if cluster.groups_leaderless:
         yield Text(f"groups without a leader: {cluster.groups_leaderless}", style=_STYLES["bad"])
     for number, failed in cluster.groups_failed.items():
-        text = f"groups whose state has failed on node {number}: {failed}; see its log, and restart it"
+        text = f"groups whose state has failed on node {number}: {failed}; see its log"
         yield Text(text, style=_STYLES["bad"])
     if cluster.groups_trouble is not None:
         yield Text(printable(cluster.groups_trouble), style=_STYLES["bad"])

@@ -225,15 +225,14 @@ impl HostedClients {
         (self.calls.len() + self.waiting.len()) as u64
     }
 
-    /// Returns the connected clients that have a session: the connection, the session, the time since the client
+    /// Returns the connected clients: the connection, the session (0 for none), the time since the client
     /// connected, and the time since its last call.
     pub(super) fn connected_clients(
         &self,
         now: Duration,
     ) -> impl Iterator<Item = (u64, NodeId, Duration, Duration)> + '_ {
         let ago = move |then| now.saturating_sub(then);
-        let connected = self.connected.iter().filter(|(_, client)| client.session != 0);
-        connected.map(move |(connection, client)| {
+        self.connected.iter().map(move |(connection, client)| {
             (*connection, client.session, ago(client.connected_at), ago(client.last_call_at))
         })
     }

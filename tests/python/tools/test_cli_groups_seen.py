@@ -105,6 +105,21 @@ async def test_locks_clients_and_rates_of_groups_are_shown(raft_cluster: RaftClu
         assert await lock_holders(asked) == []
 
 
+async def test_clients_without_a_session_in_their_group_are_listed(raft_cluster: RaftCluster, capsys: Capture) -> None:
+    async with (
+        raft_cluster(1, Adder) as cluster,
+        cluster.connect(session_ttl=5) as one,
+        cluster.connect(session_ttl=5) as two,
+    ):
+        cluster.nodes[0].groups("rooms", Room)
+        rooms = [await client.groups("rooms", Room).open("a") for client in (one, two)]
+        tool, ids = Run(cluster.nodes[0].address, capsys), [1]
+        while any(ids):
+            await asyncio.gather(*(room.state.read() for room in rooms))
+            ids = [it["id"] for it in json.loads(await tool.said("clients", "--json"))["clients"] if it["group"]]
+        assert ids == [0, 0]
+
+
 async def test_keys_and_locks_of_a_group_from_a_shell(raft_cluster: RaftCluster, capsys: Capture) -> None:
     async with raft_cluster(2, Adder) as cluster:
         carts, _ = [node.groups("carts", Dict[str], replicas=1) for node in cluster.nodes]

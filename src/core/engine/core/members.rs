@@ -253,8 +253,8 @@ impl Engine {
             if !mutants::on(Mutant::RemoveFromClusterFirst) {
                 let groups = self.peers.needed_by.get(&id).map_or_else(String::new, |names| {
                     format!(
-                        ", and is still in {names}: each needs a majority of its copies for that. If one has lost it \
-                         for good, see `aioraft groups --remove KIND/NAME --force`"
+                        ", and is still in {names}: a copy moves only while its new node and a majority of its group \
+                         run. If that majority is lost for good, see `aioraft groups --remove KIND/NAME --force`"
                     )
                 });
                 return Err(format!("node {id} must leave all other groups before it is removed{groups}"));

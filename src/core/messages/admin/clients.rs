@@ -20,7 +20,7 @@ pub struct ClientList {
 /// The session of a client.
 #[derive(Clone, PartialEq, Message)]
 pub struct ListedClient {
-    /// The session's id.
+    /// The session's id; 0 for a client that is connected to a group without one.
     #[prost(fixed64, tag = "1")]
     pub session: NodeId,
     /// Time since a node last reported the client as connected. It is measured in replicated time: by the timestamps
@@ -52,7 +52,7 @@ pub struct ClientConnection {
 impl ClientList {
     /// A list with as many of `clients` as fit into an answer.
     pub fn new(mut clients: Vec<ListedClient>) -> Self {
-        clients.sort_by_key(|client| (client.connection.is_none(), client.session));
+        clients.sort_by_key(|client| (client.session == 0, client.connection.is_none(), client.session));
         let count = clients.len();
         let clients = take_fitting(clients);
         Self { is_cut: clients.len() < count, clients }

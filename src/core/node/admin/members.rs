@@ -95,7 +95,7 @@ impl Node {
         routes: &dyn Routes,
     ) -> ClientList {
         let replicas = groups.filter(|group| !self.groups.has_moved_away(*group)).filter_map(|group| self.group(group));
-        let used = replicas.filter(|replica| !replica.engine.clients().is_empty());
+        let used = replicas.filter(|replica| replica.clients.is_some() || !replica.engine.clients().is_empty());
         ClientList::new(used.flat_map(|replica| self.sessions_in(replica, routes)).collect())
     }
 
@@ -106,14 +106,17 @@ impl Node {
             let address = routes.client_address(connection);
             (session, ClientConnection { address, connected_ns: ns(connected), idle_ns: ns(idle) })
         });
-        let (mut connections, now_ns) = (connections.collect::<BTreeMap<_, _>>(), replica.engine.status().timestamp_ns);
-        let sessions = replica.engine.clients().renewal_times().map(|(session, renewed_ns)| ListedClient {
-            session,
-            silent_ns: now_ns.saturating_sub(renewed_ns),
-            connection: connections.remove(&session),
-            group: self.replica.engine.groups().get(replica.group).map(Group::path),
-        });
-        sessions.collect()
+        let group = self.replica.engine.groups().get(replica.group).map(Group::path);
+        let listed =
+            |session, silent_ns, connection| ListedClient { session, silent_ns, connection, group: group.clone() };
+        // A client that only reads a group, or has not used it lately, has no session in it.
+        let (readers, others) = connections.partition::<Vec<_>, _>(|(session, _)| *session == 0);
+        let readers = readers.into_iter().filter(|_| group.is_some()).map(|(_, it)| listed(0, 0, Some(it)));
+        let (mut connections, now_ns) = (BTreeMap::from_iter(others), replica.engine.status().timestamp_ns);
+        let sessions = replica.engine.clients().renewal_times();
+        let sessions =
+            sessions.map(|(id, renewed_ns)| listed(id, now_ns.saturating_sub(renewed_ns), connections.remove(&id)));
+        sessions.chain(readers).collect()
     }
 
     pub(super) fn members_for_operators(&self, routes: &dyn Routes) -> MemberList {

@@ -24,8 +24,6 @@ const ACTIVITY_INTERVAL: Duration = Duration::from_secs(1);
 pub(super) struct Observed {
     leads: bool,
     leaderless_since: Option<Duration>,
-    /// Its application was closed because the replica moved away, and no other has opened it since.
-    is_vacated: bool,
     has_failed: bool,
     members_version: u64,
     has_locks: bool,
@@ -86,12 +84,10 @@ impl Survey {
     pub(super) fn observe(&mut self, local: &mut GroupReplica, me: NodeId, now: Duration) {
         let (engine, before, is_here) = (&local.replica.engine, local.observed, !local.has_moved_away());
         let leader = engine.leader().0;
-        let is_vacated = !is_here || before.is_vacated && local.has_failed();
         let new = Observed {
             leads: is_here && leader == Some(me),
             leaderless_since: (is_here && leader.is_none()).then(|| before.leaderless_since.unwrap_or(now)),
-            is_vacated,
-            has_failed: local.has_failed() && !is_vacated && !engine.is_sealed(),
+            has_failed: is_here && local.has_failed(),
             members_version: engine.membership().version,
             has_locks: is_here && !engine.coordination().is_empty(),
             applied: engine.applied(),
