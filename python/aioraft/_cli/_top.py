@@ -238,9 +238,7 @@ def overview(nodes: Sequence[PolledNode], now: float) -> Overview:
     running = sum(row.is_running for row in rows if row.id in voters)
     status = most_current.answers[-1].status
     # The most current node may run an older version, which knows only its own copies.
-    reports = (
-        node.answers[-1].status.get("group_health") for node in sorted(alive.values(), key=_recency, reverse=True)
-    )
+    reports = (node.answers[-1].status["group_health"] for node in sorted(alive.values(), key=_recency, reverse=True))
     health = next(filter(None, reports), None)
     counts = health or status["groups"]
     own_rate, group_rate = _commits_per_s(most_current.answers), health["commits_per_s"] if health else 0

@@ -7,7 +7,7 @@ import json
 import pathlib
 import re
 import sys
-from typing import Any
+from typing import Any, cast
 
 import pytest
 
@@ -41,7 +41,7 @@ async def assert_trouble(node: aioraft.Node[Any], capsys: Capture, text: str, me
     assert await asyncio.to_thread(_cli.main, ["status", "--json", "--node", node.address, *CLUSTER]) == 1
     assert text in json.loads(capsys.readouterr().out)["trouble"]
     assert text in report(node)["trouble"]
-    assert re.search(rf"^{metric}\{{.*\}} 1.0$", answer_metrics(node, "").body.decode(), re.MULTILINE)
+    assert re.search(rf"^{metric}\{{.*\}} 1.0$", cast(bytes, answer_metrics(node, "").body).decode(), re.MULTILINE)
 
 
 async def test_the_weakest_group_decides(raft_cluster: RaftCluster, capsys: Capture) -> None:
@@ -100,7 +100,7 @@ async def test_locks_clients_and_rates_of_groups_are_shown(raft_cluster: RaftClu
                 calls = await own.state.say("x")
             assert cluster.nodes[0].metrics().proposals.applied >= before + calls
             for node in cluster.nodes:
-                assert json.loads((await answer_locks(node, "rooms/a")).body)["found"] == 1
+                assert json.loads(cast(bytes, (await answer_locks(node, "rooms/a")).body))["found"] == 1
         await until_health(asked, commits_per_s=0)
         assert await lock_holders(asked) == []
 

@@ -163,6 +163,8 @@ async def test_members_lists_the_same_members_on_every_node(raft_cluster: RaftCl
 async def test_the_keys_are_the_documented_ones(raft_cluster: RaftCluster) -> None:
     async with raft_cluster(2, Adder) as cluster:
         leader = await cluster.leader()
+        await leader.groups("sums", Adder).open("a")
+        await until(lambda: leader.status().group_health is not None, "the group is counted")
         for name, kind in (("status", StatusAnswer), ("members", Members)):
             assert keys_in(await as_json(name, "--node", leader.address)) == set(keys_of(kind))
 

@@ -75,6 +75,7 @@ def node_answer(
         fsync_max_ns=2_000_000,
         log_bytes=0,
         groups=None,
+        group_health=None,
         peers=peers,
     )
     status.update(more)  # type: ignore[typeddict-item]  # the test's overrides
