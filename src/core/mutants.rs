@@ -242,6 +242,8 @@ pub enum Mutant {
     NeverRest,
     /// A group does not rest while one of its members is down (rule G3).
     RestOnlyWithAll,
+    /// Each group's log is compacted only by its own thresholds, however long all of them are together (rule P5).
+    NoLogBudget,
     /// The logs of all groups but the first are never compacted.
     CompactOnlyFirstGroup,
 }
@@ -249,7 +251,7 @@ pub enum Mutant {
 #[cfg(feature = "mutants")]
 impl Mutant {
     /// All bugs.
-    pub const ALL: [Self; 110] = [
+    pub const ALL: [Self; 111] = [
         Self::AcknowledgeBeforeFsync,
         Self::AnswerEmptyReadyAtOnce,
         Self::PersistOutOfOrder,
@@ -359,6 +361,7 @@ impl Mutant {
         Self::IgnoreSendBudget,
         Self::NeverRest,
         Self::RestOnlyWithAll,
+        Self::NoLogBudget,
         Self::CompactOnlyFirstGroup,
     ];
 }

@@ -147,6 +147,7 @@ fn deliberate_bugs_are_found() {
         (Mutant::IgnoreSendBudget, "an overload drains"),
         (Mutant::NeverRest, "idle groups rest"),
         (Mutant::RestOnlyWithAll, "idle groups rest"),
+        (Mutant::NoLogBudget, "one budget for all logs"),
         (Mutant::CompactOnlyFirstGroup, "bounded logs"),
         (Mutant::WithdrawUnderLocks, "locks outlive moves"),
         (Mutant::NeverRebuild, "groups are isolated"),

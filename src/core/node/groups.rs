@@ -12,6 +12,7 @@
 //! | `failed` | hands over and rebuilds a replica whose application has failed |
 //! | `upkeep` | what a node does for its groups by itself, at each tick |
 //! | `turns` | wakes resting groups a few at a time, when a peer comes or goes |
+//! | `log_budget` | shortens logs when all of them together are too long |
 //! | `changes` | the next membership changes of a group |
 //! | `load`, `balance` | the load of a replica; which leader moves to a node with less load |
 //! | `list` | the groups as operators see them |
@@ -29,6 +30,7 @@ mod leaving;
 mod list;
 mod load;
 mod locks;
+mod log_budget;
 mod removal;
 mod store;
 mod survey;
@@ -39,6 +41,7 @@ mod upkeep;
 use self::balance::LeaderBalancer;
 pub(super) use self::failed::REBUILD_TOKEN;
 use self::load::Load;
+use self::log_budget::{LogBudget, LogSize};
 pub use self::store::{GroupStore, StoredGroup};
 use self::survey::{Observed, Survey};
 use self::turns::Turns;
@@ -60,11 +63,6 @@ const LEADER_TRANSFER_INTERVAL: Duration = Duration::from_secs(10);
 /// into at least this many shares, and each group gets one.
 const MEMORY_SHARES_MIN: usize = 16;
 
-/// When disk space is low, a group's log is compacted if it has this many entries, or if the group has applied
-/// `LONG_LOG_BYTES` of commands since the node's start.
-const LONG_LOG_ENTRIES: u64 = 1000;
-const LONG_LOG_BYTES: u64 = 4 << 20;
-
 /// A replica, with what the first group does not need: it never rests, moves or is removed.
 struct GroupReplica {
     replica: Replica,
@@ -81,6 +79,8 @@ struct GroupReplica {
     /// When to remove the group from the table; `None` until it is sealed.
     remove_at: Option<Duration>,
     load: Load,
+    /// What it adds to [`GroupReplicas::logs`].
+    log_size: LogSize,
     /// What it adds to [`GroupReplicas::counts`].
     counted: GroupCounts,
     observed: Observed,
@@ -98,6 +98,7 @@ pub struct GroupReplicas {
     /// When groups must be polled without an event, in nanoseconds of boottime.
     alarms: BTreeSet<(u64, GroupId)>,
     turns: Turns,
+    logs: LogBudget,
     /// Into how many parts the memory for entries is divided.
     shares: usize,
     /// On the first group's leader: the disconnected voters, and since when they are disconnected.
@@ -123,6 +124,7 @@ impl GroupReplicas {
             due: BTreeSet::new(),
             alarms: BTreeSet::new(),
             turns: Turns::default(),
+            logs: LogBudget::default(),
             shares: 1,
             disconnected_since: BTreeMap::new(),
             is_table_change_pending: false,
@@ -184,11 +186,6 @@ impl GroupReplicas {
         self.replicas.get(&group).is_some_and(|local| local.has_moved_away())
     }
 
-    /// How many replicas get ticks.
-    pub(super) fn awake_count(&self) -> usize {
-        self.awake.len()
-    }
-
     /// Takes the groups that must be polled now.
     pub(super) fn take_due(&mut self, now_ns: u64) -> BTreeSet<GroupId> {
         while let Some((_, group)) = self.alarms.first().copied().filter(|(at_ns, _)| *at_ns <= now_ns) {
@@ -196,6 +193,14 @@ impl GroupReplicas {
             self.wake(group);
         }
         std::mem::take(&mut self.due)
+    }
+
+    /// Tells a replica what it shares with the others, before a round that polls this many.
+    pub(super) fn prepare_poll(&mut self, group: GroupId, groups_in_round: usize) {
+        let Some(local) = self.replicas.get_mut(&group) else { return };
+        local.replica.engine.share_send_budget(self.awake.len());
+        local.replica.engine.set_groups_in_round(groups_in_round);
+        local.replica.engine.set_log_room(self.logs.room_for(local.log_size));
     }
 
     /// Marks a replica to be polled in the next round, without waking it. Returns the replica.
@@ -303,12 +308,18 @@ fn memory_shares(groups: usize) -> usize {
 impl Node {
     /// Decides when a replica that was just polled is polled again, and whether it rests until then (rule G3).
     pub(super) fn reschedule(&mut self, group: GroupId) {
+        if self.groups.has_stopped(group) && self.groups.is_awake(group) {
+            self.rebuild_if_due(group);
+        }
         let Some(local) = self.groups.replicas.get_mut(&group) else { return };
-        if local.load.update(&local.replica.engine.usage(), self.now.clock.boottime_ns) {
+        let usage = local.replica.engine.usage();
+        local.load.measure_log(&usage, |low, high| self.groups.store.reader.bytes(group, low, high));
+        self.groups.logs.recount(local, self.now.uptime);
+        if local.load.update(&usage, self.now.clock.boottime_ns) {
             self.groups.balance.note_work(group);
         }
         self.groups.survey.observe(local, self.id, self.now.uptime);
-        let (wakes_ns, is_ending, has_failed) = (local.replica.wakes_at_ns(), local.is_ending(), local.has_failed());
+        let (wakes_ns, is_ending) = (local.replica.wakes_at_ns(), local.is_ending());
         let before_ns = std::mem::replace(&mut local.wake_at_ns, wakes_ns);
         if local.replica.engine.has_more() {
             self.groups.due.insert(group);
@@ -328,8 +339,6 @@ impl Node {
         self.groups.recount(group, self.id);
         if is_ending {
             self.continue_removal(group);
-        } else if has_failed && self.groups.is_awake(group) {
-            self.rebuild_if_due(group);
         }
     }
 
@@ -341,19 +350,6 @@ impl Node {
     /// Why a group's log could not be read, if that is what made raft-rs panic.
     pub fn take_read_failure(&self) -> Option<crate::storage::StorageError> {
         self.replicas().find_map(|replica| replica.engine.take_read_failure())
-    }
-
-    /// The disk is almost full, or the log is much too long. The first group, and all groups with a long log, take a
-    /// snapshot and remove the entries before it.
-    pub fn handle_disk_shortage(&mut self) {
-        self.replica.engine.handle_low_disk_space();
-        self.groups.inform_each(|replica| {
-            let (status, volume) = (replica.engine.status(), replica.engine.usage());
-            let entries = status.last_index.saturating_sub(status.first_index);
-            if entries >= LONG_LOG_ENTRIES || volume.bytes >= LONG_LOG_BYTES {
-                replica.engine.handle_low_disk_space();
-            }
-        });
     }
 }
 
