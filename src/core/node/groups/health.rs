@@ -8,7 +8,7 @@ use crate::messages::admin::groups::GroupHealth;
 use crate::messages::ReplicaHealth;
 
 /// How many groups a sentence names.
-const NAMED_MAX: usize = 5;
+pub(super) const NAMED_MAX: usize = 5;
 
 /// How many more of these voters may fail; `None` if too few of them run for a majority.
 pub(super) fn spare_voters(voters: &[NodeId], runs: impl Fn(NodeId) -> bool) -> Option<u64> {
@@ -77,7 +77,7 @@ pub(super) fn label(group: &Group) -> String {
 }
 
 /// Names the first items, and counts the others.
-pub(super) fn name_some<T>(items: &[T], name: impl Fn(&T) -> String) -> String {
+fn name_some<T>(items: &[T], name: impl Fn(&T) -> String) -> String {
     let names = items.iter().take(NAMED_MAX).map(name).collect::<Vec<_>>().join(", ");
     match items.len().saturating_sub(NAMED_MAX) {
         0 => names,

@@ -6,7 +6,7 @@ use std::collections::{BTreeMap, BTreeSet};
 
 use super::balance::TransferCandidate;
 use super::changes::{next_changes, next_moves, with_irreplaceable_voters};
-use super::health::{label, name_some};
+use super::health::{label, NAMED_MAX};
 use super::leaving::{waits_for_locks, withdraws_by_itself};
 use super::removal::REMOVAL_TOKEN;
 use super::{GroupReplica, GroupReplicas, LEADER_TRANSFER_INTERVAL};
@@ -38,11 +38,14 @@ impl Node {
                     epoch::plain(group) >= member.leaving_since || has_retired(&replica.engine, *id)
                 }),
             };
-            let blocking = engine.groups().iter().filter(|(group, info)| !has_left(*group, info)).collect::<Vec<_>>();
-            if blocking.is_empty() {
+            // This runs at each tick, maybe for days, so it does not count thousands of groups.
+            let mut blocking = engine.groups().iter().filter(|(group, info)| !has_left(*group, info));
+            let mut names = blocking.by_ref().take(NAMED_MAX).map(|(_, info)| label(info)).collect::<Vec<_>>();
+            names.extend(blocking.next().map(|_| "and more".to_owned()));
+            if names.is_empty() {
                 departed.insert(*id);
             } else {
-                needed_by.insert(*id, name_some(&blocking, |(_, info)| label(info)));
+                needed_by.insert(*id, names.join(", "));
             }
         }
         let removals = departed.iter().map(|id| Change::Remove(*id)).collect::<Vec<_>>();

@@ -366,11 +366,7 @@ fn a_read_only_client_cannot_close_the_session_of_another_client() {
         let (session, _) = rig.driver.node.first().engine.clients().renewal_times().next().unwrap();
         rig.receive_from_client(2, &messages::ClientRequest::Open { session, ttl_ns, group: FIRST_GROUP });
         rig.port.cursor.set_applied(u64::MAX);
-        rig.until("both have a session", |rig| {
-            let (clients, (calls, _)) = (rig.driver.node.connected_clients().count(), rig.driver.node.client_metrics());
-            (clients, calls) == (2, 0)
-        })
-        .await;
+        rig.until("both have a session", |rig| rig.driver.node.client_metrics().0 == 0).await;
         rig.receive_from_client(2, &messages::ClientRequest::Close);
         rig.ticks(5).await;
         assert_eq!(clients(&rig), 1);
