@@ -238,9 +238,7 @@ def overview(nodes: Sequence[PolledNode], now: float) -> Overview:
     running = sum(row.is_running for row in rows if row.id in voters)
     status = most_current.answers[-1].status
     # The most current node may run an older version, which knows only its own copies.
-    reports = (
-        node.answers[-1].status.get("group_health") for node in sorted(alive.values(), key=_recency, reverse=True)
-    )
+    reports = (node.answers[-1].status["group_health"] for node in sorted(alive.values(), key=_recency, reverse=True))
     health = next(filter(None, reports), None)
     counts = health or status["groups"]
     own_rate, group_rate = _commits_per_s(most_current.answers), health["commits_per_s"] if health else 0
@@ -458,7 +456,7 @@ def _lines(cluster: Overview, history: History, width: int) -> Iterator[Text]:
     if cluster.groups_leaderless:
         yield Text(f"groups without a leader: {cluster.groups_leaderless}", style=_STYLES["bad"])
     for number, failed in cluster.groups_failed.items():
-        text = f"groups whose state has failed on node {number}: {failed}; see its log, and restart it"
+        text = f"groups whose state has failed on node {number}: {failed}; see its log"
         yield Text(text, style=_STYLES["bad"])
     if cluster.groups_trouble is not None:
         yield Text(printable(cluster.groups_trouble), style=_STYLES["bad"])
