@@ -41,6 +41,7 @@ from .coordination._holders import (
     DEFAULT_TTL,
     Claims,
     Leftovers,
+    LockCounts,
     LockHolder,
     check_name,
     check_seconds,
@@ -85,6 +86,7 @@ class CoordinationCalls(abc.ABC):
     """
 
     _config: Config
+    _lock_totals: LockCounts
     _session_ttl: float = math.inf
     _is_process_ending = False
     """Whether this node or client closes because its process ends. The work under its locks then ends, too."""
@@ -248,7 +250,9 @@ class CoordinationCalls(abc.ABC):
         core = self._running_core()
         if self._held is None:
             timeout = self._config.propose_timeout
-            self._held = Claims(core, _core.Claims(core), timeout, self._session_ttl, self._leftovers())
+            self._held = Claims(
+                core, _core.Claims(core), timeout, self._session_ttl, self._leftovers(), self._lock_totals
+            )
         return self._held
 
     def _leftovers(self) -> Leftovers | None:
@@ -256,7 +260,7 @@ class CoordinationCalls(abc.ABC):
         return None
 
     def _lock_metrics(self) -> LockMetrics:
-        return LockMetrics() if self._held is None else self._held.metrics()
+        return self._lock_totals.metrics()
 
     def _release_own_locks(self) -> list[str]:
         """Release the locks of the current task, because that task closes this node or client; return their names."""
@@ -301,6 +305,7 @@ class Calls(CoordinationCalls, Generic[R]):
         elif not isinstance(config, Config):
             raise ConfigError(f"config = {safe_repr(config)}: it must be an aioraft.Config")
         self._config = config
+        self._lock_totals = LockCounts()
         self._propose_timeout = config.propose_timeout
         self._read_timeout = config.read_timeout
         self._running: Core | None = None

@@ -14,7 +14,9 @@ from .._errors import (
     NodeClosedError,
     safe_repr,
 )
+from .._metrics import LockMetrics
 from .._state_machine import StateMachine, is_claimed
+from ..coordination._holders import LockCounts
 from ..objects._objects import Objects
 from ..objects._replica import Replica
 from ..objects._replicated import UNATTACHED, Replicated
@@ -36,6 +38,7 @@ class Home(Protocol):
     """What a group needs of the node or client that has opened it."""
 
     _is_process_ending: bool
+    _lock_totals: LockCounts
 
     @property
     def config(self) -> Config: ...
@@ -78,6 +81,7 @@ class Group(ReplicaCalls[Any], Generic[S]):
         """See `Groups.open`."""
         super().__init__(home.config)
         self._cluster = home.cluster
+        self._lock_totals = home._lock_totals
         self._group_id = group_id
         self._kind = kind
         self._name = name
@@ -119,6 +123,9 @@ class Group(ReplicaCalls[Any], Generic[S]):
     def members(self) -> dict[int, MemberInfo]:
         """Return the nodes that have a copy of the group, as `Node.members` does for the cluster."""
         raise NotImplementedError
+
+    def _lock_metrics(self) -> LockMetrics:
+        return LockMetrics() if self._held is None else self._held.metrics()
 
     def __repr__(self) -> str:
         return f"<aioraft.Group {self._name!r} of {self._kind!r}: {self._repr_state()}>"

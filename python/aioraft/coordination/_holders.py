@@ -63,6 +63,7 @@ __all__ = [
     "Claim",
     "Claims",
     "Leftovers",
+    "LockCounts",
     "LockHolder",
     "check_name",
     "check_note",
@@ -278,6 +279,20 @@ class Leftovers:
             self.add(number, numbers)
 
 
+@dataclasses.dataclass(slots=True)
+class LockCounts:
+    """Counts the claims of a node or client in all its groups."""
+
+    claims: int = 0
+    held: int = 0
+    lost: int = 0
+
+    def metrics(self) -> LockMetrics:
+        """May be called from any thread."""
+        held = self.held
+        return LockMetrics(held=held, waiting=max(0, self.claims - held), lost=self.lost)
+
+
 class Claims:
     """All claims of one node: acquires them, renews them together, and detects lost ones."""
 
@@ -288,6 +303,7 @@ class Claims:
         answer_timeout: float | None,
         session_ttl: float = math.inf,
         leftovers: Leftovers | None = None,
+        totals: LockCounts | None = None,
     ) -> None:
         """`answer_timeout`, in seconds, limits how long `acquire` with `timeout=0` waits for the cluster's answer.
 
@@ -296,6 +312,7 @@ class Claims:
         """
         self.table = table
         self._leftovers = leftovers
+        self._totals = totals or LockCounts()
         self._core = core
         self._answer_timeout = answer_timeout
         self._session_ttl = session_ttl
@@ -408,6 +425,7 @@ class Claims:
             raise
         claim.token, claim.acquired_at = token, _clock.steady()
         self._held += 1
+        self._totals.held += 1
         self._unrenewed[claim.number] = claim
         return claim
 
@@ -444,6 +462,8 @@ class Claims:
             return None  # its `acquire` is under way, or it was dropped before
         self._unrenewed.pop(claim.number, None)
         self._held -= claim.token != 0
+        self._totals.held -= claim.token != 0
+        self._totals.claims -= 1
         self._finish_if_idle()
         if claim.lease is not None:
             self._leases.leave(claim.lease, claim)
@@ -483,8 +503,7 @@ class Claims:
 
     def metrics(self) -> LockMetrics:
         """Return the counts of locks. May be called from any thread."""
-        held = self._held
-        return LockMetrics(held=held, waiting=max(0, len(self._claims) - held), lost=self._lost)
+        return LockCounts(len(self._claims), self._held, self._lost).metrics()
 
     def clock_ahead_ns(self) -> int:
         """Return how far this machine's wall clock is ahead of the cluster's: see `Status.clock_ahead_ns`."""
@@ -507,6 +526,7 @@ class Claims:
         """Count and log a lock that was lost while its body ran. Locks of a closing node do not count."""
         if not self._is_closing:
             self._lost += 1
+            self._totals.lost += 1
             fields = {"node": self._core.status()["id"], "lock": what}
             _log.warning("%s is lost, and the body under it is cancelled%s", what, cause, extra={"aioraft": fields})
 
@@ -545,6 +565,7 @@ class Claims:
                 error = send_error
         if error is None:
             self._claims[claim.number] = claim
+            self._totals.claims += 1
             self._empty.clear()
             self._add_to_lease(claim)
             if claim.lease is not None and _clock.steady() > claim.requested_at + claim.lease.length_s:

@@ -108,6 +108,7 @@ async def test_a_rebuilt_copy_makes_new_claims_and_releases_those_of_the_failed_
         state = third.state
         with pytest.raises(aioraft.LockLostError):
             await fail_under_a_lock()
+        assert dataclasses.asdict(cluster.nodes[2].metrics().locks) == {"held": 0, "waiting": 0, "lost": 1}
         await asyncio.gather(*(first.state.add() for _ in range(30)))
         await until(lambda: third.id == 3 and third.state is not state, "node 3 has a new state")
         async with first.lock("new"):
