@@ -1253,7 +1253,7 @@ mod tests {
         assert_eq!(drawn(30), drawn(25));
         assert_eq!(drawn(31), 0xa776f269c6405152);
         assert_eq!(drawn(32), 0x68002ab2955bd25a);
-        assert_eq!(drawn(33), drawn(32));
+        assert_eq!(drawn(33), 0x39a99a663288b9da);
         assert_eq!(EDITION, 33, "a new edition needs a line of its own here");
     }
 }
