@@ -97,7 +97,8 @@ async def test_p5_commands_that_outrun_the_snapshots_wait(raft_cluster: RaftClus
     config = aioraft.Config(log_bytes=LOG_BYTES, election_timeout=5)
     async with raft_cluster(size, Adder, config=config) as cluster:
         slow, *others = cluster.nodes
-        kinds = [slow.groups("slow", SlowlySaved), *(node.groups("slow", Saved) for node in others)]
+        kinds: list[aioraft.Groups[Any]] = [slow.groups("slow", SlowlySaved)]
+        kinds += [node.groups("slow", Saved) for node in others]
         groups = await asyncio.gather(*(kinds[-1].open(str(number), timeout=30) for number in range(200)))
         for _ in range(24):
             await asyncio.gather(*(group.propose(bytes(2000), timeout=60) for group in groups))
