@@ -7,7 +7,7 @@ import json
 import pathlib
 import re
 import sys
-from typing import Any
+from typing import Any, cast
 
 import pytest
 
@@ -41,7 +41,7 @@ async def assert_trouble(node: aioraft.Node[Any], capsys: Capture, text: str, me
     assert await asyncio.to_thread(_cli.main, ["status", "--json", "--node", node.address, *CLUSTER]) == 1
     assert text in json.loads(capsys.readouterr().out)["trouble"]
     assert text in report(node)["trouble"]
-    assert re.search(rf"^{metric}\{{.*\}} 1.0$", answer_metrics(node, "").body.decode(), re.MULTILINE)
+    assert re.search(rf"^{metric}\{{.*\}} 1.0$", cast(bytes, answer_metrics(node, "").body).decode(), re.MULTILINE)
 
 
 async def test_the_weakest_group_decides(raft_cluster: RaftCluster, capsys: Capture) -> None:
@@ -100,9 +100,24 @@ async def test_locks_clients_and_rates_of_groups_are_shown(raft_cluster: RaftClu
                 calls = await own.state.say("x")
             assert cluster.nodes[0].metrics().proposals.applied >= before + calls
             for node in cluster.nodes:
-                assert json.loads((await answer_locks(node, "rooms/a")).body)["found"] == 1
+                assert json.loads(cast(bytes, (await answer_locks(node, "rooms/a")).body))["found"] == 1
         await until_health(asked, commits_per_s=0)
         assert await lock_holders(asked) == []
+
+
+async def test_clients_without_a_session_in_their_group_are_listed(raft_cluster: RaftCluster, capsys: Capture) -> None:
+    async with (
+        raft_cluster(1, Adder) as cluster,
+        cluster.connect(session_ttl=5) as one,
+        cluster.connect(session_ttl=5) as two,
+    ):
+        cluster.nodes[0].groups("rooms", Room)
+        rooms = [await client.groups("rooms", Room).open("a") for client in (one, two)]
+        tool, ids = Run(cluster.nodes[0].address, capsys), [1]
+        while any(ids):
+            await asyncio.gather(*(room.state.read() for room in rooms))
+            ids = [it["id"] for it in json.loads(await tool.said("clients", "--json"))["clients"] if it["group"]]
+        assert ids == [0, 0]
 
 
 async def test_keys_and_locks_of_a_group_from_a_shell(raft_cluster: RaftCluster, capsys: Capture) -> None:
