@@ -25,11 +25,14 @@ CHILDREN: dict[str, Callable[[], int]] = {
 
 def fork(how: str) -> None:
     """Fork a child that prints its pid, redirects standard output to /dev/null, and waits to be killed."""
+    has_said, tell = os.pipe()
     if CHILDREN[how]() == 0:
         say(os.getpid())
+        os.write(tell, b".")
         os.dup2(os.open(os.devnull, os.O_WRONLY), sys.stdout.fileno())
         while True:
             signal.pause()
+    os.read(has_said, 1)  # so that the child's line comes first
 
 
 def say(what: object) -> None:
