@@ -7,7 +7,7 @@
     python tests/formats/make_archive.py export-2
     python tests/formats/make_archive.py objects-2
     python tests/formats/make_archive.py objects-3
-    python tests/formats/make_archive.py placed-3
+    python tests/formats/make_archive.py placed-4
 
 Run it before a release whose files differ in any way from the last archive's, with a name that identifies the format.
 Existing archives are never rewritten: `test_formats.py` and `test_cli_round_trip.py` open each of them.
@@ -118,7 +118,8 @@ async def place(home: pathlib.Path) -> dict[str, object]:
         await cluster.crash(1)
         second, third = cluster.nodes[1:]
         shops, _ = (it.groups("shops", Stock, replicas=2) for it in (second, third))
-        await second.propose(b'["bolt", 1]')
+        while second.status().voters_connected != 2:
+            await second.propose(b'["bolt", 1]')
         north = await shops.open("north")
         await fill_shop(north)
         await cluster.crash(2)

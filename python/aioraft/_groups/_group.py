@@ -91,8 +91,8 @@ class Group(ReplicaCalls[Any], Generic[S]):
         """Do nothing: a group starts with its node."""
 
     async def aclose(self) -> None:
-        """If this object uses the group through other nodes, close its connection. If it is this node's own copy, do
-        nothing: a copy ends with its node, or with `Groups.remove`.
+        """If this object has always used the group through other nodes, close its session. Otherwise do nothing: a copy
+        ends with its node, or with `Groups.remove`.
         """
 
     async def __aexit__(

@@ -61,6 +61,7 @@ class Handle(Group[S]):
         self._arriving: LocalGroup[S] | None = None
         """A new copy, until it has caught up. It could answer no call before, or only without a result."""
         self._arrival: asyncio.Future[None] | None = None
+        self._has_had_copy = False
         if isinstance(route, LocalGroup):
             self._adopt(route)
 
@@ -111,7 +112,10 @@ class Handle(Group[S]):
             self._arriving = copy
 
     def _adopt(self, copy: LocalGroup[S]) -> None:
+        if isinstance(self._route, RemoteGroup):
+            self._route._session.remote.successor = self._current_object
         self._copy = self._route = copy
+        self._has_had_copy = True
         self._running = copy._running
         copy.pass_calls_to(self._current_object)
         if self._arrival is not None:
@@ -221,7 +225,7 @@ class Handle(Group[S]):
         return _MovingLeading(self)
 
     async def aclose(self) -> None:
-        if self._copy is None:
+        if not self._has_had_copy:  # a move must not change what this call does
             await self._route.aclose()
 
     # The state

@@ -17,8 +17,10 @@ from .._errors import (
     FatalError,
     LockLostError,
     RaftError,
+    SnapshotError,
 )
 from .._outcomes import WHY_STOPPED, msgpack
+from .._pacing import paced_calls
 from .._session import Session
 from ..objects._replicated import Replicated
 from ._group import STATE, Group, Home, check_state, make_state
@@ -39,6 +41,7 @@ _SWEEP_THRESHOLD_MIN: Final = 16
 """`Connections._sweep` looks for ended connections only if there are at least this many."""
 
 
+@paced_calls
 class RemoteGroup(Group[S]):
     """A group of which this process has no copy, or only one that is moving away."""
 
@@ -150,6 +153,10 @@ class RemoteGroup(Group[S]):
 
     def members(self) -> dict[int, MemberInfo]:
         raise self._no_copy_error("members()")
+
+    async def snapshot(self, *, timeout: float | None = None) -> int:
+        self._running_core()
+        raise SnapshotError(f"this process has no copy of {self._display_name}: call snapshot() on a node that has one")
 
     def _no_copy_error(self, what: str) -> ConfigError:
         return ConfigError(

@@ -43,7 +43,7 @@ from ._values import decoder, encoder
 if TYPE_CHECKING:
     from .._config import Config
     from .._core import Core
-    from ._replicated import Replicated, Signature
+    from ._replicated import Replicated, Sender, Signature
 
 __all__ = ["OTHER_GENERATION", "Admission", "Poll", "Remote", "hide_state"]
 
@@ -80,6 +80,8 @@ class Remote:
         self.has_ended = False
         """Whether the client is closed, or could not start. Then its objects can be given to another client."""
         self.unfinished: set[asyncio.Task[None]] = set()
+        self.successor: Callable[[str], Replicated] | None = None
+        """Once the node of this session has got a copy of its group: returns the object that takes new calls."""
         self._config = config
         self._core: Core | None = None
         self._admission: AdmissionBatcher | None = None
@@ -164,6 +166,8 @@ class Remote:
     async def command(
         self, target: Replicated, name: str, args: tuple[Any, ...], kwargs: dict[str, Any], timeout: Timeout
     ) -> Any:
+        if self.successor is not None and (local := self._on_copy(target)) is not None:
+            return await local[0].command(local[1], name, args, kwargs, timeout)
         try:
             core, admission = self._core, self._admission
             if core is None or admission is None:
@@ -207,6 +211,14 @@ class Remote:
         except Exception:
             await pause_after_failures()  # `paced_call` does this too, but adds a coroutine to each call
             raise
+
+    def _on_copy(self, target: Replicated) -> tuple[Sender, Replicated] | None:
+        """Return the node's own copy of a group's state with its sender, if that takes the calls of `target`."""
+        if self.successor is None or target._name not in self._given or self.targets[target._name] is not target:
+            return None
+        local = self.successor(target._name)
+        sender = local._home.open_caller
+        return None if sender is None or local._home.remote is not None else (sender, local)
 
     async def check_command(self, target: Replicated, name: str, kwargs: dict[str, Any]) -> None:
         """Raise what `command` would raise before it proposes, and propose nothing."""
@@ -349,6 +361,8 @@ class Remote:
         *,
         stale: bool,
     ) -> Any:
+        if self.successor is not None and (local := self._on_copy(target)) is not None:
+            return await local[0].query(local[1], name, args, kwargs, timeout, stale=stale)
         seconds = resolve_timeout(timeout, self._config.read_timeout)
         arguments = target._schema().queries[name].encode(args, kwargs)
         _, result = await self.ask(

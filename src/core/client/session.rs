@@ -221,7 +221,9 @@ impl<C: Connection> Client<C> {
             | Request::Repair { token, .. }
             | Request::TransferLeader { token, .. }
             | Request::Change { token, .. } => {
-                let reason = "a client cannot do this: call it on a node, or use `aioraft` on the command line".into();
+                let reason =
+                    "a client cannot do this: call it on a node with a copy, or use `aioraft` on the command line"
+                        .into();
                 return self.fail(token, Failure::Refused { reason });
             }
             Request::Alarm { .. }

@@ -254,6 +254,11 @@ impl Applier {
                 let changed = settled.into_iter().filter(|(group, version)| groups.finish_move(*group, *version));
                 return Ok((0, changed.map(|(group, _)| group).collect()));
             }
+            TableAction::FinishLeaving(hosts) => {
+                let changed =
+                    hosts.into_iter().filter(|(group, version, id)| groups.finish_leaving(*group, *version, *id));
+                return Ok((0, changed.map(|(group, ..)| group).collect()));
+            }
             TableAction::Absent { node, is_absent } => {
                 match is_absent {
                     true => groups.absent.insert(node),

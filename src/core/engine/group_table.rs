@@ -305,6 +305,14 @@ impl GroupTable {
         unsettled.map(|placement| placement.leaving.clear()).is_some()
     }
 
+    /// As [`Self::finish_move`], for one former host.
+    pub fn finish_leaving(&mut self, group: GroupId, version: u64, host: NodeId) -> bool {
+        self.raise_level();
+        let placement = self.groups.get_mut(&group).and_then(|group| group.placement.as_mut());
+        let unsettled = placement.filter(|it| it.version == version && it.leaving.contains(&host));
+        unsettled.map(|placement| placement.leaving.retain(|id| *id != host)).is_some()
+    }
+
     /// The groups that differ in the two tables.
     pub fn difference(&self, other: &Self) -> Vec<GroupId> {
         let changed = self.groups.iter().filter(|(id, group)| other.groups.get(id) != Some(group)).map(|(id, _)| id);
@@ -536,6 +544,8 @@ mod tests {
         for action in removals.into_iter().chain(others) {
             assert_eq!(TableAction::decode(&action.encode()), Some(action));
         }
+        let stored = b"\x08\x10\x32\x03\x03\x04\x05";
+        assert_eq!(TableAction::decode(stored), Some(TableAction::FinishLeaving(vec![(3, 4, 5)])));
         assert_eq!(TableAction::decode(b"\xff"), None);
     }
 }

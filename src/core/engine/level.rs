@@ -18,8 +18,11 @@ pub const FIRST: Level = 1;
 pub const GROUPS: Level = 2;
 /// Adds what keeps numbers and leases from outliving their meaning: sealed groups, epochs, and disowned locks.
 pub const EPOCHS: Level = 3;
+/// Adds groups that avoid the voters that are down, and former hosts that leave a group one by one. The table that
+/// results needs only [`EPOCHS`].
+pub const PLACING: Level = 4;
 /// The level of this build.
-pub const OWN: Level = EPOCHS;
+pub const OWN: Level = PLACING;
 
 /// The level that a node needs to apply this encoded command. The lowest if it is not a command.
 #[inline]

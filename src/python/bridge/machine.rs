@@ -133,8 +133,11 @@ impl Machine {
     /// a group stops only that group.
     fn stop_phrases(&self) -> (String, &'static str) {
         match &self.group {
-            Some(group) => (format!("this node's copy of {group} has stopped"), "the node"),
-            None => ("this node has stopped".into(), "it"),
+            Some(group) => (
+                format!("this node's copy of {group} has stopped"),
+                "the node again, unless a healthy copy rebuilds this one",
+            ),
+            None => ("this node has stopped".into(), "it again"),
         }
     }
 
@@ -150,7 +153,7 @@ impl Machine {
         };
         let message = format!(
             "{method} raised {} for index {index}, which other replicas might not raise; the entry is not applied here \
-             and {stopped}: remove the cause and start {to_restart} again{way_out}",
+             and {stopped}: remove the cause and start {to_restart}{way_out}",
             describe(py, &error)
         );
         // Only the exception's type is stored: its text may quote the command.
@@ -165,7 +168,7 @@ impl Machine {
         let (stopped, to_restart) = self.stop_phrases();
         let message = format!(
             "the entry at index {index} could not be converted for apply, so {stopped}: see the cause, and start \
-             {to_restart} again"
+             {to_restart}"
         );
         ApplyFailed { message, cause: Some(error), stop: None }
     }
@@ -178,7 +181,7 @@ impl Machine {
         answer.and_then(|answer| self.limit_length(&answer)).map_err(|cause| {
             let (stopped, to_restart) = self.stop_phrases();
             let message = format!(
-                "a query raised {}, so {stopped}: remove the cause and start {to_restart} again",
+                "a query raised {}, so {stopped}: remove the cause and start {to_restart}",
                 describe(py, &cause)
             );
             ApplyFailed { message, cause: Some(cause), stop: None }
@@ -248,7 +251,7 @@ impl Machine {
             let message = format!(
                 "apply_batch returned {found} results for {expected} entries from index {first}, so it is unknown to \
                  which entries they belong, and {stopped}: make it return one result or exception for each entry, and \
-                 start {to_restart} again"
+                 start {to_restart}"
             );
             return Err(ApplyFailed { message, cause: None, stop: None });
         }
@@ -294,7 +297,7 @@ impl Machine {
             Ok((Some(error), None)) | Err(error) => {
                 let message = format!(
                     "restore raised {} for the snapshot of index {index}, and without that state {stopped}: remove the \
-                     cause and start {to_restart} again",
+                     cause and start {to_restart}",
                     describe(py, &error)
                 );
                 (message, Some(error))

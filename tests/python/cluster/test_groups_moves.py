@@ -215,3 +215,25 @@ async def test_calls_go_on_after_the_copy_of_an_unreachable_node_has_moved() -> 
         assert isinstance(added, aioraft.OutcomeUnknownError)
         assert read in (1, 2)
         assert await counter.add() in (2, 3)
+
+
+async def test_a_copy_does_not_wait_for_the_lock_of_another_one_that_leaves() -> None:
+    """It gets no entries once it has left, so its reads and watches would hang."""
+    async with moving(Counter) as it, it.other.lock("door"):
+        second = it.cluster.nodes[1]
+        await second.demote(1)
+        await it.away()
+        await it.handle.read_barrier()
+        await second.remove(3)
+
+
+async def test_a_state_from_before_the_copy_came_uses_that_copy() -> None:
+    async with moving(Counter) as it:
+        await it.away()
+        await it.handle.aclose()  # as with a copy, this does nothing
+        counter = it.handle.state
+        with pytest.raises(aioraft.SnapshotError, match="no copy"):
+            await it.handle.snapshot()
+        await it.back()
+        for _ in range(20):
+            assert await counter.add() == await it.handle.state.value(stale=True)

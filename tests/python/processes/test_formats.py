@@ -32,8 +32,9 @@ def unpacked(archive: pathlib.Path, folder: pathlib.Path, name: str = "data") ->
 @pytest.mark.asyncio
 async def test_there_is_an_archive_of_the_format_that_is_written_now(tmp_path: pathlib.Path) -> None:
     formats = {_core.inspect(str(unpacked(archive, tmp_path / archive.name)[0]))["format"] for archive in ARCHIVES}
-    await make_archive.fill(tmp_path / "new", "north", again=True)
-    text = (tmp_path / "new/FORMAT").read_text()
+    formats.add(_core.inspect(str(unpacked(make_archive.HERE / "placed-4.tar.gz", tmp_path / "placed")[0]))["format"])
+    await make_archive.place(tmp_path / "new")  # it begins with format 1
+    text = (tmp_path / "new/data/FORMAT").read_text()
     assert text == f"aioraft data directory, format {max(formats)}\n"
 
 
@@ -65,8 +66,8 @@ async def test_a_directory_of_format_2_gets_format_3_with_the_first_removal_of_a
 
 @pytest.mark.asyncio
 async def test_a_group_that_was_placed_around_a_lost_node_opens(tmp_path: pathlib.Path) -> None:
-    data_dir, expected = unpacked(make_archive.HERE / "placed-3.tar.gz", tmp_path)
-    assert _core.inspect(str(data_dir))["format"] == 3
+    data_dir, expected = unpacked(make_archive.HERE / "placed-4.tar.gz", tmp_path)
+    assert _core.inspect(str(data_dir))["format"] == 4
     _core.recover(str(data_dir), foresee=False)
     members, stock = {2: "127.0.0.1:0"}, make_archive.Stock()
     async with aioraft.Node(
@@ -113,7 +114,7 @@ async def test_a_directory_of_an_earlier_format_opens(archive: pathlib.Path, tmp
 
 @pytest.mark.asyncio
 async def test_a_directory_of_a_later_format_is_refused_with_the_reason(tmp_path: pathlib.Path) -> None:
-    data_dir, _ = unpacked(ARCHIVES[-1], tmp_path)
+    data_dir, _ = unpacked(make_archive.HERE / "placed-4.tar.gz", tmp_path)
     path = data_dir / "FORMAT"
     words, _, number = path.read_text().rpartition(" ")
     path.write_text(f"{words} {int(number) + 1}\n")

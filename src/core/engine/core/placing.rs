@@ -31,7 +31,7 @@ impl Engine {
         if !self.knows_members() {
             return None;
         }
-        if self.members_below(level::EPOCHS).is_empty() {
+        if self.members_below(level::PLACING).is_empty() {
             return Some(command.with_payload(&TableAction::CreateAvoiding { kind, name, replicas, avoided }.encode()));
         }
         if has_choice {

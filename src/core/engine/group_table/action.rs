@@ -38,6 +38,8 @@ pub enum TableAction {
     /// Record that the replicas of these groups have finished moving: only their hosts vote. Each pair is a group and
     /// the `Placement::version` that it has reached.
     FinishMoves(Vec<(GroupId, u64)>),
+    /// As [`Self::FinishMoves`], for one former host each: the group, the placement's version, and that host.
+    FinishLeaving(Vec<(GroupId, u64, NodeId)>),
     /// Mark a member as unreachable (absent), or as reachable again. An absent member gets no replicas.
     Absent {
         /// The member.
@@ -136,6 +138,7 @@ const FORCE_REMOVAL: u32 = 12;
 const GROUPS_LOST: u32 = 13;
 const RAISE_TOKENS: u32 = 14;
 const PLACE_AVOIDING: u32 = 15;
+const FINISH_LEAVING: u32 = 16;
 
 impl TableAction {
     /// The level that a node needs to apply it (rule R1).
@@ -148,12 +151,12 @@ impl TableAction {
             | Self::Absent { .. } => level::GROUPS,
             Self::BeginRemoval { .. }
             | Self::AwaitRemoval { .. }
-            | Self::CreateAvoiding { .. }
             | Self::Seal
             | Self::FinishRemoval { .. }
             | Self::ForceRemoval { .. }
             | Self::GroupsLost
             | Self::RaiseTokens { .. } => level::EPOCHS,
+            Self::CreateAvoiding { .. } | Self::FinishLeaving(_) => level::PLACING,
         }
     }
 
@@ -183,6 +186,10 @@ impl TableAction {
                 let settled = groups.into_iter().flat_map(|(group, version)| [group, version]).collect();
                 WireTableAction { verb: SETTLE, settled, ..Default::default() }
             }
+            Self::FinishLeaving(hosts) => {
+                let settled = hosts.into_iter().flat_map(|(group, version, host)| [group, version, host]).collect();
+                WireTableAction { verb: FINISH_LEAVING, settled, ..Default::default() }
+            }
             Self::Absent { node, is_absent } => {
                 let verb = if is_absent { ABSENT } else { RETURNED };
                 WireTableAction { verb, group: node, ..Default::default() }
@@ -200,6 +207,9 @@ impl TableAction {
             PLACE if replicas > 0 => Some(Self::Create { kind, name, replicas }),
             PLACE_AVOIDING if replicas > 0 => Some(Self::CreateAvoiding { kind, name, replicas, avoided }),
             SETTLE => Some(Self::FinishMoves(settled.chunks_exact(2).map(|pair| (pair[0], pair[1])).collect())),
+            FINISH_LEAVING => {
+                Some(Self::FinishLeaving(settled.chunks_exact(3).map(|it| (it[0], it[1], it[2])).collect()))
+            }
             ABSENT | RETURNED => Some(Self::Absent { node: group, is_absent: verb == ABSENT }),
             REMOVE => Some(Self::Remove { group }),
             REMOVE_NAMED => Some(Self::RemoveNamed { kind, name }),

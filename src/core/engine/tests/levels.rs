@@ -63,7 +63,7 @@ fn r1_a_new_group_avoids_a_voter_that_is_down_in_a_way_that_all_members_can_read
         assert_eq!(refusal(&mut world, &create("new", 2)), None);
         let table = world.machine(1).engine.groups();
         assert_eq!(table.iter().last().unwrap().1.founders, [1, 2]);
-        assert_eq!((table.level(), table.absent.len()), (of_node_2, absent));
+        assert_eq!((table.level(), table.absent.len()), (of_node_2.min(level::EPOCHS), absent));
     }
 }
 

@@ -17,9 +17,13 @@ const CALLS_ELECTION_TIMEOUTS: u32 = 10;
 /// Whether the leader of `group` lets the former host `id` withdraw by itself. It does not wait for a node that cannot
 /// do so, nor for one whose removal from the cluster would then wait for the end of a lock.
 pub(super) fn withdraws_by_itself(first: &Engine, group: &Engine, id: NodeId, may_have_calls: bool) -> bool {
+    let too_old = first.members_below(level::PLACING);
+    // Older releases know only the end of a whole move, so another former host would have to wait for this one.
+    let is_alone =
+        first.groups().get(group.group()).and_then(|it| it.placement.as_ref()).is_some_and(|it| it.leaving == [id]);
     first.membership().members.get(&id).is_some_and(|member| member.leaving_since == 0)
         && !first.groups().absent.contains(&id)
-        && !first.members_below(level::EPOCHS).contains(&id)
+        && (too_old.is_empty() || is_alone && !too_old.contains(&id))
         && (may_have_calls || group.coordination().claim_count(id) > 0)
         && !mutants::on(Mutant::WithdrawUnderLocks)
 }
@@ -29,6 +33,16 @@ pub(super) fn waits_for_locks(placement: &Placement, group: &Engine) -> bool {
     let mut conf = group.conf_state();
     conf.learners.retain(|id| group.coordination().claim_count(*id) == 0);
     placement.has_only_hosts(&conf)
+}
+
+/// The former hosts that have left a group whose move cannot end yet. They get no entries any more, so their copies
+/// must end now.
+pub(super) fn departed_hosts(placement: &Placement, group: &Engine) -> Vec<NodeId> {
+    let has_left = |id: &NodeId| match group.membership().members.get(id) {
+        Some(member) => member.is_former && group.conf_state().voters_outgoing.is_empty(),
+        None => waits_for_locks(placement, group),
+    };
+    placement.leaving.iter().copied().filter(has_left).collect()
 }
 
 impl GroupReplica {

@@ -7,7 +7,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use super::balance::TransferCandidate;
 use super::changes::{next_changes, next_moves, with_irreplaceable_voters};
 use super::health::{label, NAMED_MAX};
-use super::leaving::{waits_for_locks, withdraws_by_itself};
+use super::leaving::{departed_hosts, waits_for_locks, withdraws_by_itself};
 use super::removal::REMOVAL_TOKEN;
 use super::{GroupReplica, GroupReplicas, LEADER_TRANSFER_INTERVAL};
 use crate::engine::command::{Command, CommandKind};
@@ -71,9 +71,9 @@ impl Node {
         let (me, now, deadline_ns) = (self.id, self.now.uptime, self.internal_deadline_ns());
         let (cluster, conf) = (self.replica.engine.membership(), self.replica.engine.conf_state());
         let table = self.replica.engine.groups();
-        let may_disown = || self.replica.engine.members_below(level::EPOCHS).is_empty();
+        let have_all = |level| self.replica.engine.members_below(level).is_empty();
         let GroupReplicas { replicas, awake, balance, turns, .. } = &mut self.groups;
-        let (mut resting, mut settled) = (Vec::new(), Vec::new());
+        let (mut resting, mut settled, mut departed) = (Vec::new(), Vec::new(), Vec::new());
         for group in &*awake {
             let Some(local) = replicas
                 .get_mut(group)
@@ -83,7 +83,7 @@ impl Node {
             };
             let engine = &mut local.replica.engine;
             let Some(leader) = engine.leader().0 else { continue };
-            if let Some(command) = engine.command_for_earlier_claims(may_disown) {
+            if let Some(command) = engine.command_for_earlier_claims(|| have_all(level::EPOCHS)) {
                 local.replica.internal_calls.begin(now);
                 engine.handle_proposal(OWN, command, deadline_ns);
                 continue;
@@ -138,7 +138,14 @@ impl Node {
                 true => !plan.leaving.is_empty(),
                 false => plan.hosts.iter().all(|id| is_connected(*id)) && !waits_for_locks(plan, engine),
             };
-            let is_moving = placement.is_some_and(is_moving);
+            let mut is_moving = placement.is_some_and(is_moving);
+            if let Some(plan) =
+                placement.filter(|plan| !is_moving && !plan.leaving.is_empty() && have_all(level::PLACING))
+            {
+                let hosts = departed_hosts(plan, engine);
+                is_moving = !hosts.is_empty();
+                departed.extend(hosts.into_iter().filter(|_| is_final).map(|host| (*group, plan.version, host)));
+            }
             let load = || local.load.per_s(now_ns);
             match target.filter(|target| routes.is_connected(*target) && engine.is_healthy_peer(*target)) {
                 Some(target)
@@ -167,6 +174,8 @@ impl Node {
         }
         if !settled.is_empty() && !self.groups.is_table_change_pending {
             self.change_table(&group_table::TableAction::FinishMoves(settled));
+        } else if !departed.is_empty() && !self.groups.is_table_change_pending {
+            self.change_table(&group_table::TableAction::FinishLeaving(departed));
         }
     }
 

@@ -17,8 +17,8 @@ pub(super) const FORMAT: u64 = 1;
 /// The format version once the log holds further Raft groups, besides the node's own. Builds that know only format 1
 /// would remove the snapshots of such groups, so they must refuse the directory.
 pub(super) const FORMAT_OF_GROUPS: u64 = 2;
-/// The newest format version. The log holds entries or snapshots that builds of format 2 cannot apply.
-const FORMAT_MAX: u64 = 3;
+/// The newest format version. From 3 on, a format is the level that the log's entries have needed (rule R1).
+const FORMAT_MAX: u64 = crate::engine::level::OWN;
 const FORMAT_PREFIX: &str = "aioraft data directory, format ";
 
 /// raft-engine's two queues of files.

@@ -123,9 +123,9 @@ fn the_directory_is_locked_by_one_node_at_a_time() {
 fn a_newer_format_is_refused() {
     let dir = tempfile::tempdir().unwrap();
     drop(open_small(dir.path()));
-    fs::write(dir.path().join("FORMAT"), "aioraft data directory, format 4\n").unwrap();
+    fs::write(dir.path().join("FORMAT"), "aioraft data directory, format 99\n").unwrap();
     let error = open_error(dir.path());
-    assert!(matches!(error, StorageError::NewerFormat { found: 4, supported: 3, .. }), "{error}");
+    assert!(matches!(error, StorageError::NewerFormat { found: 99, supported: 4, .. }), "{error}");
     for other in [&b"something else"[..], b"aioraft\xa0data directory, format 1", b""] {
         fs::write(dir.path().join("FORMAT"), other).unwrap();
         let error = open_error(dir.path());

@@ -222,7 +222,7 @@ fn damage_is_reported_as_by_the_node() {
         ("an unreadable guard", |dir| fs::write(dir.join("guard"), [0; 8192]).unwrap()),
         ("no format", |dir| fs::remove_file(dir.join("FORMAT")).unwrap()),
         ("another format", |dir| fs::write(dir.join("FORMAT"), "something").unwrap()),
-        ("a newer format", |dir| fs::write(dir.join("FORMAT"), "aioraft data directory, format 4\n").unwrap()),
+        ("a newer format", |dir| fs::write(dir.join("FORMAT"), "aioraft data directory, format 99\n").unwrap()),
         ("a flipped bit in a header", |dir| flip(&newest_log_file(dir), 60)),
         ("no newest file", |dir| fs::remove_file(newest_log_file(dir)).unwrap()),
         ("no log", |dir| fs::remove_dir_all(dir.join("log")).unwrap()),
