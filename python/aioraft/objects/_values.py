@@ -166,9 +166,7 @@ def writer(hint: Any, levels_max: int = _LEVELS_MAX, *, keeps_unset: bool = Fals
     encode = encoder()
     if not can_nest_deeply(hint):
         return encode
-    probe: list[Any] = []  # twice as deep as the limit: tests whether enough stack is left
-    for _ in range(2 * levels_max):
-        probe = [probe]
+    probe = _nested_lists(2 * levels_max)  # twice as deep as the limit: tests whether enough stack is left
 
     def write(value: object) -> bytes:
         try:
@@ -196,6 +194,15 @@ def writer(hint: Any, levels_max: int = _LEVELS_MAX, *, keeps_unset: bool = Fals
         return write(lowered)
 
     return lower_and_write
+
+
+@functools.cache
+def _nested_lists(levels: int) -> list[Any]:
+    """Return lists nested `levels` deep. They are shared, because every table of every group has its own `writer`."""
+    lists: list[Any] = []
+    for _ in range(levels):
+        lists = [lists]
+    return lists
 
 
 def _is_deeper(value: object, levels_max: int) -> bool:

@@ -528,3 +528,13 @@ except ImportError as error:
 def test_the_base_installation_has_no_objects_and_says_so() -> None:
     said = subprocess.run([sys.executable, "-c", WITHOUT_MSGSPEC], capture_output=True, text=True, check=True).stdout
     assert said.endswith("which is not installed: pip install 'aioraft[objects]'\n")
+
+
+def test_an_empty_object_gives_the_garbage_collector_little_to_visit() -> None:
+    # A node has one for each of its groups, and each full collection blocks the event loop while it visits them all.
+    made = [Dict[int]()]
+    gc.collect()
+    before = len(gc.get_objects())
+    made += [Dict[int]() for _ in range(100)]
+    gc.collect()
+    assert (len(gc.get_objects()) - before) / 100 < 60
