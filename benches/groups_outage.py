@@ -30,6 +30,10 @@ from report import table
 IN_FLIGHT = 100
 CALL_EVERY_S = 0.02
 IDLE_MEASUREMENTS_MAX = 20
+SETTLED_PERCENT = 4
+"""Above this, the nodes may still finish the work of the last step."""
+RESTART_S = 40
+"""Calls go on for so long after a restart, while the node replays its logs and takes its groups back."""
 TIMEOUT_S = 600
 """For one step of a node."""
 
@@ -107,7 +111,7 @@ async def idle_percent(nodes: list[Child], seconds: float) -> float:
         usage = Usage(nodes)
         await asyncio.sleep(seconds)
         percent = 100 * usage.cpu_s() / seconds
-        if before * 0.8 <= percent <= 10:
+        if before * 0.8 <= percent <= SETTLED_PERCENT:
             return min(before, percent)
         before = percent
     return before
@@ -128,8 +132,8 @@ async def measure(options: argparse.Namespace, folder: pathlib.Path, addresses: 
         rows.append([what, *times, f"{percent:.1f}", str(await nodes[0].expect("leaderless"))])
         print(*rows[-1], sep="  ", file=sys.stderr, flush=True)
 
-    async def call() -> list[float]:
-        nodes[0].send(call=2 * options.seconds)
+    async def call(seconds: float = 2 * options.seconds) -> list[float]:
+        nodes[0].send(call=seconds)
         slowest: list[float] = await nodes[0].expect("slowest", TIMEOUT_S)
         return slowest
 
@@ -148,7 +152,7 @@ async def measure(options: argparse.Namespace, folder: pathlib.Path, addresses: 
         await nodes[2].kill()
         await record("a node is killed", nodes[:2], await call())
         nodes[2] = await start(3)
-        await record("it starts again", nodes, await call())
+        await record("it starts again", nodes, await call(RESTART_S))
         nodes[2].process.send_signal(signal.SIGSTOP)
         await record("it is frozen", nodes[:2], await call())
         nodes[2].process.send_signal(signal.SIGCONT)

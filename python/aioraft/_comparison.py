@@ -10,6 +10,7 @@ from __future__ import annotations
 
 import asyncio
 import contextlib
+import functools
 import json
 import logging
 import struct
@@ -18,6 +19,7 @@ from collections import OrderedDict
 from collections.abc import Callable, Mapping, Sequence
 from typing import TYPE_CHECKING, Any, Final, TypeAlias
 
+from ._chores import Chores
 from ._core import Entry
 from ._entries import NOTE
 from ._errors import FatalError, NodeClosedError
@@ -93,6 +95,8 @@ class StateComparison:
         """Whether the last restore has run migrations. The nodes should then compare their states."""
         self.on_doubt: Callable[[], None] = lambda: None
         """Called when `is_in_doubt` may have changed."""
+        self.chores = Chores()
+        """All groups of a node share them."""
         self._is_requested = False
         self._repair: asyncio.Future[int] | None = None
         self._encode_note = encode_note
@@ -122,6 +126,7 @@ class StateComparison:
     def begin_group(self, group: str, of_node: StateComparison) -> None:
         """This is the state of `group`, "kind/name", on the node whose own state has the comparison `of_node`."""
         self.node, self._group, self._of_node = of_node.node, group, of_node
+        self.chores = of_node.chores
 
     def forget_group(self, group: str) -> None:
         """This node has no copy of `group` any more."""
@@ -164,13 +169,18 @@ class StateComparison:
         """
         if self._core is None or (change is not None and (change.cancelled() or change.exception() is not None)):
             return
+        self._is_requested = True
+        self.chores.add(functools.partial(self._propose_request, self._core))
+
+    def _propose_request(self, core: Core) -> asyncio.Future[Any] | None:
         with contextlib.suppress(NodeClosedError, FatalError):
-            version, _, leader, _ = self._core.leadership
-            self._is_requested = leader is None or bool(self._core.status()["peers"])
+            version, _, leader, _ = core.leadership
+            self._is_requested = leader is None or bool(core.status()["peers"])
             if leader is None:
-                self._core.wait_leadership(version).add_done_callback(self.request)
+                core.wait_leadership(version).add_done_callback(self.request)
             elif self._is_requested:
-                _ = self._propose(self._core, 0, {})
+                return self._propose(core, 0, {})
+        return None
 
     def _compare_at(self, entry: Entry, digests: Callable[[], Digests]) -> None:
         try:

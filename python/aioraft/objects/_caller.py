@@ -13,6 +13,7 @@ import copy
 from collections.abc import Callable, Container, Iterable, Sequence
 from typing import TYPE_CHECKING, Any, Final
 
+from .._chores import Chores
 from .._config import DEFAULT_TIMEOUT, Timeout, check_timeout, resolve_timeout
 from .._entries import NOTE, OBJECT, wait_for_room
 from .._errors import (
@@ -118,7 +119,9 @@ CHECK_AGAIN_S: Final = 0.5
 class Caller:
     """Proposes the commands of a running node, and runs its queries."""
 
-    def __init__(self, node: Replica, core: Core, methods: Methods, known_commands: KnownCommands) -> None:
+    def __init__(
+        self, node: Replica, core: Core, methods: Methods, known_commands: KnownCommands, chores: Chores
+    ) -> None:
         """Write the note of this node into the log."""
         self._node = node
         self._core = core
@@ -130,6 +133,7 @@ class Caller:
         self._loop = asyncio.get_running_loop()
         self._waiting: set[asyncio.Future[None]] = set()
         self._pending_note: asyncio.Future[Any] | None = None
+        self._chores = chores
         self._has_requested_notes = False
         self._note_error: str | None = None
         """Why this node's note cannot be written."""
@@ -362,12 +366,16 @@ class Caller:
         """Write the note once there is a leader. A note that waits for a leader would delay the closing of the node."""
         if change is not None and (change.cancelled() or change.exception() is not None):
             return  # the node has ended
+        self._chores.add(self._propose_note_if_led)
+
+    def _propose_note_if_led(self) -> asyncio.Future[Any] | None:
         version, _, leader, _ = self._core.leadership
         if leader is not None:
             self._propose_note()
-            return
+            return self._pending_note
         with contextlib.suppress(NodeClosedError, FatalError):  # the node ends
             self._core.wait_leadership(version).add_done_callback(self._propose_note_after_election)
+        return None
 
     def _propose_note(self, *, asks: bool = False) -> None:
         if asks or self._pending_note is None or self._pending_note.done():

@@ -119,7 +119,7 @@ class Objects(StateMachine[Any]):
 
     def attach(self, node: Replica, core: Core) -> None:
         self._core = core
-        self.caller = self.open_caller = Caller(node, core, self._methods, self._known_commands)
+        self.caller = self.open_caller = Caller(node, core, self._methods, self._known_commands, self.copies.chores)
         self.is_frozen = True
         self.move_alarm()
 

@@ -243,7 +243,12 @@ impl GroupReplicas {
         self.replicas.values_mut().map(|local| &mut local.replica)
     }
 
-    pub(super) fn tick(&mut self) {
+    /// Gives the groups that are awake the node's tick of this number, unless they are too many: see [`tick_stride`].
+    pub(super) fn tick(&mut self, number: u64, turns_at_once: usize) {
+        let engine::EngineSettings { election_ticks, heartbeat_ticks, .. } = self.store.settings;
+        if number % tick_stride(self.awake.len(), turns_at_once, election_ticks / heartbeat_ticks.max(1)) != 0 {
+            return;
+        }
         for group in &self.awake {
             if let Some(local) = self.replicas.get_mut(group) {
                 local.replica.engine.handle_tick();
@@ -305,6 +310,15 @@ fn memory_shares(groups: usize) -> usize {
     groups.next_power_of_two().max(MEMORY_SHARES_MIN)
 }
 
+/// Groups get one in this many of the node's ticks (rule G3).
+///
+/// A tick for thousands of groups takes longer than the interval between ticks. If every round had one, their messages
+/// would wait until elections time out, and they would never rest again. Leaders still send two heartbeats within the
+/// election timeout of a node that skips no ticks.
+fn tick_stride(awake: usize, turns_at_once: usize, heartbeats_per_election: usize) -> u64 {
+    awake.div_ceil(4 * turns_at_once.max(1)).min(heartbeats_per_election / 2).max(1) as u64
+}
+
 impl Node {
     /// Decides when a replica that was just polled is polled again, and whether it rests until then (rule G3).
     pub(super) fn reschedule(&mut self, group: GroupId) {
@@ -356,6 +370,12 @@ impl Node {
 #[cfg(test)]
 mod tests {
     use super::*;
+
+    #[test]
+    fn g3_many_groups_get_fewer_ticks_but_enough_for_their_heartbeats() {
+        assert_eq!([0, 512, 513, 2_000, 10_000].map(|awake| tick_stride(awake, TURNS_AT_ONCE, 10)), [1, 1, 2, 4, 5]);
+        assert_eq!(tick_stride(10_000, TURNS_AT_ONCE, 3), 1);
+    }
 
     #[test]
     fn the_number_of_memory_shares_is_a_power_of_two_and_at_least_16() {

@@ -43,7 +43,7 @@ impl Node {
             self.ticks.next += tick;
             self.ticks.count += 1;
             self.replica.engine.handle_tick();
-            self.groups.tick();
+            self.groups.tick(self.ticks.count, self.settings.turns_at_once);
         }
         self.ticks.has_slept = self.ticks.count > before;
     }
@@ -64,7 +64,7 @@ impl Node {
             self.ticks.count += 1;
             if is_formed {
                 self.replica.engine.handle_tick();
-                self.groups.tick();
+                self.groups.tick(self.ticks.count, self.settings.turns_at_once);
             }
         }
         if is_formed {

@@ -37,6 +37,7 @@ pub const SEEKING_ELECTION_TIMEOUTS: u32 = 3;
 
 /// After this many heartbeat intervals without an answer of the leader that it has woken, a follower wakes the other
 /// voters. They refuse to vote until they have missed the leader for an election timeout, which counts in ticks.
+/// Only a follower with calls does so. Otherwise the followers of a slow leader would wake each other without end.
 const UNANSWERED_HEARTBEATS: usize = 2;
 
 #[derive(Debug, Default)]
@@ -154,7 +155,8 @@ impl Engine {
     }
 
     pub(super) fn tick_rest(&mut self) {
-        let is_seeking = !self.has_leader() && !self.has_pending_calls();
+        let has_calls = self.has_pending_calls();
+        let is_seeking = !self.has_leader() && !has_calls;
         let Rest { leader_rest_ticks, must_wake_leader, awaits_leader, seeking_ticks, is_leader_new, .. } =
             &mut self.rest;
         *seeking_ticks = if is_seeking { seeking_ticks.saturating_add(1) } else { 0 };
@@ -170,6 +172,7 @@ impl Engine {
             *awaits_leader = true;
             self.send_to(raft.leader_id, MessageType::MsgHeartbeatResponse, WAKE_CONTEXT);
         } else if raft.election_elapsed >= UNANSWERED_HEARTBEATS * self.settings.heartbeat_ticks
+            && has_calls
             && std::mem::take(awaits_leader)
         {
             self.wake_voters();

@@ -1,0 +1,40 @@
+"""`Chores`: a node's own proposals wake its groups a few at a time."""
+
+import asyncio
+
+import pytest
+
+from aioraft import _chores
+from aioraft._chores import AT_ONCE, Chores
+
+pytestmark = pytest.mark.asyncio
+
+
+def add(chores, begun, name):
+    def chore():
+        proposed = asyncio.get_running_loop().create_future()
+        begun.put_nowait((name, proposed))
+        return proposed
+
+    chores.add(chore)
+
+
+async def test_a_chore_waits_for_the_end_of_another_and_the_newest_goes_first(monkeypatch):
+    monkeypatch.setattr(_chores, "_TURN_MAX_S", 3600)
+    chores, begun = Chores(), asyncio.Queue()
+    for name in [*range(AT_ONCE), "old", "new"]:
+        add(chores, begun, name)
+    chores.add(lambda: None)
+    pending = [begun.get_nowait()[1] for _ in range(AT_ONCE)]
+    for name in ("new", "old"):
+        assert begun.empty()
+        pending.pop().set_result(None)
+        assert (await begun.get())[0] == name
+
+
+async def test_groups_without_a_majority_do_not_hold_back_the_others(monkeypatch):
+    monkeypatch.setattr(_chores, "_TURN_MAX_S", 0.001)
+    chores, begun, names = Chores(), asyncio.Queue(), range(3 * AT_ONCE)
+    for name in names:
+        add(chores, begun, name)
+    assert {(await begun.get())[0] for _ in names} == set(names)
