@@ -681,7 +681,8 @@ class Groups:
         """
         Call `follower` for each group that exists or is created, with its id, kind and name, whether this node has a
         copy (a replica), and whether that copy is moving to another node. `follower` is called again when these change.
-        For a removed group, kind and name are None. Call `follow` only once.
+        For a removed group, kind and name are None. `on_rebuilt` gets the id of a group whose failed copy can be opened
+        again. Call `follow` only once.
         """
     def locks(self, /, most: "int") -> Future[tuple[list[tuple[str, int, tuple[str, int, int, int | None, int, str]]], bool, bool]]:
         """
