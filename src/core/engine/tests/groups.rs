@@ -256,10 +256,13 @@ fn g3_a_resting_leader_steps_down_once_it_has_lost_its_majority() {
 }
 
 #[test]
-fn g3_a_follower_whose_leader_does_not_wake_wakes_the_other_voters() {
-    let mut world = resting_cluster();
-    world.machine(2).engine.handle_wakeup();
-    (1..ELECTION_TICKS).for_each(|_| world.machine(2).engine.handle_tick());
-    world.poll(2);
-    assert_eq!(world.network.iter().filter(|(from, to, _)| (*from, *to) == (2, 3)).count(), 1);
+fn g3_a_follower_whose_leader_does_not_wake_wakes_the_other_voters_only_for_a_call() {
+    for calls in [0, 1] {
+        let mut world = resting_cluster();
+        world.machine(2).engine.handle_wakeup();
+        (0..calls).for_each(|_| world.propose(2, 10, b"x"));
+        (1..ELECTION_TICKS).for_each(|_| world.machine(2).engine.handle_tick());
+        world.poll(2);
+        assert_eq!(world.network.iter().filter(|(from, to, _)| (*from, *to) == (2, 3)).count(), calls);
+    }
 }
