@@ -335,9 +335,12 @@ impl Node {
         self.groups.survey.observe(local, self.id, self.now.uptime);
         let (wakes_ns, is_ending) = (local.replica.wakes_at_ns(), local.is_ending());
         let before_ns = std::mem::replace(&mut local.wake_at_ns, wakes_ns);
-        if local.replica.engine.has_more() {
+        // A removal needs ticks, but without a leader it cannot begin.
+        let engine = &local.replica.engine;
+        let can_end = is_ending && (engine.is_sealed() || engine.leader().0.is_some());
+        if engine.has_more() {
             self.groups.due.insert(group);
-        } else if local.has_moved_away() || local.replica.engine.may_rest() && !is_ending {
+        } else if local.has_moved_away() || local.replica.engine.may_rest() && !can_end {
             local.replica.engine.begin_rest();
             if !local.has_moved_away() && local.replica.engine.needs_election() {
                 self.groups.turns.request(group);
