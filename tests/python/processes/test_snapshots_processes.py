@@ -67,9 +67,9 @@ class Snapshotting(Processes):
         await self.assert_nothing_left()
 
     async def assert_nothing_left(self) -> None:
-        """Take a snapshot on each node, and wait until it is the node's only snapshot file."""
+        """Take a snapshot on each node, and wait until it, or a later automatic one, is the node's only file."""
         for index, process in zip(await self.ask(self.all, "snapshot"), self.all, strict=True):
-            is_alone = functools.partial(has_only_file, process, index)
+            is_alone = functools.partial(has_only_file, process, index, or_later=True)
             await until(is_alone, f"{files(process)} to be that of {index} only")
 
 
@@ -77,9 +77,12 @@ def files(process: Process) -> list[pathlib.Path]:
     return sorted((process.data_dir / "snapshots").iterdir())
 
 
-def has_only_file(process: Process, index: int) -> bool:
+def has_only_file(process: Process, index: int, *, or_later: bool = False) -> bool:
     names = [file.name for file in files(process)]
-    return len(names) == 1 and names[0].endswith(".snapshot") and int(names[0].split("-")[1], 16) == index
+    if len(names) != 1 or not names[0].endswith(".snapshot"):
+        return False
+    found = int(names[0].split("-")[1], 16)
+    return found >= index if or_later else found == index
 
 
 def received_bytes(process: Process) -> int:
