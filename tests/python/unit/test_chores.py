@@ -9,9 +9,11 @@ from aioraft._chores import AT_ONCE, Chores
 
 pytestmark = pytest.mark.asyncio
 
+Begun = asyncio.Queue[tuple[object, asyncio.Future[None]]]
 
-def add(chores, begun, name):
-    def chore():
+
+def add(chores: Chores, begun: Begun, name: object) -> None:
+    def chore() -> asyncio.Future[None]:
         proposed = asyncio.get_running_loop().create_future()
         begun.put_nowait((name, proposed))
         return proposed
@@ -19,9 +21,9 @@ def add(chores, begun, name):
     chores.add(chore)
 
 
-async def test_a_chore_waits_for_the_end_of_another_and_the_newest_goes_first(monkeypatch):
+async def test_a_chore_waits_for_the_end_of_another_and_the_newest_goes_first(monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setattr(_chores, "_TURN_MAX_S", 3600)
-    chores, begun = Chores(), asyncio.Queue()
+    chores, begun = Chores(), Begun()
     for name in [*range(AT_ONCE), "old", "new"]:
         add(chores, begun, name)
     chores.add(lambda: None)
@@ -32,9 +34,9 @@ async def test_a_chore_waits_for_the_end_of_another_and_the_newest_goes_first(mo
         assert (await begun.get())[0] == name
 
 
-async def test_groups_without_a_majority_do_not_hold_back_the_others(monkeypatch):
+async def test_groups_without_a_majority_do_not_hold_back_the_others(monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setattr(_chores, "_TURN_MAX_S", 0.001)
-    chores, begun, names = Chores(), asyncio.Queue(), range(3 * AT_ONCE)
+    chores, begun, names = Chores(), Begun(), range(3 * AT_ONCE)
     for name in names:
         add(chores, begun, name)
     assert {(await begun.get())[0] for _ in names} == set(names)
