@@ -132,10 +132,14 @@ class ReplayCheck:
 
     async def wait(self) -> None:
         """Wait until the state may be shown. Raises `FatalError` if the replay has given another one."""
-        if not self._is_passed and self._core is not None:
+        while not self._is_passed and self._core is not None:
             ended = self._core.wait_applied(UNREACHABLE_INDEX)  # fails when the node ends; `_pass` resolves it
             self._waiters += (ended,)
             await ended
+
+    def on_restoring(self) -> None:
+        """A restore in steps begins. If it brings the first state of this run, hide the empty one until then."""
+        self._is_passed &= self._changed_at_s > 0
 
     def _pass(self) -> None:
         self._is_passed, self._expected = True, None
@@ -169,7 +173,9 @@ class ReplayCheck:
         is_received = self._is_passed and self._changed_at_s > 0
         self._starts, self._must_compare, self._changed_at_s = {index: results}, True, time.monotonic()
         self._first_changes = {}
-        if self._expected is not None and index >= self._expected[0]:
+        if self._expected is None:
+            self._pass()
+        elif index >= self._expected[0]:
             is_received = True
             self._pass()
         if is_received or self._machine.copies.has_just_migrated:

@@ -204,12 +204,21 @@ def _close(chunks: Iterator[object]) -> None:
             _log.debug("an iterable of snapshot() failed while it was closed", exc_info=True)
 
 
-def restore(machine: StateMachine[Any], chunks: Chunks, is_chunked: bool) -> None:
-    """Restore a snapshot to `machine`, in the form in which `snapshot` returned it: as chunks or as one value."""
-    if is_chunked:
-        machine.restore(iter(chunks))
-        return
+def restore(machine: StateMachine[Any], chunks: Chunks, is_chunked: bool) -> Iterable[None]:
+    """Restore a snapshot to `machine`, in the form in which `snapshot` returned it: as chunks or as one value.
+
+    Return the steps that are left, between which the core lets other tasks run.
+    """
+    # `Objects`, but no subclass: that may override `restore`.
+    in_steps: Callable[[object, Chunks], Iterable[None]] | None = vars(type(machine)).get("_restore_in_steps")
+    if is_chunked and in_steps is not None:
+        return in_steps(machine, chunks)
+    machine.restore(iter(chunks) if is_chunked else _joined(chunks))
+    return ()
+
+
+def _joined(chunks: Chunks) -> bytes:
     value = io.BytesIO()  # grows in place, and `getvalue` does not copy the bytes
     for chunk in chunks:
         value.write(chunk)
-    machine.restore(value.getvalue())
+    return value.getvalue()

@@ -30,7 +30,7 @@ pub mod _core {
             recover::recover,
             replay::order_replay,
             restore::{check_backup, cluster_of_backup, read_backup, restore},
-            row_digest::RowDigest,
+            rows::{ReadyItems, RowParts, Rows},
             weight::{weigh_json, weigh_msgpack},
             world::World,
         },

@@ -10,6 +10,16 @@
 """
 
 from ._budget import ROW_BYTES, Budget, Need, Size, Verdict
-from ._process import UNCHECKED_BYTES, check_spare, fit_to_memory
+from ._process import UNCHECKED_BYTES, check_spare, fit_to_memory, is_half_used
 
-__all__ = ["ROW_BYTES", "UNCHECKED_BYTES", "Budget", "Need", "Size", "Verdict", "check_spare", "fit_to_memory"]
+__all__ = [
+    "ROW_BYTES",
+    "UNCHECKED_BYTES",
+    "Budget",
+    "Need",
+    "Size",
+    "Verdict",
+    "check_spare",
+    "fit_to_memory",
+    "is_half_used",
+]

@@ -32,10 +32,10 @@ if TYPE_CHECKING:
 __all__ = ["ROW_BYTES", "Budget", "Need", "Size", "Verdict"]
 
 _ROW_OBJECTS_BYTES: Final = 128
-"""The Python objects of a table's row, and its place in the table's dict."""
+"""A table's row, and its place in the index of the keys."""
 
 _ROW_RESIZE_BYTES: Final = 96
-"""A dict that is resized has two hash tables for a moment. This much is kept free for each row."""
+"""Rows that change while a snapshot is written are copied. This much is kept free for each row."""
 
 ROW_BYTES: Final = _ROW_OBJECTS_BYTES + _ROW_RESIZE_BYTES
 """What a row adds to the size of the state, besides its key and value."""

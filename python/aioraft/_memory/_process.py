@@ -11,7 +11,7 @@ from .._errors import MemoryLimitError, format_bytes
 from .._status import reserve_bytes
 from . import _system
 
-__all__ = ["UNCHECKED_BYTES", "Gauge", "Reading", "check_spare", "fit_to_memory"]
+__all__ = ["UNCHECKED_BYTES", "Gauge", "Reading", "check_spare", "fit_to_memory", "is_half_used"]
 
 UNCHECKED_BYTES: Final = 1 << 20
 """A call that does not grow the state may always take this much memory for a moment. So deletions go on."""
@@ -83,6 +83,12 @@ class Gauge:
 
 def _tightest_limit() -> _system.Limit:
     return min(_system.limits(), key=lambda it: it.limit_bytes - reserve_bytes(it.limit_bytes) - it.used_bytes)
+
+
+def is_half_used() -> bool:
+    """Whether this process uses more than half of its memory limit."""
+    limit = _tightest_limit()
+    return 2 * limit.used_bytes > limit.limit_bytes
 
 
 def check_spare(needed_bytes: int, what: str, *, keeps_reserve: bool = False) -> None:

@@ -85,10 +85,10 @@ class Keys(Dict[Key]):
     @command
     def remove_under(self, prefix: str) -> bool:
         """Remove all keys with this prefix, and forget the last holders of locks there; return True."""
-        for key in [key for key in self._items if key.startswith(prefix)]:
+        for key in self._items._sorted_keys(prefix):
             self._deadlines.drop(key)
             self._remove(key)
-        for key in [key for key in self._last if key.startswith(prefix)]:
+        for key in self._last._sorted_keys(prefix):
             del self._last[key]
         return True
 

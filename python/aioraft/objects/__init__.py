@@ -13,22 +13,23 @@ the arguments (`_values`) by the types that the class declares (`_replicated`). 
 snapshots of the tables and the fields (`_fields`). `_caller` proposes the commands of a node, which this package knows
 only as a `_replica`. If a command has several versions, it proposes the newest one that every voter knows. `_remote`
 sends a client's commands, and `_answers` checks them on the node. `_ready_made` and `_queue` have the ready-made
-objects, and `_waiting` has `Waiters`, `Deadlines` and `Watch`. `_digests` serves the comparison of the nodes' copies,
+objects, and `_waiting` has `Waiters` and `Watch`. `_digests` serves the comparison of the nodes' copies,
 and the check of a replay. `_gate` refuses commands for which a voter has no memory, by the estimates of `_growth`.
 
-`_table` has `Table`. `_hints` reads annotations, `_shapes` describes the types in them, and `_composite` encodes those
-that msgspec does not. `_raised` brings declared exceptions to clients. When types change, `_stored_types` and
-`_logged_types` know with which shapes the snapshot and the log were written, and `_conversion` refuses the values or
-runs their `_migrations`.
+`_table` has `Table`, and `_deadlines` has `Deadlines`. `_hints` reads annotations, `_shapes` describes the types in
+them, and `_composite` encodes those that msgspec does not. `_raised` brings declared exceptions to clients. When types
+change, `_stored_types` and `_logged_types` know with which shapes the snapshot and the log were written, and
+`_conversion` refuses the values or runs their `_migrations`.
 """
 
+from ._deadlines import Deadlines
 from ._migrations import migration
 from ._objects import Objects, ObjectsMismatch
 from ._queue import Job, Queue
 from ._ready_made import Counter, Dict, List, Map, Set
 from ._replicated import Command, Local, Query, QueryCall, Replicated, command, query
 from ._table import Table
-from ._waiting import Deadlines, Update, Waiters, Watch
+from ._waiting import Update, Waiters, Watch
 
 __all__ = [
     "Command",

@@ -34,7 +34,7 @@ class Gate:
         self.applied(())
 
     def size(self) -> Size:
-        sizes = [getattr(it, table)._checksums.size() for it in self._targets for table in it._schema().tables]
+        sizes = [getattr(it, table)._size() for it in self._targets for table in it._schema().tables]
         return Size(*map(sum, zip(*sizes, strict=True)))
 
     def applied(self, entries: Sequence[Entry]) -> None:

@@ -4,15 +4,14 @@ from __future__ import annotations
 
 import dataclasses
 import inspect
-from collections.abc import Callable, Iterator
-from operator import length_hint
+from collections.abc import Callable
 from typing import TYPE_CHECKING, Any, Final, TypeVar
 
 from .._core import weigh_msgpack
 from .._memory import ROW_BYTES, Need, check_spare
 
 if TYPE_CHECKING:
-    from ._table import Rows, Table
+    from ._table import Table
 
 __all__ = [
     "ENTRY_COPIES",
@@ -25,7 +24,6 @@ __all__ = [
     "growth_of",
     "handles",
     "is_no_longer",
-    "split_rows",
 ]
 
 F = TypeVar("F", bound=Callable[..., object])
@@ -41,8 +39,6 @@ _NEW_ROW_BYTES: Final = ROW_BYTES + 24
 
 ENTRY_COPIES: Final = 6
 """How many copies of an entry a node has at once: in messages, in the log's buffer, and in Python."""
-
-_PART_BYTES_MAX: Final = 1 << 20
 
 
 @dataclasses.dataclass(frozen=True, slots=True)
@@ -135,17 +131,3 @@ def check_decodable(arguments: bytes, what: str) -> None:
     """Raise `MemoryLimitError` if this process has no memory to decode the arguments of the method `what`."""
     if len(arguments) > SMALL_BYTES:
         check_spare(weigh_msgpack(arguments)[0], f"the arguments of {what}")
-
-
-def split_rows(rows: Rows) -> Iterator[Rows]:
-    """Split a part of a snapshot by its bytes: a node at its limit has no memory for a copy of many large values."""
-    keys, values = rows
-    if sum(map(len, values)) + sum(map(length_hint, keys)) <= _PART_BYTES_MAX:
-        yield rows
-        return
-    begin = size_bytes = 0
-    for end, (key, value) in enumerate(zip(keys, values, strict=True), 1):
-        size_bytes += len(value) + length_hint(key)
-        if size_bytes >= _PART_BYTES_MAX or end == len(keys):
-            yield keys[begin:end], values[begin:end]
-            begin, size_bytes = end, 0

@@ -3,9 +3,10 @@
 from __future__ import annotations
 
 import asyncio
+import contextlib
 import logging
 import types
-from collections.abc import Mapping, Sequence
+from collections.abc import Iterator, Mapping, Sequence
 from itertools import islice
 from typing import TYPE_CHECKING, Any, Final, TypeVar, cast
 
@@ -33,6 +34,7 @@ from ._logged_types import LoggedTypes
 from ._methods import Method, Methods
 from ._replicated import Replicated, check_objects, check_target
 from ._snapshot_codec import SnapshotCodec
+from ._staged_snapshot import StagedSnapshot
 
 if TYPE_CHECKING:
     from .._core import Core
@@ -187,9 +189,24 @@ class Objects(StateMachine[Any]):
 
     def restore(self, data: Any) -> None:
         """Replace the state of all objects, and of the application's state machine, by that in a snapshot."""
+        for _ in self._restore_in_steps(data):
+            pass
+
+    def _restore_in_steps(self, data: Any) -> Iterator[None]:
+        """As `restore`. Other tasks may run between the steps: only the last one changes the state."""
+        if self.replay is not None:
+            self.replay.on_restoring()
+        with contextlib.closing(StagedSnapshot(self.targets)) as staged:
+            for _ in staged.read(data):
+                if self.caller is not None:
+                    self.caller.gate.applied(())
+                yield
+            self._replace_state(staged)
+
+    def _replace_state(self, staged: StagedSnapshot) -> None:
         self.is_frozen = False
         try:
-            entry, saved = self._snapshot_codec.restore(data, is_new=self.entry.index == 0)
+            entry, saved = self._snapshot_codec.restore(staged, is_new=self.entry.index == 0)
             self.entry = entry or self.entry
             self.copies.restart()
             self.copies.migrated = self._snapshot_codec.migrated
@@ -301,15 +318,17 @@ class Objects(StateMachine[Any]):
 
     def move_alarm(self) -> None:
         """Set the core's alarm to the earliest `wake_at` time of all objects. Called when such a time has changed."""
-        self._alarm = min(
-            (target._alarm for target in self.targets.values() if target._alarm is not None), default=None
-        )
+        alarm = entry_at = None
+        for target in self.targets.values():
+            if (at := target._alarm) is not None:
+                alarm = at if alarm is None or at < alarm else alarm
+                at = max(at, target._quiet_until)
+                entry_at = at if entry_at is None or at < entry_at else entry_at
+        self._alarm = alarm
         self._update_due()
         if self._core is not None:
             # A microsecond later: `entry.timestamp` is a rounded float, and could be before the alarm otherwise.
-            self._core.set_alarm(
-                None if self._alarm is None else int(max(0.0, min(_ALARM_MAX_S, self._alarm)) * 1e9) + 1000
-            )
+            self._core.set_alarm(None if entry_at is None else int(min(_ALARM_MAX_S, entry_at) * 1e9) + 1000)
 
 
 def _describe(targets: Mapping[str, Replicated]) -> str:

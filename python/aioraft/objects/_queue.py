@@ -4,19 +4,21 @@ from __future__ import annotations
 
 import asyncio
 import contextlib
-import heapq
+from collections.abc import Iterator, Mapping
 from typing import Any, Final, Generic, NamedTuple, TypeVar
 
 from .._config import check_timeout
+from .._core import ReadyItems
 from .._errors import RaftError, ReadTimeoutError
 from .._memory import ROW_BYTES
 from .._pacing import Deadline
 from .._status import NO_LEADER
+from ._deadlines import Deadlines
 from ._growth import decoded_bytes, grows, handles
 from ._levels import since_level
 from ._replicated import Local, Replicated, command, query
 from ._table import Table
-from ._waiting import Deadlines, Waiters, wait_or_move
+from ._waiting import Waiters, wait_or_move
 
 __all__ = ["Job", "Queue"]
 
@@ -69,15 +71,17 @@ class Queue(Replicated, Generic[T]):
     _is_counting: bool = False
     """Whether attempts are counted. Older builds do not count them, and all replicas must agree. So counting begins
     with the first `take` of version 2, which is proposed only once every voter knows that version."""
-    _ready: Local[list[tuple[int, int]]]
-    """A heap of the items that can be taken, each as (-priority, number)."""
+    _ready: Local[ReadyItems]
+    """The items that can be taken."""
+    _restored_ready: Local[ReadyItems | None] = None
+    """Those of a snapshot, from `_prepare_load` until `load`."""
     _deadlines: Local[Deadlines[int]]
     _consumers: Local[Waiters]
     _producers: Local[Waiters]
 
     def __init__(self, *, maxsize: int = 0, attempts: int = 0) -> None:
         self._maxsize, self._attempts_max = maxsize, attempts
-        self._ready = []
+        self._ready = ReadyItems()
         self._deadlines = Deadlines(self, self._ends)
         self._consumers, self._producers = Waiters(self), Waiters(self)
 
@@ -166,7 +170,7 @@ class Queue(Replicated, Generic[T]):
             return None
         index = self.entry.index
         self._deadlines.set(index, lease)
-        _, number = heapq.heappop(self._ready)
+        number = self._ready.pop()
         self._leases[index] = number
         return Job(self._items[number][1], index)
 
@@ -235,7 +239,7 @@ class Queue(Replicated, Generic[T]):
         for table in (self._items, self._leases, self._ends, self._delayed, self._returns, self._failed):
             table.clear()
         self._is_counting = False
-        self._ready = []
+        self._ready = ReadyItems()
         self._deadlines.restart()
         self._producers.wake()
 
@@ -336,7 +340,7 @@ class Queue(Replicated, Generic[T]):
     def _offer(self, number: int, priority: int | None = None) -> None:
         if priority is None:
             priority, _ = self._items[number]
-        heapq.heappush(self._ready, (-priority, number))
+        self._ready.add(number, priority)
         self._consumers.wake(1)
 
     def wake(self) -> None:
@@ -347,11 +351,21 @@ class Queue(Replicated, Generic[T]):
             else:
                 self._came_back(self._leases.pop(key))
 
+    def _prepare_load(self, tables: Mapping[str, Table[Any, Any]], *, has_new_types: bool) -> Iterator[None]:
+        ready, items = ReadyItems(), tables["_items"]
+        for number, (priority, _) in items._under(""):
+            if number not in tables["_delayed"]:
+                ready.add(number, priority)
+            yield
+        for number in tables["_leases"].values():
+            if number in items:  # a migration may have dropped it
+                ready.discard(number, items[number][0])
+            yield
+        self._restored_ready = ready
+
     def load(self, saved: None) -> None:
-        taken = {*self._leases.values(), *self._delayed}
-        self._ready = sorted(
-            (-priority, number) for number, (priority, _) in self._items.items() if number not in taken
-        )
+        if self._restored_ready is not None:
+            self._ready, self._restored_ready = self._restored_ready, None
         self._deadlines.restart()
         self._consumers.wake()
         self._producers.wake()

@@ -6,79 +6,22 @@ from __future__ import annotations
 
 import functools
 import re
-from bisect import bisect_left, bisect_right
-from collections.abc import Callable, Iterable, Iterator
-from itertools import islice, repeat
-from typing import Any, Final, Generic, TypeVar, cast
+from collections.abc import Callable, Iterable, Iterator, Mapping
+from typing import Any, Generic, Self, TypeVar, cast
 
+from .._core import Rows
+from ._deadlines import Deadlines
 from ._growth import grows, is_no_longer
 from ._levels import since_level
 from ._replicated import Local, Replicated, command, query
 from ._shapes import shape_of
 from ._table import Table
 from ._values import encoder, plain_types, writer
-from ._waiting import DELETED, Changes, Deadlines, Update, Watch
+from ._waiting import DELETED, Changes, Update, Watch
 
 __all__ = ["Counter", "Dict", "List", "Map", "Set"]
 
 V = TypeVar("V")
-
-_PARTITION_KEYS: Final = 1000
-"""About how many keys a part of `_KeyIndex` has. Sorting them takes well under a millisecond."""
-
-
-class _KeyIndex:
-    """A sorted index of a table's keys, so that a page of keys can be read without scanning all of them.
-
-    Reading the first page divides the keys into parts, each with a range of keys. Reading a page sorts only the parts
-    that it needs. Until it is sorted, a part may contain deleted and repeated keys.
-    """
-
-    def __init__(self, items: Table[str, Any]) -> None:
-        self._items = items
-        self._bounds: list[str] = []
-        """The lower bounds of all parts but the first."""
-        self.parts: list[list[str]] = []
-        """Empty until the first page is read."""
-        self._inserts_left = 0
-        """How many more keys can be added before the parts are dropped. By then the parts have grown too long, or no
-        call reads pages any more."""
-
-    def add(self, key: str) -> None:
-        """Add a key. Called before the key is put into the table, and only while `parts` is not empty."""
-        if key in self._items:
-            return
-        self.parts[bisect_right(self._bounds, key)].append(key)
-        self._inserts_left -= 1
-        if not self._inserts_left:
-            self.forget()
-
-    def forget(self) -> None:
-        """Drop the parts: the next page divides the keys again."""
-        self._bounds, self.parts = [], []
-
-    def keys_after(self, after: str | None, prefix: str) -> Iterator[str]:
-        """Iterate over the keys after `after` that begin with `prefix`."""
-        if not self.parts:
-            self._partition()
-        first = prefix if after is None else max(after, prefix)
-        for position in range(bisect_right(self._bounds, first), len(self.parts)):
-            self.parts[position].sort()
-            part = self.parts[position] = [key for key in dict.fromkeys(self.parts[position]) if key in self._items]
-            for key in islice(part, bisect_left(part, first), None):
-                if not key.startswith(prefix):
-                    return
-                if key != after:
-                    yield key
-
-    def _partition(self) -> None:
-        keys = list(self._items)
-        bounds = sorted(keys[_PARTITION_KEYS::_PARTITION_KEYS])
-        parts: list[list[str]] = [[] for _ in range(len(bounds) + 1)]
-        self._inserts_left = len(keys) + _PARTITION_KEYS
-        for position, key in zip(map(bisect_right, repeat(bounds), keys), keys, strict=True):
-            parts[position].append(key)
-        self._bounds, self.parts = bounds, parts
 
 
 def _replaces(target: Dict[Any], key: str, value: object, ttl: float | None) -> bool:
@@ -109,12 +52,10 @@ class Dict(Replicated, Generic[V]):
     """When each key with a `ttl` expires, in replicated time (as in `Entry.timestamp`)."""
     _deadlines: Local[Deadlines[str]]
     _changes: Local[Changes[V]]
-    _order: Local[_KeyIndex]
 
     def __init__(self) -> None:
         self._deadlines = Deadlines(self, self._ends)
         self._changes = Changes(self, self._under)
-        self._order = _KeyIndex(self._items)
 
     @command
     @grows(3, unless=_replaces)
@@ -206,7 +147,7 @@ class Dict(Replicated, Generic[V]):
     @since_level(3)
     def delete_prefix(self, prefix: str) -> int:
         """Remove all keys that begin with `prefix`; return how many."""
-        keys = [key for key in self._items if key.startswith(prefix)]
+        keys = self._items._sorted_keys(prefix)
         for key in keys:
             self._deadlines.drop(key)
             self._remove(key)
@@ -219,7 +160,6 @@ class Dict(Replicated, Generic[V]):
         self._ends.clear()
         self._deadlines.restart()
         self._changes.reset()
-        self._order.forget()
 
     @query
     def get(self, key: str) -> V | None:
@@ -237,9 +177,7 @@ class Dict(Replicated, Generic[V]):
 
         For one page, pass its size as `limit`, and the last key of the page before as `after`.
         """
-        if limit is None:
-            return sorted(key for key in self._items if key.startswith(prefix) and (after is None or key > after))
-        return list(islice(self._order.keys_after(after, prefix), max(limit, 0)))
+        return self._items._sorted_keys(prefix, after, limit)
 
     @query
     def size(self) -> int:
@@ -262,7 +200,7 @@ class Dict(Replicated, Generic[V]):
         return self._changes.after(after, prefix)
 
     def _under(self, prefix: str) -> dict[str, V]:
-        return {key: self._items[key] for key in self._items if key.startswith(prefix)}
+        return dict(self._items._under(prefix))
 
     def _put(self, key: str, value: V, ttl: float | None) -> None:
         if ttl is None:
@@ -277,8 +215,6 @@ class Dict(Replicated, Generic[V]):
         return next((zero for zero in (0, "0", b"0") if type(zero) in allowed), None if allowed else 0)
 
     def _store(self, key: str, value: V) -> None:
-        if self._order.parts:
-            self._order.add(key)
         self._items[key] = value
         if self._changes.is_watched:
             self._changes.add(key, value)
@@ -296,7 +232,6 @@ class Dict(Replicated, Generic[V]):
     def load(self, saved: None) -> None:
         self._deadlines.restart()
         self._changes.reset()
-        self._order.forget()
 
 
 def _whole_number(key: str, value: object) -> int:
@@ -416,13 +351,19 @@ def _replaces_item(target: List[Any], index: int, item: object) -> bool:
 class List(Replicated, Generic[T]):
     """A list: `steps = List[str]()`.
 
-    Indexes are as in Python: -1 is the last item. Changes at both ends are cheap. An insertion or removal in between
-    moves the items on the shorter side.
+    Indexes are as in Python: -1 is the last item. Changes are cheap at any index; `remove` searches the list.
     """
 
     _items: Table[int, T]
-    """The items by their positions. These are consecutive, and begin with `_first`."""
+    """The items by their positions. These are consecutive, and begin with `_first`. An insertion or removal changes
+    the positions on its shorter side."""
     _first: int = 0
+
+    def __new__(cls, *args: Any, **kwargs: Any) -> Self:
+        """Create an empty list."""
+        self = super().__new__(cls)
+        self._items._rows = Rows(is_list=True)  # not in `__init__`, which a subclass need not call
+        return self
 
     @command
     @grows()
@@ -445,14 +386,9 @@ class List(Replicated, Generic[T]):
         """Add an item in front of the one at `index`; return the new number of items."""
         size = len(self._items)
         index = max(0, index + size) if index < 0 else min(index, size)
-        if index < size - index:
-            self._first -= 1
-            for place in range(self._first, self._first + index):
-                self._items[place] = self._items[place + 1]
-        else:
-            for place in range(self._first + size, self._first + index, -1):
-                self._items[place] = self._items[place - 1]
-        self._items[self._first + index] = item
+        data, moves_earlier = self._items._encode(item), index < size - index
+        self._items._rows_to_change().insert(self._first + index - moves_earlier, data, moves_earlier=moves_earlier)
+        self._first -= moves_earlier
         return len(self._items)
 
     @command
@@ -473,11 +409,10 @@ class List(Replicated, Generic[T]):
     @command
     def remove(self, item: T) -> bool:
         """Remove the first item that equals `item`; return whether there was one."""
-        for place in range(self._first, self._first + len(self._items)):
-            if self._items[place] == item:
-                self._pop(place)
-                return True
-        return False
+        place = self._place_of(item)
+        if place is not None:
+            self._pop(place)
+        return place is not None
 
     @command
     def clear(self) -> None:
@@ -505,17 +440,18 @@ class List(Replicated, Generic[T]):
         size = len(self._items)
         return self._first + index % size if -size <= index < size else None
 
+    def _place_of(self, item: T) -> int | None:
+        items, hint = self._items, self._schema().tables["_items"]
+        # Only such values are equal exactly if their encodings are: 1 equals 1.0, and dicts ignore their order.
+        if hint in (str, bytes, int) or (hint is Any and type(item) in (str, bytes)):
+            return items._rows.find(items._encode(item))
+        return next((place for place, stored in items._under("") if stored == item), None)
+
     def _pop(self, place: int) -> T:
         item, end = self._items[place], self._first + len(self._items)
-        if place - self._first < end - place:
-            for later in range(place, self._first, -1):
-                self._items[later] = self._items[later - 1]
-            del self._items[self._first]
-            self._first += 1
-        else:
-            for earlier in range(place, end - 1):
-                self._items[earlier] = self._items[earlier + 1]
-            del self._items[end - 1]
+        moves_earlier = place - self._first < end - place
+        self._items._rows_to_change().cut(place, moves_earlier=moves_earlier)
+        self._first += moves_earlier
         return item
 
 
@@ -620,12 +556,19 @@ class Map(Replicated, Generic[K, V]):
         hint, _ = self._schema().tables["_items"].__args__
         return encoder() if shape_of(hint).is_native else writer(hint)
 
-    def _after_new_types(self) -> None:
+    def _prepare_load(self, tables: Mapping[str, Table[Any, Any]], *, has_new_types: bool) -> Iterator[None]:
         """Encode the keys again: a key whose class has gained a field would not be found otherwise."""
-        if any(self._encode_key(key) != encoded for encoded, (key, _) in self._items.items()):
-            items = list(self._items.values())
-            self._items.clear()
-            self._items.update((self._encode_key(key), (key, value)) for key, value in items)
+        items, has_new_keys = tables["_items"], False
+        for encoded, (key, _) in items._under("") if has_new_types else ():
+            if has_new_keys := self._encode_key(key) != encoded:
+                break
+            yield
+        if has_new_keys:
+            former = items._under("")
+            items.clear()
+            for _, (key, value) in former:
+                items[self._encode_key(key)] = (key, value)
+                yield
 
 
 def _hashable(key: Any) -> Any:

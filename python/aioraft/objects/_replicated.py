@@ -9,7 +9,7 @@ import inspect
 import re
 import types
 import typing
-from collections.abc import Callable, Coroutine, Mapping, Sequence
+from collections.abc import Callable, Coroutine, Iterator, Mapping, Sequence
 from typing import (
     TYPE_CHECKING,
     Annotated,
@@ -222,7 +222,7 @@ class Replicated:
     writes the initial values into the log, and all other nodes use them.
     """
 
-    __slots__ = ("__dict__", "__orig_class__", "__weakref__", "_alarm", "_checked", "_home", "_name")
+    __slots__ = ("__dict__", "__orig_class__", "__weakref__", "_alarm", "_checked", "_home", "_name", "_quiet_until")
 
     _is_replicated_class = True  # for `_state_machine`, which this module imports
 
@@ -230,6 +230,8 @@ class Replicated:
         _alarm: float | None
         _home: Home
         _name: str
+        _quiet_until: float
+        """The node asks for no entry for `_alarm` before this time. Not replicated: any entry calls a due `wake`."""
         __orig_class__: Any
     else:  # hidden from type checkers, which would allow any attribute otherwise
 
@@ -258,6 +260,7 @@ class Replicated:
         self = super().__new__(cls)
         object.__setattr__(self, "_checked", self._schema().checked)
         self._alarm = None
+        self._quiet_until = 0.0
         self._home = UNATTACHED
         self._name = ""
         self._schema().begin(self)
@@ -327,8 +330,12 @@ class Replicated:
         kind: Any = getattr(self, "__orig_class__", None) or type(self)
         return schema_of(kind)
 
-    def _after_new_types(self) -> None:
-        """Called before `load` if the restored snapshot was written with other types."""
+    def _prepare_load(self, tables: Mapping[str, Table[Any, Any]], *, has_new_types: bool) -> Iterator[None]:
+        """Do the long work of a restore in short steps, before the state is replaced and `load` is called.
+
+        `tables` are those of the snapshot. `has_new_types` says that it was written with other types.
+        """
+        return iter(())
 
 
 def find_on(kind: Any, node: Owner, name: str) -> Any:
@@ -748,7 +755,7 @@ _RESERVED_NAMES: Final = frozenset({"entry", "load", "now", "on", "save", "wake"
 """Names that `Replicated` itself uses."""
 
 
-_INTERNAL: Final = frozenset({"__orig_class__", "_alarm", "_home", "_name"})
+_INTERNAL: Final = frozenset({"__orig_class__", "_alarm", "_home", "_name", "_quiet_until"})
 """Attributes that are not part of the state."""
 
 

@@ -1,7 +1,7 @@
-"""Classes with which an object waits for changes and for times.
+"""Classes with which an object waits for changes.
 
-`Waiters`: tasks that wait until a command wakes them. `Deadlines`: keys that are due at some time. `Watch`: iterates
-over the content of a `Dict`, then over each change.
+`Waiters`: tasks that wait until a command wakes them. `Watch`: iterates over the content of a `Dict`, then over each
+change.
 """
 
 from __future__ import annotations
@@ -9,10 +9,8 @@ from __future__ import annotations
 import asyncio
 import dataclasses
 import enum
-import heapq
-import math
 from collections import OrderedDict, deque
-from collections.abc import AsyncIterator, Awaitable, Callable, Iterator, Mapping, MutableMapping
+from collections.abc import AsyncIterator, Awaitable, Callable, Mapping, MutableMapping
 from typing import TYPE_CHECKING, Any, Final, Generic, TypeVar
 
 from .._entries import epoch_of
@@ -22,12 +20,10 @@ from .._pacing import paced_call
 
 if TYPE_CHECKING:
     from ._replicated import Connection, Replicated
-    from ._table import Table
 
 __all__ = [
     "DELETED",
     "Changes",
-    "Deadlines",
     "RemoteChanges",
     "Update",
     "Waiters",
@@ -83,67 +79,6 @@ async def wait_or_move(owner: Replicated, waiting: Awaitable[None]) -> None:
     except CopyMovedError:
         if owner._home.current(owner) is owner:
             raise
-
-
-K = TypeVar("K", bound=str | int)
-
-_OUTDATED_MAX: Final = 100
-"""The heap is rebuilt when its outdated times outnumber the valid ones by more than this."""
-
-
-class Deadlines(Generic[K]):
-    """Calls `wake` of an object when the next of its keys is due. Create it in `__init__`, as a `Local` attribute.
-
-    The times themselves are in a `Table` of the object, so that snapshots contain them.
-    """
-
-    def __init__(self, owner: Replicated, times: Table[K, float]) -> None:
-        """`owner` must call `due` in its `wake`, and `restart` in its `load`."""
-        self._owner = owner
-        self._times = times
-        self._heap: list[tuple[float, K]] = []  # may also contain outdated times
-
-    def set(self, key: K, seconds: float) -> None:
-        """Make a key due in `seconds` seconds. Raises ValueError, and changes nothing, unless `seconds` is positive."""
-        if not 0 < seconds < math.inf:
-            raise ValueError(f"{seconds} seconds: it must be a positive number")
-        self._times[key] = at = self._owner.now + seconds
-        heapq.heappush(self._heap, (at, key))
-        first_at, first = self._heap[0]
-        # Most keys are due after the earliest one, for which `wake_at` was called already.
-        is_scheduled = first != key and first_at == self._owner._alarm
-        if not is_scheduled or len(self._heap) > 2 * len(self._times) + _OUTDATED_MAX:
-            self._schedule_wake()
-
-    def drop(self, key: K) -> None:
-        """Remove the time of a key, if it has one."""
-        if self._heap and key in self._times:
-            del self._times[key]
-            self._schedule_wake()
-
-    def due(self) -> Iterator[K]:
-        """Drop the keys whose time has come, and iterate over them, the earliest first."""
-        times, now = self._times, self._owner.now
-        try:
-            while self._heap and self._heap[0][0] <= now:
-                at, key = heapq.heappop(self._heap)
-                if times.get(key) == at:
-                    del times[key]
-                    yield key
-        finally:
-            self._schedule_wake()
-
-    def restart(self) -> None:
-        """Rebuild the schedule from the times in the table."""
-        self._heap = sorted((at, key) for key, at in self._times.items())
-        self._schedule_wake()
-
-    def _schedule_wake(self) -> None:
-        while self._heap and self._times.get(self._heap[0][1]) != self._heap[0][0]:
-            heapq.heappop(self._heap)
-        if len(self._heap) > 2 * len(self._times) + _OUTDATED_MAX:  # many keys were postponed or dropped
-            self._heap = sorted((at, key) for key, at in self._times.items())
-        self._owner.wake_at(self._heap[0][0] if self._heap else None)
 
 
 V = TypeVar("V")

@@ -1,14 +1,53 @@
 //! `Chunks`: a snapshot for the state machine's `restore`.
 
+use std::sync::Arc;
+
 use parking_lot::Mutex;
 use pyo3::exceptions::PyValueError;
 use pyo3::prelude::*;
-use pyo3::types::PyBytes;
+use pyo3::types::{PyBytes, PyIterator};
 
 use super::errors::FatalError;
+use crate::storage::snapshot::{SnapshotFile, SnapshotForm};
 use crate::storage::StorageError;
 
 type Reader = Box<dyn Iterator<Item = Result<Vec<u8>, StorageError>> + Send>;
+
+/// A snapshot that is being restored, which may take several turns of the event loop.
+pub struct Restoring {
+    /// The snapshot.
+    pub file: Arc<dyn SnapshotFile>,
+    chunks: Option<Py<Chunks>>,
+    /// The result of `aioraft._snapshots.restore`, between two steps.
+    steps: Option<Py<PyIterator>>,
+}
+
+impl Restoring {
+    /// Reads nothing before the first step.
+    pub fn new(file: Arc<dyn SnapshotFile>) -> Self {
+        Self { file, chunks: None, steps: None }
+    }
+
+    /// Returns whether this was the last step. `snapshots` is `aioraft._snapshots`.
+    pub fn step(&mut self, snapshots: &Bound<'_, PyModule>, machine: &Py<PyAny>) -> PyResult<bool> {
+        let py = snapshots.py();
+        let mut steps = match self.steps.take() {
+            Some(steps) => steps.into_bound(py),
+            None => {
+                let chunks = self.chunks.insert(Py::new(py, Chunks::new(self.file.clone().chunks()))?);
+                let is_chunked = self.file.head().form == SnapshotForm::Chunks;
+                snapshots.call_method1("restore", (machine, &*chunks, is_chunked))?.try_iter()?
+            }
+        };
+        self.steps = steps.next().transpose()?.map(|_| steps.unbind());
+        Ok(self.steps.is_none())
+    }
+
+    /// Closes the file. Returns the error if it could not be read.
+    pub fn close(&self) -> Option<String> {
+        self.chunks.as_ref()?.get().close()
+    }
+}
 
 /// An iterator over the chunks of a snapshot. It reads each chunk from the file when it is needed. Private: see
 /// `aioraft._snapshots`.

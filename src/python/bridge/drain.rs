@@ -15,6 +15,7 @@ use pyo3::IntoPyObjectExt;
 
 use super::call_stats::CallOutcome;
 use super::calls::{Call, Waiter};
+use super::chunks::Restoring;
 use super::claims;
 use super::core::Core;
 use super::entry::Entry;
@@ -32,7 +33,6 @@ use crate::port::{
     ApplicationAnswer, AppliedCommand, CallEnd, ClaimAnswer, Completion, Failure, Port, ReplayRequest, Request, Token,
     URGENT_TOKEN,
 };
-use crate::storage::snapshot::SnapshotFile;
 use crate::system::clock::now_ns;
 
 /// How long a slice may block the loop. A single call of `apply` may take longer.
@@ -198,6 +198,10 @@ impl Drain<'_> {
             if self.slice.is_over {
                 return Ok(());
             }
+            if let Some(restoring) = backlog.restoring.take() {
+                backlog.restoring = self.restore(py, restoring)?;
+                continue;
+            }
             if let Some(batch) = &mut backlog.batch {
                 if batch.entries.as_slice().iter().any(AppliedCommand::may_change_state) {
                     replay.report_change(py)?;
@@ -267,7 +271,7 @@ impl Drain<'_> {
                     self.slice.read_clock();
                 }
                 Completion::Capture(capture) => self.capture(this, capture)?,
-                Completion::Restore { file } => self.restore(py, file)?,
+                Completion::Restore { file } => backlog.restoring = self.restore(py, Box::new(Restoring::new(file)))?,
                 Completion::Ended(token, CallEnd::Snapshot(index)) => {
                     self.end_call(py, token, self.core.qualify(index))
                 }
@@ -427,18 +431,23 @@ impl Drain<'_> {
         Ok(())
     }
 
-    fn restore(&mut self, py: Python<'_>, file: Arc<dyn SnapshotFile>) -> Result<(), ApplyFailed> {
+    /// Takes one step of a restore, and returns the rest. The state and the applied index change together, in the last
+    /// step.
+    fn restore(&mut self, py: Python<'_>, mut rest: Box<Restoring>) -> Result<Option<Box<Restoring>>, ApplyFailed> {
         if self.core.has_stopped_applying() {
-            return Ok(());
+            return Ok(None);
         }
-        let index = file.head().index;
         let apply_guard = self.core.enter_apply();
-        self.core.machine.restore(py, file.clone())?;
+        let is_restored = self.core.machine.restore(py, &mut rest)?;
         drop(apply_guard);
-        self.port.results.restore(&file.head().meta);
-        self.port.cursor.set_applied(index);
         self.slice.read_clock();
-        self.core.machine.replay.on_restore(py, index)
+        if !is_restored {
+            return Ok(Some(rest));
+        }
+        let head = rest.file.head();
+        self.port.results.restore(&head.meta);
+        self.port.cursor.set_applied(head.index);
+        self.core.machine.replay.on_restore(py, head.index).map(|()| None)
     }
 
     /// Reports that entries of this size are applied. Wakes the driver if it can now deliver more entries.

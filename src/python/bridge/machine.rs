@@ -12,7 +12,7 @@ use pyo3::types::{PyBytes, PyList};
 use pyo3::{ffi, intern, PyTraverseError};
 
 use super::capture::Capture;
-use super::chunks::Chunks;
+use super::chunks::Restoring;
 use super::core::Core;
 use super::entry::Entry;
 use super::errors::ApplyError;
@@ -22,7 +22,6 @@ use crate::engine::replay::Stop;
 use crate::messages::client::ANSWER_BYTES_MAX;
 use crate::port::capture;
 use crate::port::AppliedCommand;
-use crate::storage::snapshot::{SnapshotFile, SnapshotForm};
 
 /// The maximum number of entries in one call of `apply_batch`: enough to spread the cost of a transaction, few enough
 /// not to block the event loop for long.
@@ -280,21 +279,23 @@ impl Machine {
         self.snapshots.bind(py).call_method1("take", (core, &self.object, capture)).map(drop)
     }
 
-    /// Replaces the state with the one in `file`. If that fails, the node must stop.
-    pub fn restore(&self, py: Python<'_>, file: Arc<dyn SnapshotFile>) -> Result<(), ApplyFailed> {
-        let (index, is_chunked) = (file.head().index, file.head().form == SnapshotForm::Chunks);
-        let restored = Bound::new(py, Chunks::new(file.chunks())).map(|chunks| {
-            let restored = self.snapshots.bind(py).call_method1("restore", (&self.object, &chunks, is_chunked));
-            (restored.err(), chunks.get().close())
-        });
+    /// Takes the next step in replacing the state with a snapshot. Returns whether the state is replaced now; until
+    /// then it is unchanged. If a step fails, the node must stop.
+    pub fn restore(&self, py: Python<'_>, restoring: &mut Restoring) -> Result<bool, ApplyFailed> {
+        let index = restoring.file.head().index;
+        let error = match restoring.step(self.snapshots.bind(py), &self.object) {
+            Ok(false) => return Ok(false),
+            ended => ended.err(),
+        };
+        let restored = (error, restoring.close());
         self.refresh_due_time(py);
         let (stopped, to_restart) = self.stop_phrases();
         let (message, cause) = match restored {
-            Ok((None, None)) => return Ok(()),
-            Ok((cause, Some(read_error))) => {
+            (None, None) => return Ok(true),
+            (cause, Some(read_error)) => {
                 (format!("the snapshot of index {index} cannot be restored, so {stopped}: {read_error}"), cause)
             }
-            Ok((Some(error), None)) | Err(error) => {
+            (Some(error), None) => {
                 let message = format!(
                     "restore raised {} for the snapshot of index {index}, and without that state {stopped}: remove the \
                      cause and start {to_restart}",

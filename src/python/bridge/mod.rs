@@ -17,7 +17,7 @@
 //! | [`loop_waker`], [`descriptor`] | wakes the loop, through a file descriptor or a helper thread |
 //! | [`owner`] | checks that a call comes from the thread, process and interpreter that created the node |
 //! | [`entry`] | `Entry` |
-//! | [`row_digest`] | the digest and the size of a `Table`'s rows |
+//! | [`rows`] | the rows of a `Table`, with their indexes and their digest |
 //! | [`weight`] | how much memory encoded data takes once Python has decoded it |
 //! | [`kernel_file`] | reads a file in /proc or /sys without releasing the GIL |
 //! | [`faults`] | network faults between the nodes of a test |
@@ -78,7 +78,7 @@ pub mod rare_calls;
 pub mod recover;
 pub mod replay;
 pub mod restore;
-pub mod row_digest;
+pub mod rows;
 pub mod settings;
 pub mod slab;
 pub mod start;

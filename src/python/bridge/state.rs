@@ -10,6 +10,7 @@ use pyo3::PyTraverseError;
 use super::call_stats::{CallOutcome, CallStats};
 use super::calls::{Call, PendingCalls, Waiter};
 use super::capture::Capture;
+use super::chunks::Restoring;
 use super::cursor_waiters::CursorWaiters;
 use super::futures::Future;
 use super::leadership::ObservedLeadership;
@@ -53,6 +54,8 @@ pub struct Backlog {
     pub completions: VecDeque<Completion>,
     /// The rest of a `Completion::Apply`, if [`super::drain`] used up its time slice before it had applied all entries.
     pub batch: Option<UnappliedEntries>,
+    /// The rest of a `Completion::Restore`. Later completions wait for it.
+    pub restoring: Option<Box<Restoring>>,
     /// Clients' queries that wait until the replay is checked (rule E2).
     pub held: Vec<Completion>,
 }
@@ -70,7 +73,7 @@ pub struct UnappliedEntries {
 impl Backlog {
     /// Whether all completions are handled, apart from the held ones.
     pub fn is_empty(&self) -> bool {
-        self.batch.is_none() && self.completions.is_empty()
+        self.batch.is_none() && self.restoring.is_none() && self.completions.is_empty()
     }
 }
 

@@ -7,7 +7,7 @@ from asyncio import AbstractEventLoop, Future
 from collections.abc import Awaitable, Iterable
 from typing import Any, Final, SupportsFloat, SupportsIndex, final
 
-__all__ = ["AdminClient", "CallQueue", "Capture", "Chunks", "ClaimNumbers", "Claims", "Core", "Entry", "Faults", "GroupRoutes", "Groups", "RowDigest", "World", "check_backup", "cluster_of_backup", "inspect", "lease_check_pause", "lease_initial_margin", "lease_length", "lease_renewal_due", "listeners", "notice_fork", "order_replay", "read_backup", "read_kernel_file", "recorded", "recover", "restore", "weigh_json", "weigh_msgpack", "_raw"]
+__all__ = ["AdminClient", "CallQueue", "Capture", "Chunks", "ClaimNumbers", "Claims", "Core", "Entry", "Faults", "GroupRoutes", "Groups", "ReadyItems", "RowParts", "Rows", "World", "check_backup", "cluster_of_backup", "inspect", "lease_check_pause", "lease_initial_margin", "lease_length", "lease_renewal_due", "listeners", "notice_fork", "order_replay", "read_backup", "read_kernel_file", "recorded", "recover", "restore", "weigh_json", "weigh_msgpack", "_raw"]
 
 @final
 class AdminClient:
@@ -716,28 +716,127 @@ class Groups:
         """
 
 @final
-class RowDigest:
+class ReadyItems:
     """
-    The digest of a `Table`'s rows: two numbers, which `Table._digest` explains. Each change of a row updates them.
-    Private.
+    The numbers of a queue's items, by descending priority and then ascending. Private.
     """
-    def __deepcopy__(self, /, _memo: "dict[int, Any]") -> RowDigest: ...
-    def __new__(cls, /) -> RowDigest: ...
-    def add(self, /, keys: "list[Any]", values: "list[bytes]") -> None:
+    def __deepcopy__(self, /, _memo: "dict[int, Any]") -> ReadyItems: ...
+    def __len__(self, /) -> int: ...
+    def __new__(cls, /) -> ReadyItems: ...
+    def add(self, /, number: int, priority: int) -> None:
         """
-        Update the numbers for rows that were added.
+        Add an item.
         """
-    def change(self, /, key: Any, before: bytes | None, after: bytes | None) -> None:
+    def discard(self, /, number: int, priority: int) -> None:
         """
-        Update the numbers for a row that had the value `before` and now has `after`. None: there is no such row.
+        Remove an item, if it is there.
         """
-    def numbers(self, /) -> tuple[int, int]:
+    def pop(self, /) -> int:
+        """
+        Remove the first item, and return its number. Raises IndexError if there is none.
+        """
+
+@final
+class RowParts:
+    """
+    The rows that a table had at one moment. It may be read in any thread. Private.
+    """
+    def read(self, /) -> tuple[list[Any], list[bytes]] | None:
+        """
+        Return the next keys and their values, or None at the end.
+        """
+
+@final
+class Rows:
+    """
+    The rows of a `Table`. With `is_list`, their keys are consecutive numbers. Private.
+    """
+    def __deepcopy__(self, /, _memo: "dict[int, Any]") -> Rows: ...
+    def __len__(self, /) -> int: ...
+    def __new__(cls, /, *, is_list: bool = False) -> Rows: ...
+    def cut(self, /, position: int, *, moves_earlier: bool) -> None:
+        """
+        Remove a row. To close the gap, the earlier keys rise by one, or the later ones fall.
+        """
+    def digest(self, /) -> tuple[int, int]:
         """
         Return the sum of the rows' checksums, and the sum of each checksum times its row's number.
+        """
+    def emptied(self, /) -> Rows:
+        """
+        Return empty rows of the same kind.
+        """
+    def extend(self, /, keys: "list[Any]", values: "list[bytes]") -> None:
+        """
+        Store a part of a snapshot.
+        """
+    def find(self, /, value: bytes) -> int | None:
+        """
+        Return the first key that has this value, or None.
+        """
+    def first_due(self, /, now: float) -> Any | None:
+        """
+        Return the lowest key with the earliest time, or None if that is after `now`.
+        """
+    def first_time(self, /) -> float | None:
+        """
+        Return the earliest time, or None.
+        """
+    def free(self, /) -> None:
+        """
+        Remove all rows, and free their memory before returning.
+        """
+    def get(self, /, key: Any) -> bytes | None:
+        """
+        Return the value, or None.
+        """
+    def has(self, /, key: Any) -> bool:
+        """
+        Return whether the key has a value.
+        """
+    def index_times(self, /) -> None:
+        """
+        From now on, keep the rows sorted by their values too, which are times.
+        """
+    def insert(self, /, position: int, value: bytes, *, moves_earlier: bool) -> None:
+        """
+        Add a row. To make room, the keys up to `position` fall by one, or those from there on rise.
+        """
+    def last_time(self, /, until: float, count: int) -> float | None:
+        """
+        Return the last of the `count` earliest times that is not after `until`, or None.
+        """
+    def newest(self, /) -> Any | None:
+        """
+        Return the key that was added last, or None.
+        """
+    def page(self, /, cursor: int, limit: int) -> tuple[list[Any], int]:
+        """
+        Return up to `limit` keys in the table's order, and the cursor for the next ones. The first cursor is 0.
+        """
+    def put(self, /, key: Any, value: bytes) -> bool:
+        """
+        Store a value; return whether the key is new.
+        """
+    def remove(self, /, key: Any) -> bool:
+        """
+        Remove a row; return whether it was there.
         """
     def size(self, /) -> tuple[int, int]:
         """
         Return the number of rows, and the bytes of their keys and encoded values.
+        """
+    def snapshot(self, /) -> RowParts:
+        """
+        Return the present rows, which later changes do not affect.
+        """
+    def sorted_keys(self, /, prefix: str, after: str | None, limit: int) -> list[Any]:
+        """
+        Return the first `limit` keys after `after` that begin with `prefix`, sorted.
+        """
+    def under(self, /, prefix: str) -> RowParts:
+        """
+        Return the rows whose keys begin with `prefix`, in the table's order. Later changes do not affect them.
         """
 
 @final

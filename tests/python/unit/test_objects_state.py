@@ -494,21 +494,6 @@ def test_an_object_belongs_to_one_node() -> None:
         Objects({"it": store})
 
 
-def test_a_table_drops_the_reader_of_an_abandoned_snapshot() -> None:
-    replicas = alone(Store)
-    replicas.apply(Store.add.encode("it", Item("bolt", [])))
-    begun: Any = replicas.machines[0].snapshot()
-    next(begun)
-    replicas.apply(Store.add.encode("it", Item("axe", [])))
-    table: Any = replicas.machines[0].targets["it"].large  # type: ignore[attr-defined]
-    assert table._reader is not None
-    del begun
-    gc.collect()
-    replicas.apply(Store.add.encode("it", Item("saw", [])))
-    assert table._reader is None
-    assert list(table) == ["bolt", "axe", "saw"]
-
-
 def test_the_entry_kind_of_object_commands_is_stable() -> None:
     assert OBJECT == 4  # existing logs contain this number
 

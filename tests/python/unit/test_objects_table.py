@@ -3,13 +3,17 @@
 from __future__ import annotations
 
 import copy
+import http
+import math
+import random
 import zlib
+from typing import Any
 
 import pytest
 from hypothesis import given, settings
 from hypothesis import strategies as st
 
-from aioraft.objects import Table, _table
+from aioraft.objects import Table
 from thorough import rounds
 
 KEYS = st.integers(0, 9)
@@ -71,18 +75,34 @@ def test_deleting_a_key_during_iteration_raises_with_or_without_a_snapshot(is_re
     assert (reader is not None) == is_read
 
 
-def test_changes_are_as_cheap_as_before_once_a_snapshot_was_read() -> None:
-    table: Table[int, int] = Table()
-    for key in range(9):
-        table[key] = key
-    reader = table._snapshot()
-    for key in table:
-        table[key] += 1
-    assert sum(len(keys) for keys, _ in reader) == 9
-    for _ in table:
-        table[0] = 0  # no key is added or removed
-    assert table._reader is None
-    assert list(table.values()) == [0, *range(2, 10)]
+def test_a_large_table_behaves_like_a_dict_while_it_grows_and_shrinks() -> None:
+    table, expected, rng = Table[str, bytes](), dict[str, bytes](), random.Random(1)
+    letters = ("a", "b", "\0", "ß", "\ud800", "\uffff", "\U0001f600", "a" * 14)
+    for added, kept in ((3000, 0.9), (500, 0.3), (0, 0.1), (2000, 0.5), (0, 0)):
+        parts, then = table._snapshot(), list(expected.items())
+        for _ in range(added):
+            key = "".join(rng.choices(letters, k=rng.randrange(7)))
+            table[key] = expected[key] = rng.randbytes(rng.randrange(40))
+        for key in rng.sample(list(expected), round(len(expected) * (1 - kept))):
+            del table[key], expected[key]
+        assert list(table.items()) == list(expected.items())
+        assert [row for keys, values in parts for row in zip(keys, map(table._read, values), strict=True)] == then
+        for prefix in ("", *letters):
+            under = {key: value for key, value in expected.items() if key.startswith(prefix)}
+            assert list(table._under(prefix)) == list(under.items())
+            assert table._sorted_keys(prefix) == sorted(under)
+    assert (table._digest(), table._size()) == ((0, 0), (0, 0))
+
+
+def test_keys_are_found_as_in_a_dict() -> None:
+    expected: dict[Any, int] = dict.fromkeys(("1", 1, 200, "GET", -(2**63), 2**63, -(10**30)), 0)
+    table = Table[Any, int]()
+    table.update(expected)
+    assert list(table) == list(expected)
+    for key in (*expected, True, 1.0, 1.5, b"1", None, math.nan, 2.0**63, http.HTTPStatus.OK, http.HTTPMethod.GET):
+        assert (key in table) == (key in expected)
+    with pytest.raises(TypeError, match="unhashable"):
+        table.get([])
 
 
 def test_a_value_is_changed_by_assignment_only() -> None:
@@ -97,9 +117,9 @@ def test_a_value_is_changed_by_assignment_only() -> None:
 
 def test_parts_are_small() -> None:
     table: Table[int, None] = Table()
-    for key in range(_table._ROWS_PER_PART + 1):
+    for key in range(1001):
         table[key] = None
-    assert [len(keys) for keys, _ in table._snapshot()] == [_table._ROWS_PER_PART, 1]
+    assert [len(keys) for keys, _ in table._snapshot()] == [1000, 1]
 
 
 def test_its_digest_is_that_of_earlier_builds() -> None:

@@ -1,0 +1,289 @@
+//! `Rows`: the keys and encoded values of an `aioraft.objects.Table`.
+//!
+//! Python's containers stall the event loop in proportion to their size: when they grow, when they are copied or freed,
+//! and when the garbage collector visits them. These rows do not.
+
+mod blocks;
+mod digest;
+mod key;
+mod keyed;
+mod listed;
+mod memory;
+mod packed;
+mod parts;
+mod ready_items;
+
+use pyo3::exceptions::{PyTypeError, PyValueError};
+use pyo3::prelude::*;
+use pyo3::types::{PyBytes, PyDict, PyList, PyString};
+
+use self::key::Key;
+use self::keyed::Keyed;
+use self::listed::Listed;
+use self::memory::{check_room, discard};
+pub use self::parts::RowParts;
+pub use self::ready_items::ReadyItems;
+
+/// Keys, and the value of each.
+type Part<'py> = (Vec<Bound<'py, PyAny>>, Vec<Bound<'py, PyBytes>>);
+
+#[derive(Clone)]
+enum Store {
+    Keyed(Keyed),
+    Listed(Listed),
+}
+
+/// The rows of a `Table`. With `is_list`, their keys are consecutive numbers. Private.
+#[pyclass(module = "aioraft._core")]
+pub struct Rows(Store);
+
+#[pymethods]
+impl Rows {
+    #[new]
+    #[pyo3(signature = (*, is_list = false))]
+    fn new(is_list: bool) -> Self {
+        Self(if is_list { Store::Listed(Listed::default()) } else { Store::Keyed(Keyed::default()) })
+    }
+
+    /// Return empty rows of the same kind.
+    fn emptied(&self) -> Self {
+        Self(self.empty_store())
+    }
+
+    /// Remove all rows, and free their memory before returning.
+    fn free(&mut self) {
+        self.0 = self.empty_store();
+    }
+
+    fn __len__(&self) -> usize {
+        self.size().0
+    }
+
+    /// Return whether the key has a value.
+    fn has(&self, key: &Bound<'_, PyAny>) -> PyResult<bool> {
+        Ok(Key::of(key)?.is_some_and(|key| match &self.0 {
+            Store::Keyed(keyed) => keyed.contains(&key),
+            Store::Listed(listed) => key.as_i64().is_some_and(|position| listed.positions.contains(&position)),
+        }))
+    }
+
+    /// Return the value, or None.
+    fn get<'py>(&self, key: &Bound<'py, PyAny>) -> PyResult<Option<Bound<'py, PyBytes>>> {
+        let value = Key::of(key)?.and_then(|key| match &self.0 {
+            Store::Keyed(keyed) => keyed.get(&key),
+            Store::Listed(listed) => listed.get(key.as_i64()?),
+        });
+        value.map(|value| to_bytes(key.py(), value)).transpose()
+    }
+
+    /// Store a value; return whether the key is new.
+    fn put(&mut self, key: &Bound<'_, PyAny>, value: &Bound<'_, PyBytes>) -> PyResult<bool> {
+        let key = Key::of(key)?.ok_or_else(|| PyTypeError::new_err("a key of a Table is a str or an int"))?;
+        let value = value.as_bytes();
+        check_room(key.size_bytes() + value.len())?;
+        match &mut self.0 {
+            Store::Keyed(keyed) => Ok(keyed.set(key, value.into())),
+            Store::Listed(listed) => key.as_i64().and_then(|position| listed.set(position, value)).ok_or_else(gap),
+        }
+    }
+
+    /// Remove a row; return whether it was there.
+    fn remove(&mut self, key: &Bound<'_, PyAny>) -> PyResult<bool> {
+        let Some(key) = Key::of(key)? else { return Ok(false) };
+        match &mut self.0 {
+            Store::Keyed(keyed) => Ok(keyed.remove(&key)),
+            Store::Listed(listed) => match key.as_i64().filter(|position| listed.positions.contains(position)) {
+                Some(inner) if listed.positions.start < inner && inner < listed.positions.end - 1 => Err(gap()),
+                Some(outer) => Ok(listed.remove(outer, outer == listed.positions.start).is_some()),
+                None => Ok(false),
+            },
+        }
+    }
+
+    /// Store a part of a snapshot.
+    #[pyo3(signature = (keys: "list[Any]", values: "list[bytes]"))]
+    fn extend(&mut self, keys: &Bound<'_, PyList>, values: &Bound<'_, PyList>) -> PyResult<()> {
+        if keys.len() != values.len() {
+            return Err(PyValueError::new_err("the snapshot of a Table does not have one value for each key"));
+        }
+        let mut rows: Vec<_> = keys.iter().zip(values).collect();
+        if let Store::Listed(listed) = &self.0 {
+            // Former releases write a list's rows in the order in which it has grown at its two ends, and a migration
+            // returns them in any order. Each row must be next to those before it.
+            let origin = if listed.positions.is_empty() { i64::MIN } else { listed.positions.start };
+            rows.sort_by_cached_key(|(key, _)| key.extract::<i64>().ok().map(|position| position.abs_diff(origin)));
+        }
+        rows.iter().try_for_each(|(key, value)| self.put(key, value.cast()?).map(drop))?;
+        if let Store::Listed(listed) = &mut self.0 {
+            listed.digest_ends();
+        }
+        Ok(())
+    }
+
+    /// Return up to `limit` keys in the table's order, and the cursor for the next ones. The first cursor is 0.
+    fn page<'py>(&self, py: Python<'py>, cursor: i64, limit: usize) -> PyResult<(Vec<Bound<'py, PyAny>>, i64)> {
+        let (mut keys, mut next) = (Vec::new(), cursor);
+        match &self.0 {
+            Store::Keyed(keyed) => {
+                for row in keyed.rows_from(cursor).take(limit) {
+                    keys.push(row.key.to_python(py)?);
+                    next = row.place + 1;
+                }
+            }
+            Store::Listed(listed) => {
+                for position in listed.positions.clone().skip(cursor as usize).take(limit) {
+                    keys.push(Key::of_i64(position).to_python(py)?);
+                    next += 1;
+                }
+            }
+        }
+        Ok((keys, next))
+    }
+
+    /// Return the present rows, which later changes do not affect.
+    fn snapshot(&self) -> RowParts {
+        RowParts {
+            rows: match &self.0 {
+                Store::Keyed(keyed) => Box::new(keyed.blocks.snapshot().map(|(_, row)| (row.key, row.value))),
+                Store::Listed(listed) => Box::new(listed.blocks.snapshot().map(|(at, it)| (Key::of_i64(at), it.value))),
+            },
+            rows_left: self.size().0,
+        }
+    }
+
+    /// Return the sum of the rows' checksums, and the sum of each checksum times its row's number.
+    fn digest(&mut self) -> (i128, i128) {
+        let digest = match &mut self.0 {
+            Store::Keyed(keyed) => keyed.digest,
+            Store::Listed(listed) => listed.digest(),
+        };
+        (digest.sum, digest.weighted_sum)
+    }
+
+    /// Return the number of rows, and the bytes of their keys and encoded values.
+    fn size(&self) -> (usize, usize) {
+        match &self.0 {
+            Store::Keyed(keyed) => (keyed.len(), keyed.bytes),
+            Store::Listed(listed) => (listed.len(), listed.bytes),
+        }
+    }
+
+    #[pyo3(signature = (_memo: "dict[int, Any]"))]
+    fn __deepcopy__(&self, _memo: &Bound<'_, PyDict>) -> Self {
+        Self(self.0.clone())
+    }
+
+    // Not for lists
+
+    /// Return the key that was added last, or None.
+    fn newest<'py>(&self, py: Python<'py>) -> PyResult<Option<Bound<'py, PyAny>>> {
+        self.keyed()?.newest().map(|row| row.key.to_python(py)).transpose()
+    }
+
+    /// Return the first `limit` keys after `after` that begin with `prefix`, sorted.
+    #[pyo3(signature = (prefix, after, limit))]
+    fn sorted_keys<'py>(
+        &self,
+        prefix: &Bound<'py, PyString>,
+        after: Option<&Bound<'py, PyString>>,
+        limit: usize,
+    ) -> PyResult<Vec<Bound<'py, PyAny>>> {
+        let (py, prefix, after) = (prefix.py(), Key::of_text(prefix)?, after.map(Key::of_text).transpose()?);
+        let keys = self.keyed()?.sorted(&prefix, after.as_ref());
+        keys.take(limit).map(|(key, _)| key.to_python(py)).collect()
+    }
+
+    /// Return the rows whose keys begin with `prefix`, in the table's order. Later changes do not affect them.
+    fn under(&self, prefix: &Bound<'_, PyString>) -> PyResult<RowParts> {
+        let prefix = Key::of_text(prefix)?;
+        if prefix.size_bytes() == 0 {
+            return Ok(self.snapshot());
+        }
+        let rows: Vec<_> = self.keyed()?.under(&prefix).map(|row| (row.key.clone(), row.value.clone())).collect();
+        Ok(RowParts { rows_left: rows.len(), rows: Box::new(rows.into_iter()) })
+    }
+
+    /// From now on, keep the rows sorted by their values too, which are times.
+    fn index_times(&mut self) {
+        if let Store::Keyed(keyed) = &mut self.0 {
+            keyed.index_times();
+        }
+    }
+
+    /// Return the earliest time, or None.
+    fn first_time(&self) -> PyResult<Option<f64>> {
+        Ok(self.keyed()?.times.as_ref().and_then(|times| times.first()).map(|(time, _)| time.seconds()))
+    }
+
+    /// Return the last of the `count` earliest times that is not after `until`, or None.
+    fn last_time(&self, until: f64, count: usize) -> PyResult<Option<f64>> {
+        let times = self.keyed()?.times.iter().flatten().map(|(time, _)| time.seconds());
+        Ok(times.take(count).take_while(|time| *time <= until).last())
+    }
+
+    /// Return the lowest key with the earliest time, or None if that is after `now`.
+    fn first_due<'py>(&self, py: Python<'py>, now: f64) -> PyResult<Option<Bound<'py, PyAny>>> {
+        let first = self.keyed()?.times.as_ref().and_then(|times| times.first());
+        first.filter(|(time, _)| time.seconds() <= now).map(|(_, key)| key.to_python(py)).transpose()
+    }
+
+    // Only for lists
+
+    /// Add a row. To make room, the keys up to `position` fall by one, or those from there on rise.
+    #[pyo3(signature = (position, value, *, moves_earlier))]
+    fn insert(&mut self, position: i64, value: &Bound<'_, PyBytes>, moves_earlier: bool) -> PyResult<()> {
+        check_room(value.as_bytes().len())?;
+        self.listed()?.insert(position, value.as_bytes(), moves_earlier).ok_or_else(gap)
+    }
+
+    /// Remove a row. To close the gap, the earlier keys rise by one, or the later ones fall.
+    #[pyo3(signature = (position, *, moves_earlier))]
+    fn cut(&mut self, position: i64, moves_earlier: bool) -> PyResult<()> {
+        self.listed()?.remove(position, moves_earlier).ok_or_else(gap)
+    }
+
+    /// Return the first key that has this value, or None.
+    fn find(&mut self, value: &Bound<'_, PyBytes>) -> PyResult<Option<i64>> {
+        Ok(self.listed()?.find(value.as_bytes()))
+    }
+}
+
+impl Rows {
+    fn empty_store(&self) -> Store {
+        let Store::Keyed(keyed) = &self.0 else { return Store::Listed(Listed::default()) };
+        let mut empty = Keyed::default();
+        if keyed.times.is_some() {
+            empty.index_times();
+        }
+        Store::Keyed(empty)
+    }
+
+    fn keyed(&self) -> PyResult<&Keyed> {
+        let Store::Keyed(keyed) = &self.0 else { return Err(PyTypeError::new_err("these are the rows of a List")) };
+        Ok(keyed)
+    }
+
+    fn listed(&mut self) -> PyResult<&mut Listed> {
+        let Store::Listed(listed) = &mut self.0 else { return Err(PyTypeError::new_err("these rows are no List's")) };
+        Ok(listed)
+    }
+}
+
+impl Drop for Rows {
+    fn drop(&mut self) {
+        let ((rows, bytes), empty) = (self.size(), self.empty_store());
+        discard(std::mem::replace(&mut self.0, empty), rows, bytes);
+    }
+}
+
+fn gap() -> PyErr {
+    PyValueError::new_err("the positions of a List's items must be consecutive numbers")
+}
+
+/// Raises MemoryError where `PyBytes::new` would panic.
+fn to_bytes<'py>(py: Python<'py>, bytes: &[u8]) -> PyResult<Bound<'py, PyBytes>> {
+    PyBytes::new_with(py, bytes.len(), |buffer| {
+        buffer.copy_from_slice(bytes);
+        Ok(())
+    })
+}

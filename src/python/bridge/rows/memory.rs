@@ -1,0 +1,39 @@
+//! Takes and frees the memory of rows without aborting the process or stalling its event loop.
+
+use std::sync::atomic::{AtomicUsize, Ordering};
+
+use pyo3::exceptions::PyMemoryError;
+use pyo3::PyResult;
+
+/// About what a row takes besides its key and value.
+const ROW_BYTES: usize = 200;
+
+const PROBE_INTERVAL_BYTES: usize = 256 << 10;
+
+/// Freeing this much in small rows takes about a millisecond.
+const FREED_IN_PLACE_BYTES_MAX: usize = 4 << 20;
+
+/// Raises MemoryError if the process is about to run out of memory. Call it before storing a row with `content_bytes`:
+/// Rust's collections abort the process when an allocation fails, whereas a MemoryError stops only the node.
+pub fn check_room(content_bytes: usize) -> PyResult<()> {
+    // The GIL orders the accesses.
+    static UNPROBED_BYTES: AtomicUsize = AtomicUsize::new(0);
+    let mut unprobed_bytes = UNPROBED_BYTES.load(Ordering::Relaxed) + content_bytes + ROW_BYTES;
+    if unprobed_bytes > PROBE_INTERVAL_BYTES {
+        let mut probe = Vec::<u8>::new();
+        let reserved = probe.try_reserve_exact(content_bytes + 8 * PROBE_INTERVAL_BYTES);
+        std::hint::black_box(probe);
+        reserved.map_err(|_| PyMemoryError::new_err("no memory for a row of a Table: raise the process's limit"))?;
+        unprobed_bytes = 0;
+    }
+    UNPROBED_BYTES.store(unprobed_bytes, Ordering::Relaxed);
+    Ok(())
+}
+
+/// Frees `garbage`, on a thread of its own if it is large.
+pub fn discard(garbage: impl Send + 'static, rows: usize, content_bytes: usize) {
+    if rows * ROW_BYTES + content_bytes > FREED_IN_PLACE_BYTES_MAX {
+        // If no thread can be started, the closure is dropped here, and the garbage with it.
+        let _ = std::thread::Builder::new().name("aioraft-free".into()).stack_size(128 << 10).spawn(|| drop(garbage));
+    }
+}
