@@ -17,7 +17,7 @@ from typing import TYPE_CHECKING, Any, Final
 
 from . import _errors
 from ._entries import APPLICATION
-from ._errors import ApplyError, ConfigError, RemoteError
+from ._errors import ApplyError, ConfigError, NotCommittedError, RemoteError
 
 if TYPE_CHECKING:
     from ._state_machine import StateMachine
@@ -25,7 +25,9 @@ if TYPE_CHECKING:
 __all__ = [
     "HAS_GROUP",
     "WHY_STOPPED",
+    "DeclinedError",
     "Encoded",
+    "admits",
     "ask",
     "await_query",
     "declare_error",
@@ -132,7 +134,21 @@ def ask(machine: StateMachine[Any], kind: int, question: bytes) -> bytes:
         return of_error(error)
 
 
+def admits(machine: Any, commands: list[bytes]) -> bool:
+    """Return whether all these commands of a client may be proposed. If not, the client asks for the reason."""
+    try:
+        return bool(machine.admits_commands(commands))
+    except Exception:
+        return False
+
+
 # On a client
+
+
+class DeclinedError(NotCommittedError):
+    """The node has not admitted an unchecked command; or its release knows no such commands, or no waits. The call
+    continues with queries, so applications never see this.
+    """
 
 
 def unwrap_result(outcome: bytes) -> bytes:

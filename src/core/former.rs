@@ -1,10 +1,12 @@
 //! What only old data, or the nodes and clients of former releases, need. It stays: what users have stored opens in
 //! every later release, and nodes of two releases run together. [`level`] says what a release can read.
 
+use crate::engine::command::CommandKind;
 use crate::engine::epoch::INDEX_BITS;
 use crate::engine::group_table::TableAction;
 use crate::engine::level::{self, Level};
 use crate::engine::{Failure, NodeId, ReplicatedState, RetryAdvice};
+use crate::messages::client::{ClientRead, ClientRequest};
 use crate::messages::wire::Fields;
 use crate::messages::Hello;
 
@@ -90,4 +92,22 @@ pub(crate) fn retry_advice(reason: &str) -> Option<RetryAdvice> {
 pub(crate) fn locks_unsupported(host: NodeId) -> Failure {
     let reason = format!("node {host} runs a version that cannot list the holders of locks: upgrade it");
     Failure::Refused { reason }
+}
+
+/// With a proposal's number, the call number of [`ask_for_admission`].
+pub(crate) const ADMISSION_CALL: u64 = 1 << 62;
+
+/// Asks a host that takes no unchecked commands whether it admits one that an earlier host may have proposed. The
+/// application asks for other commands, but this one must keep its number (rule S1).
+pub(crate) fn ask_for_admission(number: u64, command: &[u8], put: impl FnOnce(&ClientRequest<'_>)) {
+    // MessagePack for `["entries", [command]]`.
+    let payload = &[b"\x92\xa7entries\x91\xc6", &(command.len() as u32).to_be_bytes()[..], command].concat();
+    let ask = ClientRead::Query { kind: CommandKind::Object, is_stale: true, payload };
+    put(&ClientRequest::Ask { call: ADMISSION_CALL | number, timeout_ms: u64::MAX, ask });
+}
+
+/// Reads the answer to [`ask_for_admission`]. It admits the command if it is the result `true`.
+pub(crate) fn read_admission(host: NodeId, answer: &[u8]) -> Result<(), Failure> {
+    let reason = || format!("the connection to its first node was lost, and node {host} does not admit it");
+    (answer == b"\0\xc3").then_some(()).ok_or_else(|| Failure::Unknown { reason: reason() })
 }

@@ -179,6 +179,8 @@ pub enum Mutant {
     /// A client reports a command that its host refuses as "not committed", though a former host may have proposed it
     /// (rule S4).
     ClientTrustsLastRefusal,
+    /// A node declines a command that fails its check, though a former host may have proposed it (rule S4).
+    DeclineRepeatedCommands,
     /// A client that closes reports the commands that it has sent as "not committed" (rule S4).
     ClientCloseMeansNotCommitted,
     /// After its session has expired, a client sends its commands again in the next one (rule S1).
@@ -251,7 +253,7 @@ pub enum Mutant {
 #[cfg(feature = "mutants")]
 impl Mutant {
     /// All bugs.
-    pub const ALL: [Self; 111] = [
+    pub const ALL: [Self; 112] = [
         Self::AcknowledgeBeforeFsync,
         Self::AnswerEmptyReadyAtOnce,
         Self::PersistOutOfOrder,
@@ -323,6 +325,7 @@ impl Mutant {
         Self::ApplyForEndedClients,
         Self::ClientForgetsLostHost,
         Self::ClientTrustsLastRefusal,
+        Self::DeclineRepeatedCommands,
         Self::ClientCloseMeansNotCommitted,
         Self::ClientRepeatsInNextSession,
         Self::ClientIgnoresRecovery,

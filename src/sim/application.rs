@@ -129,6 +129,13 @@ impl World {
                     answer,
                 }]));
             }
+            Completion::Check { token, payloads } => {
+                // Nodes differ in what they admit, as they do when memory is short.
+                let admits = hash_pair(hash_of(&payloads[0]), machine as u64) % 4 != 0;
+                let (index, answer) = (process.application.applied, Some(vec![u8::from(admits)]));
+                let answers = vec![port::ApplicationAnswer { token, index, answer }];
+                process.queues.inbox.requests.push(Request::ApplicationAnswers(answers));
+            }
             Completion::Replay(record) => process.application.unchecked = record.check,
             Completion::Restore { file } => self.restore(machine, process, file),
             Completion::Ended(token, CallEnd::Barrier(index)) => {
@@ -168,6 +175,7 @@ impl World {
                 process.application.is_reading_commits = false;
             }
             Completion::Range { .. }
+            | Completion::Wait { .. }
             | Completion::Listening { .. }
             | Completion::Capture(_)
             | Completion::Ended(_, CallEnd::Snapshot(_))
@@ -349,7 +357,9 @@ fn change_outcome_of(failure: &Failure) -> ChangeOutcome {
 pub(super) fn call_outcome_of(failure: &Failure) -> CallOutcome {
     match failure {
         Failure::TimedOutUnsent { .. } | Failure::Refused { .. } | Failure::ClosedUnsent => CallOutcome::NotCommitted,
-        Failure::TooLong { .. } | Failure::Snapshot { .. } | Failure::Transfer { .. } => CallOutcome::NotCommitted,
+        Failure::Declined | Failure::TooLong { .. } | Failure::Snapshot { .. } | Failure::Transfer { .. } => {
+            CallOutcome::NotCommitted
+        }
         Failure::TimedOut | Failure::ChangeTimedOut { .. } | Failure::Unknown { .. } | Failure::Closed => {
             CallOutcome::Unknown
         }

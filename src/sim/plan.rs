@@ -315,7 +315,7 @@ pub struct Plan {
 /// The edition of the rules by which plans are drawn now. A change that draws something new must increase it, and draw
 /// from a random generator of its own: then a seed in the corpus (`tests/corpus.txt`, seeds that once failed) still
 /// stands for the plan with which it failed.
-pub const EDITION: u32 = 33;
+pub const EDITION: u32 = 34;
 
 impl Plan {
     /// The plan of `seed`.

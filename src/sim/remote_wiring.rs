@@ -165,7 +165,8 @@ impl World {
             for request in requests.iter() {
                 self.figures.rests += u64::from(request == ClientRequest::Rest);
                 self.figures.attached += u64::from(matches!(request, ClientRequest::Attach { .. }));
-                if let ClientRequest::Propose { number, .. } = request {
+                if let ClientRequest::Propose { number, .. } | ClientRequest::ProposeUnchecked { number, .. } = request
+                {
                     self.figures.resent_commands += u64::from(!remotes.all[remote].sent.insert(number));
                 }
             }

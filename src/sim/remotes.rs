@@ -21,7 +21,7 @@ use crate::caller::ClaimNumbers;
 use crate::engine::command::{Command, CommandKind};
 use crate::engine::coordination::{self, ClaimAnswer, ClaimId};
 use crate::engine::{CallEnd, GroupId, Token, WatchUntil};
-use crate::port::{Completion, Fatal, InboxBatch, Proposal, Request};
+use crate::port::{Completion, Fatal, InboxBatch, Proposal, Request, UNCHECKED_TOKEN};
 
 /// How many calls one application makes at the same time, apart from a burst and from watches.
 const CALLS_MAX: usize = 3;
@@ -286,6 +286,8 @@ impl World {
     ) {
         let client = &mut self.callers.remotes.all[remote];
         let token = client.begin_call(call);
+        let is_unchecked = self.plan.edition >= 34 && matches!(call, RemoteCall::Act { .. }) && token % 2 == 0;
+        let token = if is_unchecked { token | UNCHECKED_TOKEN } else { token };
         client.inbox().proposals.push(Proposal { token, command, deadline_ns: deadline });
     }
 

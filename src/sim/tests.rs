@@ -137,6 +137,7 @@ fn deliberate_bugs_are_found() {
         (Mutant::RecoverReusesGroupIds, "groups are isolated"),
         (Mutant::ClientForgetsLostHost, "reported outcomes are correct"),
         (Mutant::ClientTrustsLastRefusal, "reported outcomes are correct"),
+        (Mutant::DeclineRepeatedCommands, "reported outcomes are correct"),
         (Mutant::ClientCloseMeansNotCommitted, "reported outcomes are correct"),
         (Mutant::ClientRepeatsInNextSession, "exactly once"),
         (Mutant::ClientIgnoresRecovery, "a recovery ends sessions"),

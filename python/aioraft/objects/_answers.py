@@ -1,7 +1,7 @@
 """`Answers` handles the read-only requests of clients about a node's objects, which `_remote` calls *questions*.
 
 A client has no copy of the objects, and may run another build of the application. So its node checks a command before
-the client proposes it: an entry that some node could not apply would stop that node. So could one for which
+it proposes it: an entry that some node could not apply would stop that node. So could one for which
 a node has no memory.
 """
 
@@ -44,7 +44,7 @@ class Answers:
             case ["command", target, command, calls]:
                 return self._admit(self._target(target), command, calls, caller)
             case ["entries" | "trial" as kind, entries]:
-                return caller is not None and self._admits_all(entries, caller, is_trial=kind == "trial")
+                return caller is not None and self.admits_all(entries, caller, is_trial=kind == "trial")
             case ["query", target, query, arguments, *generation] if len(generation) < 2:
                 _check_generation(self._target(target), generation[0] if generation else 0)
                 return self._query(self._target(target), query, arguments)
@@ -58,10 +58,8 @@ class Answers:
             raise ConfigError(f"the nodes have no object {name!r}: they have {', '.join(map(repr, self._targets))}")
         return self._targets[name]
 
-    def _admits_all(self, entries: list[bytes], caller: Caller, *, is_trial: bool) -> bool:
-        """Return whether every voter can apply all these commands, which a client's `AdmissionBatcher` has sent. After
-        a trial the client does not propose them.
-        """
+    def admits_all(self, entries: list[bytes], caller: Caller, *, is_trial: bool = False) -> bool:
+        """Return whether every voter can apply all these commands of a client. After a trial they are not proposed."""
         methods = list[Method]()
         for data in entries:
             method = self._methods.by_head.get(split_header(data)[0])

@@ -179,6 +179,9 @@ class Objects(StateMachine[Any]):
     def query_object(self, question: bytes) -> Any:
         return self._answers.answer(question, self.caller)
 
+    def admits_commands(self, commands: list[bytes]) -> bool:
+        return self.caller is not None and self._answers.admits_all(commands, self.caller)
+
     def snapshot(self) -> SnapshotData:
         """Return the state of all objects, and of the application's state machine."""
         if self.caller is not None:

@@ -9,6 +9,7 @@ from __future__ import annotations
 import asyncio
 import contextlib
 import functools
+import math
 import time
 import typing
 from collections.abc import Awaitable, Callable, Mapping, Sequence
@@ -29,7 +30,7 @@ from .._errors import (
     ReadTimeoutError,
     RemoteError,
 )
-from .._outcomes import await_query
+from .._outcomes import DeclinedError, await_query
 from .._pacing import Deadline, paced_call, pause_after_failures
 from ._caller import CHECK_AGAIN_S, describe_unknown_version, not_sent_error
 from ._gate import from_node
@@ -66,8 +67,8 @@ _TURNS: Final = 8
 class Remote:
     """Sends the calls of objects to the node that a client is connected to, and decodes the answers.
 
-    Each command takes two requests: the node first checks the arguments and the version, then it proposes the command.
-    Concurrent commands share the first request (`AdmissionBatcher`).
+    A command takes one request: the node checks its arguments and version, and proposes it. If the node declines it,
+    the client asks until the node admits it in some version, or says why not, and then proposes it.
     """
 
     entry = Entry(0, 0, b"")
@@ -183,27 +184,27 @@ class Remote:
             if len(arguments) > self._config.max_entry_bytes:
                 self._check_size(calls)
             data = method.head + arguments
-            try:
-                is_admitted = await admission.admits(data, seconds)
-            except ReadTimeoutError as error:
-                raise not_sent_error(method.signature.what, str(error)) from error
-            if seconds is not None:
-                seconds = max(0.0, seconds - (time.monotonic() - began))
-            if not is_admitted:
-                deadline = Deadline(seconds)
+            is_unchecked = True
+            while True:
+                left = await wait_for_room(core, seconds) if core.full else seconds
                 try:
-                    method = await self._wait_for_admission(calls, deadline)
+                    index, encoded = await core.propose_in_task(data, left, OBJECT, None, is_unchecked)
+                    break
+                except ApplyError as error:
+                    error.__cause__ = error.__cause__ and revive(error.__cause__, method.signature.raises)
+                    raise
+                except DeclinedError:
+                    is_unchecked = False
+                deadline = Deadline(None if seconds is None else max(0.0, seconds - (time.monotonic() - began)))
+                try:
+                    if not await admission.admits(data, deadline.seconds()):
+                        method = await self._wait_for_admission(calls, deadline)
+                except ReadTimeoutError as error:
+                    raise not_sent_error(method.signature.what, str(error)) from error
                 except ConfigError as error:
                     self._follow_generation(target, method.generation, error)
                     return await self.command(target, name, args, kwargs, deadline.seconds())
                 data, seconds = method.head + calls[method], deadline.seconds()
-            if core.full:
-                seconds = await wait_for_room(core, seconds)
-            try:
-                index, encoded = await core.propose_in_task(data, seconds, OBJECT)
-            except ApplyError as error:
-                error.__cause__ = error.__cause__ and revive(error.__cause__, method.signature.raises)
-                raise
             try:
                 return method.signature.read(encoded)
             except ValueError as error:
@@ -496,6 +497,12 @@ class _Batch:
         self.callers: list[asyncio.Future[bool]] = []
         self.bytes = 0
 
+    def has_timeout(self, seconds: float | None) -> bool:
+        """Whether the batch ends about when a command with these seconds left does."""
+        if seconds is None or self.seconds is None:
+            return seconds is self.seconds
+        return math.isclose(seconds, self.seconds, rel_tol=0.01)
+
 
 class AdmissionBatcher:
     """Batches the commands of one iteration of the event loop, and asks the client's node whether it admits them.
@@ -522,7 +529,7 @@ class AdmissionBatcher:
             caller.set_result(False)
             return caller
         batch = self._open_batch
-        if batch is None or batch.seconds != seconds or batch.bytes + len(entry) > _QUESTION_BYTES_MAX:
+        if batch is None or not batch.has_timeout(seconds) or batch.bytes + len(entry) > _QUESTION_BYTES_MAX:
             batch = self._open_batch = _Batch(seconds)
             loop.call_soon(self._send, batch)
         batch.entries.append(entry)

@@ -8,7 +8,7 @@ use super::link::{Connection, Host, Link};
 use super::session::{Client, HEARTBEAT};
 use crate::engine::command::{Command, CommandKind};
 use crate::engine::{epoch, NodeId};
-use crate::former::locks_unsupported;
+use crate::former::{self, locks_unsupported};
 use crate::messages::admin::{ListedPeer, LockList, Status};
 use crate::messages::client::answers::{decode_claims, decode_range};
 use crate::messages::client::{read_answers, ClientRequest, ReadFailure, Reply};
@@ -82,11 +82,25 @@ impl<C: Connection> Client<C> {
             Reply::WithoutResult { number, index } => {
                 if let Some(proposal) = self.proposals.take(number, self.now_ns) {
                     self.deliveries.advance(index);
-                    self.fail(proposal.token, Failure::AppliedWithoutResult { index });
+                    // Rule S4: a host that has not admitted the command may have used its number up.
+                    let failure = match proposal.is_unchecked && proposal.attempts > 1 {
+                        true => Failure::Unknown { reason: "its result was lost with the connection to a node".into() },
+                        false => Failure::AppliedWithoutResult { index },
+                    };
+                    self.fail(proposal.token, failure);
                 }
             }
             Reply::Refused { number, is_unsent, reason } => {
                 self.fail_refused_proposal(number, is_unsent, Failure::Refused { reason: printable(reason) });
+            }
+            Reply::Declined { number } => self.fail_declined_proposal(number),
+            Reply::Checking => host.health.is_checking = true,
+            Reply::Answered { call, answer, .. } if call & former::ADMISSION_CALL != 0 => {
+                let number = call & !former::ADMISSION_CALL;
+                match former::read_admission(host.id, answer) {
+                    Ok(()) => host.admitted.push(number),
+                    Err(failure) => self.fail_refused_proposal(number, false, failure),
+                }
             }
             Reply::Answered { call: HEARTBEAT, answer, .. } => {
                 self.handle_heartbeat_answer(host);
@@ -242,6 +256,7 @@ impl<C: Connection> Client<C> {
                 let now_ns = locks.now_ns;
                 Completion::Locks { token, held: locks.held(), now_ns }
             }),
+            Question::Wait { .. } => return self.deliver_result(token, index, CommandKind::Object, answer),
             Question::Query { kind, .. } => return self.deliver_result(token, index, kind, answer),
         };
         match completion {
@@ -303,7 +318,9 @@ impl<C: Connection> Client<C> {
     /// may even be the leader.
     fn check_application(&mut self, host: &mut Host, status: &Status) {
         let (now, applied_index) = (self.now, status.application_applied);
-        let has_work = applied_index < status.commit || self.calls.awaits_query(status.leader != 0);
+        let has_work = std::mem::take(&mut host.health.is_checking)
+            || applied_index < status.commit
+            || self.calls.awaits_query(status.leader != 0);
         let stuck_at = host.health.stuck_at.filter(|(before, _)| *before == applied_index && has_work);
         let Some((_, since)) = stuck_at else {
             (host.health.stuck_at, host.health.is_hung) = (has_work.then_some((applied_index, now)), false);

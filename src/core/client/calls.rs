@@ -17,6 +17,7 @@ pub enum Question {
     WatchClaim { claim: ClaimId, until: WatchUntil },
     WatchHolders { name: String, seen: Vec<u64> },
     Query { kind: CommandKind, is_stale: bool, payload: Vec<u8> },
+    Wait { payload: Vec<u8> },
     Locks { most: u64, name: String },
 }
 
@@ -28,13 +29,14 @@ impl Question {
             Self::WatchClaim { claim, until } => ClientRead::WatchClaim { claim: *claim, until: *until },
             Self::WatchHolders { name, seen } => ClientRead::WatchHolders { name, seen: seen.clone() },
             Self::Query { kind, is_stale, payload } => ClientRead::Query { kind: *kind, is_stale: *is_stale, payload },
+            Self::Wait { payload } => ClientRead::Wait { payload },
             Self::Locks { most, name } => ClientRead::Locks { most: *most, name },
         }
     }
 
     fn lane(&self) -> Lane {
         match self {
-            Self::WatchClaim { .. } | Self::WatchHolders { .. } => Lane::Watch,
+            Self::WatchClaim { .. } | Self::WatchHolders { .. } | Self::Wait { .. } => Lane::Watch,
             Self::Barrier | Self::Query { is_stale: false, .. } => Lane::NeedsLeader,
             Self::Range { .. } | Self::Locks { .. } | Self::Query { is_stale: true, .. } => Lane::NeedsHost,
         }
@@ -43,7 +45,7 @@ impl Question {
     /// The bytes with which a request of this size counts as in flight. A watch waits at the host, not on the link.
     fn counted_bytes(&self, request_bytes: usize) -> usize {
         match self {
-            Self::WatchClaim { .. } | Self::WatchHolders { .. } => 0,
+            Self::WatchClaim { .. } | Self::WatchHolders { .. } | Self::Wait { .. } => 0,
             Self::Barrier => REQUEST_BYTES_MIN,
             Self::Range { .. } | Self::Locks { .. } | Self::Query { .. } => request_bytes.max(QUERY_BYTES_MIN),
         }
@@ -51,7 +53,7 @@ impl Question {
 
     /// Whether the call waits for an event that other processes cause.
     pub fn is_watch(&self) -> bool {
-        matches!(self, Self::WatchClaim { .. } | Self::WatchHolders { .. })
+        matches!(self, Self::WatchClaim { .. } | Self::WatchHolders { .. } | Self::Wait { .. })
     }
 }
 
@@ -91,6 +93,8 @@ pub struct Calls {
     last_number: u64,
     pending: BTreeMap<u64, PendingCall>,
     queues: [Queue; 3],
+    /// The numbers of the waits, by their tokens.
+    waits: BTreeMap<Token, u64>,
     /// Calls that were skipped, because they ask for a list of locks. Older hosts do not support that, so these calls
     /// are sent only once the host reports that it does.
     held_back: Vec<u64>,
@@ -104,6 +108,7 @@ impl Default for Calls {
             last_number: 0,
             pending: BTreeMap::new(),
             queues: Default::default(),
+            waits: BTreeMap::new(),
             held_back: Vec::new(),
             next_deadline_ns: u64::MAX,
         }
@@ -113,6 +118,9 @@ impl Default for Calls {
 impl Calls {
     pub fn push(&mut self, token: Token, question: Question, deadline_ns: u64, now_ns: u64) {
         self.last_number += 1;
+        if matches!(question, Question::Wait { .. }) {
+            self.waits.insert(token, self.last_number);
+        }
         self.next_deadline_ns = self.next_deadline_ns.min(deadline_ns);
         self.queues[question.lane() as usize].unsent.push_back(self.last_number);
         let times = RequestTimes { made_ns: now_ns, sent_ns: now_ns };
@@ -123,8 +131,21 @@ impl Calls {
     /// Removes and returns a call, because it is answered.
     pub fn take(&mut self, number: u64, now_ns: u64) -> Option<PendingCall> {
         let call = self.pending.remove(&number)?;
+        self.waits.remove(&call.token);
         self.queues[call.question.lane() as usize].in_flight.record_answer(call.counted_bytes, call.times, now_ns);
         Some(call)
+    }
+
+    /// Removes a wait. Returns its number if it was sent on this connection.
+    pub fn cancel_wait(&mut self, token: Token) -> Option<u64> {
+        let number = self.waits.remove(&token)?;
+        self.pending.remove(&number)?.is_sent.then_some(number)
+    }
+
+    /// Removes all waits, and returns their tokens.
+    pub fn take_waits(&mut self) -> Vec<Token> {
+        self.waits.values().for_each(|number| drop(self.pending.remove(number)));
+        std::mem::take(&mut self.waits).into_keys().collect()
     }
 
     /// Passes unsent calls to `put`, as far as their budgets allow, and until it returns false. Calls that list the
@@ -159,6 +180,7 @@ impl Calls {
                 let request = ClientRequest::Ask { call: number, timeout_ms, ask: call.question.ask() };
                 let bytes = request.size();
                 if bytes > bytes_max {
+                    self.waits.remove(&call.token);
                     too_long.extend(self.pending.remove(&number).map(|call| (bytes, call)));
                     continue;
                 }
@@ -215,6 +237,7 @@ impl Calls {
             self.pending.iter().filter(|(_, call)| predicate(call)).map(|(number, _)| *number).collect();
         let taken: Vec<_> = numbers.into_iter().filter_map(|number| self.pending.remove_entry(&number)).collect();
         for (_, call) in &taken {
+            self.waits.remove(&call.token);
             self.queues[call.question.lane() as usize].in_flight.record_given_up(call.counted_bytes);
         }
         self.queues.iter_mut().for_each(|queue| queue.unsent.retain(|number| self.pending.contains_key(number)));
@@ -243,7 +266,7 @@ impl Calls {
     /// Whether there are calls that a host should answer without waiting for other processes. A closing client waits
     /// for them.
     pub fn expects_answers(&self) -> bool {
-        self.pending.values().any(|call| !call.question.is_watch())
+        self.pending.len() > self.waits.len() && self.pending.values().rev().any(|call| !call.question.is_watch())
     }
 }
 

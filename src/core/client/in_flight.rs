@@ -51,6 +51,10 @@ impl InFlight {
         self.budget.is_too_late(made_ns, deadline_ns, now_ns)
     }
 
+    pub fn awaited_bytes(&self) -> usize {
+        self.awaited_bytes
+    }
+
     pub fn is_awaited(&self) -> bool {
         self.awaited_bytes > 0
     }

@@ -70,6 +70,8 @@ pub struct ReachedNode {
     pub serves_groups: bool,
     /// See [`Hello::has_channels`].
     pub has_channels: bool,
+    /// See [`Hello::checks_and_waits`].
+    pub checks_and_waits: bool,
     /// Identifies the node's current run.
     pub nonce: u64,
     /// How often the node's cluster was recovered.
@@ -88,6 +90,7 @@ impl ReachedNode {
             endpoint: endpoint.unwrap_or((Ipv4Addr::UNSPECIFIED, 0).into()),
             serves_groups: hello.serves_groups,
             has_channels: hello.has_channels,
+            checks_and_waits: hello.checks_and_waits,
             nonce: hello.nonce,
             lineage: hello.lineage,
             // A node that has just started may not have applied its recovery yet. Its term shows that at once.
@@ -146,6 +149,10 @@ pub struct Host {
     pub is_resumed: bool,
     /// See [`Hello::has_channels`].
     pub has_channels: bool,
+    /// See [`Hello::checks_and_waits`].
+    pub checks_and_waits: bool,
+    /// The proposals that a host of a former release has admitted, and that are sent next.
+    pub admitted: Vec<u64>,
     /// Whether the attached client has requested a session.
     pub is_waking: bool,
     /// When the host's last status became outdated, or showed work or no leader. `None` while neither is the case.
@@ -184,6 +191,8 @@ pub struct HostHealth {
     pub leaderless_since: Option<Duration>,
     /// The host has reported no leader for so long that it may be cut off from the other nodes.
     pub lacks_leader: bool,
+    /// Whether commands of this client wait for the application's check, as of the status that arrives next.
+    pub is_checking: bool,
     /// The applied index at which the host's application has work but makes no progress, and since when.
     pub stuck_at: Option<(u64, Duration)>,
     /// That has lasted so long that another host is needed.
@@ -227,7 +236,7 @@ impl<C: Connection> Link<C> {
         silence_timeout: Duration,
         now: Duration,
     ) -> Self {
-        let ReachedNode { host: id, endpoint, keepalive_interval, has_channels, .. } = reached;
+        let ReachedNode { host: id, endpoint, keepalive_interval, has_channels, checks_and_waits, .. } = reached;
         let hang_timeout = match keepalive_interval.is_zero() {
             true => silence_timeout,
             false => silence_timeout.min(HANG_KEEPALIVE_INTERVALS * keepalive_interval),
@@ -240,6 +249,8 @@ impl<C: Connection> Link<C> {
             is_open: false,
             is_resumed: false,
             has_channels,
+            checks_and_waits,
+            admitted: Vec::new(),
             is_waking: false,
             unsettled_at: Some(now),
             health: HostHealth::default(),

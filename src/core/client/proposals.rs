@@ -3,10 +3,14 @@
 use std::collections::VecDeque;
 
 use super::in_flight::{InFlight, REQUEST_BYTES_MIN};
-use crate::engine::command::Command;
+use crate::engine::command::{Command, CommandKind};
 use crate::engine::send_budget::RequestTimes;
 use crate::engine::WINDOW;
-use crate::port::Token;
+use crate::messages::client::ClientRequest;
+use crate::port::{Token, UNCHECKED_TOKEN};
+
+/// No unchecked command is sent while this many bytes are in flight: the host may have no memory for them.
+const UNCHECKED_BYTES_MAX: usize = 4 << 20;
 
 /// A proposal without an outcome.
 #[derive(Debug)]
@@ -16,6 +20,8 @@ pub struct PendingProposal {
     /// The command. Its header stays empty, because the node that serves this client creates one.
     pub command: Command,
     pub deadline_ns: u64,
+    /// Whether the host's application must admit it first.
+    pub is_unchecked: bool,
     /// How often it was sent: once on each connection.
     pub attempts: u32,
     /// Whether it was sent on the current connection.
@@ -23,6 +29,18 @@ pub struct PendingProposal {
     /// The bytes with which it counts in [`Proposals::in_flight`].
     counted_bytes: usize,
     times: RequestTimes,
+}
+
+impl PendingProposal {
+    /// The request that proposes it, after the host's check if `needs_check`.
+    pub fn request(&self, number: u64, needs_check: bool) -> ClientRequest<'_> {
+        let (payload, kind) = (self.command.body(), CommandKind::of(self.command.as_bytes()));
+        let kind = kind.unwrap_or(CommandKind::Application);
+        match needs_check {
+            true => ClientRequest::ProposeUnchecked { number, kind, is_repeated: self.attempts > 1, payload },
+            false => ClientRequest::Propose { number, kind, payload },
+        }
+    }
 }
 
 /// All pending proposals, with consecutive numbers.
@@ -63,8 +81,17 @@ impl Proposals {
             self.urgent.push(self.first + self.pending.len() as u64);
         }
         let times = RequestTimes { made_ns: now_ns, sent_ns: now_ns };
-        let proposal =
-            PendingProposal { token, command, deadline_ns, attempts: 0, is_sent: false, counted_bytes: 0, times };
+        let (token, is_unchecked) = (token & !UNCHECKED_TOKEN, token & UNCHECKED_TOKEN != 0);
+        let proposal = PendingProposal {
+            token,
+            command,
+            deadline_ns,
+            is_unchecked,
+            attempts: 0,
+            is_sent: false,
+            counted_bytes: 0,
+            times,
+        };
         self.pending.push_back(Some(proposal));
         self.count += 1;
     }
@@ -76,6 +103,10 @@ impl Proposals {
     /// All proposals below this number have an outcome.
     pub fn floor(&self) -> u64 {
         self.first
+    }
+
+    pub fn get(&self, number: u64) -> Option<&PendingProposal> {
+        self.pending.get(usize::try_from(number.checked_sub(self.first)?).ok()?)?.as_ref()
     }
 
     /// Removes and returns a proposal, because it has an outcome.
@@ -130,6 +161,11 @@ impl Proposals {
     fn next_in_order(&mut self, now_ns: u64) -> Option<u64> {
         while self.first_unsent < self.first + (self.pending.len() as u64).min(WINDOW) {
             let number = self.first_unsent;
+            if self.in_flight.awaited_bytes() >= UNCHECKED_BYTES_MAX
+                && self.unsent(number).is_some_and(|it| it.is_unchecked)
+            {
+                return None;
+            }
             self.first_unsent += 1;
             let is_in_time = |it: &PendingProposal| {
                 it.attempts > 0 || !self.in_flight.is_too_late(it.times.made_ns, it.deadline_ns, now_ns)

@@ -12,9 +12,8 @@ use super::proposals::{PendingProposal, Proposals};
 use super::rest::Rest;
 use super::settings::ClientSettings;
 use super::status::ClientStatus;
-use crate::engine::command::CommandKind;
 use crate::engine::NodeId;
-use crate::former::locks_unsupported;
+use crate::former::{self, locks_unsupported};
 use crate::log_limiter::LogLimiter;
 use crate::messages::client::{request_bytes_max, ClientRead, ClientRequest};
 use crate::messages::Address;
@@ -208,6 +207,13 @@ impl<C: Connection> Client<C> {
             Request::WatchHolders { token, name, seen } => (token, None, Question::WatchHolders { name, seen }),
             Request::Query { token, kind, is_stale, payload, deadline_ns } => {
                 (token, deadline_ns, Question::Query { kind, is_stale, payload })
+            }
+            Request::Wait { token, payload } => (token, None, Question::Wait { payload }),
+            Request::CancelWait { token } => {
+                if let (Some(call), Some(link)) = (self.calls.cancel_wait(token), &mut self.links.host) {
+                    link.put(&ClientRequest::Cancel { call });
+                }
+                return;
             }
             Request::Follow => {
                 if !std::mem::replace(&mut self.session.is_following, true) {
@@ -549,6 +555,7 @@ impl<C: Connection> Client<C> {
         let Some(link) = self.links.host.as_mut() else { return };
         let is_free = |link: &Link<C>| link.connection.unsent_bytes() < UNSENT_BYTES_MAX;
         let (mut refused, mut too_long) = (Vec::new(), Vec::new());
+        let (mut declined, mut declined_waits) = (Vec::new(), Vec::new());
         let request_bytes_max = request_bytes_max(link.host.payload_bytes_max);
         if link.host.is_open {
             let (floor, now_ns) = (self.proposals.floor(), self.now_ns);
@@ -556,17 +563,27 @@ impl<C: Connection> Client<C> {
             if link.connection.unsent_bytes() > 0 {
                 link.put_floor(floor);
             }
+            for number in std::mem::take(&mut link.host.admitted) {
+                if let Some(proposal) = self.proposals.get(number) {
+                    link.put(&proposal.request(number, false));
+                }
+            }
             while !self.rest.is_resting {
                 let Some((number, proposal)) = self.proposals.send_next(is_free(link), now_ns) else { break };
-                let (payload, kind) = (proposal.command.body(), CommandKind::of(proposal.command.as_bytes()));
-                let kind = kind.unwrap_or(CommandKind::Application);
                 let bytes = proposal.command.payload().len();
                 if bytes as u64 > link.host.payload_bytes_max {
                     refused.push((number, bytes));
-                } else {
+                } else if !proposal.is_unchecked || link.host.checks_and_waits {
                     link.put_floor(floor);
-                    link.put(&ClientRequest::Propose { number, kind, payload });
+                    link.put(&proposal.request(number, proposal.is_unchecked));
+                } else if proposal.attempts > 1 {
+                    former::ask_for_admission(number, proposal.command.payload(), |request| link.put(request));
+                } else {
+                    declined.push(number);
                 }
+            }
+            if !link.host.checks_and_waits {
+                declined_waits = self.calls.take_waits();
             }
             let lists_locks = link.host.lists_locks == Some(true);
             too_long = self.calls.send(now_ns, request_bytes_max, lists_locks, |request| {
@@ -583,11 +600,13 @@ impl<C: Connection> Client<C> {
         let (id, limit) = (link.host.id, link.host.payload_bytes_max);
         let (is_cut_short, flushed) = (!is_free(link), link.connection.flush());
         // A refused proposal has used the budget until now.
-        self.has_more = is_cut_short && matches!(flushed, Ok(true)) || !refused.is_empty();
+        self.has_more = is_cut_short && matches!(flushed, Ok(true)) || !refused.is_empty() || !declined.is_empty();
         if let Some(link) = self.links.next_host.as_mut() {
             // An error is handled when the environment writes the rest.
             let _ = link.connection.flush();
         }
+        declined.into_iter().for_each(|number| self.fail_declined_proposal(number));
+        declined_waits.into_iter().for_each(|token| self.fail(token, Failure::Declined));
         for (number, bytes) in refused {
             let reason =
                 format!("the command has {bytes} bytes, and node {id} accepts at most {limit} (max_entry_bytes)");
@@ -615,6 +634,12 @@ impl<C: Connection> Client<C> {
             (_, refused) => refused,
         };
         self.fail(token, failure);
+    }
+
+    pub(super) fn fail_declined_proposal(&mut self, number: u64) {
+        if let Some(proposal) = self.proposals.take(number, self.now_ns) {
+            self.fail(proposal.token, Failure::Declined);
+        }
     }
 
     pub(super) fn fail(&mut self, token: Token, failure: Failure) {

@@ -282,6 +282,9 @@ pub enum Failure {
         /// Why, with what to do.
         reason: String,
     },
+    /// A client's unchecked command never takes effect, because its host has not admitted it; or the host's release
+    /// knows no such commands, or no waits. The application continues with queries.
+    Declined,
     /// Like [`Failure::Refused`], for a command that is longer than the leader allows.
     TooLong {
         /// The leader and its limit, with what to do.

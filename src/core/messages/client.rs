@@ -97,6 +97,18 @@ pub enum ClientRequest<'a> {
         /// The command without its header. If it has an idempotency key, that comes first.
         payload: &'a [u8],
     },
+    /// As [`Self::Propose`], if the host's application admits the command. Otherwise the answer is [`Reply::Declined`].
+    /// Only for hosts that [know it](crate::messages::Hello::checks_and_waits).
+    ProposeUnchecked {
+        /// The proposal's number.
+        number: u64,
+        /// The kind of the command.
+        kind: command::CommandKind,
+        /// Whether it was sent on an earlier connection.
+        is_repeated: bool,
+        /// The command without its header.
+        payload: &'a [u8],
+    },
     /// A read. The host drops it when the connection ends, and the client sends it to the next host.
     Ask {
         /// The call's number, which the answer repeats.
@@ -161,6 +173,12 @@ pub enum ClientRead<'a> {
         /// The query.
         payload: &'a [u8],
     },
+    /// A stale query of a replicated object, which the application answers only once it has news. Only for hosts that
+    /// [know it](crate::messages::Hello::checks_and_waits).
+    Wait {
+        /// The query.
+        payload: &'a [u8],
+    },
     /// The holders of locks: [`crate::messages::admin::LockList`] in Protobuf. A client sends this only if
     /// the host's status shows that the host supports it.
     Locks {
@@ -216,6 +234,13 @@ pub enum Reply<'a> {
         /// The reason, and what to do.
         reason: &'a str,
     },
+    /// Answers [`ClientRequest::ProposeUnchecked`]: the command is not admitted, and takes effect through no host.
+    Declined {
+        /// The proposal's number.
+        number: u64,
+    },
+    /// Precedes the answer to [`ClientRead::Status`] while commands of this client wait for the application's check.
+    Checking,
     /// Answers [`ClientRequest::Ask`].
     Answered {
         /// The call's number.
@@ -287,6 +312,8 @@ mod tag {
     pub const OPEN_GROUP: u8 = 7;
     pub const ATTACH: u8 = 8;
     pub const REST: u8 = 9;
+    pub const PROPOSE_UNCHECKED: u8 = 10;
+    pub const PROPOSE_UNCHECKED_AGAIN: u8 = 11;
     pub const BARRIER: u8 = 16;
     pub const RANGE: u8 = 17;
     pub const WATCH_CLAIM: u8 = 18;
@@ -294,6 +321,7 @@ mod tag {
     pub const QUERY: u8 = 20;
     pub const STATUS: u8 = 21;
     pub const LOCKS: u8 = 22;
+    pub const WAIT: u8 = 23;
 
     pub const OPENED: u8 = 129;
     pub const EXPIRED: u8 = 130;
@@ -306,6 +334,8 @@ mod tag {
     pub const LEADERSHIP: u8 = 137;
     pub const HOST_CLOSING: u8 = 138;
     pub const NO_GROUP: u8 = 139;
+    pub const DECLINED: u8 = 140;
+    pub const CHECKING: u8 = 141;
 }
 
 impl ClientRequest<'_> {
@@ -314,7 +344,9 @@ impl ClientRequest<'_> {
         const FIXED: usize = 64;
         FIXED
             + match self {
-                Self::Propose { payload, .. } | Self::Ask { ask: ClientRead::Query { payload, .. }, .. } => {
+                Self::Propose { payload, .. }
+                | Self::ProposeUnchecked { payload, .. }
+                | Self::Ask { ask: ClientRead::Query { payload, .. } | ClientRead::Wait { payload }, .. } => {
                     payload.len()
                 }
                 Self::Ask { ask: ClientRead::WatchHolders { name, seen }, .. } => name.len() + 8 * seen.len(),
@@ -332,8 +364,13 @@ impl ClientRequest<'_> {
             Self::Attach { group, seen } => put(buffer, tag::ATTACH, &[*group, *seen]),
             Self::Rest => buffer.push(tag::REST),
             Self::AnsweredBelow(floor) => put(buffer, tag::ANSWERED_BELOW, &[*floor]),
-            Self::Propose { number, kind, payload } => {
-                put(buffer, tag::PROPOSE, &[*number]);
+            Self::Propose { number, kind, payload } | Self::ProposeUnchecked { number, kind, payload, .. } => {
+                let tag = match self {
+                    Self::ProposeUnchecked { is_repeated: true, .. } => tag::PROPOSE_UNCHECKED_AGAIN,
+                    Self::ProposeUnchecked { .. } => tag::PROPOSE_UNCHECKED,
+                    _ => tag::PROPOSE,
+                };
+                put(buffer, tag, &[*number]);
                 buffer.push(*kind as u8);
                 put_string(buffer, payload);
             }
@@ -363,6 +400,10 @@ impl ClientRead<'_> {
             Self::Query { kind, is_stale, payload } => {
                 put(buffer, tag::QUERY, &[call, timeout_ms]);
                 buffer.extend_from_slice(&[*kind as u8, u8::from(*is_stale)]);
+                put_string(buffer, payload);
+            }
+            Self::Wait { payload } => {
+                put(buffer, tag::WAIT, &[call, timeout_ms]);
                 put_string(buffer, payload);
             }
             Self::Locks { most, name } => {
@@ -401,6 +442,8 @@ impl Reply<'_> {
                 buffer.push(*problem as u8);
                 put_string(buffer, reason.as_bytes());
             }
+            Self::Declined { number } => put(buffer, tag::DECLINED, &[*number]),
+            Self::Checking => buffer.push(tag::CHECKING),
             Self::Applied(index) => put(buffer, tag::APPLIED, &[*index]),
             Self::Leadership { term, leader, address } => {
                 put(buffer, tag::LEADERSHIP, &[*term, *leader]);
@@ -474,11 +517,15 @@ fn decode_request<'a>(fields: &mut Fields<'a>) -> Option<ClientRequest<'a>> {
         tag::ATTACH => return Some(ClientRequest::Attach { group: fields.u64()?, seen: fields.u64()? }),
         tag::REST => return Some(ClientRequest::Rest),
         tag::ANSWERED_BELOW => return Some(ClientRequest::AnsweredBelow(fields.u64()?)),
-        tag::PROPOSE => {
+        tag::PROPOSE | tag::PROPOSE_UNCHECKED | tag::PROPOSE_UNCHECKED_AGAIN => {
             let (number, kind) = (fields.u64()?, proposable_kind(fields.u8()?)?);
             let payload = fields.string()?;
             let is_complete = kind != command::CommandKind::Keyed || payload.len() >= command::KEY_LEN;
-            return is_complete.then_some(ClientRequest::Propose { number, kind, payload });
+            let is_repeated = tag == tag::PROPOSE_UNCHECKED_AGAIN;
+            return is_complete.then_some(match tag {
+                tag::PROPOSE => ClientRequest::Propose { number, kind, payload },
+                _ => ClientRequest::ProposeUnchecked { number, kind, is_repeated, payload },
+            });
         }
         tag::CANCEL => {
             return Some(match fields.u64()? {
@@ -507,6 +554,7 @@ fn decode_request<'a>(fields: &mut Fields<'a>) -> Option<ClientRequest<'a>> {
             ClientRead::Query { kind, is_stale, payload: fields.string()? }
         }
         tag::LOCKS => ClientRead::Locks { most: fields.u64()?, name: fields.text()? },
+        tag::WAIT => ClientRead::Wait { payload: fields.string()? },
         tag::STATUS => ClientRead::Status,
         _ => return None,
     };
@@ -527,6 +575,8 @@ fn decode_answer<'a>(fields: &mut Fields<'a>) -> Option<Reply<'a>> {
             let (call, problem) = (fields.u64()?, ReadFailure::from_i32(fields.u8()?.into())?);
             Reply::Failed { call, problem, reason: fields.text()? }
         }
+        tag::DECLINED => Reply::Declined { number: fields.u64()? },
+        tag::CHECKING => Reply::Checking,
         tag::APPLIED => Reply::Applied(fields.u64()?),
         tag::LEADERSHIP => Reply::Leadership { term: fields.u64()?, leader: fields.u64()?, address: fields.text()? },
         tag::HOST_CLOSING => Reply::HostClosing,
@@ -632,6 +682,8 @@ mod tests {
             12 => ClientRead::Locks { most: c, name },
             13 => return ClientRequest::Attach { group: a, seen: b },
             14 => return ClientRequest::Rest,
+            15 => return ClientRequest::ProposeUnchecked { number: a, kind, is_repeated: flag, payload },
+            16 => ClientRead::Wait { payload },
             _ => ClientRead::Status,
         };
         ClientRequest::Ask { call: a, timeout_ms: b, ask }
@@ -653,6 +705,8 @@ mod tests {
             7 => Reply::Applied(a),
             8 => Reply::Leadership { term: a, leader: b, address: text },
             9 => Reply::NoGroup { problem: ReadFailure::Refused, reason: text, addresses: text },
+            10 => Reply::Declined { number: a },
+            11 => Reply::Checking,
             _ => Reply::HostClosing,
         }
     }
@@ -660,7 +714,7 @@ mod tests {
     proptest! {
         #[test]
         fn requests_survive_the_round_trip(
-            cases in proptest::collection::vec((0..16_u8, any::<[u64; 4]>(), any::<bool>(), kind(), backing()), 0..8),
+            cases in proptest::collection::vec((0..18_u8, any::<[u64; 4]>(), any::<bool>(), kind(), backing()), 0..8),
         ) {
             let requests: Vec<_> = cases
                 .iter()
@@ -678,7 +732,7 @@ mod tests {
 
         #[test]
         fn answers_survive_the_round_trip_and_stay_within_their_size(
-            cases in proptest::collection::vec((0..11_u8, any::<[u64; 4]>(), any::<bool>(), backing()), 0..8),
+            cases in proptest::collection::vec((0..13_u8, any::<[u64; 4]>(), any::<bool>(), backing()), 0..8),
         ) {
             let answers: Vec<_> =
                 cases.iter().map(|(which, words, flag, backing)| answer(*which, *words, *flag, backing)).collect();
@@ -702,7 +756,7 @@ mod tests {
 
         #[test]
         fn a_damaged_message_is_an_error_or_another_message(
-            cases in proptest::collection::vec((0..16_u8, any::<[u64; 4]>(), any::<bool>(), kind(), backing()), 1..4),
+            cases in proptest::collection::vec((0..18_u8, any::<[u64; 4]>(), any::<bool>(), kind(), backing()), 1..4),
             damage in proptest::collection::vec((any::<prop::sample::Index>(), any::<u8>()), 1..4),
         ) {
             let (mut requests, mut answers) = (Vec::new(), Vec::new());

@@ -98,6 +98,8 @@ pub struct Hello {
     pub levels: KnownLevels,
     /// Whether the sender's clients can share a connection ([`super::client::channels`]), and rest without a session.
     pub has_channels: bool,
+    /// Whether the sender checks its clients' commands before it proposes them, and answers waits.
+    pub checks_and_waits: bool,
 }
 
 impl Hello {
@@ -325,6 +327,7 @@ pub fn encode_offer(kind: FrameKind, offer: &HandshakeOffer) -> Result<Vec<u8>, 
         }
         put_words(buffer, &hello.levels.to_words());
         buffer.push(u8::from(hello.has_channels));
+        buffer.push(u8::from(hello.checks_and_waits));
     })
 }
 
@@ -368,6 +371,7 @@ pub fn decode_offer(kind: FrameKind, body: &[u8]) -> Result<HandshakeOffer, Wire
             },
             levels: KnownLevels::from_words(&former::added(&mut fields, Fields::words)?),
             has_channels: former::added(&mut fields, Fields::u8)? != 0,
+            checks_and_waits: former::added(&mut fields, Fields::u8)? != 0,
         };
         Some(Ok(HandshakeOffer { hello, version_min, version_max }))
     };
@@ -506,6 +510,7 @@ mod tests {
                 max_entry_bytes,
                 serves_groups: keepalive_interval_ms % 2 == 1,
                 has_channels: keepalive_interval_ms % 3 == 1,
+                checks_and_waits: keepalive_interval_ms % 5 == 1,
                 found_batches: vec![term, vote],
                 process: Some(ProcessMark { id: keepalive_interval_ms, descriptor: 3, nonce: lineage }),
                 levels: KnownLevels::from_words(&[from, boot, level::OWN]),
@@ -523,7 +528,7 @@ mod tests {
             let mut body = frame[HEADER_LEN..].to_vec();
             prop_assert_eq!(decode_offer(FrameKind::Hello, &body), Ok(offer.clone()));
             // A newer build adds fields at the end, and older builds lack the last fields.
-            let mut older = body[..body.len() - 13 - 20 - 25 - 28 - 1].to_vec();
+            let mut older = body[..body.len() - 13 - 20 - 25 - 28 - 2].to_vec();
             body.extend(more);
             prop_assert_eq!(decode_offer(FrameKind::Hello, &body), Ok(offer.clone()));
             let hello = Hello {
@@ -531,6 +536,7 @@ mod tests {
                 max_entry_bytes: 0,
                 serves_groups: false,
                 has_channels: false,
+                checks_and_waits: false,
                 found_batches: Vec::new(),
                 process: None,
                 levels: KnownLevels::default(),

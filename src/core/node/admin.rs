@@ -262,6 +262,7 @@ fn failure_to_problem(failure: Failure) -> Problem {
             let reason = format!("it was done at or before index {index}, but its result is lost: check the state");
             (ProblemKind::Unknown, reason)
         }
+        Failure::Declined => (ProblemKind::Refused, "the node has declined the request".into()),
         Failure::ClosedUnsent => {
             (ProblemKind::Closed, "the node closed before the request ran: ask another one".into())
         }

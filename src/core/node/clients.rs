@@ -1,13 +1,17 @@
 //! What a node does for the clients of a group, which are processes without a replica: it proposes commands on their
 //! behalf, and sends them the results.
 
+mod checks;
 mod readers;
+mod waits;
 
 use std::collections::{BTreeMap, BTreeSet, HashMap, VecDeque};
 use std::time::Duration;
 
 use prost::Message;
 
+use self::checks::{Check, Need};
+use self::waits::Waits;
 use super::output::ToClient;
 use super::{ClockReading, NodeSettings, Output, Replica, Routes, APPLY_BATCH_BYTES};
 use crate::engine::clients::{SessionAction, CLIENTS_MAX};
@@ -61,6 +65,7 @@ pub(super) struct HostedClients {
     given_up: BTreeSet<(u64, u64)>,
     /// The commands of clients that have disconnected since the last tick.
     orphaned: BTreeSet<Token>,
+    waits: Waits,
 }
 
 /// What [`HostedClients`] uses of its node.
@@ -135,6 +140,8 @@ struct ConnectedClient {
     /// When the client connected, and when its last call arrived.
     connected_at: Duration,
     last_call_at: Duration,
+    /// The commands that wait for the application's check, in order.
+    checks: VecDeque<Check>,
 }
 
 impl ConnectedClient {
@@ -150,6 +157,7 @@ impl ConnectedClient {
             owns_session: false,
             connected_at: now,
             last_call_at: now,
+            checks: VecDeque::new(),
         }
     }
 
@@ -170,6 +178,9 @@ enum ClientCall {
         session: NodeId,
     },
     Attach {
+        connection: u64,
+    },
+    Check {
         connection: u64,
     },
     /// A read-only client's request to create a group, which only looks the group up.
@@ -202,6 +213,7 @@ impl ClientCall {
         match self {
             Self::Open { connection }
             | Self::Attach { connection }
+            | Self::Check { connection }
             | Self::FindGroup { connection, .. }
             | Self::Resume { connection, .. }
             | Self::Propose { connection, .. }
@@ -259,8 +271,12 @@ impl HostedClients {
         // Requests that the client's library sends by itself, such as renewals of locks, do not count as calls.
         let is_call = |request| match request {
             ClientRequest::Propose { kind, .. } => kind != CommandKind::Coordination,
+            ClientRequest::ProposeUnchecked { .. } => true,
             ClientRequest::Ask { ask, .. } => {
-                matches!(ask, ClientRead::Barrier | ClientRead::Range { .. } | ClientRead::Query { .. })
+                matches!(
+                    ask,
+                    ClientRead::Barrier | ClientRead::Range { .. } | ClientRead::Query { .. } | ClientRead::Wait { .. }
+                )
             }
             _ => false,
         };
@@ -278,11 +294,16 @@ impl HostedClients {
                     }
                 }
                 ClientRequest::Propose { number, kind, payload } => {
-                    self.handle_propose(context, connection, number, kind, payload);
+                    self.handle_propose(context, connection, number, kind, payload, Need::Nothing);
+                }
+                ClientRequest::ProposeUnchecked { number, kind, is_repeated, payload } => {
+                    let need = if is_repeated { Need::CheckAgain } else { Need::Check };
+                    self.handle_propose(context, connection, number, kind, payload, need);
                 }
                 ClientRequest::Ask { call, timeout_ms, ask } => {
                     self.handle_ask(context, connection, call, timeout_ms, ask)
                 }
+                ClientRequest::Cancel { call } if self.waits.cancel(context, connection, call..=call) => {}
                 ClientRequest::Cancel { call: cancelled } => self.forget_calls(context, |call| match call {
                     ClientCall::Ask { connection: of, call } | ClientCall::Query { connection: of, call, .. } => {
                         (*of, *call) == (connection, cancelled)
@@ -302,6 +323,7 @@ impl HostedClients {
                 }
             }
         }
+        self.begin_checks(context, connection);
     }
 
     /// A client has disconnected. Its session continues, since it may connect again; it then sends its pending commands
@@ -311,6 +333,7 @@ impl HostedClients {
             |call: &ClientCall| matches!(call, ClientCall::Propose { .. }) && call.connection() == connection;
         self.orphaned.extend(self.calls.iter().filter(|(_, call)| is_own_command(call)).map(|(token, _)| *token));
         self.forget_calls(context, |call| call.connection() == connection);
+        self.waits.cancel(context, connection, 0..=u64::MAX);
         self.connected.remove(&connection)?.own_session()
     }
 
@@ -482,6 +505,7 @@ impl HostedClients {
         number: u64,
         kind: CommandKind,
         payload: &[u8],
+        need: Need,
     ) {
         let Some(client) = self.session_of(connection) else { return };
         let bytes_max = context.settings.tuning.max_entry_bytes;
@@ -528,7 +552,7 @@ impl HostedClients {
         let token = self.register_call(ClientCall::Propose { connection, client, number, arrived_ns });
         let payload = if completed_action.is_empty() { payload } else { &completed_action };
         let command = Command::for_client(ClientHeader { client, number, floor }, kind, payload);
-        context.replica.engine.handle_proposal(token, command, u64::MAX);
+        self.propose_in_order(context, connection, token, command, need);
     }
 
     /// Returns why a command about locks is refused, if it is. A command that cannot be decoded must not reach the log:
@@ -593,6 +617,10 @@ impl HostedClients {
                     context.replica.engine.handle_read(Reader { token, deadline_ns });
                 }
             }
+            ClientRead::Wait { payload } => {
+                let token = self.next_token();
+                self.waits.begin(context, connection, call, token, payload);
+            }
             ClientRead::Locks { most, name } => {
                 let locks = context.replica.list_locks(most, name);
                 context.answer_call(connection, call, locks.encode_to_vec());
@@ -601,6 +629,9 @@ impl HostedClients {
                 let group = context.replica.group;
                 if let Some(client) = self.connected.get_mut(&connection).filter(|_| group != FIRST_GROUP) {
                     client.status_index = Some(context.replica.engine.applied());
+                }
+                if self.connected.get(&connection).is_some_and(|client| !client.checks.is_empty()) {
+                    context.send(connection, ToClient::Checking);
                 }
                 context.put(Output::AnswerStatus { group, connection, call });
             }
@@ -618,6 +649,11 @@ impl HostedClients {
                 coordination::ClaimAnswer::Session(session) => self.on_session_opened(context, connection, session),
                 _ => self.reopen_later(connection),
             },
+            // A blank has taken the command's number (see `checks`).
+            (
+                CallEnd::Answered { answer: coordination::ClaimAnswer::Session(_), .. },
+                Some(ClientCall::Propose { connection, number, .. }),
+            ) => context.send(connection, ToClient::Declined { number }),
             (CallEnd::Answered { index, answer }, Some(call)) => {
                 self.waiting.push((index, WaitingCall { call, answer: Some(answer) }));
             }
@@ -660,7 +696,7 @@ impl HostedClients {
                 self.reopen_later(connection)
             }
             // The client tries another node when it gets no answer.
-            (ClientCall::Attach { .. }, _) => {}
+            (ClientCall::Attach { .. } | ClientCall::Check { .. }, _) => {}
             (ClientCall::FindGroup { connection, number, .. }, _) => {
                 let reason = "the group could not be looked up: is there a leader?".to_owned();
                 context.send(connection, ToClient::Refused { number, is_unsent: true, reason });
@@ -711,6 +747,14 @@ impl HostedClients {
                 (Some(ClientCall::Propose { connection, client, number, arrived_ns }), None) => {
                     context.count_applied(arrived_ns);
                     context.send_result(connection, client, number, index);
+                }
+                (Some(ClientCall::Check { connection }), Some(answer)) => {
+                    self.end_check(context, connection, token, answer == [u8::from(true)]);
+                }
+                (None, Some(answer)) => {
+                    if let Some((connection, call)) = self.waits.take(token) {
+                        context.send(connection, ToClient::Answered { call, index, answer });
+                    }
                 }
                 // The client no longer waits for this call.
                 _ => {}
@@ -777,7 +821,7 @@ impl HostedClients {
                 let answer = readers::found_group(context, number, index, &kind_and_name);
                 context.send(connection, answer);
             }
-            ClientCall::Open { .. } => {}
+            ClientCall::Open { .. } | ClientCall::Check { .. } => {}
         }
     }
 

@@ -322,6 +322,7 @@ impl messages::Gate for Gate {
             max_entry_bytes: members.max_entry_bytes,
             serves_groups: true,
             has_channels: true,
+            checks_and_waits: true,
             process: None,
             found_batches: record.found_batches.clone(),
             levels,

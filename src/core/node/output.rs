@@ -243,6 +243,10 @@ pub enum ToClient {
         problem: ReadFailure,
         reason: String,
     },
+    Declined {
+        number: u64,
+    },
+    Checking,
     Applied(u64),
     Leadership {
         term: u64,

@@ -197,6 +197,7 @@ mod tests {
             max_entry_bytes: 0,
             serves_groups: false,
             has_channels: false,
+            checks_and_waits: false,
             levels: Default::default(),
             process: None,
         }

@@ -221,7 +221,7 @@ impl Replica {
                     (self.engine.coordination().list_held(most, name.as_deref()), self.engine.status().timestamp_ns);
                 deliver(Completion::Locks { token, held, now_ns });
             }
-            Request::Query { token, .. } => {
+            Request::Query { token, .. } | Request::Wait { token, .. } => {
                 let reason = "only clients send queries: on a node, read its state machine".to_owned();
                 deliver(Completion::Ended(token, CallEnd::Failed(Failure::Refused { reason })));
             }
@@ -242,6 +242,7 @@ impl Replica {
             | Request::ReportDifference { .. }
             | Request::ReportMemory { .. }
             | Request::KeepSession
+            | Request::CancelWait { .. }
             | Request::Follow => {}
             #[cfg(feature = "testing")]
             Request::Unguarded(message) => self.engine.step_unchecked(*message),

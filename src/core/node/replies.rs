@@ -43,6 +43,8 @@ impl Node {
             }
             ToClient::Answered { call, index, answer } => Reply::Answered { call: *call, index: *index, answer },
             ToClient::Failed { call, problem, reason } => Reply::Failed { call: *call, problem: *problem, reason },
+            ToClient::Declined { number } => Reply::Declined { number: *number },
+            ToClient::Checking => Reply::Checking,
             ToClient::Applied(index) => Reply::Applied(*index),
             ToClient::Leadership { term, leader } => {
                 let address = if *leader == 0 { String::new() } else { address_of(*leader) };

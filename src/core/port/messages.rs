@@ -25,6 +25,10 @@ use crate::storage::snapshot::SnapshotFile;
 /// makes for its clients.
 pub const URGENT_TOKEN: Token = 1 << 62;
 
+/// Marks the token of a client's proposal that the host's application must check first ([`Completion::Check`]). Its
+/// completion has the token without this bit.
+pub const UNCHECKED_TOKEN: Token = 1 << 61;
+
 /// The longest name of a lock, and the longest note of its holder, in bytes. They are limited because every snapshot
 /// contains them.
 pub const CLAIM_TEXT_BYTES_MAX: usize = 1024;
@@ -153,6 +157,18 @@ pub enum Request {
         payload: Vec<u8>,
         /// When it times out, in nanoseconds of boottime; `None` for no timeout.
         deadline_ns: Option<u64>,
+    },
+    /// As a stale [`Self::Query`] of a replicated object, which the host answers only once it has news.
+    Wait {
+        /// The pending call.
+        token: Token,
+        /// The query.
+        payload: Vec<u8>,
+    },
+    /// End a [`Self::Wait`] without a completion.
+    CancelWait {
+        /// The pending call.
+        token: Token,
     },
     /// From now on, advance this client's cursor whenever the host's application applies entries. Without this request,
     /// the cursor advances only when the host answers a request of this client.
@@ -331,6 +347,20 @@ pub enum Completion {
         kind: CommandKind,
         /// The query.
         payload: Vec<u8>,
+    },
+    /// Decide whether all these commands of a client may be proposed. Answer as a query, with one byte: 1 or 0.
+    Check {
+        /// The pending call.
+        token: Token,
+        /// The [`Command::payload`] of each.
+        payloads: Vec<Vec<u8>>,
+    },
+    /// Answer a client's [`Request::Wait`] as a query, at any later time.
+    Wait {
+        /// The pending call.
+        token: Token,
+        /// The query; `None` if the client no longer waits for this call.
+        payload: Option<Vec<u8>>,
     },
     /// The answer to [`Request::Locks`].
     Locks {

@@ -151,6 +151,8 @@ impl TestNode {
                 Completion::Replay(_) => {}
                 Completion::Restore { .. }
                 | Completion::Ended(_, CallEnd::Snapshot(_) | CallEnd::Transferred(_))
+                | Completion::Check { .. }
+                | Completion::Wait { .. }
                 | Completion::Query { .. }
                 | Completion::Locks { .. }
                 | Completion::Groups { .. }

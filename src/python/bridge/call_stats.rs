@@ -27,6 +27,7 @@ impl CallOutcome {
             Failure::TimedOutUnsent { .. }
             | Failure::Refused { .. }
             | Failure::TooLong { .. }
+            | Failure::Declined
             | Failure::ClosedUnsent
             | Failure::Snapshot { .. }
             | Failure::Transfer { .. } => Self::Refused,

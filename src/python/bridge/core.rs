@@ -44,7 +44,9 @@ use crate::hints::{AnyDict, AwaitableOf, Data, EventLoop, FutureOf, Items, Nothi
 use crate::ids::{GroupId, NodeId};
 use crate::logging::Loggers;
 use crate::port::measures::Limit;
-use crate::port::{Fatal, Port, Proposal, ReplayRequest, Request, Status, Token, Wake};
+use crate::port::{
+    ApplicationAnswer, Fatal, Port, Proposal, ReplayRequest, Request, Status, Token, Wake, UNCHECKED_TOKEN,
+};
 use crate::system::clock::now_ns;
 
 /// A node or a client of a cluster. Private: use `aioraft.Node`.
@@ -310,20 +312,23 @@ impl Core {
         kind: u8,
         key: Option<&[u8]>,
     ) -> PyResult<FutureOf<'py, Py<PyAny>>> {
-        Self::send_proposal(slf, &data, timeout, kind, key, Futures::create).map(Into::into)
+        Self::send_proposal(slf, &data, timeout, kind, key, false, Futures::create).map(Into::into)
     }
 
     /// Like `propose`, but cheaper. The calling task must await the returned object at once, and do nothing else with
-    /// it.
-    #[pyo3(signature = (data, timeout: "float | None", kind: "int" = 1, key: "bytes | None" = None))]
+    /// it. A client's `unchecked` command is checked by its host first, and may fail with `DeclinedError`.
+    #[pyo3(signature = (
+        data, timeout: "float | None", kind: "int" = 1, key: "bytes | None" = None, unchecked: "bool" = false
+    ))]
     fn propose_in_task<'py>(
         slf: &Bound<'py, Self>,
         data: Data<'_, 'py>,
         timeout: Option<f64>,
         kind: u8,
         key: Option<&[u8]>,
+        unchecked: bool,
     ) -> PyResult<AwaitableOf<'py, Py<PyAny>>> {
-        Self::send_proposal(slf, &data, timeout, kind, key, Futures::create_for_task).map(Into::into)
+        Self::send_proposal(slf, &data, timeout, kind, key, unchecked, Futures::create_for_task).map(Into::into)
     }
 
     /// Propose a copy of `data` for a thread that waits. Instead of resolving a future, the node calls
@@ -456,6 +461,40 @@ impl Core {
         self.call(py, Call::Query(begun_ns), |token| {
             port.inbox.request(Request::Query { token, kind, is_stale: stale, payload: question, deadline_ns });
         })
+    }
+
+    /// For clients: as a stale `query` of the replicated objects, which the host answers only once it has news. Return a
+    /// number for `cancel_wait`, and the future. That fails with `DeclinedError` at a host of a former release.
+    #[pyo3(signature = (question: "bytes"))]
+    fn wait<'py>(&self, py: Python<'py>, question: Vec<u8>) -> PyResult<(Token, FutureOf<'py, Py<PyAny>>)> {
+        let (port, mut number) = (self.port_for_call(py)?, 0);
+        let future = self.call(py, Call::Read, |token| {
+            number = token;
+            port.inbox.request(Request::Wait { token, payload: question });
+        })?;
+        Ok((number, future))
+    }
+
+    /// End a `wait`, also at the host. Its future stays as it is.
+    #[pyo3(signature = (number: "int"))]
+    fn cancel_wait(&self, number: Token) -> PyResult<()> {
+        self.check_owner()?;
+        let waiter = self.state.lock().calls.take(number);
+        if let (Some(_), Some(port)) = (waiter, self.port.get()) {
+            port.inbox.request(Request::CancelWait { token: number });
+        }
+        Ok(())
+    }
+
+    /// For nodes: send the encoded answer to a client's wait.
+    #[pyo3(signature = (token: "int", answer: "bytes"))]
+    fn answer_wait(&self, token: Token, answer: &Bound<'_, PyAny>) -> PyResult<()> {
+        self.check_owner()?;
+        if let Some(port) = self.port.get() {
+            let (index, answer) = (port.cursor.applied(), Some(self.machine.limit_length(answer)?));
+            port.inbox.request(Request::ApplicationAnswers(vec![ApplicationAnswer { token, index, answer }]));
+        }
+        Ok(())
     }
 
     /// Take a snapshot, or wait for the one that is being taken. The future resolves with its index once it is durable,
@@ -895,6 +934,7 @@ impl Core {
         timeout: Option<f64>,
         kind: u8,
         key: Option<&[u8]>,
+        is_unchecked: bool,
         create: impl FnOnce(&Futures, Python<'py>) -> PyResult<Bound<'py, PyAny>>,
     ) -> PyResult<Bound<'py, PyAny>> {
         let (py, this) = (slf.py(), slf.get());
@@ -910,7 +950,10 @@ impl Core {
         let future = create(&this.futures, py)?;
         let next = {
             let mut state = this.state.lock();
-            let proposal = state.calls.propose(future.clone().unbind(), command, times);
+            let mut proposal = state.calls.propose(future.clone().unbind(), command, times);
+            if is_unchecked && this.identity.is_client {
+                proposal.token |= UNCHECKED_TOKEN;
+            }
             state.outbox.put(proposal)
         };
         match next {

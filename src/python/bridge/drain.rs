@@ -193,7 +193,8 @@ impl Drain<'_> {
         let (py, replay) = (this.py(), &self.core.machine.replay);
         loop {
             if !backlog.held.is_empty() && !replay.is_pending() {
-                backlog.completions.extend(backlog.held.drain(..));
+                // They keep their order: the end of a wait must not overtake its beginning.
+                backlog.held.drain(..).rev().for_each(|held| backlog.completions.push_front(held));
             }
             if self.slice.is_over {
                 return Ok(());
@@ -254,18 +255,22 @@ impl Drain<'_> {
                     }
                 }
                 Completion::Replay(record) => replay.begin(py, *record)?,
-                query @ Completion::Query { .. } if replay.is_pending() => backlog.held.push(query),
+                query @ (Completion::Query { .. } | Completion::Check { .. } | Completion::Wait { .. })
+                    if replay.is_pending() =>
+                {
+                    backlog.held.push(query)
+                }
                 Completion::Query { token, kind, payload } => {
                     let apply_guard = self.core.enter_apply();
                     let outcome = self.core.machine.query(py, kind, &payload)?;
                     drop(apply_guard);
-                    self.client_answers.push(ApplicationAnswer {
-                        token,
-                        index: self.port.cursor.applied(),
-                        answer: Some(outcome),
-                    });
-                    self.slice.read_clock();
+                    self.answer_client(token, outcome);
                 }
+                Completion::Check { token, payloads } => {
+                    let admits = self.core.machine.admits(py, payloads)?;
+                    self.answer_client(token, vec![u8::from(admits)]);
+                }
+                Completion::Wait { token, payload } => self.core.machine.wait(this, token, payload)?,
                 Completion::Capture(capture) => self.capture(this, capture)?,
                 Completion::Restore { file } => self.restore(py, file)?,
                 Completion::Ended(token, CallEnd::Snapshot(index)) => {
@@ -291,6 +296,11 @@ impl Drain<'_> {
                 Completion::Stopped { fatal } => self.core.handle_stopped(py, fatal),
             }
         }
+    }
+
+    fn answer_client(&mut self, token: Token, answer: Vec<u8>) {
+        self.client_answers.push(ApplicationAnswer { token, index: self.port.cursor.applied(), answer: Some(answer) });
+        self.slice.read_clock();
     }
 
     /// The epoch has changed, and with it the meaning of the indexes that `Core.wait_applied` waits for.
@@ -454,7 +464,11 @@ impl Drain<'_> {
         if matches!(failure, Failure::Snapshot { .. }) && self.core.has_stopped_applying() {
             return; // `Core::fail_all` fails this call with the real reason: the node has ended
         }
-        let waiter = self.core.state.lock().end_waiter(token, CallOutcome::of_failure(&failure), self.slice.now_ns);
+        let waiter = match failure {
+            // The call goes on in another form, and is counted then.
+            Failure::Declined => self.core.state.lock().calls.take(token),
+            _ => self.core.state.lock().end_waiter(token, CallOutcome::of_failure(&failure), self.slice.now_ns),
+        };
         let Some(waiter) = waiter else { return };
         let failure = match failure {
             Failure::AppliedWithoutResult { index } => {

@@ -259,13 +259,16 @@ impl Echo {
                 Request::WatchClaim { token, .. } | Request::WatchHolders { token, .. } => {
                     self.refuse(token, "the echo has no locks");
                 }
-                Request::Query { token, .. } => self.refuse(token, "the echo has no state to look at"),
+                Request::Query { token, .. } | Request::Wait { token, .. } => {
+                    self.refuse(token, "the echo has no state to look at")
+                }
                 Request::Repair { token, .. } => self.refuse(token, "the echo has no peers"),
                 Request::Locks { token, .. } => self.refuse(token, "the echo has no locks"),
                 Request::Alarm { .. }
                 | Request::Replay(_)
                 | Request::ReportDifference { .. }
                 | Request::ReportMemory { .. }
+                | Request::CancelWait { .. }
                 | Request::Follow
                 | Request::KeepSession
                 | Request::PrepareToClose

@@ -10,6 +10,7 @@ use super::state::PendingOutcome;
 use crate::port::{Exclusion, Failure, Fatal, COPY_MOVED_REASON};
 
 import_exception!(aioraft._moved, CopyMovedError);
+import_exception!(aioraft._outcomes, DeclinedError);
 import_exception!(aioraft._errors, RaftError);
 import_exception!(aioraft._errors, ConfigError);
 import_exception!(aioraft._errors, FatalError);
@@ -49,6 +50,7 @@ pub fn of_proposal(failure: Failure) -> PyErr {
              repeated, with the same key, and is applied once in any case"
         )),
         Failure::Refused { reason } => NotCommittedError::new_err(reason),
+        Failure::Declined => DeclinedError::new_err("the node has declined the call"),
         Failure::TooLong { reason } => ProposalTooLargeError::new_err(reason),
         Failure::AppliedWithoutResult { index } => AppliedWithoutResultError::new_err((
             format!(
@@ -93,6 +95,7 @@ pub fn of_read(failure: Failure) -> PyErr {
              read again",
         ),
         Failure::Refused { reason } | Failure::Unknown { reason } => RaftError::new_err(reason),
+        Failure::Declined => DeclinedError::new_err("the node has declined the call"),
         Failure::TooLong { reason } => ProposalTooLargeError::new_err(reason),
         Failure::AppliedWithoutResult { index } => {
             RaftError::new_err(format!("a snapshot at index {index} replaced the state during the read: read again"))

@@ -21,7 +21,7 @@ use crate::engine::command::CommandKind;
 use crate::engine::replay::Stop;
 use crate::messages::client::ANSWER_BYTES_MAX;
 use crate::port::capture;
-use crate::port::AppliedCommand;
+use crate::port::{AppliedCommand, Token};
 use crate::storage::snapshot::{SnapshotFile, SnapshotForm};
 
 /// The maximum number of entries in one call of `apply_batch`: enough to spread the cost of a transaction, few enough
@@ -120,7 +120,7 @@ impl Machine {
     }
 
     /// The encoded answer, or an encoded error if it is too long.
-    fn limit_length(&self, encoded: &Bound<'_, PyAny>) -> PyResult<Vec<u8>> {
+    pub fn limit_length(&self, encoded: &Bound<'_, PyAny>) -> PyResult<Vec<u8>> {
         let bytes = encoded.cast::<PyBytes>()?.as_bytes();
         if bytes.len() <= ANSWER_BYTES_MAX {
             return Ok(bytes.to_vec());
@@ -178,14 +178,27 @@ impl Machine {
     pub fn query(&self, py: Python<'_>, kind: CommandKind, question: &[u8]) -> Result<Vec<u8>, ApplyFailed> {
         let question = PyBytes::new(py, question);
         let answer = self.outcomes.bind(py).call_method1("ask", (&self.object, kind as u8, question));
-        answer.and_then(|answer| self.limit_length(&answer)).map_err(|cause| {
-            let (stopped, to_restart) = self.stop_phrases();
-            let message = format!(
-                "a query raised {}, so {stopped}: remove the cause and start {to_restart}",
-                describe(py, &cause)
-            );
-            ApplyFailed { message, cause: Some(cause), stop: None }
-        })
+        answer.and_then(|answer| self.limit_length(&answer)).map_err(|cause| self.query_error(py, cause))
+    }
+
+    /// Whether all these commands of a client may be proposed.
+    pub fn admits(&self, py: Python<'_>, payloads: Vec<Vec<u8>>) -> Result<bool, ApplyFailed> {
+        let answer = self.outcomes.bind(py).call_method1(intern!(py, "admits"), (&self.object, payloads));
+        answer.and_then(|answer| answer.is_truthy()).map_err(|cause| self.query_error(py, cause))
+    }
+
+    /// Begins a client's wait, or ends it if there is no `question`. Python calls `Core.answer_wait` later.
+    pub fn wait(&self, core: &Bound<'_, Core>, token: Token, question: Option<Vec<u8>>) -> Result<(), ApplyFailed> {
+        let py = core.py();
+        let begun = self.outcomes.bind(py).call_method1(intern!(py, "wait"), (&self.object, core, token, question));
+        begun.map(drop).map_err(|cause| self.query_error(py, cause))
+    }
+
+    fn query_error(&self, py: Python<'_>, cause: PyErr) -> ApplyFailed {
+        let (stopped, to_restart) = self.stop_phrases();
+        let message =
+            format!("a query raised {}, so {stopped}: remove the cause and start {to_restart}", describe(py, &cause));
+        ApplyFailed { message, cause: Some(cause), stop: None }
     }
 
     /// Applies one entry.

@@ -1,9 +1,9 @@
 //! `Slab`: stores values under tokens.
 
-use crate::port::{Token, URGENT_TOKEN};
+use crate::port::{Token, UNCHECKED_TOKEN};
 
-/// The highest generation. A generation never sets the bits `DRIVER_TOKEN` and `URGENT_TOKEN` of a token.
-const GENERATION_MAX: u32 = (URGENT_TOKEN >> 32) as u32 - 1;
+/// The highest generation. A generation never sets the bits `DRIVER_TOKEN`, `URGENT_TOKEN` and `UNCHECKED_TOKEN`.
+const GENERATION_MAX: u32 = (UNCHECKED_TOKEN >> 32) as u32 - 1;
 
 /// Values by token. A token contains a slot and its generation, so that a late completion cannot reach the next value
 /// in that slot.
@@ -79,7 +79,7 @@ impl<T> Slab<T> {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::port::DRIVER_TOKEN;
+    use crate::port::{DRIVER_TOKEN, URGENT_TOKEN};
 
     #[test]
     fn a_token_is_invalid_once_its_value_is_removed() {
@@ -106,8 +106,8 @@ mod tests {
         slab.remove(first);
         slab.slots[0].generation = GENERATION_MAX;
         let last = slab.insert(());
-        assert_eq!(last & (DRIVER_TOKEN | URGENT_TOKEN), 0);
+        assert_eq!(last & (DRIVER_TOKEN | URGENT_TOKEN | UNCHECKED_TOKEN), 0);
         assert_eq!(slab.remove(last), Some(()));
-        assert_eq!(slab.insert(()), first, "the generation wraps around after 2^30 values");
+        assert_eq!(slab.insert(()), first, "the generation wraps around after 2^29 values");
     }
 }

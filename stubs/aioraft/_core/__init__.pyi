@@ -418,7 +418,7 @@ class Core:
 
         Returns False while the node is `full`, and proposes nothing then.
         """
-    def propose_in_task(self, /, data: bytes | bytearray | memoryview, timeout: "float | None", kind: "int" = 1, key: "bytes | None" = None) -> Awaitable[Any]:
+    def propose_in_task(self, /, data: bytes | bytearray | memoryview, timeout: "float | None", kind: "int" = 1, key: "bytes | None" = None, unchecked: "bool" = False) -> Awaitable[Any]:
         """
         Like `propose`, but cheaper. The calling task must await the returned object at once, and do nothing else with
         it.
@@ -435,6 +435,9 @@ class Core:
         fails with `ReadTimeoutError`, or with `ApplyError` if that `apply` raises. Unless `stale` is set, the answer
         includes everything that was committed before this call.
         """
+    def wait(self, /, question: "bytes") -> tuple[int, Future[Any]]: ...
+    def cancel_wait(self, /, number: "int") -> None: ...
+    def answer_wait(self, /, token: "int", answer: "bytes") -> None: ...
     def read_applied(self, /, after: "int", max_bytes: "int") -> Future[tuple[list[Entry], int]]:
         """
         Read the applied entries after index `after` from the log, about `max_bytes` of them. The future resolves with

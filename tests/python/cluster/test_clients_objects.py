@@ -1,6 +1,6 @@
 """Replicated objects used through a client, which has no copy of their state.
 
-Before a client sends a command, it asks its node in an *admission query* whether every voter knows that command.
+A node checks a client's command before it proposes it. If it declines, the client asks why, in an *admission query*.
 """
 
 from __future__ import annotations
@@ -80,13 +80,13 @@ async def test_commands_that_would_stop_the_nodes_do_not_enter_the_log(cluster: 
     assert await Counter.on(cluster.nodes[0], "hits").value() == 0
 
 
-async def test_concurrent_commands_share_one_admission_query(cluster: Cluster[Any]) -> None:
+async def test_a_command_needs_no_query(cluster: Cluster[Any]) -> None:
     async with connect(cluster) as client:
         hits = Counter.on(client, "hits")
         await hits.add(0)  # waits until every voter has reported which commands it knows
         before = client.metrics().reads.answered
         assert sorted(await asyncio.gather(*(hits.add() for _ in range(100)))) == list(range(1, 101))
-        assert client.metrics().reads.answered == before + 1
+        assert client.metrics().reads.answered == before
 
 
 async def test_concurrent_commands_keep_their_order_whatever_their_size_and_timeout(cluster: Cluster[Any]) -> None:
@@ -113,11 +113,11 @@ async def test_long_commands_and_cancelled_ones_hold_up_no_others(cluster: Clust
         jobs = Queue[str].on(client, "jobs")
         # Together, these commands exceed the size limit of one admission query.
         items = ["x" * 60_000] * 200 + ["y" * 100_000]
-        cancelled, *puts = (asyncio.create_task(jobs.put(item)) for item in ["never", *items])
+        cancelled, *puts = (asyncio.create_task(jobs.put(item)) for item in ["perhaps", *items])
         await asyncio.sleep(0)
         cancelled.cancel()
         await asyncio.gather(*puts)
-        assert await jobs.size() == len(items)
+        assert await jobs.size() in (len(items), len(items) + 1)
 
 
 async def test_an_older_node_gets_one_admission_query_per_command(
@@ -126,7 +126,7 @@ async def test_an_older_node_gets_one_admission_query_per_command(
     def refuse_like_an_older_release(*_: object) -> bool:
         raise aioraft.ConfigError("the client asks for something that a newer aioraft has written")
 
-    monkeypatch.setattr("aioraft.objects._answers.Answers._admits_all", refuse_like_an_older_release)
+    monkeypatch.setattr("aioraft.objects._answers.Answers.admits_all", refuse_like_an_older_release)
     async with connect(cluster) as client:
         hits = Counter.on(client, "hits")
         assert sorted(await asyncio.gather(hits.add(), hits.add())) == [1, 2]

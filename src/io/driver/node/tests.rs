@@ -136,6 +136,7 @@ impl Rig {
             max_entry_bytes: 0,
             serves_groups: false,
             has_channels: false,
+            checks_and_waits: false,
             levels: Default::default(),
             process: None,
             found_batches: Vec::new(),

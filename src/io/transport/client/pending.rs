@@ -1,15 +1,18 @@
 //! Counts the requests of one channel that the node has not answered, to limit them.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 
 use crate::messages::client::channels::WINDOW_BYTES;
 use crate::messages::client::{read_requests, ClientRead, ClientRequest, Reply, REQUEST_WEIGHT};
 use crate::messages::wire::WireError;
 
-/// A channel is full while its unanswered stale queries have this many bytes. A client sends each command of an object
+/// A channel is full while its unanswered stale queries have this many bytes. A client may send a command of an object
 /// in such a query first, before the node knows whether it has memory for it. Other queries do not count: they wait for
 /// a leader, and would hold up the renewals behind them.
 const QUERY_BYTES_MAX: usize = 4 << 20;
+
+/// Further waits count as other calls do. The node refuses them.
+const WAITS_MAX: usize = 1 << 16;
 
 /// Credit is given in steps of at least this size.
 const CREDIT_BYTES_MIN: usize = WINDOW_BYTES / 8;
@@ -43,6 +46,8 @@ pub struct PendingRequests {
     /// The bytes that each call counts towards [`QUERY_BYTES_MAX`], by its number.
     bytes_by_call: BTreeMap<u64, usize>,
     query_bytes: usize,
+    /// The numbers of the waits. The node limits them: in a full channel they would keep out the commands that end them.
+    waits: BTreeSet<u64>,
     /// The bytes that have arrived since the last credit.
     uncredited_bytes: usize,
 }
@@ -62,7 +67,10 @@ impl PendingRequests {
                 return Err(WireError::TooHeavy { limit: weight_max });
             }
             match request? {
-                ClientRequest::Propose { .. } => self.proposals += 1,
+                ClientRequest::Propose { .. } | ClientRequest::ProposeUnchecked { .. } => self.proposals += 1,
+                ClientRequest::Ask { call, ask: ClientRead::Wait { .. }, .. } if self.waits.len() < WAITS_MAX => {
+                    self.waits.insert(call);
+                }
                 ClientRequest::Ask { call, ask, .. } => self.insert_call(call, &ask),
                 ClientRequest::Cancel { call } => drop(self.remove_call(call)),
                 _ => {}
@@ -74,7 +82,7 @@ impl PendingRequests {
     /// Records that the answered request is no longer pending. Returns `false` if the client has cancelled the call.
     pub fn count_answer(&mut self, answer: &Reply<'_>) -> bool {
         match answer {
-            Reply::Outcome { .. } | Reply::WithoutResult { .. } | Reply::Refused { .. } => {
+            Reply::Outcome { .. } | Reply::WithoutResult { .. } | Reply::Refused { .. } | Reply::Declined { .. } => {
                 self.proposals = self.proposals.saturating_sub(1);
             }
             Reply::Answered { call, .. } | Reply::Failed { call, .. } => return self.remove_call(*call),
@@ -102,5 +110,6 @@ impl PendingRequests {
     /// Returns whether the call was pending.
     fn remove_call(&mut self, call: u64) -> bool {
         self.bytes_by_call.remove(&call).inspect(|bytes| self.query_bytes -= bytes).is_some()
+            || self.waits.remove(&call)
     }
 }

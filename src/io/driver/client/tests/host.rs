@@ -84,6 +84,7 @@ impl Gate for ClientsOnlyGate {
             max_entry_bytes: 0,
             serves_groups: true,
             has_channels: !self.1.is_former.get(),
+            checks_and_waits: !self.1.is_former.get(),
             levels: Default::default(),
             process: None,
             found_batches: Vec::new(),

@@ -38,6 +38,7 @@ async fn handshake(stream: &mut TcpStream) -> std::io::Result<()> {
         max_entry_bytes: 0,
         serves_groups: false,
         has_channels: false,
+        checks_and_waits: false,
         levels: Default::default(),
         process: None,
         found_batches: Vec::new(),

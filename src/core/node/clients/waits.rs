@@ -1,0 +1,61 @@
+//! The clients' *waits*: queries that the application answers only once it has news for them.
+
+use std::collections::{BTreeMap, HashMap};
+use std::ops::RangeInclusive;
+
+use super::ClientContext;
+use crate::engine::Token;
+use crate::messages::client::ReadFailure;
+use crate::port::Completion;
+
+/// The memory that the waits of one client may take, and about what one takes in the application besides its query.
+const CLIENT_BYTES_MAX: usize = 256 << 20;
+const WAIT_BYTES: usize = 4 << 10;
+
+/// The waits that the application has not answered.
+#[derive(Default)]
+pub(super) struct Waits {
+    /// By connection and call number.
+    tokens: BTreeMap<(u64, u64), Token>,
+    /// The connection, call number and size of each.
+    calls: HashMap<Token, (u64, u64, usize)>,
+    bytes_by_connection: HashMap<u64, usize>,
+}
+
+impl Waits {
+    pub fn begin(&mut self, context: &mut ClientContext<'_>, connection: u64, call: u64, token: Token, query: &[u8]) {
+        self.cancel(context, connection, call..=call);
+        let (bytes, used) = (WAIT_BYTES + query.len(), self.bytes_by_connection.get(&connection).unwrap_or(&0));
+        if used + bytes > CLIENT_BYTES_MAX {
+            let reason = format!(
+                "this client's watches and waits take {} MiB of its node's memory: end some, or let tasks share one",
+                CLIENT_BYTES_MAX >> 20
+            );
+            return context.fail_call(connection, call, ReadFailure::Refused, reason);
+        }
+        self.bytes_by_connection.insert(connection, used + bytes);
+        self.tokens.insert((connection, call), token);
+        self.calls.insert(token, (connection, call, bytes));
+        context.deliver(Completion::Wait { token, payload: Some(query.to_vec()) });
+    }
+
+    /// Removes a wait, and returns its connection and call number.
+    pub fn take(&mut self, token: Token) -> Option<(u64, u64)> {
+        let (connection, call, bytes) = self.calls.remove(&token)?;
+        self.tokens.remove(&(connection, call));
+        let left = self.bytes_by_connection.remove(&connection).and_then(|used| used.checked_sub(bytes));
+        self.bytes_by_connection.extend(left.filter(|left| *left > 0).map(|left| (connection, left)));
+        Some((connection, call))
+    }
+
+    /// Ends a client's waits with these call numbers, also in the application. Returns whether there were any.
+    pub fn cancel(&mut self, context: &mut ClientContext<'_>, connection: u64, calls: RangeInclusive<u64>) -> bool {
+        let found = self.tokens.range((connection, *calls.start())..=(connection, *calls.end()));
+        let tokens = found.map(|(_, token)| *token).collect::<Vec<_>>();
+        for token in &tokens {
+            self.take(*token);
+            context.deliver(Completion::Wait { token: *token, payload: None });
+        }
+        !tokens.is_empty()
+    }
+}
