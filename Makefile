@@ -46,7 +46,7 @@ SEEDS ?= 1000
 WORKERS ?= 3
 
 .DEFAULT_GOAL := help
-.PHONY: help demo test test-rust test-bridge test-python test-browser test-chaos test-upgrade test-large sim sim-mutants nightly verify verify-rust verify-python verify-features fix bench bench-peers bench-calls bench-raw bench-long instructions fuzz soak raw-calls chaos judge exits constraints stubs audit build optimised docs venv wheel wheel-manylinux test-pythons wheels sdist check-macos test-alerts test-frameworks test-patroni bench-failover test-lowest clean
+.PHONY: help demo test test-rust test-bridge test-python test-browser test-chaos test-upgrade test-large sim sim-mutants nightly verify verify-rust verify-python verify-features fix bench bench-peers bench-calls bench-raw bench-growth bench-long instructions fuzz soak raw-calls chaos judge exits constraints stubs audit build optimised docs venv wheel wheel-manylinux test-pythons wheels sdist check-macos test-alerts test-frameworks test-patroni bench-failover test-lowest clean
 
 help: ## Show this list
 	@sed -n 's/^\([a-z-]*\):.*## \(.*\)/  \1\t\2/p' $(MAKEFILE_LIST) | expand -t 16
@@ -170,6 +170,9 @@ bench: $(BUILD_TOOLS) optimised ## Measure hot paths, the bridge alone, one node
 
 bench-failover: optimised ## Measure how long a cluster is unavailable when its leader is killed (ARGS="--kills 40 --nodes 3")
 	@$(BIN)/python benches/failover.py $(ARGS)
+
+bench-growth: optimised ## Measure time and memory with ten times the keys, waiters, watchers and clients (ARGS=--publish)
+	@$(BIN)/python benches/growth.py $(ARGS)
 
 bench-long: optimised ## Measure memory over 5 million proposals, and the time to open and replay a million entries
 	@$(BIN)/python benches/long_run.py $(ARGS)

@@ -133,6 +133,15 @@ async def test_the_two_releases_are_different_builds():
     assert len(found) == 2
 
 
+async def test_objects_have_the_same_results_and_digests_and_read_each_others_snapshots(tmp_path):
+    def printed_by(*releases):
+        command = [sys.executable, PROGRAM.with_name("applied_objects.py"), tmp_path / "snapshot"]
+        parts = [subprocess.check_output([*command, str(n)], env=environment_of(it)) for n, it in enumerate(releases)]
+        return b"".join(parts).splitlines()
+
+    assert printed_by(FORMER, THIS, FORMER) == printed_by(FORMER, FORMER, FORMER)
+
+
 @pytest.mark.parametrize("kills", [False, True], ids=["closed", "killed"])
 async def test_an_unchanged_program_is_upgraded_and_goes_back_under_load(tmp_path, kills):
     async with former_cluster(tmp_path) as processes:

@@ -57,6 +57,12 @@ def test_side_by_side_measures_aioraft_and_the_disk_in_turns(tmp_path: pathlib.P
     assert [it.name for it in tmp_path.iterdir()] == ["out"]
 
 
+def test_growth_is_measured_for_each_subject(tmp_path: pathlib.Path) -> None:
+    command = [sys.executable, str(BENCHES / "growth.py"), "--scale", "0.02", "--dir", str(tmp_path)]
+    printed = subprocess.run(command, capture_output=True, text=True, timeout=110, check=True).stdout
+    assert all(f"| {subject}" in printed for subject in ("keys", "items", "consumers", "watchers", "clients"))
+
+
 def test_threads_are_measured_beside_tasks(tmp_path: pathlib.Path) -> None:
     printed = run("threads.py", "--dir", str(tmp_path))
     assert printed.count("threads, aioraft.sync") == 2  # with one call in flight, and with many

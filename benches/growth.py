@@ -1,0 +1,204 @@
+"""Measures how time and memory grow with ten times the keys, waiters, watchers and clients. Needs Linux.
+
+    python benches/growth.py             # prints the table
+    python benches/growth.py --publish   # also writes it into docs/performance.md
+
+Each subject and size gets a new process, with one node on disk and its clients.
+"""
+
+from __future__ import annotations
+
+import argparse
+import asyncio
+import contextlib
+import gc
+import multiprocessing
+import pathlib
+import random
+import statistics
+import tempfile
+import time
+from collections.abc import AsyncGenerator, Awaitable, Callable, Coroutine, Iterable
+from concurrent.futures import ProcessPoolExecutor
+from typing import Any, TypeAlias
+
+from aioraft.objects import Dict, List, Objects, Queue
+from aioraft.testing import Cluster
+from groups import resident_kib
+from report import publish, table
+
+Figures: TypeAlias = dict[str, float]
+Subject: TypeAlias = Callable[[Cluster[Any], int], Awaitable[Figures]]
+
+PAGE = pathlib.Path(__file__).parents[1] / "docs" / "performance.md"
+VALUE = "x" * 64
+BATCH = 500
+CALLS = 200
+CALLS_S_MAX = 2.0
+
+
+def key(number: int) -> str:
+    """Return keys in no order, which is the worst case for an index."""
+    return f"user/{number * 2654435761 % 2**32:010}"
+
+
+async def cpu_us(call: Callable[[], Awaitable[object]]) -> float:
+    """Return the median CPU time of the process for a call, with one in flight."""
+    times, until = list[float](), time.monotonic() + CALLS_S_MAX
+    while len(times) < CALLS and time.monotonic() < until:
+        began = time.process_time()
+        await call()
+        times.append(time.process_time() - began)
+    return 1e6 * statistics.median(times)
+
+
+async def stall_ms(work: Awaitable[object]) -> float:
+    """Return the CPU time of the event loop's longest turn during `work`."""
+    task, longest_s = asyncio.ensure_future(work), 0.0
+    while not task.done():
+        began = time.thread_time()
+        await asyncio.sleep(0)
+        longest_s = max(longest_s, time.thread_time() - began)
+    await task
+    return 1e3 * longest_s
+
+
+@contextlib.asynccontextmanager
+async def waiting(calls: Iterable[Coroutine[Any, Any, None]]) -> AsyncGenerator[float, None]:
+    """Run the calls in the background. Yield the KiB that each takes while it waits."""
+    before = resident_kib()
+    tasks = [asyncio.create_task(call) for call in calls]
+    await asyncio.sleep(1)
+    try:
+        yield (resident_kib() - before) / len(tasks)
+    finally:
+        for task in tasks:
+            task.cancel()
+        for task in tasks:
+            with contextlib.suppress(asyncio.CancelledError):
+                await task
+
+
+async def fill(keys: Dict[str], count: int, ttl: float | None = None) -> None:
+    for start in range(0, count, BATCH):
+        await keys.update({key(n): VALUE for n in range(start, min(count, start + BATCH))}, ttl)
+
+
+async def of_keys(cluster: Cluster[Any], count: int) -> Figures:
+    keys, before = Dict[str].on(cluster.nodes[0], "keys"), resident_kib()
+    return {
+        "stall while they are added, ms": await stall_ms(fill(keys, count)),
+        "bytes each": 1024 * (resident_kib() - before) / count,
+        "`put`, us": await cpu_us(lambda: keys.put(key(random.randrange(count)), VALUE)),
+        "`items` of a prefix with one key, us": await cpu_us(lambda: keys.items(key(random.randrange(count)))),
+        "stall in a snapshot, ms": await stall_ms(cluster.nodes[0].snapshot(timeout=None)),
+        "stall in a restart, ms": await stall_ms(cluster.restart(1)),
+        "stall in `clear`, ms": await stall_ms(Dict[str].on(cluster.nodes[0], "keys").clear()),
+    }
+
+
+async def of_expiring_keys(cluster: Cluster[Any], count: int) -> Figures:
+    keys = Dict[str].on(cluster.nodes[0], "keys")
+
+    async def expire() -> None:
+        await fill(keys, count, ttl=1)
+        while await keys.size():  # noqa: ASYNC110
+            await asyncio.sleep(0.1)
+
+    await fill(keys, count, ttl=600)
+    return {
+        "stall while all are renewed, ms": await stall_ms(fill(keys, count, ttl=600)),
+        "stall while they expire, ms": await stall_ms(expire()),
+    }
+
+
+async def of_items(cluster: Cluster[Any], count: int) -> Figures:
+    items = List[str].on(cluster.nodes[0], "items")
+    for start in range(0, count, BATCH):
+        await items.extend([VALUE] * min(BATCH, count - start))
+    return {"`insert` in the middle, us": await cpu_us(lambda: items.insert(count // 2, VALUE))}
+
+
+async def of_waiters(cluster: Cluster[Any], count: int) -> Figures:
+    finished = asyncio.Queue[bool]()
+
+    async def consume(jobs: Queue[str]) -> None:
+        while True:
+            finished.put_nowait(await jobs.done((await jobs.get()).lease))
+
+    async def one_item() -> None:
+        await Queue[str].on(cluster.nodes[0], "jobs").put(VALUE)
+        await finished.get()
+
+    async with (
+        cluster.connect() as client,
+        waiting(consume(Queue[str].on(client, "jobs")) for _ in range(count)) as kib,
+    ):
+        return {"put, get and done, us": await cpu_us(one_item), "KiB each": kib}
+
+
+async def of_watchers(cluster: Cluster[Any], count: int) -> Figures:
+    async def watch(number: int) -> None:
+        async for _ in Dict[str].on(client, "keys").watch(f"other/{number}/"):
+            pass
+
+    keys = Dict[str].on(cluster.nodes[0], "keys")
+    async with cluster.connect() as client, waiting(map(watch, range(count))) as kib:
+        return {"`put` of another key, us": await cpu_us(lambda: keys.put(key(0), VALUE)), "KiB each": kib}
+
+
+async def of_clients(cluster: Cluster[Any], count: int) -> Figures:
+    async with contextlib.AsyncExitStack() as stack:
+        before = resident_kib()
+        dicts = [Dict[str].on(await stack.enter_async_context(cluster.connect()), "keys") for _ in range(count)]
+        await asyncio.gather(*(keys.put(key(0), VALUE) for keys in dicts))
+        kib = (resident_kib() - before) / count
+        return {"`put`, us": await cpu_us(lambda: random.choice(dicts).put(key(0), VALUE)), "KiB each": kib}
+
+
+SUBJECTS: list[tuple[int, str, Subject]] = [
+    (100_000, "keys", of_keys),
+    (30_000, "keys with a `ttl`", of_expiring_keys),
+    (30_000, "items of a `List`", of_items),
+    (100, "consumers that wait", of_waiters),
+    (100, "watchers", of_watchers),
+    (10, "clients", of_clients),
+]
+
+
+def measure(subject: Subject, count: int, parent: str | None) -> Figures:
+    def make() -> Objects:
+        return Objects({"keys": Dict[str](), "items": List[str](), "jobs": Queue[str]()})
+
+    async def run(folder: str) -> Figures:
+        async with Cluster(1, make, data_dir=folder) as cluster:
+            gc.freeze()  # collecting among the imported modules would count as a stall
+            return await subject(cluster, count)
+
+    with tempfile.TemporaryDirectory(dir=parent) as folder:
+        return asyncio.run(run(folder))
+
+
+def main() -> None:
+    parser = argparse.ArgumentParser(description=__doc__, formatter_class=argparse.RawDescriptionHelpFormatter)
+    parser.add_argument("--scale", type=float, default=1.0, help="multiplies all sizes")
+    parser.add_argument("--dir", help="where the data directories go")
+    parser.add_argument("--publish", action="store_true", help="write the table into docs/performance.md")
+    arguments = parser.parse_args()
+    rows: list[list[str]] = []
+    with ProcessPoolExecutor(1, multiprocessing.get_context("spawn"), max_tasks_per_child=1) as pool:
+        for size, name, subject in SUBJECTS:
+            count = max(1, round(size * arguments.scale))
+            small, large = (pool.submit(measure, subject, n, arguments.dir).result() for n in (count, 10 * count))
+            for what in small:
+                cells = [f"{it:,.{1 if it < 100 else 0}f}" for it in (small[what], large[what])]
+                ratio = f"{large[what] / small[what]:.1f}" if small[what] > 0 else ""
+                rows.append([f"{name}: {what}", f"{count:,}", *cells, ratio])
+    text = table(["what", "n", "with n", "with 10 n", "ratio"], rows)
+    print(text)
+    if arguments.publish:
+        publish("growth", f"{text.rstrip()}\n", PAGE)
+
+
+if __name__ == "__main__":
+    main()
