@@ -94,6 +94,12 @@ pub(crate) fn locks_unsupported(host: NodeId) -> Failure {
     Failure::Refused { reason }
 }
 
+/// The failure of a command with a fence at a host that would close the connection on it.
+pub(crate) fn fences_unsupported(host: NodeId) -> Failure {
+    let reason = format!("this call needs a newer release of aioraft than node {host} runs: upgrade every member");
+    Failure::Refused { reason }
+}
+
 /// With a proposal's number, the call number of [`ask_for_admission`].
 pub(crate) const ADMISSION_CALL: u64 = 1 << 62;
 

@@ -189,6 +189,10 @@ pub enum Mutant {
     ClientIgnoresRecovery,
     /// All commands with the same idempotency key are applied, not only the first.
     ForgetKeys,
+    /// The fence of a command is checked when it is proposed, not at its entry (rule L5).
+    FenceCheckedEarly,
+    /// A call whose entry a snapshot replaces ends as applied, although its fence may have refused it (rule L5).
+    InstallIgnoresFences,
     /// The keys of commands are lost when a snapshot is restored (rule C2).
     SnapshotWithoutKeys,
     /// A connection on which nothing arrives is kept open.
@@ -253,7 +257,7 @@ pub enum Mutant {
 #[cfg(feature = "mutants")]
 impl Mutant {
     /// All bugs.
-    pub const ALL: [Self; 112] = [
+    pub const ALL: [Self; 114] = [
         Self::AcknowledgeBeforeFsync,
         Self::AnswerEmptyReadyAtOnce,
         Self::PersistOutOfOrder,
@@ -330,6 +334,8 @@ impl Mutant {
         Self::ClientRepeatsInNextSession,
         Self::ClientIgnoresRecovery,
         Self::ForgetKeys,
+        Self::FenceCheckedEarly,
+        Self::InstallIgnoresFences,
         Self::SnapshotWithoutKeys,
         Self::KeepSilentConnections,
         Self::DialLoggedOnly,

@@ -152,6 +152,8 @@ pub enum MachineEvent<'a> {
     /// The application did not get a lock at once, although no other application requested that lock
     /// (`lockers::FIRST_SINGLE_USE_LOCK`).
     RefusedLock { name: u64 },
+    /// A call may take effect only while the grant with this token holds the lock.
+    Fences { call: u64, name: u64, token: u64 },
     /// The application has claimed the tick of a timer that was due at this time.
     ClaimedTick { name: u64, at_ns: u64, token: u64 },
 }

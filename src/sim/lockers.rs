@@ -16,6 +16,7 @@ use crate::caller::lease::length_ns as lease;
 use crate::caller::lease::{initial_margin_ns, renewal_due_ns};
 use crate::caller::ClaimNumbers;
 use crate::engine::command::{Command, CommandKind};
+use crate::engine::coordination::Holder;
 use crate::engine::{Failure, GroupId, Token, WatchUntil, FIRST_GROUP};
 use crate::port::{ClaimAnswer, ClaimId, CoordinationAction, Proposal, Request};
 
@@ -93,6 +94,8 @@ pub struct LockCalls {
     pub rng: fastrand::Rng,
     /// The last number given to a call or to the name of a new lock.
     pub count: u64,
+    /// The lock that a node's application got last in the first group.
+    pub last_grant: Option<(u64, Holder)>,
 }
 
 impl LockCalls {
@@ -153,6 +156,15 @@ impl World {
         if may_begin && process.locks(group).claims.len() < CLAIMS_MAX && self.callers.locks.rng.u32(0..4) == 0 {
             self.request_lock(machine, process, group, now_ns);
         }
+    }
+
+    /// Gives some commands a fence with the newest grant, which may have ended, or may end while they are under way.
+    pub(super) fn maybe_fence(&mut self, machine: MachineId, call: Token, command: Command) -> Command {
+        let (locks, percent) = (&mut self.callers.locks, self.plan.fenced_percent);
+        let grant = locks.last_grant.filter(|_| percent > 0 && self.now < HEALED_AT && locks.rng.u32(0..100) < percent);
+        let Some((name, holder)) = grant else { return command };
+        self.report(machine, &MachineEvent::Fences { call, name, token: holder.token });
+        command.with_fence(holder).expect("commands for the application take a fence")
     }
 
     fn lock_ttl(&self, group: GroupId) -> Time {
@@ -301,6 +313,10 @@ impl World {
                 let longest = if self.now < HEALED_AT { 3 * SECOND } else { 50 * MS };
                 let until = self.now + self.callers.locks.rng.u64(0..longest);
                 claim_state.held = Some(HeldLock { token: *token, until });
+                if group == FIRST_GROUP {
+                    let holder = Holder { owner: self.machines[machine].node, claim, token: *token };
+                    self.callers.locks.last_grant = Some((name, holder));
+                }
                 self.trace_lock(machine, name, || format!("holds claim {claim} with token {token}"));
                 let now_ns = self.machines[machine].clock.now(self.now).boottime_ns;
                 let ttl = self.lock_ttl(group);

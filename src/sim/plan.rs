@@ -275,6 +275,8 @@ pub struct Plan {
     pub loses_answers: bool,
     /// The percentage of commands that have an idempotency key, and are proposed through another machine as well.
     pub keyed_percent: u32,
+    /// The percentage of commands that have a fence, if applications use locks.
+    pub fenced_percent: u32,
     /// A lower `max_entry_bytes` for some machines: as leaders, they refuse commands that the other nodes accept.
     pub entry_limits: BTreeMap<MachineId, u64>,
     /// Whether nodes detect that a peer's process has ended, and not only that its connections are lost.
@@ -439,6 +441,9 @@ impl Plan {
         }
         if let Some(mut rng) = rare(15, 0x11, 5) {
             plan.keyed_percent = *pick(&mut rng, &[10, 50]);
+        }
+        if let Some(mut rng) = rare(34, 0x7f, 2) {
+            plan.fenced_percent = *pick(&mut rng, &[10, 50]);
         }
         if edition >= 17 && stream(0x13).u32(0..8) > 0 {
             let callers = (plan.machines() * plan.clients) as Time;
@@ -1011,6 +1016,7 @@ impl Plan {
             remotes: 0,
             loses_answers: false,
             keyed_percent: 0,
+            fenced_percent: 0,
             entry_limits: BTreeMap::new(),
             cannot_dial: BTreeSet::new(),
             groups: 0,

@@ -269,6 +269,7 @@ impl World {
         let Remotes { rng, all, .. } = &mut self.callers.remotes;
         if !is_read {
             let command = Command::new(&encode(call, operation, rng.usize(0..=self.plan.padding)));
+            let command = self.maybe_fence(FIRST_REMOTE + remote, call, command);
             return self.propose_remotely(remote, RemoteCall::Act { call, is_read }, command, deadline);
         }
         let token = all[remote].begin_call(RemoteCall::Act { call, is_read });

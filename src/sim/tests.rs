@@ -131,6 +131,8 @@ fn deliberate_bugs_are_found() {
         (Mutant::RecoverDropsTail, "a recovered cluster supersedes the former one"),
         (Mutant::ApplySecondCopies, "exactly once"),
         (Mutant::LoseClaimAnswers, "one holder at a time"),
+        (Mutant::FenceCheckedEarly, "fences hold"),
+        (Mutant::InstallIgnoresFences, "reported outcomes are correct"),
         (Mutant::ForgetLostLeader, "no needless election"),
         (Mutant::RemoveWithoutSeal, "groups are isolated"),
         (Mutant::GroupsReuseIndexes, "groups are isolated"),

@@ -227,6 +227,8 @@ impl World {
         let mut payload = encode(token, operation, padding);
         payload.extend(guest_command.unwrap_or_default());
         let command = if keyed == Keyed::No { Command::new(&payload) } else { keyed_command(token, &payload) };
+        let command = self.maybe_fence(machine, token, command);
+        let Some(process) = &mut self.machines[machine].process else { return };
         process.queues.inbox.proposals.push(Proposal { token, command: command.clone(), deadline_ns });
         if keyed == Keyed::First {
             self.propose_duplicate(operation, command);

@@ -228,7 +228,7 @@ impl World {
             callers: Callers {
                 workload: Workload::new(plan, &mut rng),
                 transfers: TransferCalls::default(),
-                locks: LockCalls { rng: Rng::with_seed(plan.seed ^ 0x5eed_0000_0000_000c), count: 0 },
+                locks: LockCalls { rng: Rng::with_seed(plan.seed ^ 0x5eed_0000_0000_000c), count: 0, last_grant: None },
                 remotes: Remotes::new(plan),
                 group_clients: GroupClients::new(plan),
                 operator: Operator::default(),

@@ -227,8 +227,7 @@ impl<C: Connection> Client<C> {
         self.deliveries.advance(index);
         let (token, command) = (proposal.token, proposal.command.as_bytes());
         if ![CommandKind::Coordination, CommandKind::Group].iter().any(|kind| kind.is_kind_of(command)) {
-            let kind = CommandKind::of(command).filter(|kind| !kind.is_for_application());
-            let kind = kind.unwrap_or(CommandKind::Application);
+            let kind = CommandKind::of(command).map_or(CommandKind::Application, CommandKind::bare);
             return self.deliver_result(token, index, kind, outcome);
         }
         match decode_claims(outcome) {

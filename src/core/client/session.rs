@@ -555,6 +555,7 @@ impl<C: Connection> Client<C> {
         let Some(link) = self.links.host.as_mut() else { return };
         let is_free = |link: &Link<C>| link.connection.unsent_bytes() < UNSENT_BYTES_MAX;
         let (mut refused, mut too_long) = (Vec::new(), Vec::new());
+        let (id, limit) = (link.host.id, link.host.payload_bytes_max);
         let (mut declined, mut declined_waits) = (Vec::new(), Vec::new());
         let request_bytes_max = request_bytes_max(link.host.payload_bytes_max);
         if link.host.is_open {
@@ -572,7 +573,12 @@ impl<C: Connection> Client<C> {
                 let Some((number, proposal)) = self.proposals.send_next(is_free(link), now_ns) else { break };
                 let bytes = proposal.command.payload().len();
                 if bytes as u64 > link.host.payload_bytes_max {
-                    refused.push((number, bytes));
+                    let reason = format!(
+                        "the command has {bytes} bytes, and node {id} accepts at most {limit} (max_entry_bytes)"
+                    );
+                    refused.push((number, Failure::TooLong { reason }));
+                } else if !link.host.checks_and_waits && proposal.command.header().kind.is_fenced() {
+                    refused.push((number, former::fences_unsupported(id)));
                 } else if !proposal.is_unchecked || link.host.checks_and_waits {
                     link.put_floor(floor);
                     link.put(&proposal.request(number, proposal.is_unchecked));
@@ -597,7 +603,6 @@ impl<C: Connection> Client<C> {
             let after = link.host.stale_sent_through;
             link.host.stale_sent_through = self.calls.send_stale_queries(after, |request| link.put(request));
         }
-        let (id, limit) = (link.host.id, link.host.payload_bytes_max);
         let (is_cut_short, flushed) = (!is_free(link), link.connection.flush());
         // A refused proposal has used the budget until now.
         self.has_more = is_cut_short && matches!(flushed, Ok(true)) || !refused.is_empty() || !declined.is_empty();
@@ -607,10 +612,8 @@ impl<C: Connection> Client<C> {
         }
         declined.into_iter().for_each(|number| self.fail_declined_proposal(number));
         declined_waits.into_iter().for_each(|token| self.fail(token, Failure::Declined));
-        for (number, bytes) in refused {
-            let reason =
-                format!("the command has {bytes} bytes, and node {id} accepts at most {limit} (max_entry_bytes)");
-            self.fail_refused_proposal(number, true, Failure::TooLong { reason });
+        for (number, failure) in refused {
+            self.fail_refused_proposal(number, true, failure);
         }
         for (bytes, PendingCall { token, .. }) in too_long {
             let reason = format!(

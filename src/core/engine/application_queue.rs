@@ -292,6 +292,6 @@ impl ApplicationQueue {
 
     /// Whether commands of this kind are for the application.
     pub fn accepts(&self, kind: CommandKind) -> bool {
-        kind.is_for_application() || (self.has_objects && matches!(kind, CommandKind::Object | CommandKind::Note))
+        kind.is_for_application() || (self.has_objects && (kind.is_for_objects() || kind == CommandKind::Note))
     }
 }

@@ -338,7 +338,7 @@ impl Applier {
         self.advance_past(index);
         if !takes_effect {
             self.state.skipped.push(index);
-        } else if header.kind == CommandKind::Object {
+        } else if header.kind.is_for_objects() {
             // The command is for a replicated object, but the application has none. Skipping it would make this replica
             // differ from the others.
             return Err(Fault::NoObjects { index });
@@ -368,9 +368,12 @@ impl Applier {
         let key = command.key().filter(|_| verdict == Verdict::Apply);
         let is_used = key.is_some_and(|key| self.state.keys.contains(&key, self.state.timestamp_ns))
             && !mutants::on(Mutant::ForgetKeys);
-        // This check comes first, because `clients.admit` below records the command as applied.
+        // These checks come first, because `clients.admit` below records the command as applied.
         if key.is_some() && !is_used && self.state.keys.is_full() {
             verdict = Verdict::TooManyKeys;
+        }
+        if header.kind.is_fenced() && verdict == Verdict::Apply && !is_used && self.is_fenced_off(command) {
+            verdict = Verdict::LockLost;
         }
         if let (Verdict::Apply, Some(client)) = (verdict, header.client_header) {
             verdict = self.state.clients.admit(&client, self.state.timestamp_ns);
@@ -383,6 +386,17 @@ impl Applier {
         }
         self.skipped_commands += u64::from(verdict != Verdict::Apply);
         Ok(verdict)
+    }
+
+    /// Whether the command has a fence whose claim has ended. A claim never holds again.
+    pub fn has_lost_lock(&self, command: &Command) -> bool {
+        command.fence().is_some_and(|holder| !self.state.coordination.holds(&holder, self.state.timestamp_ns))
+    }
+
+    /// Rule L5. The second copy of a client's applied command counts as repeated, also if its lock has ended since.
+    fn is_fenced_off(&self, command: &Command) -> bool {
+        let is_second_copy = command.client_header().is_some_and(|header| self.state.clients.has_applied(&header));
+        !is_second_copy && self.has_lost_lock(command) && !mutants::on(Mutant::FenceCheckedEarly)
     }
 
     /// Fails if another process with this node's id uses the node's session. Replicas would skip all commands

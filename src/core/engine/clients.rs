@@ -160,6 +160,11 @@ impl ClientSessions {
         }
     }
 
+    /// Whether this command was applied. Its number must not be below the client's floor.
+    pub fn has_applied(&self, header: &ClientHeader) -> bool {
+        self.sessions.get(&header.client).is_some_and(|client| client.session.contains(header.number))
+    }
+
     /// No session ends before this replicated time; `u64::MAX` if there is none.
     pub fn earliest_expiry_ns(&self) -> u64 {
         match self.sessions.is_empty() {

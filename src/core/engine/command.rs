@@ -31,8 +31,16 @@
 //! |---|---|
 //! | 16 | digest of the key |
 //! | 8 | nanoseconds of replicated time for which the replicas remember the key |
+//!
+//! The block before the payload of a command with a fence ([`CommandKind::is_fenced`]), after its key if it has one:
+//!
+//! | bytes | field |
+//! |---|---|
+//! | 8 | owner of the claim that must hold; 0 for the command's sender |
+//! | 8 | the claim |
+//! | 8 | its fencing token; 0 if the command needs no lock, only the level of its kind (a transaction) |
 
-use super::coordination::CoordinationAction;
+use super::coordination::{CoordinationAction, Holder};
 use super::NodeId;
 
 /// Bytes in front of the payload of every command.
@@ -43,6 +51,9 @@ const CLIENT_HEADER_LEN: usize = 24;
 
 /// Bytes before the payload of a command with a key.
 pub const KEY_LEN: usize = 24;
+
+/// Bytes before the payload of a command with a fence.
+pub const FENCE_LEN: usize = 24;
 
 /// The format written by this build.
 pub const VERSION: u8 = 1;
@@ -69,23 +80,68 @@ pub enum CommandKind {
     Keyed = 7,
     /// Creation and removal of groups ([`super::group_table`]).
     Group = 8,
+    /// [`Self::Application`] with a *fence*: it takes effect only if a certain claim holds at its entry (rule L5).
+    Fenced = 9,
+    /// [`Self::Keyed`] with a fence.
+    FencedKeyed = 10,
+    /// [`Self::Object`] with a fence.
+    FencedObject = 11,
 }
 
 impl CommandKind {
     /// Whether it is for the application's state machine.
     pub fn is_for_application(self) -> bool {
-        matches!(self, Self::Application | Self::Keyed)
+        matches!(self, Self::Application | Self::Keyed | Self::Fenced | Self::FencedKeyed)
+    }
+
+    /// Whether it is a call of the application's replicated objects.
+    pub fn is_for_objects(self) -> bool {
+        matches!(self, Self::Object | Self::FencedObject)
+    }
+
+    /// Whether a fence precedes its payload.
+    pub fn is_fenced(self) -> bool {
+        matches!(self, Self::Fenced | Self::FencedKeyed | Self::FencedObject)
+    }
+
+    /// The same kind with a fence, if there is one.
+    pub fn fenced(self) -> Option<Self> {
+        match self {
+            Self::Application => Some(Self::Fenced),
+            Self::Keyed => Some(Self::FencedKeyed),
+            Self::Object => Some(Self::FencedObject),
+            _ => None,
+        }
+    }
+
+    /// The same kind without a key and a fence. The application sees neither.
+    pub fn bare(self) -> Self {
+        match self {
+            Self::Keyed | Self::Fenced | Self::FencedKeyed => Self::Application,
+            Self::FencedObject => Self::Object,
+            other => other,
+        }
+    }
+
+    /// Bytes of the key and the fence before the payload.
+    pub fn prefix_len(self) -> usize {
+        match self {
+            Self::Keyed => KEY_LEN,
+            Self::Fenced | Self::FencedObject => FENCE_LEN,
+            Self::FencedKeyed => KEY_LEN + FENCE_LEN,
+            _ => 0,
+        }
     }
 
     /// Whether `max_entry_bytes` limits commands of this kind. The node's own commands can be longer: for example, a
     /// single command renews the sessions of all its clients.
     pub fn has_size_limit(self) -> bool {
-        matches!(self, Self::Application | Self::Keyed | Self::Object | Self::Note)
+        self.has_result() || self == Self::Note
     }
 
     /// Whether the application returns a result when it applies such a command. Snapshots do not contain results.
     pub fn has_result(self) -> bool {
-        matches!(self, Self::Application | Self::Keyed | Self::Object)
+        self.is_for_application() || self.is_for_objects()
     }
 
     /// Whether it concerns only the engine's replicated state. Membership changes do not: they also concern raft-rs.
@@ -241,9 +297,10 @@ impl Command {
         CommandKind::Membership.is_kind_of(&self.0)
     }
 
-    /// Whether it is about locks or groups.
+    /// Whether it is about locks or groups, or has a fence.
     pub fn is_about_locks_or_groups(&self) -> bool {
-        CommandKind::Coordination.is_kind_of(&self.0) || CommandKind::Group.is_kind_of(&self.0)
+        CommandKind::of(&self.0)
+            .is_some_and(|kind| kind.is_fenced() || matches!(kind, CommandKind::Coordination | CommandKind::Group))
     }
 
     /// Whether it is sent before other commands that wait, and however many are in flight. That holds for the short
@@ -268,9 +325,9 @@ impl Command {
     /// The payload that the application has proposed.
     pub fn payload(&self) -> &[u8] {
         let body = self.body();
-        match CommandKind::Keyed.is_kind_of(&self.0) {
-            true => body.get(KEY_LEN..).unwrap_or_default(),
-            false => body,
+        match CommandKind::Application.is_kind_of(&self.0) {
+            true => body,
+            false => body.get(CommandKind::of(&self.0).map_or(0, CommandKind::prefix_len)..).unwrap_or_default(),
         }
     }
 
@@ -280,7 +337,7 @@ impl Command {
             && CommandKind::of(&self.0).is_some_and(CommandKind::has_size_limit)
     }
 
-    /// The key, if any, and the payload: the bytes that were passed to [`Self::of`].
+    /// The key and the fence, if any, and the payload: the bytes that were passed to [`Self::of`].
     pub fn body(&self) -> &[u8] {
         // The constructors ensure that byte 4 is the extension block's length, and that the block is complete.
         &self.0[HEADER_LEN + usize::from(self.0[4])..]
@@ -288,15 +345,36 @@ impl Command {
 
     /// Its key, if it has one.
     pub fn key(&self) -> Option<Key> {
-        let block = CommandKind::Keyed.is_kind_of(&self.0).then(|| self.body().first_chunk::<KEY_LEN>()).flatten()?;
+        let is_keyed = CommandKind::Keyed.is_kind_of(&self.0) || CommandKind::FencedKeyed.is_kind_of(&self.0);
+        let block = is_keyed.then(|| self.body().first_chunk::<KEY_LEN>()).flatten()?;
         let digest = u128::from(read_u64(block, 0)) | u128::from(read_u64(block, 8)) << 64;
         Some(Key { digest, ttl_ns: read_u64(block, 16) })
+    }
+
+    /// The claim that must hold at this command's entry, if there is one.
+    pub fn fence(&self) -> Option<Holder> {
+        let kind = CommandKind::of(&self.0).filter(|kind| kind.is_fenced())?;
+        let block = self.body().get(..kind.prefix_len())?.last_chunk::<FENCE_LEN>()?;
+        let owner = match read_u64(block, 0) {
+            0 => self.client_header().map_or(read_u64(&self.0, 8), |header| header.client),
+            owner => owner,
+        };
+        Some(Holder { owner, claim: read_u64(block, 8), token: read_u64(block, 16) }).filter(|it| it.token != 0)
+    }
+
+    /// The same command with a fence; `None` if its kind has none. Its header must not have been filled in yet.
+    pub fn with_fence(&self, Holder { owner, claim, token }: Holder) -> Option<Self> {
+        let kind = CommandKind::of(&self.0)?.fenced()?;
+        let (front, payload) = self.0.split_at(self.0.len() - self.payload().len());
+        let mut bytes = [front, [owner, claim, token].map(u64::to_le_bytes).as_flattened(), payload].concat();
+        bytes[1] = kind as u8;
+        Some(Self(bytes))
     }
 
     /// The decoded header.
     #[inline]
     pub fn header(&self) -> Header {
-        // Decoding fails only if `of` or `for_client` got a `Keyed` body that is shorter than a key.
+        // Decoding fails only if `of` or `for_client` got a body that is shorter than its key and fence.
         decode(&self.0).unwrap_or_default()
     }
 
@@ -390,7 +468,7 @@ fn check(bytes: &[u8]) -> Result<CommandKind, CommandError> {
     if extension_len != 0 && (extension_len != CLIENT_HEADER_LEN || bytes.len() < HEADER_LEN + CLIENT_HEADER_LEN) {
         return Err(CommandError::Field { field: "extension length", found: extension_len as u64 });
     }
-    if kind == CommandKind::Keyed && bytes.len() < HEADER_LEN + extension_len + KEY_LEN {
+    if kind != CommandKind::Application && bytes.len() < HEADER_LEN + extension_len + kind.prefix_len() {
         return Err(CommandError::Field { field: "length", found: bytes.len() as u64 });
     }
     Ok(kind)

@@ -32,6 +32,9 @@ pub type ClaimId = u64;
 /// appends one entry to drop many ticks, not one for each.
 const TICK_CLEANUP_DELAY_NS: u64 = 60_000_000_000;
 
+/// Why a command with a fence is refused (rule L5). Clients recognise the refusal by this text: never change it.
+pub const LOCK_LOST_REASON: &str = "the call was not applied: the lock given as `holding` had ended before it";
+
 /// A command about locks and timers.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum CoordinationAction {
@@ -336,6 +339,13 @@ impl Coordination {
         let mut holders = self.holders(&known.name).iter();
         let held = holders.find(|holder| (holder.owner, holder.claim) == (owner, claim));
         held.map_or(ClaimAnswer::Waits, |holder| ClaimAnswer::Holds(holder.token))
+    }
+
+    /// Whether this claim holds with this token, and has not expired at the replicated time `now_ns`.
+    pub fn holds(&self, holder: &Holder, now_ns: u64) -> bool {
+        let renewed_ns = self.owners.get(&holder.owner).map_or(0, |owner| owner.renewed_ns);
+        self.claim_state(holder.owner, holder.claim) == ClaimAnswer::Holds(holder.token)
+            && now_ns < renewed_ns.saturating_add(self.ttl_ns(holder))
     }
 
     /// The answer to an `action` that was applied before, in case the first answer was lost.

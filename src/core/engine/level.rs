@@ -21,8 +21,10 @@ pub const EPOCHS: Level = 3;
 /// Adds groups that avoid the voters that are down, and former hosts that leave a group one by one. The table that
 /// results needs only [`EPOCHS`].
 pub const PLACING: Level = 4;
+/// Adds commands with a fence, and transactions.
+pub const FENCES: Level = 5;
 /// The level of this build.
-pub const OWN: Level = PLACING;
+pub const OWN: Level = FENCES;
 
 /// The level that a node needs to apply this encoded command. The lowest if it is not a command.
 #[inline]
@@ -31,6 +33,7 @@ pub fn needed_for(command: &[u8]) -> Level {
     match CommandKind::of(command) {
         Some(CommandKind::Group) => TableAction::decode(payload()).map_or(OWN, |action| action.level()),
         Some(CommandKind::Coordination) if CoordinationAction::is_disown(payload()) => EPOCHS,
+        Some(CommandKind::Fenced | CommandKind::FencedKeyed | CommandKind::FencedObject) => FENCES,
         Some(
             CommandKind::Application
             | CommandKind::Membership

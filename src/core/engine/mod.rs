@@ -70,6 +70,7 @@ pub use self::admission::DropReason;
 pub use self::application_queue::{ApplicationStep, AppliedBatch, SnapshotMarker};
 pub use self::applier::Origin;
 pub use self::calls::Waiter as Reader;
+pub use self::coordination::LOCK_LOST_REASON;
 pub use self::core::{
     lets_leader_rest, preferred_leader, Engine, EngineSettings, EngineStatus, InitialState, LogRoom, PeerProgress,
     ReplicaUsage, SEEKING_ELECTION_TIMEOUTS,

@@ -43,6 +43,8 @@ pub enum Verdict {
     SessionEnded,
     /// Skip it, and report that: there is no room for its idempotency key.
     TooManyKeys,
+    /// Skip it, and report that: the claim in its fence does not hold.
+    LockLost,
 }
 
 /// The state of a session, for the node's status.
@@ -195,7 +197,7 @@ impl Session {
         all - u64::from(first.count_ones())
     }
 
-    fn contains(&self, number: u64) -> bool {
+    pub fn contains(&self, number: u64) -> bool {
         let word = (number / 64).checked_sub(self.floor / 64).and_then(|word| self.applied.get(word as usize));
         word.is_some_and(|word| word & (1 << (number % 64)) != 0)
     }

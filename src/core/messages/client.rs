@@ -520,7 +520,7 @@ fn decode_request<'a>(fields: &mut Fields<'a>) -> Option<ClientRequest<'a>> {
         tag::PROPOSE | tag::PROPOSE_UNCHECKED | tag::PROPOSE_UNCHECKED_AGAIN => {
             let (number, kind) = (fields.u64()?, proposable_kind(fields.u8()?)?);
             let payload = fields.string()?;
-            let is_complete = kind != command::CommandKind::Keyed || payload.len() >= command::KEY_LEN;
+            let is_complete = payload.len() >= kind.prefix_len();
             let is_repeated = tag == tag::PROPOSE_UNCHECKED_AGAIN;
             return is_complete.then_some(match tag {
                 tag::PROPOSE => ClientRequest::Propose { number, kind, payload },
@@ -549,7 +549,7 @@ fn decode_request<'a>(fields: &mut Fields<'a>) -> Option<ClientRequest<'a>> {
         }
         tag::WATCH_HOLDERS => ClientRead::WatchHolders { name: fields.text()?, seen: fields.words()? },
         tag::QUERY => {
-            let kind = proposable_kind(fields.u8()?).filter(|kind| *kind != command::CommandKind::Keyed)?;
+            let kind = proposable_kind(fields.u8()?).filter(|kind| kind.prefix_len() == 0)?;
             let is_stale = decode_bool(fields)?;
             ClientRead::Query { kind, is_stale, payload: fields.string()? }
         }
@@ -591,8 +591,8 @@ fn decode_answer<'a>(fields: &mut Fields<'a>) -> Option<Reply<'a>> {
 
 /// The kind of a command, if clients may propose it.
 fn proposable_kind(byte: u8) -> Option<command::CommandKind> {
-    use command::CommandKind::{Application, Coordination, Group, Keyed, Note, Object};
-    [Application, Coordination, Object, Note, Keyed, Group].into_iter().find(|kind| *kind as u8 == byte)
+    use command::CommandKind::{self, Coordination, Group, Note};
+    CommandKind::from_i32(byte.into()).filter(|kind| kind.has_result() || matches!(kind, Coordination | Note | Group))
 }
 
 fn decode_bool(fields: &mut Fields<'_>) -> Option<bool> {

@@ -98,7 +98,7 @@ pub struct Hello {
     pub levels: KnownLevels,
     /// Whether the sender's clients can share a connection ([`super::client::channels`]), and rest without a session.
     pub has_channels: bool,
-    /// Whether the sender checks its clients' commands before it proposes them, and answers waits.
+    /// Whether the sender checks its clients' commands before it proposes them, answers waits, and knows fences.
     pub checks_and_waits: bool,
 }
 

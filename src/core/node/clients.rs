@@ -15,7 +15,7 @@ use self::waits::Waits;
 use super::output::ToClient;
 use super::{ClockReading, NodeSettings, Output, Replica, Routes, APPLY_BATCH_BYTES};
 use crate::engine::clients::{SessionAction, CLIENTS_MAX};
-use crate::engine::command::{ClientHeader, Command, CommandKind, KEY_LEN};
+use crate::engine::command::{ClientHeader, Command, CommandKind};
 use crate::engine::{coordination, group_table, CallEnd, Failure, NodeId, Reader, Token, FIRST_GROUP};
 use crate::ids::CLIENT_TOKEN;
 use crate::messages::client::answers::{encode_claims, encode_range};
@@ -509,21 +509,14 @@ impl HostedClients {
     ) {
         let Some(client) = self.session_of(connection) else { return };
         let bytes_max = context.settings.tuning.max_entry_bytes;
-        let bytes = payload.len() - if kind == CommandKind::Keyed { KEY_LEN } else { 0 };
+        let bytes = payload.len() - kind.prefix_len();
         let mut completed_action = Vec::new();
         let refusal = if !context.routes.client_may_write(connection) {
             if kind == CommandKind::Group && self.find_group(context, connection, number, payload) {
                 return;
             }
             Some(READ_ONLY_REASON.to_owned())
-        } else if !matches!(
-            kind,
-            CommandKind::Application
-                | CommandKind::Keyed
-                | CommandKind::Object
-                | CommandKind::Coordination
-                | CommandKind::Group
-        ) {
+        } else if !kind.has_result() && !matches!(kind, CommandKind::Coordination | CommandKind::Group) {
             Some("clients cannot propose commands of this kind".to_owned())
         } else if bytes as u64 > bytes_max {
             context.put(Output::LimitReached(Limit::MaxEntryBytes));

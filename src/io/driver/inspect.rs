@@ -315,7 +315,12 @@ impl EntryCounts {
             Some(EntryType::EntryNormal) if entry.data.is_empty() => &mut self.no_op,
             Some(EntryType::EntryNormal) => match command::decode(&entry.data) {
                 Ok(header) => match header.kind {
-                    CommandKind::Application | CommandKind::Keyed | CommandKind::Object => &mut self.application,
+                    CommandKind::Application
+                    | CommandKind::Keyed
+                    | CommandKind::Object
+                    | CommandKind::Fenced
+                    | CommandKind::FencedKeyed
+                    | CommandKind::FencedObject => &mut self.application,
                     CommandKind::Membership => &mut self.membership,
                     CommandKind::Coordination | CommandKind::Note | CommandKind::Client | CommandKind::Group => {
                         &mut self.coordination

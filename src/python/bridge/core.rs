@@ -303,22 +303,28 @@ impl Core {
     /// `ProposalTimeoutError` or `NotCommittedError` (not committed), `OutcomeUnknownError` (it may be applied),
     /// `ApplyError` or `AppliedWithoutResultError` (it is applied). `kind` becomes `Entry.kind`. Of all commands with
     /// the same `key`, which `aioraft._entries` encodes, only the first is applied; the others fail with
-    /// `AppliedWithoutResultError`.
-    #[pyo3(signature = (data, timeout: "float | None", kind: "int" = 1, key: "bytes | None" = None))]
+    /// `AppliedWithoutResultError`. `fence` has the owner, the number and the token of a claim: unless that holds at the
+    /// command's entry, the future fails with `LockLostError`.
+    #[pyo3(signature = (
+        data, timeout: "float | None", kind: "int" = 1, key: "bytes | None" = None,
+        fence: "tuple[int, int, int] | None" = None
+    ))]
     fn propose<'py>(
         slf: &Bound<'py, Self>,
         data: Data<'_, 'py>,
         timeout: Option<f64>,
         kind: u8,
         key: Option<&[u8]>,
+        fence: Option<payload::Fence>,
     ) -> PyResult<FutureOf<'py, Py<PyAny>>> {
-        Self::send_proposal(slf, &data, timeout, kind, key, false, Futures::create).map(Into::into)
+        Self::send_proposal(slf, &data, timeout, (kind, key, fence), false, Futures::create).map(Into::into)
     }
 
     /// Like `propose`, but cheaper. The calling task must await the returned object at once, and do nothing else with
     /// it. A client's `unchecked` command is checked by its host first, and may fail with `DeclinedError`.
     #[pyo3(signature = (
-        data, timeout: "float | None", kind: "int" = 1, key: "bytes | None" = None, unchecked: "bool" = false
+        data, timeout: "float | None", kind: "int" = 1, key: "bytes | None" = None, unchecked: "bool" = false,
+        fence: "tuple[int, int, int] | None" = None
     ))]
     fn propose_in_task<'py>(
         slf: &Bound<'py, Self>,
@@ -327,8 +333,10 @@ impl Core {
         kind: u8,
         key: Option<&[u8]>,
         unchecked: bool,
+        fence: Option<payload::Fence>,
     ) -> PyResult<AwaitableOf<'py, Py<PyAny>>> {
-        Self::send_proposal(slf, &data, timeout, kind, key, unchecked, Futures::create_for_task).map(Into::into)
+        Self::send_proposal(slf, &data, timeout, (kind, key, fence), unchecked, Futures::create_for_task)
+            .map(Into::into)
     }
 
     /// Propose a copy of `data` for a thread that waits. Instead of resolving a future, the node calls
@@ -932,8 +940,7 @@ impl Core {
         slf: &Bound<'py, Self>,
         data: &Data<'_, 'py>,
         timeout: Option<f64>,
-        kind: u8,
-        key: Option<&[u8]>,
+        (kind, key, fence): (u8, Option<&[u8]>, Option<payload::Fence>),
         is_unchecked: bool,
         create: impl FnOnce(&Futures, Python<'py>) -> PyResult<Bound<'py, PyAny>>,
     ) -> PyResult<Bound<'py, PyAny>> {
@@ -943,7 +950,10 @@ impl Core {
             None => Prefix::Kind(payload::parse_kind(kind)?),
             Some(key) => Prefix::Key(payload::parse_key(key)?),
         };
-        let command = this.copy_command(py, &data.0, prefix)?;
+        let mut command = this.copy_command(py, &data.0, prefix)?;
+        if let Some(fence) = fence {
+            command = payload::add_fence(&command, fence)?;
+        }
         let times = now_and_deadline(timeout)?;
         let port = this.running_port(py)?;
         this.check_timeout(timeout)?;

@@ -48,15 +48,13 @@ impl Entry {
     /// Converts a command that the engine has committed.
     pub fn from_applied(py: Python<'_>, applied: &AppliedCommand) -> Self {
         let header = applied.command.header();
-        // State machines do not see whether a proposal had a key.
-        let kind = if header.kind.is_for_application() { CommandKind::Application } else { header.kind };
         Self {
             index: epoch::qualify(applied.index, applied.term),
             term: applied.term,
             data: PyBytes::new(py, applied.command.payload()).unbind(),
             timestamp_ns: header.timestamp_ns,
             wall_time: (header.wall_ns != 0).then(|| header.wall_ns as f64 / NANOS_PER_SECOND),
-            kind: kind as u8,
+            kind: header.kind.bare() as u8,
         }
     }
 

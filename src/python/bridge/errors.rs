@@ -7,6 +7,7 @@ use pyo3::import_exception;
 use pyo3::prelude::*;
 
 use super::state::PendingOutcome;
+use crate::engine::LOCK_LOST_REASON;
 use crate::port::{Exclusion, Failure, Fatal, COPY_MOVED_REASON};
 
 import_exception!(aioraft._moved, CopyMovedError);
@@ -43,12 +44,15 @@ pub fn of_proposal(failure: Failure) -> PyErr {
         )),
         Failure::TimedOut | Failure::ChangeTimedOut { .. } => OutcomeUnknownError::new_err(
             "the deadline passed while the proposal was under way: it may be applied, now or later, or never; only a \
-             proposal with a `key` can be repeated, with the same key, and is applied once in any case",
+             proposal with a `key` can be repeated, with the same key, and is applied once in any case (for a command \
+             of an object: `aioraft.using(object, key=...)`)",
         ),
         Failure::Unknown { reason } => OutcomeUnknownError::new_err(format!(
             "the proposal may be applied, now or later, or never: {reason}; only a proposal with a `key` can be \
-             repeated, with the same key, and is applied once in any case"
+             repeated, with the same key, and is applied once in any case (for a command of an object: \
+             `aioraft.using(object, key=...)`)"
         )),
+        Failure::Refused { reason } if reason == LOCK_LOST_REASON => LockLostError::new_err((reason, false)),
         Failure::Refused { reason } => NotCommittedError::new_err(reason),
         Failure::Declined => DeclinedError::new_err("the node has declined the call"),
         Failure::TooLong { reason } => ProposalTooLargeError::new_err(reason),

@@ -7,6 +7,7 @@ use pyo3::types::PyBytes;
 
 use super::errors::ProposalTooLargeError;
 use crate::engine::command::{Command, CommandKind, KEY_LEN};
+use crate::engine::coordination::Holder;
 
 /// Checks the kind of a proposal. See [`super::entry::Entry`].
 pub fn parse_kind(number: u8) -> PyResult<CommandKind> {
@@ -40,6 +41,14 @@ pub fn parse_key(bytes: &[u8]) -> PyResult<&[u8; KEY_LEN]> {
     bytes
         .try_into()
         .map_err(|_| PyValueError::new_err(format!("a key of {} bytes: it must have {KEY_LEN}", bytes.len())))
+}
+
+/// The owner, the number and the token of a claim.
+pub type Fence = (u64, u64, u64);
+
+/// Returns `command` with a fence.
+pub fn add_fence(command: &Command, (owner, claim, token): Fence) -> PyResult<Command> {
+    command.with_fence(Holder { owner, claim, token }).ok_or_else(|| PyValueError::new_err("a note takes no fence"))
 }
 
 /// Copies `data` (bytes, or an object with a buffer of bytes) into a command.

@@ -175,9 +175,9 @@ impl Rows {
 
     // Not for lists
 
-    /// Return the key that was added last, or None.
-    fn newest<'py>(&self, py: Python<'py>) -> PyResult<Option<Bound<'py, PyAny>>> {
-        self.keyed()?.newest().map(|row| row.key.to_python(py)).transpose()
+    /// Return the `count` keys that were added last, the newest first.
+    fn newest<'py>(&self, py: Python<'py>, count: usize) -> PyResult<Vec<Bound<'py, PyAny>>> {
+        self.keyed()?.newest_first().take(count).map(|row| row.key.to_python(py)).collect()
     }
 
     /// Return the first `limit` keys after `after` that begin with `prefix`, sorted.

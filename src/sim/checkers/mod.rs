@@ -12,7 +12,7 @@
 //! | `digests`, `commits`, `time` | equal state on all replicas, `commits()`, and the timestamps of entries |
 //! | `pace` | those timestamps are neither early nor late |
 //! | `members`, `incarnations`, `sessions` | membership changes, `aioraft recover`, and clients' sessions after it |
-//! | `locks`, `groups` | locks and timers, and the Raft groups besides the cluster's own log |
+//! | `locks`, `fences`, `groups` | locks and timers, commands under them, and the Raft groups besides the cluster's own log |
 //! | `backups` | a backup has everything that was applied before its request |
 //! | `entries`, `drain`, `idle`, `log_bytes`, `log_budget` | costs: of a command, of an overload, of idle groups, and of the log |
 //! | `stops`, `recovery`, `bounds` | no stop without a reason, progress after the last fault, and bounded memory |
@@ -32,6 +32,7 @@ mod drain;
 mod election;
 mod entries;
 mod exactly_once;
+mod fences;
 mod followers;
 mod groups;
 mod idle;
@@ -198,6 +199,7 @@ impl Checkers {
             ("state machine safety", Box::<safety::Safety>::default()),
             ("leader completeness", Box::<completeness::Completeness>::default()),
             ("exactly once", Box::<exactly_once::ExactlyOnce>::default()),
+            ("fences hold", Box::<fences::Fences>::default()),
             ("reported outcomes are correct", Box::<outcomes::Outcomes>::default()),
             ("nothing acknowledged is lost", Box::<acknowledged::Acknowledged>::default()),
             ("time never runs back", Box::<time::TimeChecker>::default()),

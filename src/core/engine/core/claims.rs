@@ -16,7 +16,7 @@ use crate::engine::leader_state::{LeaderState, TimeEntry};
 use crate::engine::session::Verdict;
 use crate::engine::time::Now;
 use crate::engine::watches::{AnsweredCall, WatchUntil};
-use crate::engine::{epoch, CallEnd, Effect, Failure, Fault, GroupId, NodeId, Token};
+use crate::engine::{epoch, CallEnd, Effect, Failure, Fault, GroupId, NodeId, Token, LOCK_LOST_REASON};
 use crate::ids::waits_for_application;
 use crate::mutants::{self, Mutant};
 
@@ -175,6 +175,7 @@ impl Engine {
                 return self.effects.extend(caller.map(without_result));
             }
             Verdict::SessionEnded => Failure::Refused { reason: "the client's session has ended".into() },
+            Verdict::LockLost => Failure::Refused { reason: LOCK_LOST_REASON.into() },
             Verdict::TooManyKeys => Failure::Refused {
                 reason: format!(
                     "the cluster remembers {KEYS_MAX} keys already (keys), and refuses commands with a new key: \

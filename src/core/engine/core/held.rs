@@ -7,7 +7,7 @@ use crate::engine::command::{Command, CommandKind};
 use crate::engine::coordination::CoordinationAction;
 use crate::engine::group_table::TableAction;
 use crate::engine::level::{self, KnownLevels, Level};
-use crate::engine::{CallEnd, Effect, Failure, NodeId, FIRST_GROUP};
+use crate::engine::{CallEnd, Effect, Failure, NodeId, FIRST_GROUP, LOCK_LOST_REASON};
 use crate::ids::DRIVER_TOKEN;
 use crate::mutants::{self, Mutant};
 
@@ -74,8 +74,46 @@ impl Engine {
             && self.coordination().holds_any(self.id)
     }
 
-    /// Proposes a command about locks or groups, holds it back, or refuses it.
+    /// The members of the cluster that cannot read fences; `None` while that is uncertain. Ask the first group.
+    pub fn members_without_fences(&self) -> Option<Vec<NodeId>> {
+        Some(self.members_below(level::FENCES)).filter(|below| below.is_empty() || self.knows_members())
+    }
+
+    /// Whether commands are held back.
+    pub fn holds_commands(&self) -> bool {
+        !self.calls.held.is_empty()
+    }
+
+    /// Proposes the held commands that have a fence, or refuses them if there are [`Self::members_without_fences`]. All
+    /// members count, because any of them may get a copy of this group later.
+    pub fn release_fenced(&mut self, too_old: &[NodeId]) {
+        for (caller, command) in self.calls.held.take_all() {
+            match command.header().kind.is_fenced() {
+                true => self.propose_fenced(caller, command, too_old),
+                false => self.calls.held.push(caller, command),
+            }
+        }
+    }
+
+    fn propose_fenced(&mut self, caller: Waiter, command: Command, too_old: &[NodeId]) {
+        let reason = if !too_old.is_empty() {
+            upgrade_reason(too_old)
+        } else if mutants::on(Mutant::FenceCheckedEarly) && self.applier.has_lost_lock(&command) {
+            LOCK_LOST_REASON.into()
+        } else {
+            return self.calls.proposals.add(caller.token, command, caller.deadline_ns);
+        };
+        self.effects.push(Effect::Ended(caller.token, CallEnd::Failed(Failure::Refused { reason })));
+    }
+
+    /// Proposes a command about locks or groups, or one with a fence; or holds it back, or refuses it.
     pub(super) fn propose_or_hold(&mut self, caller: Waiter, command: Command) {
+        if command.header().kind.is_fenced() {
+            return match (self.group() == FIRST_GROUP).then(|| self.members_without_fences()).flatten() {
+                Some(too_old) => self.propose_fenced(caller, command, &too_old),
+                None => self.calls.held.push(caller, command),
+            };
+        }
         if CommandKind::Coordination.is_kind_of(command.as_bytes()) {
             let is_of_application = caller.token & DRIVER_TOKEN == 0;
             return match is_of_application && self.earlier_runs.is_some() {

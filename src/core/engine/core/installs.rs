@@ -183,6 +183,10 @@ impl Engine {
             (_, Some(key)) if !keys.contains(&key, now_ns) => {
                 effects.push(unknown_outcome(token, "its key is not remembered any more"));
             }
+            // The lock may have ended before this command, or after it.
+            _ if self.applier.has_lost_lock(command) && !mutants::on(Mutant::InstallIgnoresFences) => {
+                effects.push(unknown_outcome(token, "its lock has ended, and this node learned that from a snapshot"));
+            }
             // The answer to a command about locks is in the snapshot.
             _ => match self.applier.answer_for_duplicate(command).filter(|_| !mutants::on(Mutant::LoseClaimAnswers)) {
                 Some(answer) => answered.push((token, answer)),

@@ -169,3 +169,41 @@ fn c2_sessions_of_clients_travel_in_snapshots() {
     assert!(matches!(world.machine(3).failed[..], [(30, Failure::AppliedWithoutResult { .. })]));
     assert_eq!(world.payloads(3), [&b"once"[..], b"twice"]);
 }
+
+#[test]
+fn l5_a_fence_is_decided_at_its_entry_and_a_second_copy_has_the_outcome_of_the_first() {
+    let mut world = TestCluster::led_by(1, 3);
+    let client = world.open(2);
+    let command =
+        |number, kind, payload: &[u8]| Command::for_client(ClientHeader { client, number, floor: 1 }, kind, payload);
+    let (name, note) = ("lock".to_owned(), String::new());
+    let acquire = coordination::CoordinationAction::Acquire { claim: 7, name, permits: 2, ttl_ns: TTL_NS, note };
+    world.machine(2).engine.handle_proposal(1, command(1, CommandKind::Coordination, &acquire.encode()), u64::MAX);
+    world.settle();
+    let Some((_, ClaimAnswer::Holds(token))) = world.machine(2).answered.pop() else { panic!("the lock is free") };
+    let fenced = |number, owner, payload: &[u8]| {
+        let holder = coordination::Holder { owner, claim: 7, token };
+        command(number, CommandKind::Application, payload).with_fence(holder).unwrap()
+    };
+    let release = coordination::CoordinationAction::Release { claim: 7 }.encode();
+    let (before, after) = (fenced(3, 0, b"before"), fenced(5, 0, b"after"));
+    let commands = [
+        fenced(2, 3, b"another owner"),
+        before.clone(),
+        command(4, CommandKind::Coordination, &release),
+        after.clone(),
+    ];
+    for (token, command) in (20..).zip(commands) {
+        world.machine(2).engine.handle_proposal(token, command, u64::MAX);
+    }
+    world.settle();
+    let lost = || Failure::Refused { reason: coordination::LOCK_LOST_REASON.into() };
+    assert_eq!(world.machine(2).failed, [(20, lost()), (23, lost())]);
+    world.machine(3).engine.handle_proposal(30, after, u64::MAX);
+    world.settle();
+    assert_eq!(world.machine(3).failed.pop(), Some((30, lost())));
+    world.machine(3).engine.handle_proposal(31, before, u64::MAX);
+    world.settle();
+    assert!(matches!(world.machine(3).failed[..], [(31, Failure::AppliedWithoutResult { .. })]));
+    assert_eq!(world.payloads(1), [b"before"]);
+}

@@ -99,3 +99,16 @@ fn r1_l4_beside_an_older_release_a_new_run_waits_for_the_locks_of_the_earlier_on
     world.tick(20);
     assert!(matches!(world.machine(2).answered.as_slice(), [(21, ClaimAnswer::Holds(_))]));
 }
+
+#[test]
+fn r1_a_command_with_a_fence_is_refused_beside_an_older_release() {
+    let mut world = TestCluster::led_by(1, 3);
+    let no_lock = super::coordination::Holder { owner: 0, claim: 0, token: 0 };
+    for (token, level) in [(1, level::PLACING), (2, level::FENCES)] {
+        set_levels(&mut world, level::OWN, level);
+        world.machine(1).engine.handle_proposal(token, Command::new(b"x").with_fence(no_lock).unwrap(), u64::MAX);
+        world.settle();
+    }
+    assert!(matches!(&world.machine(1).failed[..], [(1, Failure::Refused { reason })] if reason.contains("node 3")));
+    assert_eq!(world.machine(3).applied.len(), 1);
+}

@@ -72,8 +72,8 @@ impl Keyed {
         true
     }
 
-    pub fn newest(&self) -> Option<&Row> {
-        self.blocks.0.back()?.items.last()
+    pub fn newest_first(&self) -> impl Iterator<Item = &Row> {
+        self.blocks.0.iter().rev().flat_map(|block| block.items.iter().rev())
     }
 
     /// The rows from `place` on, the oldest first.

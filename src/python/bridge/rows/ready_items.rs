@@ -36,6 +36,11 @@ impl ReadyItems {
         self.0.pop_first().map(|(_, number)| number).ok_or_else(|| PyIndexError::new_err("no item is ready"))
     }
 
+    /// Return the number and the priority of the item at this position, or None.
+    fn nth(&self, position: usize) -> Option<(u64, i128)> {
+        self.0.iter().nth(position).map(|(Reverse(priority), number)| (*number, *priority))
+    }
+
     fn __len__(&self) -> usize {
         self.0.len()
     }
