@@ -40,6 +40,7 @@ site_map = {
         "docs/coordination",
         "docs/recipes",
         "docs/objects",
+        "docs/transactions",
         "docs/changing-types",
         "docs/state-machines",
         "docs/changing-code",

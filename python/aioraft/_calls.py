@@ -10,9 +10,9 @@ import copy
 import datetime
 import math
 import time
-from collections.abc import Awaitable, Container, Iterable, Mapping
+from collections.abc import Awaitable, Callable, Container, Iterable, Mapping
 from types import TracebackType
-from typing import Any, Generic, Literal, Self, TypeVar, overload
+from typing import Any, Generic, Literal, Self, TypeVar, TypeVarTuple, overload
 
 from . import _core
 from ._config import DEFAULT_TIMEOUT, Config, Timeout, check_id, check_timeout, resolve_timeout
@@ -30,6 +30,7 @@ from ._errors import (
     describe_type,
     safe_repr,
 )
+from ._fences import Holding, LogId, fence_of
 from ._leadership import Leadership, LeadershipChanges, Leading, wait_until_leader_known
 from ._metrics import LockMetrics, Metrics
 from ._metrics import from_core as metrics_from_core
@@ -52,6 +53,10 @@ from .coordination._lock import Election, Lock
 from .coordination._timer import Cron, Interval, Missed, Schedule, Timer
 from .objects._objects import Objects
 from .objects._replicated import Replicated
+from .objects._transactions._channels import Channel
+from .objects._transactions._records import Key
+from .objects._transactions._run import Run, transact
+from .objects._transactions._transaction import Transaction
 
 __all__ = ["Calls", "CoordinationCalls", "ReplicaCalls", "wait_uninterrupted"]
 
@@ -87,6 +92,7 @@ class CoordinationCalls(abc.ABC):
 
     _config: Config
     _lock_totals: LockCounts
+    _log_id: LogId
     _session_ttl: float = math.inf
     _is_process_ending = False
     """Whether this node or client closes because its process ends. The work under its locks then ends, too."""
@@ -251,7 +257,7 @@ class CoordinationCalls(abc.ABC):
         if self._held is None:
             timeout = self._config.propose_timeout
             self._held = Claims(
-                core, _core.Claims(core), timeout, self._session_ttl, self._leftovers(), self._lock_totals
+                core, _core.Claims(core), timeout, self._session_ttl, self._leftovers(), self._lock_totals, self._log_id
             )
         return self._held
 
@@ -279,6 +285,8 @@ class CoordinationCalls(abc.ABC):
         return max(0.0, self._config.close_timeout - (time.monotonic() - began))
 
 
+Args = TypeVarTuple("Args")
+V = TypeVar("V")
 R = TypeVar("R")
 T = TypeVar("T", bound=Replicated)
 
@@ -306,6 +314,7 @@ class Calls(CoordinationCalls, Generic[R]):
             raise ConfigError(f"config = {safe_repr(config)}: it must be an aioraft.Config")
         self._config = config
         self._lock_totals = LockCounts()
+        self._log_id = LogId(object(), 0)
         self._propose_timeout = config.propose_timeout
         self._read_timeout = config.read_timeout
         self._running: Core | None = None
@@ -402,7 +411,9 @@ class Calls(CoordinationCalls, Generic[R]):
     # Writing and reading
 
     @paces_itself
-    async def propose(self, data: Data, *, key: str | None = None, timeout: Timeout = DEFAULT_TIMEOUT) -> R:
+    async def propose(
+        self, data: Data, *, key: str | None = None, timeout: Timeout = DEFAULT_TIMEOUT, holding: Holding | None = None
+    ) -> R:
         """Propose `data`, which every node applies once, and return what `apply` returned on this node.
 
         Any node can propose: it forwards the proposal to the leader, and sends it again if that fails. The proposal is
@@ -414,6 +425,9 @@ class Calls(CoordinationCalls, Generic[R]):
         others raise `AppliedWithoutResultError`. So a command can be proposed again after a crash, or when an HTTP
         request is repeated. The cluster remembers a key for `Config.key_lifetime`.
 
+        `holding`: the grant of a lock, semaphore or election, or a tick, from this same node, client or group. The
+        proposal takes effect only if that still holds at its entry in the log, so it never follows the next holder's.
+
         `timeout`: seconds, by default `Config.propose_timeout`; None waits for ever.
 
         Raises:
@@ -423,6 +437,7 @@ class Calls(CoordinationCalls, Generic[R]):
           session has expired. It may be applied.
         - `ApplyError`: `apply` raised the exception in `__cause__`. The proposal counts as applied.
         - `AppliedWithoutResultError`: applied, but this node learned of it from a snapshot; or `key` was used before.
+        - `LockLostError`: not applied, because `holding` had ended.
         - `NodeClosedError`, `FatalError`: see their `outcome`.
 
         Cancelling stops the waiting, not the proposal.
@@ -435,10 +450,12 @@ class Calls(CoordinationCalls, Generic[R]):
             if core.full:
                 seconds = await wait_for_room(core, seconds)
             result: R  # an annotation, because `cast` would add a function call to each proposal
-            if key is None:
+            if key is None and holding is None:
                 result = await core.propose_in_task(data, seconds)
             else:
-                result = await core.propose_in_task(data, seconds, key=encode_key(key, self._config.key_lifetime))
+                digest = None if key is None else encode_key(key, self._config.key_lifetime)
+                fence = None if holding is None else fence_of(holding, self._log_id, core)
+                result = await core.propose_in_task(data, seconds, key=digest, fence=fence)
         except Exception:
             await pause_after_failures()
             raise
@@ -479,6 +496,60 @@ class Calls(CoordinationCalls, Generic[R]):
 
     def _propose_all(self, items: list[Data], seconds: float | None) -> Awaitable[list[Any]]:
         return propose_slices(self._core, items, seconds, self._config.max_entry_bytes)
+
+    async def transact(
+        self,
+        function: Callable[[Transaction, *Args], Awaitable[V]],
+        /,
+        *args: *Args,
+        key: str | None = None,
+        timeout: Timeout = DEFAULT_TIMEOUT,
+        holding: Holding | None = None,
+    ) -> V:
+        """Run `function(transaction, *args)`, apply all its writes or none, and return its result.
+
+        ```python
+        async def pay(t: aioraft.Transaction, payer: str, amount: int) -> None:
+            await t.on(balances).put(payer, (await t.on(balances).get(payer) or 0) - amount)
+            await t.on(receipts).put(f"{payer} has paid {amount}")
+
+
+        await node.transact(pay, "ada", 5)
+        ```
+
+        It takes effect as if it had run alone at one moment during this call. The function runs in this task, and runs
+        again if what it has read has changed meanwhile. It is never replayed. If it raises, nothing is written, and
+        this call raises the same exception. docs/transactions.md has the limits.
+
+        `key`: an idempotency key. Once a transaction with this key has written, later ones return its result without
+        running, for `Config.key_lifetime`. The result must take at most 1 KiB, and have the function's declared type.
+
+        `timeout`: seconds for all runs together, by default `Config.propose_timeout`; None tries for ever. It does not
+        interrupt the function. `holding`: as for `propose`.
+
+        Raises:
+        - `NotCommittedError` (`ProposalTimeoutError`, `ProposalTooLargeError`, `MemoryLimitError`): nothing is written.
+          If a command has failed, as `put` does on a full queue, its exception is the `__cause__`.
+        - `LockLostError`: nothing is written, because `holding` had ended.
+        - `OutcomeUnknownError`: all of it may be applied, or none. Repeat it only with the same `key`.
+        - `AppliedWithoutResultError`: `key` was used before, and that result was not kept.
+        - `ConfigError`; `NodeClosedError`, `FatalError`: see their `outcome`.
+
+        If it is cancelled after the function has returned, it may still be applied.
+        """
+        result: V = await transact(self._begin_run(function, key, timeout, holding), function, args)
+        return result
+
+    def _begin_run(
+        self, function: Callable[..., Any], key: str | None, timeout: Timeout, holding: Holding | None
+    ) -> Run:
+        self._running_core()
+        digest = None if key is None else Key.of(key, "", self._config.key_lifetime)
+        return Run(self._channel, function, digest, holding, resolve_timeout(timeout, self._propose_timeout))
+
+    @abc.abstractmethod
+    def _channel(self) -> Channel:
+        """Return the way to the log that the next attempt at a transaction takes."""
 
     async def query(self, question: Data, *, stale: bool = False, timeout: Timeout = DEFAULT_TIMEOUT) -> Any:
         """Call `query` of the state machine, and return its result; see `StateMachine.query`.
@@ -704,6 +775,11 @@ class ReplicaCalls(Calls[R]):
         elif self._replay is not None:
             await self._replay.wait()
         return self.state_machine.query(question)
+
+    def _channel(self) -> Channel:
+        if not isinstance(self._state_machine, Objects):
+            raise ConfigError(f"{self._display_name} has no replicated objects, which transactions need: see objects=")
+        return self._state_machine.channel()
 
     # Leadership
 

@@ -17,6 +17,7 @@ from ._pacing import paced_calls
 from ._session import Session
 from .coordination._holders import check_seconds
 from .objects._replicated import Replicated
+from .objects._transactions._channels import Channel
 
 __all__ = ["Client", "connect"]
 
@@ -100,7 +101,9 @@ class Client(Calls[Any]):
         self._session_ttl = check_seconds("session_ttl", session_ttl, least=5, most=86_400)
         self._cluster = check_cluster(cluster)
         self._timeout = check_timeout(timeout)
-        self._session = Session(self._config, self._cluster, self._session_ttl, {} if objects is None else objects)
+        self._session = Session(
+            self._config, self._cluster, self._session_ttl, {} if objects is None else objects, self._log_id
+        )
         self._groups: list[ClientGroups[Any]] = []
 
     async def start(self) -> None:
@@ -213,6 +216,11 @@ class Client(Calls[Any]):
     @property
     def _display_name(self) -> str:
         return f"the client of {' and '.join(self._addresses)}"
+
+    def _channel(self) -> Channel:
+        if self._session.channel is None:
+            raise self._not_running_error()
+        return self._session.channel
 
     def _find_object(self, kind: type[T], name: str) -> Replicated:
         return self._session.remote.find(kind, name)

@@ -22,7 +22,7 @@ RaftError                          `.outcome` says what became of the proposal, 
  ├── MembershipError               this change of the members failed, and says why; the node continues
  │    └── MembershipTimeoutError        its deadline passed                                      (also TimeoutError)
  ├── RemoteError                   a node raised an exception of a class that clients do not have
- ├── LockLostError                 a lock was lost while the code under it ran
+ ├── LockLostError                 a lock was lost while the code under it ran, or before a call `holding` it
  ├── LockTimeoutError              a lock was not free before its deadline                        (also TimeoutError)
  ├── Compacted                     a reader asked for entries that the log no longer has: continue after `.restart`
  ├── ReentrantCallError            the call would have to wait for itself, as inside `apply`   (also RuntimeError)
@@ -334,8 +334,17 @@ class LockLostError(RaftError):
     The body was cancelled before another node could get the lock, unless the event loop was blocked. If the body
     still writes with its fencing token, every resource that has seen a later token refuses the write.
 
+    A call with `holding=` raises it if the lock had ended before the call's entry. `outcome` is then
+    `Outcome.NOT_COMMITTED`: the call was not applied.
+
     `aioraft.coordination.DistributedLock` raises a subclass that is also a TimeoutError.
     """
+
+    def __init__(self, *args: object) -> None:
+        """A second argument False says that a call was not applied."""
+        super().__init__(*args)
+        if args[1:] == (False,):
+            self.outcome = Outcome.NOT_COMMITTED
 
 
 class LockTimeoutError(RaftError, TimeoutError):

@@ -32,6 +32,7 @@ __all__ = [
     "await_query",
     "declare_error",
     "decode",
+    "error_of",
     "msgpack",
     "of_error",
     "of_result",
@@ -158,7 +159,12 @@ def unwrap_result(outcome: bytes) -> bytes:
     """
     if outcome[:1] == _RESULT:
         return outcome[1:]
-    raise _decode_error(*json.loads(outcome[1:]))
+    raise error_of(outcome)
+
+
+def error_of(outcome: bytes) -> Exception:
+    """Undo `of_error`."""
+    return _decode_error(*json.loads(outcome[1:]))
 
 
 def _decode_error(module: str, name: str, text: str, args: list[Any] | dict[str, Any] | None) -> Exception:

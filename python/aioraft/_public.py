@@ -36,6 +36,7 @@ from ._errors import (
     TransferTimeoutError,
     WrongLoopError,
 )
+from ._fences import Holding
 from ._groups import ClientGroups, Group, Groups
 from ._leadership import Leadership, LeadershipChanges, Leading, Term
 from ._metrics import (
@@ -55,6 +56,8 @@ from ._node import Node
 from ._state_machine import SnapshotData, StateMachine
 from ._status import GroupCounts, GroupHealth, GroupInfo, GroupOrder, MemoryStatus, PeerState, PeerStatus, Role, Status
 from .objects import Replicated, command, migration, query
+from .objects._transactions._guarded import using
+from .objects._transactions._transaction import Transaction
 
 __all__ = [
     "DEFAULT_TIMEOUT",
@@ -84,6 +87,7 @@ __all__ = [
     "GroupOrder",
     "Groups",
     "Histogram",
+    "Holding",
     "Leadership",
     "LeadershipChanges",
     "Leading",
@@ -130,6 +134,7 @@ __all__ = [
     "SupersededError",
     "Term",
     "Timeout",
+    "Transaction",
     "TransferError",
     "TransferTimeoutError",
     "UpdateMember",
@@ -138,4 +143,5 @@ __all__ = [
     "connect",
     "migration",
     "query",
+    "using",
 ]

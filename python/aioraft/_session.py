@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import asyncio
+import functools
 from collections.abc import Mapping
 from typing import Any
 
@@ -11,8 +12,11 @@ from ._calls import wait_uninterrupted
 from ._config import Config
 from ._core import Core, Entry
 from ._entries import APPLICATION
+from ._fences import LogId
 from .objects._remote import Remote
 from .objects._replicated import Replicated
+from .objects._transactions._channels import RemoteChannel
+from .objects._transactions._guarded import call_guarded
 
 __all__ = ["Session"]
 
@@ -20,13 +24,14 @@ __all__ = ["Session"]
 class Session:
     """A session in a log, on one of the nodes that have a copy. That node is called the host."""
 
-    def __init__(self, config: Config, cluster: str, ttl: float, objects: Mapping[str, Replicated]) -> None:
+    def __init__(self, config: Config, cluster: str, ttl: float, objects: Mapping[str, Replicated], log: LogId) -> None:
         """`ttl` is in seconds. Raises `ConfigError` for objects that cannot be replicated, or that belong to a node."""
         self._config = config
         self._cluster = cluster
         self._ttl = ttl
         self._addresses: list[str] = []
-        self.remote = Remote(config, objects)
+        self.remote = Remote(config, objects, log)
+        self.channel: RemoteChannel | None = None
 
     def make_core(self, addresses: list[str], group: tuple[Core, int, str] | None = None) -> Core:
         """Return a core that uses the nodes at `addresses` once it is started.
@@ -47,6 +52,8 @@ class Session:
     def attach(self, core: Core) -> str:
         """Let the objects send their calls through `core`. Return the addresses as text: any of them may be in use."""
         self.remote.attach(core)
+        self.channel = RemoteChannel(self.remote, self._config)
+        self.remote.call_guarded = functools.partial(call_guarded, self.channel)
         return ", ".join(self._addresses)
 
     async def abandon(self, core: Core) -> None:

@@ -121,7 +121,7 @@ class _BackupObjects:
                     self._fill(name, {}, table)
                     if name in self.targets:
                         getattr(self.targets[name], table)._restore(keys, values)
-                case _:  # the remaining chunks belong to the application's own state machine
+                case _:  # the remaining chunks belong to transactions, or to the application's own state machine
                     break
 
     def _create_target(self, name: str, versions: Any) -> None:
@@ -137,8 +137,7 @@ class _BackupObjects:
         for kind_name, kind in KINDS.items():
             target = ready_made_class(kind_name)()
             now = Methods({"": target}).versions()[""]
-            first = {command: it for command, it in now.items() if command not in kind.later_commands}
-            if versions in (now, first):
+            if versions == {it: now[it] for it in now if it in versions or it not in kind.later_commands}:
                 target._name = name
                 self.targets[name] = target
 

@@ -83,7 +83,8 @@ def _queue_records(stored: Stored) -> Iterator[Record]:
     target = stored.target
     for number in sorted(target._items):
         priority, item = target._items[number]
-        delay = {"delay": stored.remaining_s(target._ends[number])} if number in target._delayed else {}
+        key = -number if -number in target._ends else number
+        delay = {"delay": stored.remaining_s(target._ends[key])} if number in target._delayed else {}
         attempts = {"attempts": target._returns[number]} if number in target._returns else {}
         yield {"value": item, "priority": priority, **delay, **attempts}
     for priority, item in target._failed.values():
@@ -115,7 +116,7 @@ KINDS: Final = {
         put=lambda row: ("put", row),
         put_many=lambda items: ("update", {"items": dict(items)}),
         served_with=(Any,),
-        later_commands=("increment", "delete_prefix"),
+        later_commands=("increment", "delete_prefix", "replace"),
     ),
     "List": Kind(
         keys=("value",),
@@ -139,7 +140,7 @@ KINDS: Final = {
         put=_queue_put,
         appends=True,
         served_with=(Any,),
-        later_commands=("_put_exported",),
+        later_commands=("_put_exported", "_take_as"),
     ),
     "Set": Kind(
         keys=("value",),

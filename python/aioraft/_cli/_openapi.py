@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import typing
 from collections.abc import Mapping
+from operator import eq, ge, gt, le, lt, ne
 from typing import Any, Final, cast
 
 import msgspec
@@ -13,7 +14,16 @@ from aioraft.objects import Job, Replicated
 from aioraft.objects._replicated import Signature
 from aioraft.objects._values import plain_types
 
-__all__ = ["INT_MAX", "INT_MIN", "PAGE_MAX", "describe", "duration_arguments", "public_methods"]
+__all__ = [
+    "CALLS_MAX",
+    "INT_MAX",
+    "INT_MIN",
+    "PAGE_MAX",
+    "RELATIONS",
+    "describe",
+    "duration_arguments",
+    "public_methods",
+]
 
 INT_MIN: Final = -(2**63)
 INT_MAX: Final = 2**63 - 1
@@ -21,6 +31,11 @@ INT_MAX: Final = 2**63 - 1
 
 PAGE_MAX: Final = 10_000
 """The maximum number of keys on one page."""
+
+CALLS_MAX: Final = 128
+"""The most comparisons of a transaction, and the most calls in each of its branches."""
+
+RELATIONS: Final = {"==": eq, "!=": ne, "<": lt, "<=": le, ">": gt, ">=": ge}
 
 _TEXT: Final = {"type": "string"}
 _FLAG: Final = {"type": "boolean"}
@@ -51,6 +66,7 @@ def describe(objects: Mapping[str, Replicated], admin: str, *, has_token: bool) 
     security: dict[str, Any] = {"security": [{"token": []}]} if has_token else {}
     list_objects = security | _operation("The types of the objects, by name.", _json_content({}))
     paths = {**_describe_keys(security), "/objects": {"get": list_objects}}
+    paths["/transaction"] = {"post": security | _describe_transaction(objects)}
     for name, target in objects.items():
         commands, queries = public_methods(target)
         paths |= {
@@ -130,6 +146,26 @@ def _describe_keys(security: Mapping[str, Any]) -> dict[str, Any]:
     }
 
 
+def _describe_transaction(objects: Mapping[str, Replicated]) -> dict[str, Any]:
+    def calls(*, compares: bool) -> dict[str, Any]:
+        options: list[dict[str, Any]] = []
+        for name, target in objects.items():
+            commands, queries = public_methods(target)
+            for method, signature in (queries if compares else commands | queries).items():
+                fields = {"object": {"const": name}, "call": {"const": method}, "with": _arguments_schema(signature)}
+                required = ["object", "call", *(["with"] if signature.required else [])]
+                if compares:
+                    fields, required = fields | {"is": {"enum": [*RELATIONS]}, "value": {}}, [*required, "value"]
+                options.append(_record_schema(fields, required))
+        return {"type": "array", "items": {"anyOf": options}, "maxItems": CALLS_MAX}
+
+    branch = calls(compares=False)
+    body = _record_schema({"if": calls(compares=True), "then": branch, "else": branch, "key": _TEXT}, [])
+    answer = _record_schema({"succeeded": _FLAG, "results": {"type": "array"}}, ["succeeded", "results"])
+    summary = "Make the calls of `then` if all comparisons hold, otherwise those of `else`, all in one step."
+    return {**_operation(summary, _json_content(answer)), "requestBody": {"content": _json_content(body)}}
+
+
 def _describe_admin(mount: str) -> dict[str, Any]:
     text = {"text/plain": {"schema": _TEXT}}
     return {
@@ -140,13 +176,19 @@ def _describe_admin(mount: str) -> dict[str, Any]:
     }
 
 
+def _record_schema(fields: Mapping[str, Any], required: list[str]) -> dict[str, Any]:
+    schema: dict[str, Any] = {"type": "object", "properties": fields, "additionalProperties": False}
+    return schema | {"required": required} if required else schema
+
+
+def _arguments_schema(signature: Signature) -> dict[str, Any]:
+    return _record_schema(
+        {name: _body_argument_schema(signature, name) for name in signature.hints}, signature.required
+    )
+
+
 def _describe_command(signature: Signature) -> dict[str, Any]:
-    arguments = {
-        "type": "object",
-        "properties": {name: _body_argument_schema(signature, name) for name in signature.hints},
-        "additionalProperties": False,
-        **({"required": signature.required} if signature.required else {}),
-    }
+    arguments = _arguments_schema(signature)
     return {
         **_operation(_summary(signature), _json_content(_schema(signature.hint))),
         "requestBody": {"content": _json_content(arguments), "required": bool(signature.required)},

@@ -21,6 +21,7 @@ from ._serve_objects import object_routes, objects_hint
 from ._serve_settings import (
     KEYS,
 )
+from ._serve_transaction import transaction_routes
 
 __all__ = ["make_app"]
 
@@ -47,6 +48,7 @@ def make_app(
     app[_OBJECTS] = objects
     app.add_routes(key_routes(cast("Dict[str]", objects[KEYS])))
     app.add_routes(object_routes(objects))
+    app.add_routes(transaction_routes(node, objects))
     description = describe(objects, ADMIN_PATH, has_token=token is not None)
 
     async def show_description(_: web.Request) -> web.Response:
@@ -66,7 +68,7 @@ def _require_token(token: str) -> Any:
 
     @web.middleware
     async def check(request: web.Request, handler: Handler) -> web.StreamResponse:
-        is_guarded = request.path.strip("/").partition("/")[0] in ("keys", "objects")
+        is_guarded = request.path.strip("/").partition("/")[0] in ("keys", "objects", "transaction")
         if is_guarded and not has_token(request.headers, token):
             raise web.HTTPUnauthorized(
                 text="this is for callers with the token: send the header 'Authorization: Bearer TOKEN'",
@@ -113,7 +115,9 @@ async def _error_middleware(request: web.Request, handler: Handler) -> web.Strea
         return _error_response(request, 507, error, error.outcome)
     except aioraft.ApplyError as error:
         return _error_response(request, 409, error.__cause__ or error, error.outcome)
-    except aioraft.OutcomeUnknownError as error:  # its message recommends `key=`, which HTTP does not offer
+    except aioraft.AppliedWithoutResultError as error:
+        return _error_response(request, 409 if request.path == "/transaction" else 504, error, error.outcome)
+    except aioraft.OutcomeUnknownError as error:  # its message recommends `key=`, which only /transaction offers
         text = "timed out, but the change may have been made, or may still be: repeat it only if idempotent"
         return _error_response(request, 504, text, error.outcome)
     except aioraft.RaftError as error:
@@ -155,7 +159,9 @@ def _error_response(
     if status == 503:
         kept["Retry-After"] = "1"
     sentence = str(error).strip()
-    if not request.path.startswith("/objects") and "application/json" not in request.headers.get("Accept", ""):
+    if not request.path.startswith(("/objects", "/transaction")) and "application/json" not in request.headers.get(
+        "Accept", ""
+    ):
         return web.Response(text=f"{sentence}\n", status=status, headers=kept)
     outcome_field = {} if outcome is None else {"outcome": outcome.value}
     return web.json_response({"error": sentence, **outcome_field}, status=status, headers=kept)

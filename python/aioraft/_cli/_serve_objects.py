@@ -22,7 +22,16 @@ from ._serve_settings import (
     KEYS,
 )
 
-__all__ = ["make_objects", "object_routes", "objects_hint"]
+__all__ = [
+    "call_method",
+    "json_response",
+    "make_objects",
+    "object_routes",
+    "objects_hint",
+    "read_arguments",
+    "read_json",
+    "refusal_of",
+]
 
 
 _JSON_WHITESPACE: Final = b" \t\r\n"
@@ -70,19 +79,11 @@ def _command_handler(
     """Return a handler that calls a command with the arguments in the body."""
 
     async def handle(request: web.Request) -> web.Response:
-        check_parameter_names(request)
-        body = await read_body(request)
-        check_spare(weigh_json(body), "the request")
-        try:
-            given: Any = msgspec.json.decode(body) if body.strip(_JSON_WHITESPACE) else {}
-        except ValueError as error:
-            raise web.HTTPBadRequest(text=f"the body is not JSON: {error}") from None
+        given = await read_json(request)
         if not isinstance(given, dict):
             raise web.HTTPBadRequest(text=f"the body must be a JSON object of arguments: {_arguments_hint(signature)}")
-        arguments = {
-            name: _read_argument(signature, name, value) for name, value in cast("dict[str, Any]", given).items()
-        }
-        return await _call_method(call, signature, arguments)
+        arguments = read_arguments(signature, cast("dict[str, Any]", given))
+        return json_response(await call_method(call, arguments))
 
     return handle
 
@@ -97,9 +98,21 @@ def _query_handler(call: Callable[..., Awaitable[Any]], signature: Signature) ->
             for name, hint in signature.hints.items()
             if name in request.query
         }
-        return await _call_method(call, signature, arguments, stale=bool_parameter(request, "stale"))
+        stale = bool_parameter(request, "stale")
+        return json_response(await call_method(call, read_arguments(signature, arguments), stale=stale))
 
     return handle
+
+
+async def read_json(request: web.Request) -> Any:
+    """Read the body of a request that takes no parameters. An empty one stands for {}."""
+    check_parameter_names(request)
+    body = await read_body(request)
+    check_spare(weigh_json(body), "the request")
+    try:
+        return msgspec.json.decode(body) if body.strip(_JSON_WHITESPACE) else {}
+    except ValueError as error:
+        raise web.HTTPBadRequest(text=f"the body is not JSON: {error}") from None
 
 
 def _read_argument(signature: Signature, name: str, value: Any) -> Any:
@@ -114,9 +127,8 @@ def _read_argument(signature: Signature, name: str, value: Any) -> Any:
     return value
 
 
-async def _call_method(
-    call: Callable[..., Awaitable[Any]], signature: Signature, arguments: dict[str, Any], **options: bool
-) -> web.Response:
+def read_arguments(signature: Signature, given: dict[str, Any]) -> dict[str, Any]:
+    arguments = {name: _read_argument(signature, name, value) for name, value in given.items()}
     unknown = [name for name in arguments if name not in signature.hints]
     missing = [name for name in signature.required if name not in arguments]
     if unknown or missing:
@@ -126,15 +138,27 @@ async def _call_method(
         is_duration = name in duration_arguments(signature) and isinstance(value, (int, float))
         if is_duration and value <= 0 and value != signature.defaults.get(name):  # a default of 0 means no delay
             raise web.HTTPBadRequest(text=f"{name} = {value}: it must be a number of seconds above 0")
+    return arguments
+
+
+async def call_method(call: Callable[..., Awaitable[Any]], arguments: dict[str, Any], **options: bool) -> bytes:
+    """Return the result as JSON."""
     try:
         result = await call(**arguments, **options)
     except TypeError as error:
         # The arguments were refused. If the command itself had raised a TypeError, it would arrive as an ApplyError.
-        kind = web.HTTPConflict if _is_too_large(arguments) else web.HTTPBadRequest
-        raise kind(text=str(error)) from None
+        raise refusal_of(error, arguments) from None
     if hasattr(result, "_asdict"):  # a Job
         result = result._asdict()
-    return web.Response(body=_encode_result(result) + b"\n", content_type="application/json")
+    return _encode_result(result)
+
+
+def refusal_of(error: TypeError, arguments: dict[str, Any]) -> web.HTTPError:
+    return (web.HTTPConflict if _is_too_large(arguments) else web.HTTPBadRequest)(text=str(error))
+
+
+def json_response(encoded: bytes) -> web.Response:
+    return web.Response(body=encoded + b"\n", content_type="application/json")
 
 
 def _is_too_large(arguments: dict[str, Any]) -> bool:

@@ -14,6 +14,7 @@ from .._errors import (
     NodeClosedError,
     safe_repr,
 )
+from .._fences import LogId
 from .._metrics import LockMetrics
 from .._state_machine import StateMachine, is_claimed
 from ..coordination._holders import LockCounts
@@ -39,6 +40,7 @@ class Home(Protocol):
 
     _is_process_ending: bool
     _lock_totals: LockCounts
+    _log_id: LogId
 
     @property
     def config(self) -> Config: ...
@@ -82,6 +84,7 @@ class Group(ReplicaCalls[Any], Generic[S]):
         super().__init__(home.config)
         self._cluster = home.cluster
         self._lock_totals = home._lock_totals
+        self._log_id = LogId(home._log_id.home, group_id)
         self._group_id = group_id
         self._kind = kind
         self._name = name

@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import asyncio
 import contextlib
+import time
 from collections.abc import Awaitable, Callable, Mapping
 from typing import TYPE_CHECKING, Any, Protocol, TypeVar, cast
 
@@ -14,6 +15,7 @@ from .._errors import (
     FatalError,
     RaftError,
 )
+from .._fences import Holding
 from .._leadership import Leadership, LeadershipChanges, Leading, Term
 from .._metrics import LockMetrics
 from .._moved import CopyMovedError
@@ -21,6 +23,7 @@ from .._pacing import UNREACHABLE_INDEX, Deadline, paced_calls, paced_iterator, 
 from .._state_machine import StateMachine
 from ..coordination._holders import Claims, LockHolder
 from ..objects._replicated import Replicated
+from ..objects._transactions._channels import Channel
 from ._copy import LocalGroup
 from ._group import Group, HomeNode
 from ._remote import RemoteGroup
@@ -162,18 +165,27 @@ class Handle(Group[S]):
     # Calls
 
     @paces_itself
-    async def propose(self, data: Data, *, key: str | None = None, timeout: Timeout = DEFAULT_TIMEOUT) -> Any:
+    async def propose(
+        self, data: Data, *, key: str | None = None, timeout: Timeout = DEFAULT_TIMEOUT, holding: Holding | None = None
+    ) -> Any:
+        began = time.monotonic()
         try:
-            return await self._route.propose(data, key=key, timeout=timeout)
+            return await self._route.propose(data, key=key, timeout=timeout, holding=holding)
         except CopyMovedError as error:
             error.raise_if_sent()
-            return await self._current_route().propose(data, key=key, timeout=timeout)
+            seconds = resolve_timeout(timeout, self._propose_timeout)
+            left = None if seconds is None else max(0.0, seconds - (time.monotonic() - began))
+            return await self._current_route().propose(data, key=key, timeout=left, holding=holding)
+
+    def _channel(self) -> Channel:
+        return self._current_route()._channel()
 
     async def _propose_all(self, items: list[Data], seconds: float | None) -> list[Any]:
+        deadline = Deadline(seconds)
         try:
             results = await self._current_route()._propose_all(items, seconds)
         except CopyMovedError:  # nothing was proposed
-            return await self._propose_all(items, seconds)
+            return await self._propose_all(items, deadline.seconds())
         return [result.for_caller() if isinstance(result, CopyMovedError) else result for result in results]
 
     def _claims(self) -> Claims:

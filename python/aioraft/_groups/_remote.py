@@ -22,7 +22,9 @@ from .._errors import (
 from .._outcomes import WHY_STOPPED, msgpack
 from .._pacing import paced_calls
 from .._session import Session
-from ..objects._replicated import Replicated
+from ..objects._objects import Objects
+from ..objects._replicated import UNATTACHED, Replicated
+from ..objects._transactions._channels import Channel
 from ._group import STATE, Group, Home, check_state, make_state
 
 if TYPE_CHECKING:
@@ -62,8 +64,12 @@ class RemoteGroup(Group[S]):
         self._forget = forget
         self.obstacle: str | None = None
         """Why `connect` has not ended, if a copy of the group has stopped."""
-        objects = {STATE: state} if isinstance(state, Replicated) else {}
-        self._session = Session(self._config, self._cluster, session_ttl, objects)
+        objects: Mapping[str, Replicated] = {STATE: state} if isinstance(state, Replicated) else {}
+        if isinstance(state, Objects):
+            objects = state.targets
+            for target in objects.values():
+                target._home = UNATTACHED  # they belong to the session instead
+        self._session = Session(self._config, self._cluster, session_ttl, objects, self._log_id)
 
     async def connect(self, addresses: list[str]) -> None:
         """Open a session in the group, on one of the nodes at `addresses`."""
@@ -162,6 +168,11 @@ class RemoteGroup(Group[S]):
         return ConfigError(
             f"{what}: this process has no copy of {self._display_name}; call query(), or ask a node that has one"
         )
+
+    def _channel(self) -> Channel:
+        if self._session.channel is None:
+            raise self._not_running_error()
+        return self._session.channel
 
     def _find_object(self, kind: type[T], name: str) -> Replicated:
         return self._session.remote.find(kind, name)

@@ -304,6 +304,7 @@ class Claims:
         session_ttl: float = math.inf,
         leftovers: Leftovers | None = None,
         totals: LockCounts | None = None,
+        log: object = None,
     ) -> None:
         """`answer_timeout`, in seconds, limits how long `acquire` with `timeout=0` waits for the cluster's answer.
 
@@ -311,6 +312,8 @@ class Claims:
         All copies of a group that this node has in turn share their `leftovers`.
         """
         self.table = table
+        self.log = log
+        """The `LogId` of the log that has these claims."""
         self._leftovers = leftovers
         self._totals = totals or LockCounts()
         self._core = core
@@ -343,6 +346,10 @@ class Claims:
         """The expected delay of this event loop's timers. On a busy machine it can be several seconds."""
         self._late_s = 0.0  # by how much the last check was late
         self._watch_node()
+
+    @property
+    def core(self) -> Core:
+        return self._core
 
     async def acquire(
         self, what: str, name: str, permits: int, ttl: float, timeout: float | None, note: str = ""

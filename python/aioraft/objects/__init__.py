@@ -19,7 +19,8 @@ and the check of a replay. `_gate` refuses commands for which a voter has no mem
 `_table` has `Table`, and `_deadlines` has `Deadlines`. `_hints` reads annotations, `_shapes` describes the types in
 them, and `_composite` encodes those that msgspec does not. `_raised` brings declared exceptions to clients. When types
 change, `_stored_types` and `_logged_types` know with which shapes the snapshot and the log were written, and
-`_conversion` refuses the values or runs their `_migrations`.
+`_conversion` refuses the values or runs their `_migrations`. `_lookup` finds what a client names.
+`_transactions` is a package of its own.
 """
 
 from ._deadlines import Deadlines

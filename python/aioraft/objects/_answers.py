@@ -7,7 +7,7 @@ a node has no memory.
 
 from __future__ import annotations
 
-from collections.abc import Mapping
+from collections.abc import Callable, Mapping
 from typing import Any
 
 from .._errors import ConfigError, MemoryLimitError, safe_repr
@@ -15,10 +15,13 @@ from ._caller import Caller
 from ._gate import to_client
 from ._growth import check_decodable
 from ._headers import command_header, split_header
+from ._lookup import check_generation, find_target, unknown_method_error
 from ._methods import Method, Methods
-from ._remote import OTHER_GENERATION, Admission
+from ._remote import Admission
 from ._replicated import Replicated
-from ._stored_types import GENERATION, types_of
+from ._stored_types import GENERATION
+from ._transactions._channels import LocalChannel
+from ._transactions._records import COMMIT, GUARDED
 from ._values import decoder
 
 __all__ = ["Answers"]
@@ -27,7 +30,10 @@ __all__ = ["Answers"]
 class Answers:
     """Answers a client's read-only requests: runs its queries, and checks its commands before they are proposed."""
 
-    def __init__(self, targets: Mapping[str, Replicated], methods: Methods) -> None:
+    def __init__(
+        self, targets: Mapping[str, Replicated], methods: Methods, channel: Callable[[], LocalChannel]
+    ) -> None:
+        self._channel = channel
         self._targets = targets
         self._methods = methods
         self._read = decoder(Any)
@@ -41,12 +47,14 @@ class Answers:
 
     def _answer(self, question: bytes, caller: Caller | None) -> Any:
         match self._read(question):
+            case ["transaction", *parts]:
+                return self._channel().answer(*parts)
             case ["command", target, command, calls]:
                 return self._admit(self._target(target), command, calls, caller)
             case ["entries" | "trial" as kind, entries]:
                 return caller is not None and self.admits_all(entries, caller, is_trial=kind == "trial")
             case ["query", target, query, arguments, *generation] if len(generation) < 2:
-                _check_generation(self._target(target), generation[0] if generation else 0)
+                check_generation(self._target(target), generation[0] if generation else 0)
                 return self._query(self._target(target), query, arguments)
             case other:
                 raise ConfigError(
@@ -54,9 +62,7 @@ class Answers:
                 )
 
     def _target(self, name: str) -> Replicated:
-        if name not in self._targets:
-            raise ConfigError(f"the nodes have no object {name!r}: they have {', '.join(map(repr, self._targets))}")
-        return self._targets[name]
+        return find_target(self._targets, name)
 
     def admits_all(self, entries: list[bytes], caller: Caller, *, is_trial: bool = False) -> bool:
         """Return whether every voter can apply all these commands of a client. After a trial they are not proposed."""
@@ -64,7 +70,7 @@ class Answers:
         for data in entries:
             method = self._methods.by_head.get(split_header(data)[0])
             if method is None or method.is_former:
-                return False
+                return data.startswith((COMMIT, GUARDED)) and not is_trial and self._admits_mixed(entries, caller)
             methods.append(method)
         # This comes first, because decoding takes memory.
         sizes = caller.gate.check_all(zip(methods, entries, strict=True), is_trial=is_trial)
@@ -80,18 +86,25 @@ class Answers:
         caller.gate.budget.promise(entries, sizes)
         return True
 
+    def _admits_mixed(self, entries: list[bytes], caller: Caller) -> bool:
+        """As `admits_all`, if there are transactions or guarded commands among them."""
+        plain = [data for data in entries if not data.startswith((COMMIT, GUARDED))]
+        admit = self._channel().admission.admit
+        others = (data for data in entries if data.startswith((COMMIT, GUARDED)))
+        return all(admit(data) is None for data in others) and self.admits_all(plain, caller)
+
     def _admit(
         self, target: Replicated, command: str, calls: list[tuple[int, bytes]], caller: Caller | None
     ) -> Admission:
         for version, _ in calls:
-            _check_generation(target, version // GENERATION)
+            check_generation(target, version // GENERATION)
         known = [
             (method, arguments)
             for version, arguments in calls
             if (method := self._methods.by_head.get(command_header(target._name, command, version))) is not None
         ]
         if not known:
-            raise _unknown_method_error(target, command)
+            raise unknown_method_error(target, command)
         if caller is None:
             return 0, []
         lacking = [caller.lacking(method) for method, _ in known]
@@ -108,26 +121,7 @@ class Answers:
     def _query(self, target: Replicated, query: str, arguments: bytes) -> Any:
         signature = target._schema().queries.get(query)
         if signature is None:
-            raise _unknown_method_error(target, query)
+            raise unknown_method_error(target, query)
         check_decodable(arguments, signature.what)
         result = signature.function(target, *signature.read_arguments(arguments))
         return result if type(result) in signature.plain else signature.reply(result)
-
-
-def _check_generation(target: Replicated, generation: int) -> None:
-    """Refuse a client whose types have had other migrations than this node's: each would misread the other's values."""
-    own = types_of(target._schema()).generation
-    if generation != own:
-        raise ConfigError(
-            f"the types of {target._name!r} have had {own} migrations on the node, and {generation} in this client: "
-            "run the same build in both",
-            OTHER_GENERATION,
-            own,
-        )
-
-
-def _unknown_method_error(target: Replicated, method: str) -> ConfigError:
-    return ConfigError(
-        f"the nodes do not know {method} of {target._name!r}, which is a {type(target).__name__} there, in the form "
-        "that this client calls: use the same class, and upgrade nodes before their clients"
-    )

@@ -24,6 +24,7 @@ from .._errors import (
     ProposalTimeoutError,
     ProposalTooLargeError,
 )
+from .._memory import Size
 from .._moved import CopyMovedError
 from .._outcomes import Encoded
 from .._pacing import UNREACHABLE_INDEX, Deadline, paced_call, pause_after_failures
@@ -120,15 +121,22 @@ class Caller:
     """Proposes the commands of a running node, and runs its queries."""
 
     def __init__(
-        self, node: Replica, core: Core, methods: Methods, known_commands: KnownCommands, chores: Chores
+        self,
+        node: Replica,
+        core: Core,
+        methods: Methods,
+        known_commands: KnownCommands,
+        chores: Chores,
+        receipts: Callable[[], Size],
     ) -> None:
         """Write the note of this node into the log."""
         self._node = node
         self._core = core
         self._methods = methods
         self._known_commands = known_commands
+        self.agreed = known_commands.agreed
         known_commands.types.node = node.id
-        self.gate = Gate(node, (method.target for method in methods.by_head.values()))
+        self.gate = Gate(node, (method.target for method in methods.by_head.values()), receipts)
         self._budget = self.gate.budget
         self._loop = asyncio.get_running_loop()
         self._waiting: set[asyncio.Future[None]] = set()
@@ -148,6 +156,10 @@ class Caller:
     def core(self) -> Core:
         return self._core
 
+    @property
+    def node(self) -> Replica:
+        return self._node
+
     # Calls
 
     async def command(
@@ -163,7 +175,7 @@ class Caller:
             method = self._known_commands.agreed.get((target._name, name))
             if method is None:
                 deadline = Deadline(seconds)
-                method, data = await self._negotiate_version(target, name, args, kwargs, seconds)
+                method, data = await self.negotiate_version(target, name, args, kwargs, seconds)
                 seconds = deadline.seconds()
             else:
                 data = method.head + method.signature.encode(args, kwargs)
@@ -253,7 +265,7 @@ class Caller:
 
     # Versions
 
-    async def _negotiate_version(
+    async def negotiate_version(
         self, target: Replicated, name: str, args: tuple[Any, ...], kwargs: dict[str, Any], seconds: float | None
     ) -> tuple[Method, bytes]:
         """Wait until every voter knows some version of a command. Return the newest such version, and a call in it."""
@@ -279,12 +291,12 @@ class Caller:
                         async with asyncio.timeout(CHECK_AGAIN_S):
                             await self._core.wait_applied(self._core.applied)
         except TimeoutError as error:
-            raise not_sent_error(newest.signature.what, self._explain_wait(newest, lacking)) from error
+            raise not_sent_error(newest.signature.what, self.explain_wait(newest, lacking)) from error
         except (FatalError, NodeClosedError) as error:  # the command has not been proposed yet
             error.outcome = Outcome.NOT_COMMITTED
             raise
 
-    def _explain_wait(self, method: Method, lacking: list[int]) -> str:
+    def explain_wait(self, method: Method, lacking: list[int]) -> str:
         """Return why a command waits for the voters in `lacking`. A problem of the whole cluster takes precedence."""
         status = self._node.status()
         if status.leader is None:
@@ -324,6 +336,19 @@ class Caller:
             self._loop.call_soon(self._request_notes, voters)
         elif method is self._methods.newest_first(method.target, method.command)[0]:
             self._known_commands.agreed[key] = method
+        return lacking
+
+    def lacking_object(self, target: Replicated) -> list[int]:
+        """Return the voters that have not reported this object."""
+        name = target._name
+        if (name, "") in self.agreed or (command := next(iter(target._schema().commands), None)) is None:
+            return []
+        method = self._methods.newest_first(target, command)[0]
+        voters = self._voters(method)
+        if lacking := [node for node in voters if name not in self._known_commands.nodes.get(node, ())]:
+            self._loop.call_soon(self._request_notes, voters)
+        else:
+            self.agreed[name, ""] = method
         return lacking
 
     def _voters(self, method: Method) -> list[int]:

@@ -3,11 +3,11 @@
 from __future__ import annotations
 
 import asyncio
-from collections.abc import Iterable, Sequence
+from collections.abc import Callable, Iterable, Sequence
 from typing import TYPE_CHECKING, Final
 
 from .._errors import MemoryLimitError, NotCommittedError, ProposalTimeoutError
-from .._memory import Size, Verdict
+from .._memory import Need, Size, Verdict
 from .._pacing import Deadline
 from ._growth import ENTRY_COPIES, SMALL_BYTES
 
@@ -26,7 +26,9 @@ _RETRY_S: Final = 0.005
 class Gate:
     """Counts the tables of a log's objects, and decides whether a command may enter that log."""
 
-    def __init__(self, node: Replica, targets: Iterable[Replicated]) -> None:
+    def __init__(self, node: Replica, targets: Iterable[Replicated], receipts: Callable[[], Size]) -> None:
+        """`receipts` returns the size of the idempotency keys and their results."""
+        self._receipts = receipts
         self.budget, self.is_common = node._budget_for_log()
         self._node = node
         self._targets = list({id(target): target for target in targets}.values())  # an object can have several names
@@ -35,7 +37,7 @@ class Gate:
 
     def size(self) -> Size:
         sizes = [getattr(it, table)._size() for it in self._targets for table in it._schema().tables]
-        return Size(*map(sum, zip(*sizes, strict=True)))
+        return Size(*map(sum, zip(*sizes, self._receipts(), strict=True)))
 
     def applied(self, entries: Sequence[Entry]) -> None:
         """Called after the objects have applied these entries, or restored a snapshot."""
@@ -102,6 +104,32 @@ class Gate:
             budget.taken_bytes -= sum(sizes)
         return sizes
 
+    def check_together(self, what: str, commands: list[tuple[Method, bytes]], extra_bytes: int) -> int | None:
+        """As `check`, for the commands of one entry, which adds `extra_bytes` itself."""
+        budget, size_bytes = self.budget, extra_bytes
+        for method, data in commands:
+            if len(data) > method.short_bytes:
+                break
+            size_bytes += method.short_growth_bytes
+        else:
+            if not size_bytes or budget.taken_bytes + size_bytes <= budget.allowance_bytes:
+                return size_bytes
+        calls = [(method, data[len(method.head) :]) for method, data in commands]
+        growth, transient, values, _ = zip(*(it.growth.need(it.target, data) for it, data in calls), strict=True)
+        need = Need(sum(growth) + extra_bytes, sum(transient), max(values), can_wait=True)
+        try:
+            try:
+                verdict = budget.judge(what, need, self._voters)
+            except MemoryLimitError:
+                need = need._replace(growth_bytes=extra_bytes)
+                verdict = budget.judge(what, need, self._voters)
+                if not all(_adds_nothing(method, arguments) for method, arguments in calls):
+                    raise
+        except MemoryLimitError as error:
+            budget.count_refusal(error)
+            raise
+        return None if verdict is Verdict.WAIT else need.growth_bytes + ENTRY_COPIES * sum(len(it) for _, it in calls)
+
     def _check(self, method: Method, data: bytes) -> int | None:
         if len(data) <= SMALL_BYTES and method.growth.has_fixed_rows:
             size_bytes = method.growth.most_bytes(len(data))
@@ -116,7 +144,7 @@ class Gate:
                 raise
             need = need._replace(growth_bytes=0, can_wait=len(data) > SMALL_BYTES)
             verdict = self.budget.judge(what, need, self._voters)  # this also shows that it can be decoded
-            if not method.growth.unless(method.target, *method.signature.read_arguments(arguments)):
+            if not _adds_nothing(method, arguments):
                 raise
         if verdict is Verdict.WAIT:
             return None
@@ -124,6 +152,13 @@ class Gate:
 
     def _voters(self) -> list[int]:
         return [node_id for node_id, member in self._node.members().items() if member.votes]
+
+
+def _adds_nothing(method: Method, arguments: bytes) -> bool:
+    unless = method.growth.unless
+    return (
+        not method.growth.rows if unless is None else unless(method.target, *method.signature.read_arguments(arguments))
+    )
 
 
 def to_client(error: MemoryLimitError) -> NotCommittedError:

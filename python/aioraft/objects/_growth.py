@@ -71,10 +71,19 @@ class Growth:
         items = 1
         if self.is_bulk:
             header_bytes = {b"\xdc": 3, b"\xdd": 5}.get(arguments[:1], 1)  # of the array of all arguments
-            _, items, value_bytes = weigh_msgpack(arguments[header_bytes:])
+            rest = arguments[header_bytes:]
+            _, items, value_bytes = weigh_msgpack(rest[_text_bytes(rest) :])
         if self.has_ttl and not arguments.endswith(b"\xc0"):  # None
             items *= 2
         return Need(self.most_bytes(len(arguments), items), transient_bytes, value_bytes, can_wait=True)
+
+
+def _text_bytes(data: bytes) -> int:
+    """Return the encoded length of the string with which `data` begins; 0 if there is none."""
+    if b"\xa0" <= data[:1] <= b"\xbf":
+        return 1 + (data[0] & 0x1F)
+    digits = {b"\xd9": 1, b"\xda": 2, b"\xdb": 4}.get(data[:1])
+    return 0 if digits is None else 1 + digits + int.from_bytes(data[1 : 1 + digits])
 
 
 _NOT_MARKED: Final = Growth()
@@ -92,8 +101,9 @@ def grows(
 ) -> Callable[[F], F]:
     """Mark a command, below its `@command`, that adds up to `rows` rows and stores its arguments `copies` times.
 
-    With `is_bulk` it adds them for each item of its first argument, and with `has_ttl` twice as many unless its last
-    argument is None. If there is no room, `unless(object, *arguments)` says whether this call may go on anyway.
+    With `is_bulk` it adds them for each item of its first argument, or of the second one after a string. With `has_ttl`
+    it adds twice as many unless its last argument is None. If there is no room, `unless(object, *arguments)` says
+    whether this call may go on anyway.
     """
     return _mark(Growth(rows, copies, is_bulk, has_ttl, unless))
 

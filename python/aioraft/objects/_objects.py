@@ -4,9 +4,10 @@ from __future__ import annotations
 
 import asyncio
 import contextlib
+import functools
 import logging
 import types
-from collections.abc import Iterator, Mapping, Sequence
+from collections.abc import Callable, Coroutine, Iterator, Mapping, Sequence
 from itertools import islice
 from typing import TYPE_CHECKING, Any, Final, TypeVar, cast
 
@@ -14,6 +15,7 @@ from .._comparison import Digests, StateComparison
 from .._core import Entry
 from .._entries import OBJECT, TIME
 from .._errors import ConfigError, NodeClosedError, RaftError, ReentrantCallError, safe_repr
+from .._fences import LogId
 from .._outcomes import Encoded
 from .._state_machine import (
     LOCAL_ERRORS,
@@ -35,6 +37,10 @@ from ._methods import Method, Methods
 from ._replicated import Replicated, check_objects, check_target
 from ._snapshot_codec import SnapshotCodec
 from ._staged_snapshot import StagedSnapshot
+from ._transactions._channels import LocalChannel
+from ._transactions._guarded import call_guarded
+from ._transactions._ledger import Ledger, Step
+from ._transactions._records import COMMIT, GUARDED, Commit, Guarded, Receipt, decoder_of
 
 if TYPE_CHECKING:
     from .._core import Core
@@ -92,6 +98,9 @@ class Objects(StateMachine[Any]):
         """Whether changes of the state are refused. True from the node's start on, except while the node applies
         entries or restores a snapshot."""
         self.remote = None
+        self.log: LogId | None = None
+        self._ledger = Ledger(self)
+        self._channel: LocalChannel | None = None
         self._core: Core | None = None
         self._is_applying = False
         self._alarm: float | None = None
@@ -107,6 +116,8 @@ class Objects(StateMachine[Any]):
                 getattr(target, table)._attach(self, hint)
         self._methods = Methods(self.targets)
         self._dispatch_info = {head: _dispatch_info(method) for head, method in self._methods.by_head.items()}
+        self._dispatch_info[COMMIT] = self._ledger.apply_commit, decoder_of(tuple[Commit]), (tuple,), None
+        self._dispatch_info[GUARDED] = self._ledger.apply_guarded, decoder_of(tuple[Guarded]), (Receipt, str), None
         self._known_commands = KnownCommands(
             self._methods.versions(), InitialFields(self.targets), LoggedTypes(self.targets)
         )
@@ -114,14 +125,16 @@ class Objects(StateMachine[Any]):
         if any(method.is_former for method in self._methods.by_head.values()):
             self._update_decoders()
         self.copies = StateComparison(_describe(self.targets), self._known_commands.encode_report, self._find_key)
-        self._answers = Answers(self.targets, self._methods)
-        self._snapshot_codec = SnapshotCodec(self.targets, self._known_commands, state_machine)
+        self._answers = Answers(self.targets, self._methods, self.channel)
+        self._snapshot_codec = SnapshotCodec(self.targets, self._known_commands, self._ledger, state_machine)
         self.copies.migrated = self._snapshot_codec.migrated
         self._load({name: read_fields(target, write_fields(target)) for name, target in self.targets.items()})
 
     def attach(self, node: Replica, core: Core) -> None:
-        self._core = core
-        self.caller = self.open_caller = Caller(node, core, self._methods, self._known_commands, self.copies.chores)
+        self._core, self.log = core, node._log_id
+        self.caller = self.open_caller = Caller(
+            node, core, self._methods, self._known_commands, self.copies.chores, lambda: self._ledger.receipts.size()
+        )
         self.is_frozen = True
         self.move_alarm()
 
@@ -211,6 +224,7 @@ class Objects(StateMachine[Any]):
         try:
             entry, saved = self._snapshot_codec.restore(staged, is_new=self.entry.index == 0)
             self.entry = entry or self.entry
+            self._ledger.restore(staged.ledger)
             self.copies.restart()
             self.copies.migrated = self._snapshot_codec.migrated
             self.copies.has_just_migrated = self._snapshot_codec.has_migrated
@@ -222,6 +236,43 @@ class Objects(StateMachine[Any]):
 
     def digests_for_check(self) -> tuple[Digests, bool]:
         return self._digests.for_check(self._known_commands.initial_fields.logged_values)
+
+    # Transactions, and commands with a key or a fence
+
+    def channel(self) -> LocalChannel:
+        if self.open_caller is None:
+            raise self.refusal("a transaction")
+        if self._channel is None:
+            self._channel = LocalChannel(self._ledger, self._methods, self.open_caller)
+        return self._channel
+
+    def call_guarded(self, *call: Any) -> Coroutine[Any, Any, Any]:
+        return call_guarded(self.channel(), *call)
+
+    def decode_step(self, data: bytes) -> Step:
+        """Decode a command that is inside of the entry which is being applied."""
+        try:
+            head = data[: data[0] + 1]
+            return self._methods.by_head[head], self._dispatch_info[head][1](data[len(head) :])
+        except (IndexError, KeyError, ValueError) as error:
+            raise self._mismatch_error(data, error) from None
+
+    def logged_target(self, name: str) -> Replicated:
+        if name not in self.targets:
+            raise ObjectsMismatch(f"a transaction has read the object {name!r}: start this node with the same objects")
+        return self.targets[name]
+
+    def before_commands(self, target: Replicated, hook: Callable[[], None]) -> None:
+        """From now on, call `hook` before each command of `target`. Other objects do not pay for it."""
+
+        def hooked(call: Callable[..., Any], *arguments: Any) -> Any:
+            hook()
+            return call(*arguments)
+
+        for head, method in self._methods.by_head.items():
+            if method.target is target:
+                call, *rest = self._dispatch_info[head]
+                self._dispatch_info[head] = functools.partial(hooked, call), *rest
 
     # Internal methods
 
@@ -267,6 +318,7 @@ class Objects(StateMachine[Any]):
         return result
 
     def _receive(self, entry: Entry) -> None:
+        self._ledger.receipts.expire(entry.timestamp)
         if entry.data:
             try:
                 node, asks, report = self._known_commands.receive(entry.data)
@@ -298,6 +350,7 @@ class Objects(StateMachine[Any]):
         for name, target in self.targets.items():
             if target._alarm is not None and target._alarm <= entry.timestamp:
                 target._alarm = None
+                self._ledger.note_wake(target)
                 try:
                     target.wake()
                 except LOCAL_ERRORS:

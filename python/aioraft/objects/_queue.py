@@ -36,7 +36,7 @@ class Job(NamedTuple, Generic[T]):
     """The number of the lease, which no other lease has. `done`, `renew` and `give_back` take it."""
 
 
-def _has_few_leases(queue: Queue[Any], _: float) -> bool:
+def _has_few_leases(queue: Queue[Any], *_: float) -> bool:
     return len(queue._leases) < _FREE_LEASES_MAX
 
 
@@ -71,6 +71,9 @@ class Queue(Replicated, Generic[T]):
     _is_counting: bool = False
     """Whether attempts are counted. Older builds do not count them, and all replicas must agree. So counting begins
     with the first `take` of version 2, which is proposed only once every voter knows that version."""
+    _last_number: int = 0
+    """The highest number of an item that is not the index of its entry: a transaction can put several items. From then
+    on, a delayed item has its negated number in `_ends`, because a lease may have the same number."""
     _ready: Local[ReadyItems]
     """The items that can be taken."""
     _restored_ready: Local[ReadyItems | None] = None
@@ -93,7 +96,7 @@ class Queue(Replicated, Generic[T]):
         """
         if 0 < self._maxsize <= len(self._items):
             raise OverflowError(f"the queue is full, with {len(self._items)} items: see wait_for_room")
-        number = self.entry.index
+        number = self._new_number()
         if delay:
             self._delay(number, delay)
         self._items[number] = (priority, item)
@@ -103,7 +106,7 @@ class Queue(Replicated, Generic[T]):
     @put.before(1)
     @grows(2)
     def _put_1(self, item: T, priority: int = 0) -> None:
-        number = self.entry.index
+        number = self._new_number()
         self._items[number] = (priority, item)
         self._offer(number, priority)
 
@@ -114,7 +117,7 @@ class Queue(Replicated, Generic[T]):
         self, item: T, priority: int = 0, delay: float = 0.0, attempts: int = 0, failed: bool = False
     ) -> None:
         """Add an item that has had `attempts` already, or was set aside: for `aioraft import`."""
-        number = self.entry.index
+        number = self._new_number()
         if failed:
             self._failed[number] = (priority, item)
             return
@@ -158,17 +161,24 @@ class Queue(Replicated, Generic[T]):
         """Lease the next item for `lease` seconds; return None if there is none."""
         if not self._is_counting:
             self._is_counting = True
-        return self._take_next(lease)
+        return self._take_next(self.entry.index, lease)
 
     @take.before(1)
     @grows(3, unless=_has_few_leases)
     def _take_1(self, lease: float = 30.0) -> Job[T] | None:
-        return self._take_next(lease)
+        return self._take_next(self.entry.index, lease)
 
-    def _take_next(self, lease: float) -> Job[T] | None:
+    @command
+    @since_level(5)
+    @grows(3, unless=_has_few_leases)
+    def _take_as(self, number: int, lease: float = 30.0) -> Job[T] | None:
+        """As `take`, for a transaction, which chooses the number of the lease."""
+        self._is_counting = True
+        return self._take_next(number, lease)
+
+    def _take_next(self, index: int, lease: float) -> Job[T] | None:
         if not self._ready:
             return None
-        index = self.entry.index
         self._deadlines.set(index, lease)
         number = self._ready.pop()
         self._leases[index] = number
@@ -238,7 +248,7 @@ class Queue(Replicated, Generic[T]):
         """Remove all items, also leased ones and those that were set aside."""
         for table in (self._items, self._leases, self._ends, self._delayed, self._returns, self._failed):
             table.clear()
-        self._is_counting = False
+        self._is_counting, self._last_number = False, 0
         self._ready = ReadyItems()
         self._deadlines.restart()
         self._producers.wake()
@@ -313,8 +323,15 @@ class Queue(Replicated, Generic[T]):
             if job is not None:
                 await self.give_back(job.lease, counts=False)
 
+    def _new_number(self) -> int:
+        index = self.entry.index
+        if index > self._last_number and index not in self._items and index not in self._failed:
+            return index
+        self._last_number = max(index, self._last_number) + 1
+        return self._last_number
+
     def _delay(self, number: int, seconds: float) -> None:
-        self._deadlines.set(number, seconds)
+        self._deadlines.set(-number if self._last_number else number, seconds)
         self._delayed[number] = None
 
     def _came_back(self, number: int, delay: float = 0.0, *, counts: bool = True) -> None:
@@ -346,10 +363,11 @@ class Queue(Replicated, Generic[T]):
     def wake(self) -> None:
         """Take back the items whose lease has ended, and offer those whose delay has ended."""
         for key in self._deadlines.due():
-            if self._delayed.pop(key, 0) is None:
-                self._offer(key)
-            else:
+            if key in self._leases:
                 self._came_back(self._leases.pop(key))
+            else:
+                del self._delayed[abs(key)]
+                self._offer(abs(key))
 
     def _prepare_load(self, tables: Mapping[str, Table[Any, Any]], *, has_new_types: bool) -> Iterator[None]:
         ready, items = ReadyItems(), tables["_items"]

@@ -154,6 +154,23 @@ class Dict(Replicated, Generic[V]):
         return len(keys)
 
     @command
+    @since_level(5)
+    @grows(is_bulk=True, has_ttl=True)
+    def replace(self, prefix: str, items: dict[str, V], ttl: float | None = None) -> None:
+        """Store several values, and remove all other keys that begin with `prefix`, in one step.
+
+        Raises `ApplyError`, caused by a ValueError, and changes nothing, if a key does not begin with `prefix`.
+        """
+        if (stray := next((key for key in items if not key.startswith(prefix)), None)) is not None:
+            raise ValueError(f"the key {stray!r} does not begin with {prefix!r}: give the keys with their prefix")
+        gone = [key for key in self._items._sorted_keys(prefix) if key not in items]
+        for key, value in items.items():
+            self._put(key, value, ttl)
+        for key in gone:
+            self._deadlines.drop(key)
+            self._remove(key)
+
+    @command
     def clear(self) -> None:
         """Remove everything. Readers of `watch` get an update with `is_whole`."""
         self._items.clear()

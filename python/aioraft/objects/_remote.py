@@ -12,7 +12,7 @@ import functools
 import math
 import time
 import typing
-from collections.abc import Awaitable, Callable, Mapping, Sequence
+from collections.abc import Awaitable, Callable, Coroutine, Mapping, Sequence
 from typing import TYPE_CHECKING, Any, Final, Never, TypeAlias, TypeVar
 
 from .._config import DEFAULT_TIMEOUT, Timeout, check_timeout, resolve_timeout
@@ -35,6 +35,7 @@ from .._pacing import Deadline, paced_call, pause_after_failures
 from ._caller import CHECK_AGAIN_S, describe_unknown_version, not_sent_error
 from ._gate import from_node
 from ._hints import parameters
+from ._lookup import OTHER_GENERATION
 from ._methods import Method
 from ._raised import revive
 from ._replicated import check_object_name, check_objects, check_target, schema_of
@@ -44,15 +45,12 @@ from ._values import decoder, encoder
 if TYPE_CHECKING:
     from .._config import Config
     from .._core import Core
+    from .._fences import LogId
     from ._replicated import Replicated, Sender, Signature
 
-__all__ = ["OTHER_GENERATION", "Admission", "Poll", "Remote", "hide_state"]
+__all__ = ["Admission", "Poll", "Remote", "hide_state"]
 
 T = TypeVar("T")
-
-OTHER_GENERATION: Final = "generation"
-"""The second argument of the `ConfigError` for a client whose types have another generation (see `_stored_types`). The
-third is the node's generation."""
 
 _POLL_INTERVAL_MIN_S: Final = 0.01
 """The shortest time between two polls for the same condition, if entries are applied all the time."""
@@ -74,8 +72,10 @@ class Remote:
     entry = Entry(0, 0, b"")
     is_frozen = False
     """Whether changes outside a command are refused. Always false: `_FieldOnNodes` refuses every use of a field."""
+    call_guarded: Callable[..., Coroutine[Any, Any, Any]]
+    """Set by the `Session` when it connects."""
 
-    def __init__(self, config: Config, objects: Mapping[str, Replicated]) -> None:
+    def __init__(self, config: Config, objects: Mapping[str, Replicated], log: LogId) -> None:
         """Raises `ConfigError` for objects that cannot be replicated, or that already belong to a node."""
         self.targets: dict[str, Replicated] = {}
         self.has_ended = False
@@ -83,6 +83,7 @@ class Remote:
         self.unfinished: set[asyncio.Task[None]] = set()
         self.successor: Callable[[str], Replicated] | None = None
         """Once the node of this session has got a copy of its group: returns the object that takes new calls."""
+        self.log = log
         self._config = config
         self._core: Core | None = None
         self._admission: AdmissionBatcher | None = None
@@ -202,7 +203,7 @@ class Remote:
                 except ReadTimeoutError as error:
                     raise not_sent_error(method.signature.what, str(error)) from error
                 except ConfigError as error:
-                    self._follow_generation(target, method.generation, error)
+                    self.follow_generation(target, method.generation, error)
                     return await self.command(target, name, args, kwargs, deadline.seconds())
                 data, seconds = method.head + calls[method], deadline.seconds()
             try:
@@ -223,25 +224,33 @@ class Remote:
 
     async def check_command(self, target: Replicated, name: str, kwargs: dict[str, Any]) -> None:
         """Raise what `command` would raise before it proposes, and propose nothing."""
+        await self.negotiate_version(target, name, (), kwargs, Deadline(self._config.propose_timeout))
+
+    async def negotiate_version(
+        self, target: Replicated, name: str, args: tuple[Any, ...], kwargs: dict[str, Any], deadline: Deadline
+    ) -> Method:
+        """Return the newest version in which the node would admit this call."""
         method, earlier = self._look_up(target, name)
-        calls = {method: method.signature.encode((), kwargs)}
+        calls = {method: method.signature.encode(args, kwargs)}
         for other in earlier:
             with contextlib.suppress(TypeError):  # this version takes other arguments
-                calls[other] = other.signature.encode((), kwargs)
+                calls[other] = other.signature.encode(args, kwargs)
         self._check_size({it: it.head + arguments for it, arguments in calls.items()})
-        seconds = self._config.propose_timeout
-        if self._trial is None or not await self._trial.admits(method.head + calls[method], seconds):
-            try:
-                await self._wait_for_admission(calls, Deadline(seconds))
-            except ConfigError as error:
-                self._follow_generation(target, method.generation, error)
-                await self.check_command(target, name, kwargs)
+        try:
+            if self._trial is not None and await self._trial.admits(method.head + calls[method], deadline.seconds()):
+                return method
+            return await self._wait_for_admission(calls, deadline)
+        except ReadTimeoutError as error:
+            raise not_sent_error(method.signature.what, str(error)) from error
+        except ConfigError as error:
+            self.follow_generation(target, method.generation, error)
+            return await self.negotiate_version(target, name, args, kwargs, deadline)
 
-    def _generation(self, target: Replicated) -> int:
+    def generation(self, target: Replicated) -> int:
         types = types_of(target._schema())
         return self._generations.get(target._name, 0) if types.is_untyped else types.generation
 
-    def _follow_generation(self, target: Replicated, sent: int, error: ConfigError) -> None:
+    def follow_generation(self, target: Replicated, sent: int, error: ConfigError) -> None:
         """Take the node's generation from its refusal, if the object has no types that could differ from the node's.
         Otherwise raise `error`.
         """
@@ -257,20 +266,20 @@ class Remote:
         """Run a query by `send`. Return the index of the last entry that the node had applied, and the result."""
         signature = target._schema().queries[name]
         while True:
-            generation = self._generation(target)
+            generation = self.generation(target)
             try:
                 index, encoded = await send(encode_query_question(target._name, name, arguments, generation))
             except RemoteError as error:
                 raise revive(error, signature.raises) from None
             except ConfigError as error:
-                self._follow_generation(target, generation, error)
+                self.follow_generation(target, generation, error)
             else:
                 return index, _read(signature, encoded)
 
     def _look_up(self, target: Replicated, name: str) -> tuple[Method, list[Method]]:
         """Return the newest version of a command, and the earlier ones."""
         versions = target._schema().commands[name].items()
-        generation = self._generation(target)
+        generation = self.generation(target)
         newest, *earlier = (Method(target, name, version, signature, generation) for version, signature in versions)
         return self._methods.setdefault((id(target), name), (newest, earlier))
 

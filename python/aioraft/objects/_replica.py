@@ -7,8 +7,9 @@ from typing import TYPE_CHECKING, Protocol
 
 if TYPE_CHECKING:
     from .._changes import MemberInfo
-    from .._config import Timeout
+    from .._config import Config, Timeout
     from .._core import Core
+    from .._fences import LogId
     from .._memory import Budget
     from .._replay import ReplayCheck
     from .._status import Status
@@ -19,6 +20,7 @@ __all__ = ["Replica"]
 class Replica(Protocol):
     """A `Node` or a `LocalGroup`, which describe these members."""
 
+    _log_id: LogId
     _propose_timeout: float | None
     _read_timeout: float | None
     _replay: ReplayCheck | None
@@ -27,6 +29,8 @@ class Replica(Protocol):
     def _is_group(self) -> bool: ...
     @property
     def id(self) -> int: ...
+    @property
+    def config(self) -> Config: ...
     def members(self) -> dict[int, MemberInfo]: ...
     def status(self) -> Status: ...
     async def read_barrier(self, *, timeout: Timeout = ...) -> int: ...

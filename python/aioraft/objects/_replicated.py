@@ -18,6 +18,7 @@ from typing import (
     Concatenate,
     Final,
     Generic,
+    NamedTuple,
     ParamSpec,
     Protocol,
     Self,
@@ -30,6 +31,7 @@ from typing import (
 from .._config import DEFAULT_TIMEOUT, Timeout
 from .._core import Entry
 from .._errors import ConfigError, MemoryLimitError, NodeClosedError, RaftError, describe_type, safe_repr
+from .._fences import Holding, LogId
 from .._outcomes import Encoded
 from .._pacing import raise_paced
 from ._growth import SMALL_BYTES, check_decodable
@@ -48,10 +50,12 @@ if TYPE_CHECKING:
     from ..sync import _blocking as blocking
 
 __all__ = [
+    "GUARDS",
     "UNATTACHED",
     "Command",
     "CommandCall",
     "Connection",
+    "Guards",
     "Home",
     "Local",
     "Polling",
@@ -77,6 +81,16 @@ class Home(Protocol):
 
     entry: Entry
     """The entry that is being applied, or was applied last."""
+
+    @property
+    def log(self) -> LogId | None:
+        """The log of the object's commands. None before the node has started."""
+        ...
+
+    @property
+    def call_guarded(self) -> Callable[..., Coroutine[Any, Any, Any]]:
+        """As `Sender.command`, with `Guards` as a further argument. Call it only if there is an `open_caller`."""
+        ...
 
     @property
     def remote(self) -> Connection | None:
@@ -141,6 +155,7 @@ class Unattached:
     """The home of an object that belongs to no node yet."""
 
     entry = Entry(0, 0, b"")
+    log = None
     remote = None
     open_caller = None
     is_frozen = False
@@ -153,6 +168,9 @@ class Unattached:
 
     def current(self, target: Target) -> Target:
         return target
+
+    async def call_guarded(self, *_: Any) -> Any:
+        raise self.refusal("a call")
 
     def refusal(self, what: str) -> RaftError:
         return NodeClosedError(
@@ -374,17 +392,30 @@ R = TypeVar("R")
 R_co = TypeVar("R_co", covariant=True)
 
 
+class Guards(NamedTuple):
+    """The idempotency key and the fence of a command."""
+
+    key: str | None
+    holding: Holding | None
+
+
+GUARDS: Final = "the guards"
+"""The keyword under which `using` passes `Guards`. No argument can have this name."""
+
+
 class CommandCall(Protocol[P, R_co]):
     """A command of an object, as a callable.
 
     `timeout` is in seconds, by default `Config.propose_timeout`; None waits for ever. If the method itself has an
-    argument `timeout`, the value goes to that argument instead.
+    argument `timeout`, the value goes to that argument instead. Likewise `holding`: see `Node.propose`.
     """
 
     @overload
     def __call__(self, *args: P.args, **kwargs: P.kwargs) -> Coroutine[Any, Any, R_co]: ...
     @overload
     def __call__(self, *args: Any, timeout: Timeout, **kwargs: Any) -> Coroutine[Any, Any, R_co]: ...
+    @overload
+    def __call__(self, *args: Any, holding: Holding | None, **kwargs: Any) -> Coroutine[Any, Any, R_co]: ...
 
 
 class Command(Generic[P, R]):
@@ -412,6 +443,7 @@ class Command(Generic[P, R]):
         """Return the method that proposes the command. It also has the attributes `before` and `encode`."""
         name, what = self.name, self.functions[self.version].__qualname__
         has_own_timeout = _has_own_timeout(self.functions[self.version])
+        has_own_holding = "holding" in signature_of(self.functions[self.version]).parameters
 
         def call(
             target: Replicated, /, *args: Any, timeout: Timeout = DEFAULT_TIMEOUT, **kwargs: Any
@@ -421,6 +453,12 @@ class Command(Generic[P, R]):
                 return raise_paced(target._home.refusal(what))
             if has_own_timeout and timeout is not DEFAULT_TIMEOUT:
                 kwargs["timeout"], timeout = timeout, DEFAULT_TIMEOUT
+            if kwargs:
+                key, holding = kwargs.pop(GUARDS, (None, None))
+                if not has_own_holding and (given := kwargs.pop("holding", None)) is not None:
+                    holding = given
+                if key is not None or holding is not None:
+                    return target._home.call_guarded(target, name, args, kwargs, timeout, Guards(key, holding))
             return caller.command(target, name, args, kwargs, timeout)
 
         method: Any = functools.wraps(self.functions[self.version])(call)
@@ -537,7 +575,8 @@ def command(function: Callable[..., Any] | None = None, /, *, version: int = 1, 
 
     A call is proposed as by `Node.propose`, and raises the same errors. Each node applies it exactly once, and the call
     returns the method's result on this node. Arguments that do not fit the annotations raise TypeError, and nothing is
-    sent. Each call takes `timeout=` as `propose` does, unless the method has an argument of that name.
+    sent. Each call takes `timeout=` and `holding=` as `propose` does, unless the method has an argument of that name.
+    `aioraft.using` gives it an idempotency key.
 
     As for `StateMachine.apply`, the method is not async, and depends only on its arguments and the object. `self.now`
     is the time; draw random numbers before the call, and pass them. If the method raises an exception, the caller gets
@@ -652,7 +691,8 @@ class Signature:
         self.check = _checking(self.decode, arguments)
         """As `decode`, for arguments that are not in the log yet."""
         self._write = writer(arguments, ARGUMENT_LEVELS_MAX, keeps_unset=True)
-        self._write_result = writer(self.hint)
+        self.write = writer(self.hint)
+        """Encodes a result."""
         self.read: Callable[[bytes], Any] = decoder(self.hint)
         """Decodes a result; raises ValueError if it has another type."""
         self.plain = plain_types(self.hint)
@@ -686,7 +726,7 @@ class Signature:
     def copy(self, result: Any) -> Any:
         """Encode and decode a result: the copy has the declared type."""
         try:
-            return self.read(self._write_result(result))
+            return self.read(self.write(result))
         except (TypeError, ValueError, OverflowError) as error:
             raise TypeError(
                 f"{self.what} returned {describe_type(result)}, where {self.hint} is declared: {error}"
@@ -694,7 +734,7 @@ class Signature:
 
     def _encode_result(self, result: Any) -> Any:
         value = self.copy(result)
-        return Encoded(value, self._write_result(value))
+        return Encoded(value, self.write(value))
 
     def _bind_arguments(self, args: tuple[Any, ...], kwargs: dict[str, Any]) -> tuple[Any, ...]:
         """Return all arguments by position, including those given by name and the defaults."""

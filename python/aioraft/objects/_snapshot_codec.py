@@ -18,6 +18,7 @@ from ._fields import check_fields, read_fields, write_fields
 from ._replicated import Replicated
 from ._staged_snapshot import StagedSnapshot
 from ._stored_types import types_of
+from ._transactions._ledger import Ledger
 from ._values import encoder
 
 if TYPE_CHECKING:
@@ -34,11 +35,16 @@ class SnapshotCodec:
     """
 
     def __init__(
-        self, targets: Mapping[str, Replicated], known_commands: KnownCommands, own: StateMachine[Any] | None
+        self,
+        targets: Mapping[str, Replicated],
+        known_commands: KnownCommands,
+        ledger: Ledger,
+        own: StateMachine[Any] | None,
     ) -> None:
         """`own` is the application's state machine, if it has one."""
         self._targets = targets
         self._known_commands = known_commands
+        self._ledger = ledger
         self._own = own
         self._migrations = sum(types_of(target._schema()).generation for target in targets.values())
         self.migrated = (self._migrations, 0) if self._migrations else None
@@ -58,6 +64,7 @@ class SnapshotCodec:
                 check_fields(target, fields)
                 parts.append([encoder()(("object", name, target._alarm, fields))])
             parts += [_table_chunks(name, table, getattr(target, table)) for table in target._schema().tables]
+        parts.append(self._ledger.save())
         if self._migrations:
             parts.append([encoder()(("migrated",))])  # the first release would misread the values: it refuses this
         objects = chain.from_iterable(parts)

@@ -15,6 +15,7 @@ from ._fields import Fields, InitialFields, encode_migrated
 from ._replicated import Replicated
 from ._stored_types import Upgrade, types_of, upgrade_of
 from ._table import Table
+from ._transactions._ledger import SavedLedger
 from ._values import decoder, encoder
 
 __all__ = ["StagedSnapshot"]
@@ -35,6 +36,7 @@ class StagedSnapshot:
         ]
         self._readers: dict[int, _ObjectReader] = {}
         """By `id(object)`, since an object can have several names."""
+        self.ledger = SavedLedger()
         self.head: dict[str, Any] | None = None
         """None if the snapshot is from a node without objects."""
         self.machine: Iterator[bytes] | None = None
@@ -101,6 +103,9 @@ class StagedSnapshot:
                         some = slice(start, start + _ROWS_AT_ONCE)
                         self._reader(name).read_rows(name, table, keys[some], values[some])
                         yield
+                case ["transactions", *part]:
+                    self.ledger.read(*part)
+                    yield
                 case ["migrated"]:
                     pass
                 case ["machine", is_single_value]:

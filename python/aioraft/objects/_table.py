@@ -10,6 +10,7 @@ from zlib import crc32
 
 from .._core import RowParts, Rows
 from .._errors import ConfigError
+from ._transactions._history import History
 from ._values import can_nest_deeply, decoder, has_floats, writer
 
 __all__ = ["Table", "frozen_state_error"]
@@ -56,12 +57,24 @@ class Table(MutableMapping[K, V]):
     `table[key]` returns a new copy: to change a list in a table, change the copy and assign it again.
     """
 
-    __slots__ = ("_has_floats", "_home", "_keys_version", "_needs_reencoding", "_read", "_rows", "_staged", "_write")
+    __slots__ = (
+        "_has_floats",
+        "_history",
+        "_home",
+        "_keys_version",
+        "_needs_reencoding",
+        "_read",
+        "_rows",
+        "_staged",
+        "_write",
+    )
 
     def __init__(self) -> None:
         self._rows = Rows()
         self._staged: Table[K, V] | None = None
         """During a restore: the rows of the snapshot that have been read so far."""
+        self._history: History | None = None
+        """Set once a transaction has read the table's keys."""
         self._home: Any = _UNFROZEN
         self._read: Callable[[bytes], V] = decoder(Any)
         self._write = writer(Any)
@@ -80,8 +93,10 @@ class Table(MutableMapping[K, V]):
         data = self._encode(value) if self._has_floats else self._write(value)
         if self._home.is_frozen:
             raise frozen_state_error("a Table")
-        if self._rows.put(key, data):
+        if is_new := self._rows.put(key, data):
             self._keys_version += 1
+        if self._history is not None:
+            self._history.mark(key, self._home.entry, is_new)
 
     def __delitem__(self, key: K) -> None:
         if self._home.is_frozen and key in self:
@@ -89,6 +104,8 @@ class Table(MutableMapping[K, V]):
         if not self._rows.remove(key):
             raise KeyError(key)
         self._keys_version += 1
+        if self._history is not None:
+            self._history.mark(key if isinstance(key, str) else int(key), self._home.entry, True)
 
     def __contains__(self, key: object) -> bool:
         return self._rows.has(key)
@@ -108,10 +125,12 @@ class Table(MutableMapping[K, V]):
 
     def clear(self) -> None:
         self._rows = self._rows_to_change().emptied()
+        if self._history is not None:
+            self._history.mark_all(self._home.entry)
 
     def _pop_newest(self) -> K | None:
         """Remove the newest key and return it. `popitem` would remove the oldest one."""
-        key: K | None = self._rows.newest()
+        key: K | None = next(iter(self._rows.newest(1)), None)
         if key is not None:
             del self[key]
         return key
@@ -171,7 +190,7 @@ class Table(MutableMapping[K, V]):
     def _stage(self) -> Table[K, V]:
         """Return an empty table of the same type, whose rows `_take_staged` will take."""
         staged = copy.copy(self)
-        staged._rows, staged._home = self._rows.emptied(), _UNFROZEN
+        staged._rows, staged._home, staged._history = self._rows.emptied(), _UNFROZEN, None
         self._staged = staged
         return staged
 

@@ -46,6 +46,7 @@ from ._names import (
     Timer,
     connect,
 )
+from ._transaction import Transaction
 from ._wrapping import Steps
 
 __all__ = [
@@ -70,5 +71,6 @@ __all__ = [
     "Term",
     "Tick",
     "Timer",
+    "Transaction",
     "connect",
 ]

@@ -13,6 +13,7 @@ from typing import (
 
 from .._config import Timeout
 from .._errors import ConfigError
+from .._fences import Holding
 
 __all__ = ["Blocking", "CommandCall", "QueryCall"]
 
@@ -55,6 +56,8 @@ class CommandCall(Protocol[P, R_co]):
     def __call__(self, *args: P.args, **kwargs: P.kwargs) -> R_co: ...
     @overload
     def __call__(self, *args: Any, timeout: Timeout, **kwargs: Any) -> R_co: ...
+    @overload
+    def __call__(self, *args: Any, holding: Holding | None, **kwargs: Any) -> R_co: ...
 
 
 class QueryCall(Protocol[P, R_co]):

@@ -21,6 +21,7 @@ from typing import (
     Never,
     Self,
     TypeVar,
+    TypeVarTuple,
     Unpack,
     cast,
     overload,
@@ -32,12 +33,15 @@ from .._config import DEFAULT_TIMEOUT, Config, Timeout
 from .._core import Entry
 from .._entries import Data
 from .._errors import ConfigError, NodeClosedError, RaftError, safe_repr
+from .._fences import Holding
 from .._node import _ById, _ByName, _JoinSettings
 from .._state_machine import StateMachine
 from ..coordination import Grant, _lock, _timer
+from ..coordination._holders import Claim
 from ..objects._hints import fill_in
 from ..objects._replicated import Replicated, find_on
 from ._blocking import Blocking
+from ._transaction import Transaction, transact
 from ._wrapping import (
     WAIT_S,
     ContextManagerProxy,
@@ -79,6 +83,7 @@ __all__ = [
 ]
 
 
+Args = TypeVarTuple("Args")
 B = TypeVar("B", bound="Blocking")
 G = TypeVar("G")
 K = TypeVar("K")
@@ -116,6 +121,10 @@ class Tick(ContextManagerProxy["Tick"], of=_timer.Tick):
     scheduled = value(_timer.Tick, lambda tick: tick.scheduled)
     token = value(_timer.Tick, lambda tick: tick.token)
     lost = value(_timer.Tick, lambda tick: tick.lost)
+
+    @property
+    def _claim(self) -> Claim:
+        return cast(Claim, self._target(self._per_process.runner())._claim)
 
     def __exit__(
         self, kind: type[BaseException] | None, error: BaseException | None, trace: TracebackType | None
@@ -253,6 +262,20 @@ class Calls(Proxy, Returning[R]):
         def propose_many(self, items: Any, *, timeout: Any = ..., return_exceptions: Any = ...) -> Any: ...
     else:
         propose_many = wrapped(_Calls.propose_many)
+
+    def transact(
+        self,
+        function: Callable[[Transaction, *Args], T],
+        /,
+        *args: *Args,
+        key: str | None = None,
+        timeout: Timeout = DEFAULT_TIMEOUT,
+        holding: Holding | None = None,
+    ) -> T:
+        """As `aioraft.Node.transact`, for a plain function, which runs on this thread."""
+        run = self._run(lambda calls: calls._begin_run(function, key, timeout, holding))
+        return cast(T, transact(self._per_process.runner(), run, function, args))
+
     query = blocking(_Calls.query)
     read_barrier = blocking(_Calls.read_barrier)
     commits = returning_proxy(Commits, _Calls.commits)

@@ -40,6 +40,7 @@ __all__ = [
     "PerProcess",
     "Proxy",
     "Returning",
+    "Runner",
     "Steps",
     "blocking",
     "iterating",

@@ -809,7 +809,7 @@ class Rows:
         """
         Return the last of the `count` earliest times that is not after `until`, or None.
         """
-    def newest(self, /) -> Any | None:
+    def newest(self, /, count: int) -> list[Any]:
         """
         Return the key that was added last, or None.
         """

@@ -273,3 +273,25 @@ def some(schema: dict[str, Any], rng: random.Random) -> Any:
             return {name: some(schema.get("additionalProperties") or {}, rng) for name in ("", "b")}
         case _:
             return rng.choice([None, 1.5, -(2**63), 2**70, "text", [1, ["2"]], {"a": {"b": True}}])
+
+
+async def test_a_transaction_compares_and_then_takes_one_branch(served: Served) -> None:
+    def call(name: str, method: str, **arguments: object) -> dict[str, object]:
+        return {"object": name, "call": method, "with": arguments}
+
+    async def post(body: object) -> tuple[int, Any]:
+        return await served.call("POST", "/transaction", json.dumps(body))
+
+    put = call("keys", "put", key="owner", value="ada")
+    body = {
+        "if": [call("keys", "get", key="owner") | {"value": None}, call("hits", "value") | {"is": "<", "value": 9}],
+        "then": [put, call("hits", "add", n=2)],
+        "else": [call("keys", "get", key="owner")],
+    }
+    assert (await post({"then": [put, call("steps", "set", index=0, item=1)]}))[0] == 409
+    for wrong in (call("hits", "sub"), call("hats", "add"), call("hits", "add", n="1"), call("hits", "add", m=1), 5):
+        assert (await post({"then": [put], "else": [wrong]}))[0] == 400
+    assert (await post({"iff": body["if"], "then": [put]}))[0] == 400
+    for _ in range(2):
+        assert await post({**body, "key": "r1"}) == (200, {"succeeded": True, "results": [None, 2]})
+    assert await post(body) == (200, {"succeeded": False, "results": ["ada"]})

@@ -10,6 +10,7 @@ import shlex
 import shutil
 import subprocess
 import sys
+import urllib.request
 from collections.abc import Iterator
 from typing import Any
 
@@ -66,6 +67,15 @@ def test_the_program_uses_the_same_keys(served: list[Served], capsys: pytest.Cap
     exec(compile(here(program, served), DOCUMENT, "exec", dont_inherit=True), shown)
     asyncio.run(shown["main"]())
     assert "'colour': 'green'" in capsys.readouterr().out
+
+
+def test_the_transaction(served: list[Served]) -> None:
+    [body] = blocks(DOCUMENT, "json")
+    # The other tests share these nodes, and take the first job.
+    body = body.replace('"ship order 7"', '"ship order 7", "priority": -1')
+    for expected in ({"succeeded": True, "results": [None, None]}, {"succeeded": False, "results": ["paid"]}):
+        with urllib.request.urlopen(f"{served[0].url}/transaction", body.encode(), timeout=60) as answer:
+            assert json.load(answer) == expected
 
 
 def test_environment_variables_alone_configure_a_node() -> None:

@@ -1,0 +1,229 @@
+"""`Channel`: how transactions reach their log. A node uses its own copy, and a client asks the `LocalChannel` of its
+node.
+"""
+
+from __future__ import annotations
+
+import abc
+import asyncio
+import itertools
+import secrets
+from collections.abc import Collection, Sequence
+from typing import TYPE_CHECKING, Any, Final
+
+from ..._entries import OBJECT, wait_for_room
+from ..._errors import ConfigError, NotCommittedError, OutcomeUnknownError, ReadTimeoutError
+from ..._fences import Holding, fence_of
+from ..._outcomes import DeclinedError, await_query, error_of, of_error
+from ..._pacing import Deadline
+from .._caller import CHECK_AGAIN_S, not_sent_error
+from .._gate import from_node
+from .._stored_types import types_of
+from .._values import encoder
+from ._admission import Admission
+from ._lines import Lines
+from ._reader import Reader
+from ._records import COMMIT, GUARDED, Ask, Commit, Decision, Guarded, Read, Reading, Receipt, decoder_of
+
+if TYPE_CHECKING:
+    from ..._config import Config
+    from ..._core import Core
+    from ..._fences import LogId
+    from .._caller import Caller
+    from .._methods import Method, Methods
+    from .._remote import Remote
+    from .._replicated import Replicated
+    from ._ledger import Ledger
+
+__all__ = ["Channel", "LocalChannel", "RemoteChannel"]
+
+_FEW_READS: Final = 16
+"""So many reads are sent with each further one, which may save a round trip."""
+
+_FIRST_PAUSE_S: Final = 0.005
+
+
+class Channel(abc.ABC):
+    def __init__(self, core: Core, config: Config, log: LogId) -> None:
+        self.core = core
+        self.config = config
+        self.log = log
+        self.lines = Lines()
+        self.numbers = itertools.count(secrets.randbits(63))
+
+    @abc.abstractmethod
+    def generation(self, target: Replicated) -> int: ...
+
+    @abc.abstractmethod
+    async def encode(
+        self, target: Replicated, command: str, args: tuple[Any, ...], kwargs: dict[str, Any], deadline: Deadline
+    ) -> tuple[Method, bytes]:
+        """Return the newest version of a command that every voter knows, and a call in it."""
+
+    @abc.abstractmethod
+    async def read(
+        self, index: int | None, reads: Collection[Read], asks: Sequence[Ask], deadline: Deadline
+    ) -> Reading:
+        """See `Reader.read`. The first read, without an `index`, is linearizable."""
+
+    @abc.abstractmethod
+    async def was_applied(self, number: int, after: int, deadline: Deadline) -> bool | None:
+        """See `Reader.was_applied`."""
+
+    @abc.abstractmethod
+    async def propose(self, what: str, record: Commit | Guarded, holding: Holding | None, deadline: Deadline) -> Any:
+        """Return what the `Ledger` has returned for the entry. `what` names it in errors."""
+
+    @abc.abstractmethod
+    def follow_generation(self, target: Replicated, sent: int, error: ConfigError) -> None:
+        """Raise `error`, unless a read of `target` can be repeated with the node's generation."""
+
+    async def _send(self, data: bytes, holding: Holding | None, deadline: Deadline, *, is_unchecked: bool) -> Any:
+        core = self.core
+        seconds = await wait_for_room(core, deadline.seconds()) if core.full else deadline.seconds()
+        fence = fence_of(holding, self.log, core)
+        return await core.propose_in_task(data, seconds, OBJECT, None, is_unchecked, fence)
+
+
+class LocalChannel(Channel):
+    def __init__(self, ledger: Ledger, methods: Methods, caller: Caller) -> None:
+        super().__init__(caller.core, caller.node.config, caller.node._log_id)
+        self._caller = caller
+        self._targets = ledger.host.targets
+        self.admission = Admission(ledger.host, methods, caller)
+        self._reader = Reader(ledger, self.admission.check_step)
+
+    def generation(self, target: Replicated) -> int:
+        return types_of(self._targets[target._name]._schema()).generation
+
+    def follow_generation(self, target: Replicated, sent: int, error: ConfigError) -> None:
+        raise error
+
+    async def encode(
+        self, target: Replicated, command: str, args: tuple[Any, ...], kwargs: dict[str, Any], deadline: Deadline
+    ) -> tuple[Method, bytes]:
+        if (method := self._caller.agreed.get((target._name, command))) is not None:
+            return method, method.head + method.signature.encode(args, kwargs)
+        own = self._targets[target._name]
+        return await self._caller.negotiate_version(own, command, args, kwargs, deadline.seconds())
+
+    async def read(
+        self, index: int | None, reads: Collection[Read], asks: Sequence[Ask], deadline: Deadline
+    ) -> Reading:
+        if index is None:
+            await self.core.read_barrier(deadline.seconds())
+        if self.core.stopped is not None:
+            self._caller.node._running_core()
+        return self._reader.read(index, reads, asks)
+
+    async def was_applied(self, number: int, after: int, deadline: Deadline) -> bool | None:
+        await self.core.read_barrier(deadline.seconds())
+        return self._reader.was_applied(number, after)
+
+    async def propose(self, what: str, record: Commit | Guarded, holding: Holding | None, deadline: Deadline) -> Any:
+        pause_s = _FIRST_PAUSE_S
+        while isinstance(size_bytes := self.admission.check_own(record), str):
+            self._caller.node._running_core()
+            pause_s = await _pause(what, size_bytes, pause_s, deadline)
+        data, budget = _entry_of(record), self._caller.gate.budget
+        budget.taken_bytes += size_bytes
+        try:
+            return await self._send(data, holding, deadline, is_unchecked=False)
+        except (OutcomeUnknownError, asyncio.CancelledError):  # it may still be applied
+            budget.promise([data], [size_bytes])
+            raise
+        finally:
+            budget.ended_bytes += size_bytes
+
+    def answer(self, question: str, *arguments: Any) -> Any:
+        """Answer a `RemoteChannel`."""
+        if question == "admit":
+            return self.admission.admit(*arguments)
+        if question == "verdict":
+            return self._reader.was_applied(*arguments)
+        if (reading := self._reader.read(*arguments)) is None:
+            return None
+        return reading[0], [
+            (read, data, None if error is None else of_error(error)) for read, data, error in reading[1]
+        ]
+
+
+class RemoteChannel(Channel):
+    def __init__(self, remote: Remote, config: Config) -> None:
+        super().__init__(remote.core, config, remote.log)
+        self._remote = remote
+        self._agreed: dict[tuple[int, str], Method] = {}
+        """The commands whose newest version was admitted before, by `id(object)` and their names."""
+
+    def generation(self, target: Replicated) -> int:
+        return self._remote.generation(target)
+
+    def follow_generation(self, target: Replicated, sent: int, error: ConfigError) -> None:
+        self._remote.follow_generation(target, sent, error)
+        self._agreed.clear()
+
+    async def encode(
+        self, target: Replicated, command: str, args: tuple[Any, ...], kwargs: dict[str, Any], deadline: Deadline
+    ) -> tuple[Method, bytes]:
+        method = self._agreed.get((id(target), command))
+        if method is None:
+            method = await self._remote.negotiate_version(target, command, args, kwargs, deadline)
+            if method.declared_version == max(target._schema().commands[command]):
+                self._agreed[id(target), command] = method
+        return method, method.head + method.signature.encode(args, kwargs)
+
+    async def read(
+        self, index: int | None, reads: Collection[Read], asks: Sequence[Ask], deadline: Deadline
+    ) -> Reading:
+        reading: Reading = None
+        if asks and len(reads) > _FEW_READS:
+            reading = await self._ask(Reading, ("read", index, None, asks), deadline, stale=True)
+        reading = reading or await self._ask(
+            Reading, ("read", index, [*reads], asks), deadline, stale=index is not None
+        )
+        return reading and (reading[0], [(read, data, error and error_of(error)) for read, data, error in reading[1]])
+
+    async def was_applied(self, number: int, after: int, deadline: Deadline) -> bool | None:
+        verdict: bool | None = await self._ask(bool | None, ("verdict", number, after), deadline, stale=False)
+        return verdict
+
+    async def propose(self, what: str, record: Commit | Guarded, holding: Holding | None, deadline: Deadline) -> Any:
+        data = _entry_of(record)
+        try:
+            _, result = await self._send(data, holding, deadline, is_unchecked=True)
+        except DeclinedError:
+            result = None
+        if result is None:
+            self._agreed.clear()
+            await self._wait_for_admission(what, data, deadline)
+            _, result = await self._send(data, holding, deadline, is_unchecked=False)
+        return decoder_of(Decision if isinstance(record, Commit) else Receipt | str)(result)
+
+    async def _wait_for_admission(self, what: str, data: bytes, deadline: Deadline) -> None:
+        pause_s = _FIRST_PAUSE_S
+        try:
+            while (reason := await self._ask(str | None, ("admit", data), deadline, stale=False)) is not None:
+                pause_s = await _pause(what, reason, pause_s, deadline)
+        except ReadTimeoutError as error:
+            raise not_sent_error(what, str(error)) from error
+
+    async def _ask(self, hint: Any, question: tuple[Any, ...], deadline: Deadline, *, stale: bool) -> Any:
+        try:
+            _, answer = await await_query(
+                self.core.query(encoder()(("transaction", *question)), OBJECT, stale, deadline.seconds())
+            )
+        except NotCommittedError as error:
+            raise from_node(error) from None
+        return decoder_of(hint)(answer)
+
+
+def _entry_of(record: Commit | Guarded) -> bytes:
+    return (COMMIT if isinstance(record, Commit) else GUARDED) + encoder()((record,))  # as the arguments of a command
+
+
+async def _pause(what: str, reason: str, seconds: float, deadline: Deadline) -> float:
+    """Wait before an entry is checked again, and return the next pause. Memory becomes free without any event."""
+    if (left_s := deadline.seconds()) is not None and left_s <= seconds:
+        raise not_sent_error(what, reason)
+    await asyncio.sleep(seconds)
+    return min(2 * seconds, CHECK_AGAIN_S)

@@ -1,0 +1,82 @@
+"""`Transaction`: a transaction whose function runs on the calling thread, and whose calls run on the loop's."""
+
+from __future__ import annotations
+
+import functools
+import inspect
+from collections.abc import Awaitable, Callable
+from typing import Any, ParamSpec, TypeVar, cast
+
+from .._errors import ConfigError, describe_type
+from ..objects._transactions import _transaction
+from ..objects._transactions._run import Run, is_conflict
+from ..objects._transactions._transaction import Conflict, split_command
+from ._blocking import CommandCall
+from ._wrapping import Proxy, Runner
+
+__all__ = ["Transaction", "transact"]
+
+P = ParamSpec("P")
+T = TypeVar("T")
+
+
+class Transaction:
+    """As `aioraft.Transaction`, with blocking calls."""
+
+    def __init__(self, runner: Runner, attempt: _transaction.Transaction) -> None:
+        self._runner = runner
+        self._attempt = attempt
+
+    def on(self, target: T) -> T:
+        """Return an object as this transaction sees it: see `aioraft.Transaction.on`."""
+        return cast(T, _View(self._wait, self._attempt.on(_target_of(target))))
+
+    def write(self, command: CommandCall[P, Any], /, *args: P.args, **kwargs: P.kwargs) -> None:
+        """Add a command without asking for its result: see `aioraft.Transaction.write`."""
+        proxy, name = split_command(command)
+        self._wait(self._attempt.write, getattr(_target_of(proxy), name), *args, **kwargs)
+
+    def _wait(self, call: Callable[..., Awaitable[Any]], /, *args: Any, **kwargs: Any) -> Any:
+        async def on_loop() -> Any:
+            try:
+                return await call(*args, **kwargs)
+            except Conflict:  # the loop would report it as an exception that no one has retrieved
+                return Conflict
+
+        if (result := self._runner.thread.call(on_loop)) is Conflict:
+            raise Conflict
+        return result
+
+
+class _View:
+    def __init__(self, wait: Callable[..., Any], view: object) -> None:
+        self.__wait = wait
+        self.__view = view
+
+    def __getattr__(self, name: str) -> Any:
+        return functools.partial(self.__wait, getattr(self.__view, name))
+
+
+def _target_of(proxy: object) -> Any:
+    if not isinstance(proxy, Proxy):
+        raise ConfigError(f"on({describe_type(proxy)}): it takes what object() returns, or the state of a group")
+    return proxy._target(proxy._per_process.runner())
+
+
+def transact(runner: Runner, run: Run, function: Callable[..., Any], args: tuple[Any, ...]) -> Any:
+    try:
+        while (attempt := runner.thread.call(run.begin)) is not None:
+            try:
+                result = function(Transaction(runner, attempt), *args)
+            except BaseException as error:
+                if not is_conflict(attempt, error):
+                    raise
+                continue
+            if inspect.iscoroutine(result):
+                result.close()
+                raise ConfigError("aioraft.sync runs a plain function: define it without `async` and `await`")
+            if runner.thread.call(run.commit, attempt, result):
+                return result
+        return run.first_result
+    finally:
+        runner.thread.post(run.close)
