@@ -4,7 +4,6 @@ Open http://127.0.0.1:8081/lobby and http://127.0.0.1:8082/lobby, or any other r
 others have every message, and the chat continues there. There is no login: every visitor can write.
 """
 
-import asyncio
 import contextlib
 import sys
 from typing import NamedTuple
@@ -13,7 +12,7 @@ from aiohttp import web
 
 import aioraft
 import aioraft.aiohttp
-from aioraft.objects import Local, Waiters
+from aioraft.objects import wait_until
 
 MEMBERS = {1: "127.0.0.1:7401", 2: "127.0.0.1:7402", 3: "127.0.0.1:7403"}
 ROOMS_MAX = 100  # each room costs every node some work, even without messages
@@ -65,16 +64,11 @@ class Room(aioraft.Replicated):
     """The state of a room. Every room is a group, with its own log and leader."""
 
     messages: list[Message]
-    readers: Local[Waiters]  # the requests that wait on this node
-
-    def __init__(self) -> None:
-        self.messages, self.readers = [], Waiters(self)
 
     @aioraft.command
     def say(self, author: str, text: str) -> None:
         self.messages.append(Message(self.entry.index, author, text))
         del self.messages[:-MESSAGES_MAX]
-        self.readers.wake()
 
     @aioraft.query
     def after(self, number: int) -> list[Message]:
@@ -114,9 +108,7 @@ async def read(request: web.Request) -> web.Response:
     room, number = await room_of(request), int(request.match_info["number"])
     messages: list[Message] = []
     with contextlib.suppress(TimeoutError):
-        async with asyncio.timeout(20):
-            while not (messages := await room.after(number)):
-                await room.readers.wait()
+        messages = await wait_until(room.after, number, timeout=20)
     return web.json_response([message._asdict() for message in messages])
 
 

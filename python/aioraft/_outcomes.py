@@ -20,6 +20,7 @@ from ._entries import APPLICATION
 from ._errors import ApplyError, ConfigError, NotCommittedError, RemoteError
 
 if TYPE_CHECKING:
+    from ._core import Core
     from ._state_machine import StateMachine
 
 __all__ = [
@@ -37,6 +38,7 @@ __all__ = [
     "of_result",
     "too_long",
     "unwrap_result",
+    "wait",
 ]
 
 _RESULT: Final = b"\0"
@@ -140,6 +142,14 @@ def admits(machine: Any, commands: list[bytes]) -> bool:
         return bool(machine.admits_commands(commands))
     except Exception:
         return False
+
+
+def wait(machine: Any, core: Core, token: int, question: bytes | None) -> None:
+    """Begin a client's wait at the replicated objects. Without a `question`, end it."""
+    if hasattr(machine, "query_object"):
+        machine.client_waits.handle(token, question)
+    elif question is not None:
+        core.answer_wait(token, of_error(ConfigError("these nodes have no replicated objects")))
 
 
 # On a client

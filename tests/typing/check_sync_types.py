@@ -7,7 +7,7 @@ from typing import Any, Never, assert_type
 import aioraft
 import aioraft.sync
 from aioraft.coordination import Grant, Leader
-from aioraft.objects import Counter, Dict, Job, Map, Queue, Set, Update
+from aioraft.objects import Counter, Dict, Job, Map, Queue, Set, Update, wait_until, watch_query
 
 
 class Stock(aioraft.Replicated):
@@ -91,3 +91,12 @@ def the_nodes(machine: aioraft.StateMachine[int]) -> None:
     only = aioraft.sync.Node(id=1, members=members, data_dir=None, objects={"stock": Stock()})
     assert_type(only, aioraft.sync.Node[Never])
     assert_type(aioraft.sync.connect("127.0.0.1:1"), aioraft.sync.Client)
+
+
+async def the_watched_queries(stock: Stock, blocking: BlockingStock) -> None:
+    assert_type(await anext(watch_query(stock.count, "bolt")), int | None)
+    assert_type(await wait_until(stock.count, sku="bolt"), int)
+    assert_type(await wait_until(stock.count, "bolt", timeout=5), int)
+    assert_type(next(aioraft.sync.watch_query(blocking.count, "bolt")), int | None)
+    assert_type(aioraft.sync.wait_until(blocking.count, "bolt", timeout=5), int)
+    watch_query(stock.count, 5)  # type: ignore[arg-type]  # pyright: ignore[reportArgumentType]

@@ -20,10 +20,14 @@ and the check of a replay. `_gate` refuses commands for which a voter has no mem
 that msgspec does not. `_raised` brings declared exceptions to clients. When types change, `_stored_types` and
 `_logged_types` know with which shapes the snapshot and the log were written, and `_conversion` refuses the values or
 runs their `_migrations`.
+
+`_turns` decides which waiters of a queue are woken. `_query_watch` follows the result of any query, which `_results`
+keeps current on the node. A client waits through `_remote_wait`, and `_client_waits` stands in for it on the node.
 """
 
 from ._migrations import migration
 from ._objects import Objects, ObjectsMismatch
+from ._query_watch import wait_until, watch_query
 from ._queue import Job, Queue
 from ._ready_made import Counter, Dict, List, Map, Set
 from ._replicated import Command, Local, Query, QueryCall, Replicated, command, query
@@ -53,4 +57,6 @@ __all__ = [
     "command",
     "migration",
     "query",
+    "wait_until",
+    "watch_query",
 ]

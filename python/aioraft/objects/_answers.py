@@ -17,7 +17,7 @@ from ._growth import check_decodable
 from ._headers import command_header, split_header
 from ._methods import Method, Methods
 from ._remote import OTHER_GENERATION, Admission
-from ._replicated import Replicated
+from ._replicated import Replicated, Signature
 from ._stored_types import GENERATION, types_of
 from ._values import decoder
 
@@ -46,8 +46,9 @@ class Answers:
             case ["entries" | "trial" as kind, entries]:
                 return caller is not None and self.admits_all(entries, caller, is_trial=kind == "trial")
             case ["query", target, query, arguments, *generation] if len(generation) < 2:
-                _check_generation(self._target(target), generation[0] if generation else 0)
-                return self._query(self._target(target), query, arguments)
+                found, signature = self.find_query(target, query, arguments, *generation)
+                result = signature.function(found, *signature.read_arguments(arguments))
+                return result if type(result) in signature.plain else signature.reply(result)
             case other:
                 raise ConfigError(
                     f"the client asks for {safe_repr(other)}, which needs a newer aioraft: upgrade the nodes"
@@ -105,13 +106,15 @@ class Answers:
                 return method.version, []
         return 0, lacking[0]
 
-    def _query(self, target: Replicated, query: str, arguments: bytes) -> Any:
+    def find_query(self, name: str, query: str, arguments: bytes, generation: int = 0) -> tuple[Replicated, Signature]:
+        """Return the object and the query that a client names, if this node can run it with these arguments."""
+        target = self._target(name)
+        _check_generation(target, generation)
         signature = target._schema().queries.get(query)
         if signature is None:
             raise _unknown_method_error(target, query)
         check_decodable(arguments, signature.what)
-        result = signature.function(target, *signature.read_arguments(arguments))
-        return result if type(result) in signature.plain else signature.reply(result)
+        return target, signature
 
 
 def _check_generation(target: Replicated, generation: int) -> None:

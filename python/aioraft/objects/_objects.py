@@ -5,7 +5,7 @@ from __future__ import annotations
 import asyncio
 import logging
 import types
-from collections.abc import Mapping, Sequence
+from collections.abc import Iterable, Mapping, Sequence
 from itertools import islice
 from typing import TYPE_CHECKING, Any, Final, TypeVar, cast
 
@@ -25,6 +25,7 @@ from .._state_machine import (
 )
 from ._answers import Answers
 from ._caller import Caller, KnownCommands
+from ._client_waits import ClientWaits
 from ._conversion import TypeChanged
 from ._digests import ObjectDigests
 from ._fields import InitialFields, read_fields, write_fields
@@ -32,6 +33,7 @@ from ._headers import split_header
 from ._logged_types import LoggedTypes
 from ._methods import Method, Methods
 from ._replicated import Replicated, check_objects, check_target
+from ._results import Results
 from ._snapshot_codec import SnapshotCodec
 
 if TYPE_CHECKING:
@@ -113,6 +115,8 @@ class Objects(StateMachine[Any]):
             self._update_decoders()
         self.copies = StateComparison(_describe(self.targets), self._known_commands.encode_report, self._find_key)
         self._answers = Answers(self.targets, self._methods)
+        self.results = Results()
+        self.client_waits = ClientWaits(self._answers, self.results)
         self._snapshot_codec = SnapshotCodec(self.targets, self._known_commands, state_machine)
         self.copies.migrated = self._snapshot_codec.migrated
         self._load({name: read_fields(target, write_fields(target)) for name, target in self.targets.items()})
@@ -121,6 +125,7 @@ class Objects(StateMachine[Any]):
         self._core = core
         self.caller = self.open_caller = Caller(node, core, self._methods, self._known_commands, self.copies.chores)
         self.is_frozen = True
+        self.client_waits.attach(core)
         self.move_alarm()
 
     @property
@@ -168,6 +173,8 @@ class Objects(StateMachine[Any]):
             self.open_caller, self._is_applying, self.is_frozen = self.caller, False, self.caller is not None
         if self.caller is not None:
             self.caller.gate.applied(entries)
+            if self.results.watched:
+                self.results.note_changed(self._changed_by(entries))
         return results
 
     def query(self, question: bytes) -> Any:
@@ -215,7 +222,15 @@ class Objects(StateMachine[Any]):
         """Call `load` of all objects. New objects need it too, so that they equal restored ones."""
         for name, target in self.targets.items():
             target.load(saved[name])
+        self.results.note_changed(self.targets)
         self.move_alarm()
+
+    def _changed_by(self, entries: Sequence[Entry]) -> Iterable[str]:
+        """Return the names of the objects that these applied entries may have changed, apart from their `wake`."""
+        if any(entry.kind == TIME and entry.data for entry in entries):  # a note can bring initial fields
+            return self.targets
+        heads = {(data := entry.data)[: data[0] + 1] for entry in entries if entry.kind == OBJECT}
+        return {self._methods.by_head[head].target._name for head in heads}
 
     def _update_decoders(self) -> None:
         for head, method in self._methods.by_head.items():
@@ -281,6 +296,7 @@ class Objects(StateMachine[Any]):
         for name, target in self.targets.items():
             if target._alarm is not None and target._alarm <= entry.timestamp:
                 target._alarm = None
+                self.results.note_changed([name])
                 try:
                     target.wake()
                 except LOCAL_ERRORS:

@@ -5,18 +5,21 @@ from __future__ import annotations
 import asyncio
 import contextlib
 import heapq
+import math
 from typing import Any, Final, Generic, NamedTuple, TypeVar
 
 from .._config import check_timeout
 from .._errors import RaftError, ReadTimeoutError
 from .._memory import ROW_BYTES
+from .._outcomes import DeclinedError
 from .._pacing import Deadline
 from .._status import NO_LEADER
 from ._growth import decoded_bytes, grows, handles
 from ._levels import since_level
 from ._replicated import Local, Replicated, command, query
 from ._table import Table
-from ._waiting import Deadlines, Waiters, wait_or_move
+from ._turns import Turns
+from ._waiting import Deadlines, wait_or_move
 
 __all__ = ["Job", "Queue"]
 
@@ -72,14 +75,14 @@ class Queue(Replicated, Generic[T]):
     _ready: Local[list[tuple[int, int]]]
     """A heap of the items that can be taken, each as (-priority, number)."""
     _deadlines: Local[Deadlines[int]]
-    _consumers: Local[Waiters]
-    _producers: Local[Waiters]
+    _consumers: Local[Turns]
+    _producers: Local[Turns]
 
     def __init__(self, *, maxsize: int = 0, attempts: int = 0) -> None:
         self._maxsize, self._attempts_max = maxsize, attempts
         self._ready = []
         self._deadlines = Deadlines(self, self._ends)
-        self._consumers, self._producers = Waiters(self), Waiters(self)
+        self._consumers, self._producers = Turns(self, self._count_ready), Turns(self, self._count_room)
 
     @command(version=2)
     @grows(4)
@@ -88,7 +91,9 @@ class Queue(Replicated, Generic[T]):
         caused by an OverflowError.
         """
         if 0 < self._maxsize <= len(self._items):
+            self._producers.note_missed()
             raise OverflowError(f"the queue is full, with {len(self._items)} items: see wait_for_room")
+        self._producers.note_used()
         number = self.entry.index
         if delay:
             self._delay(number, delay)
@@ -125,9 +130,11 @@ class Queue(Replicated, Generic[T]):
     async def wait_for_room(self, *, timeout: float | None = None) -> None:
         """Wait until the queue is not full. If another producer was quicker, `put` still fails.
 
+        One producer is woken for each free place, and another if that one puts nothing for half a second.
+
         `timeout`: seconds; None waits for ever. Raises `ReadTimeoutError`.
         """
-        await self._until("_has_room", "_producers", timeout, "the queue was full")
+        await self._until("_has_room", timeout, "the queue was full")
 
     async def get(self, *, lease: float = 30.0, timeout: float | None = None) -> Job[T]:
         """Wait for an item, and lease it for `lease` seconds. If the call is cancelled, it takes no item.
@@ -136,7 +143,7 @@ class Queue(Replicated, Generic[T]):
         """
         deadline = Deadline(check_timeout(timeout))
         while True:
-            await self._until("_has_ready", "_consumers", deadline.seconds(), "there was no item")
+            await self._until("_has_ready", deadline.seconds(), "there was no item")
             taking = asyncio.ensure_future(self._take(lease))
             try:
                 job = await asyncio.shield(taking)
@@ -163,10 +170,12 @@ class Queue(Replicated, Generic[T]):
 
     def _take_next(self, lease: float) -> Job[T] | None:
         if not self._ready:
+            self._consumers.note_missed()
             return None
         index = self.entry.index
         self._deadlines.set(index, lease)
         _, number = heapq.heappop(self._ready)
+        self._consumers.note_used()
         self._leases[index] = number
         return Job(self._items[number][1], index)
 
@@ -271,10 +280,31 @@ class Queue(Replicated, Generic[T]):
     def _has_room(self) -> bool:
         return not 0 < self._maxsize <= len(self._items)
 
-    async def _until(self, condition: str, waiters: str, seconds: float | None, otherwise: str) -> None:
-        """Wait until the query `condition` returns true. A node runs it on its replica, whose attribute `waiters` wakes
-        it, and a client asks its node.
-        """
+    def _count_ready(self) -> int:
+        return len(self._ready)
+
+    def _count_room(self) -> float:
+        return self._maxsize - len(self._items) if self._maxsize > 0 else math.inf
+
+    def _turns_for(self, condition: str) -> Turns:
+        return self._consumers if condition == "_has_ready" else self._producers
+
+    async def _wait_for_turn(self, condition: str, seconds: float | None) -> bool:
+        query = self._schema().queries[condition]
+        if (remote := self._home.remote) is None:
+            if seconds != 0 or not query.function(self):
+                await self._turns_for(condition).wait(seconds)
+            return True
+        wait, arguments = remote.wait(self), query.encode((), {})
+        while True:
+            try:
+                return bool(await wait.ask("turn", seconds, condition, arguments))
+            except DeclinedError:
+                if (await wait.poll(condition, arguments))[1]:
+                    return True
+
+    async def _until(self, condition: str, seconds: float | None, otherwise: str) -> None:
+        """Wait until the query `condition` returns true, and it is this caller's turn."""
         queue, limit = self._home.current(self), asyncio.timeout(seconds)
         if queue._home.remote is not None and seconds == 0:  # ask once: no node answers before such a deadline
             if not await getattr(self, condition)():
@@ -282,12 +312,8 @@ class Queue(Replicated, Generic[T]):
             return
         try:
             async with limit:
-                while (remote := queue._home.remote) is None:
-                    if queue._schema().queries[condition].function(queue):
-                        return
-                    await wait_or_move(queue, getattr(queue, waiters).wait())
+                while not await wait_or_move(queue, queue._wait_for_turn(condition, seconds)):
                     queue = self._home.current(self)
-                await remote.until(queue, condition)
         except TimeoutError as error:
             if not limit.expired():
                 raise
@@ -300,7 +326,7 @@ class Queue(Replicated, Generic[T]):
         try:
             return await self.take(lease)
         except Exception:
-            self._home.current(self)._consumers.wake(1)  # the item is still there: wake another consumer for it
+            self._home.current(self)._consumers.pass_on()  # the item is still there: wake another consumer for it
             raise
 
     async def _return(self, taking: asyncio.Future[Job[T] | None]) -> None:
@@ -331,13 +357,13 @@ class Queue(Replicated, Generic[T]):
         del self._items[number]
         if number in self._returns:
             del self._returns[number]
-        self._producers.wake()  # all producers, because the first one might not call `put` after all
+        self._producers.wake()
 
     def _offer(self, number: int, priority: int | None = None) -> None:
         if priority is None:
             priority, _ = self._items[number]
         heapq.heappush(self._ready, (-priority, number))
-        self._consumers.wake(1)
+        self._consumers.wake()
 
     def wake(self) -> None:
         """Take back the items whose lease has ended, and offer those whose delay has ended."""

@@ -17,7 +17,7 @@ from ._replicated import Local, Replicated, command, query
 from ._shapes import shape_of
 from ._table import Table
 from ._values import encoder, plain_types, writer
-from ._waiting import DELETED, Changes, Deadlines, Update, Watch
+from ._waiting import DELETED, Changes, Cursor, Deadlines, Update, Watch
 
 __all__ = ["Counter", "Dict", "List", "Map", "Set"]
 
@@ -113,7 +113,7 @@ class Dict(Replicated, Generic[V]):
 
     def __init__(self) -> None:
         self._deadlines = Deadlines(self, self._ends)
-        self._changes = Changes(self, self._under)
+        self._changes = Changes(self)
         self._order = _KeyIndex(self._items)
 
     @command
@@ -257,7 +257,15 @@ class Dict(Replicated, Generic[V]):
         return Watch(self, prefix, after)
 
     @query
+    def _watch_step(
+        self, prefix: str, position: int | None, last_key: str | None, page_scale: int
+    ) -> tuple[list[Update[V]], str | None]:
+        """What a client's `watch` waits for."""
+        return self._changes.step(Cursor(prefix, position, last_key, page_scale))
+
+    @query
     def _changed(self, prefix: str, after: int | None) -> list[Update[V]]:
+        """What clients of former releases poll."""
         self._changes.watch()
         return self._changes.after(after, prefix)
 

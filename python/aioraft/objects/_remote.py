@@ -37,6 +37,7 @@ from ._gate import from_node
 from ._hints import parameters
 from ._methods import Method
 from ._raised import revive
+from ._remote_wait import RemoteWait
 from ._replicated import check_object_name, check_objects, check_target, schema_of
 from ._stored_types import types_of
 from ._values import decoder, encoder
@@ -162,7 +163,7 @@ class Remote:
 
     def future(self) -> Never:
         """Raise `ConfigError`, since nothing wakes `Waiters` on a client."""
-        raise ConfigError("Waiters work only on nodes: on a client, use a query")
+        raise ConfigError("Waiters work only on nodes: on a client, use wait_until or watch_query")
 
     async def command(
         self, target: Replicated, name: str, args: tuple[Any, ...], kwargs: dict[str, Any], timeout: Timeout
@@ -371,10 +372,8 @@ class Remote:
         )
         return result
 
-    async def until(self, target: Replicated, name: str) -> None:
-        poll = self.poll()
-        while not (await poll.query(target, name))[1]:
-            pass
+    def wait(self, target: Replicated) -> RemoteWait:
+        return RemoteWait(self, target)
 
     def poll(self) -> Poll:
         return Poll(self)
@@ -395,12 +394,6 @@ class Poll:
         self._pause_max_s = pause_max_s
         self._seen_index: int | None = None
         self._asked_at = 0.0
-
-    async def query(self, target: Replicated, name: str, *args: Any) -> tuple[int, Any]:
-        """Run a query as with `stale=True`. Return the index of the last entry that the node had applied, and the
-        result.
-        """
-        return await self._remote.ask(target, name, target._schema().queries[name].encode(args, {}), self.next)
 
     @paced_call
     async def next(self, question: bytes, deadline: Deadline | None = None) -> tuple[int, bytes]:

@@ -46,6 +46,7 @@ if TYPE_CHECKING:
 
     from .._core import Core
     from ..sync import _blocking as blocking
+    from ._remote_wait import RemoteWait
 
 __all__ = [
     "UNATTACHED",
@@ -54,7 +55,6 @@ __all__ = [
     "Connection",
     "Home",
     "Local",
-    "Polling",
     "Query",
     "QueryCall",
     "Replicated",
@@ -114,20 +114,8 @@ class Home(Protocol):
 class Connection(Protocol):
     """How an object on a client waits for changes of its state, which is on the nodes: a `Remote`."""
 
-    async def until(self, target: Replicated, name: str) -> None:
-        """Wait until the query `name` returns true."""
-        ...
-
-    def poll(self) -> Polling:
-        """Return a `Poll`, which repeats a query whenever the node has applied an entry."""
-        ...
-
-
-class Polling(Protocol):
-    """What objects need of a `Poll`."""
-
-    async def query(self, target: Replicated, name: str, *args: Any) -> tuple[int, Any]:
-        """Return the index of the last entry that the node had applied, and the result of the query."""
+    def wait(self, target: Replicated) -> RemoteWait:
+        """Return the means for one reader to wait for news of `target`."""
         ...
 
 
@@ -216,8 +204,8 @@ class Replicated:
 
     The state is what the class body annotates. Allowed types are builtin ones (no sets), dataclasses, pydantic models,
     unions of those, named tuples and `msgspec.Struct`. A `list` or `dict` without a default starts empty. `Table` is
-    for large dictionaries, `Local` for attributes that are not replicated. `wake_at` sets a timer, `Waiters` let tasks
-    wait for a condition without polling, and `save` and `load` convert state that the codec cannot write. An instance
+    for large dictionaries, `Local` for attributes that are not replicated. `wake_at` sets a timer, `wait_until` and
+    `watch_query` follow a query's result, and `save` and `load` convert state that the codec cannot write. An instance
     belongs to one node. Arguments of `__init__` take effect only on the first node that has the object: that node
     writes the initial values into the log, and all other nodes use them.
     """

@@ -11,22 +11,26 @@ import dataclasses
 import enum
 import heapq
 import math
-from collections import OrderedDict, deque
-from collections.abc import AsyncIterator, Awaitable, Callable, Iterator, Mapping, MutableMapping
+from collections import Counter, OrderedDict, deque
+from collections.abc import AsyncIterator, Awaitable, Iterator, Mapping, MutableMapping
+from itertools import islice
 from typing import TYPE_CHECKING, Any, Final, Generic, TypeVar
 
 from .._entries import epoch_of
 from .._errors import NodeClosedError
 from .._moved import CopyMovedError
+from .._outcomes import DeclinedError
 from .._pacing import paced_call
 
 if TYPE_CHECKING:
+    from ._ready_made import Dict
     from ._replicated import Connection, Replicated
     from ._table import Table
 
 __all__ = [
     "DELETED",
     "Changes",
+    "Cursor",
     "Deadlines",
     "RemoteChanges",
     "Update",
@@ -76,13 +80,17 @@ class Waiters:
                 remaining = None if remaining is None else remaining - 1
 
 
-async def wait_or_move(owner: Replicated, waiting: Awaitable[None]) -> None:
-    """Wait for a change of `owner`, or until its copy has moved and another object stands for it."""
+T = TypeVar("T")
+
+
+async def wait_or_move(owner: Replicated, waiting: Awaitable[T]) -> T | None:
+    """Wait for a change of `owner`. Return None if its copy has moved, and another object stands for it."""
     try:
-        await waiting
+        return await waiting
     except CopyMovedError:
-        if owner._home.current(owner) is owner:
-            raise
+        if owner._home.current(owner) is not owner:
+            return None
+        raise
 
 
 K = TypeVar("K", bound=str | int)
@@ -153,6 +161,11 @@ _KEPT_BYTES: Final = 16 * 1024 * 1024
 """Limits on the changes that are kept for readers: their number, and the bytes of their entries. A reader that is
 further behind starts again with the whole content."""
 
+_PAGE_KEYS: Final = 2000
+_PAGE_BYTES: Final = 1024 * 1024
+_PAGE_BYTES_MAX: Final = 64 * 1024 * 1024
+"""The whole content is read in pages, so that it neither blocks the node's event loop nor exceeds a message."""
+
 
 class _Gone(enum.Enum):
     GONE = "gone"
@@ -186,19 +199,41 @@ class Update(Generic[V]):
         mirror.update(self.items)
 
 
-class Changes(Generic[V]):
-    """The latest changes of an object, for its readers on this node."""
+@dataclasses.dataclass(slots=True)
+class Cursor:
+    """How far a reader of the keys with a prefix has come."""
 
-    def __init__(self, owner: Replicated, read_all: Callable[[str], dict[str, V]]) -> None:
-        """`read_all` returns the items of `owner` whose keys begin with a prefix."""
+    prefix: str
+    position: int | None
+    """The reader has all changes up to the entry with this index. None: it has nothing."""
+    last_key: str | None = None
+    """While it reads the whole content: the last key of the last page."""
+    page_scale: int = 1
+    """Multiplies the size of pages. It doubles if too much has changed between two pages, so that the reading ends."""
+
+
+class _Readers(Waiters):
+    """The readers that wait for the next change under one prefix."""
+
+    __slots__ = ("quiet_through",)
+
+    def __init__(self, owner: Replicated) -> None:
+        super().__init__(owner)
+        self.quiet_through: int | None = None
+        """Once they are woken: nothing has concerned them up to this index."""
+
+
+class Changes(Generic[V]):
+    """The latest changes of a `Dict`, for its readers on this node."""
+
+    def __init__(self, owner: Dict[V]) -> None:
         self._owner = owner
-        self._read_all = read_all
         self.is_watched = False
         """Whether changes are recorded, which begins with the first reader."""
-        self._readers: dict[str, Waiters] = {}
+        self._readers: dict[str, _Readers] = {}
         """The readers that wait for a change, by their prefixes."""
-        self._unread = self._unread_bytes = 0
-        """The number of changes since all readers were last woken, and the sizes of their entries."""
+        self._lengths = Counter[int]()
+        """How many of these prefixes have each length."""
         self._recent: deque[tuple[int, str, V | _Gone, int]] = deque()
         self._bytes = 0
         self._complete_after = 0  # `_recent` has every change after the entry with this index
@@ -215,26 +250,24 @@ class Changes(Generic[V]):
             self._complete_after, _, _, dropped = self._recent.popleft()
             self._bytes -= dropped
         if self._readers:
-            self._unread += 1
-            self._unread_bytes += size
-            # Wake all readers before their unread changes are dropped, even readers whose keys have not changed.
-            wakes_all = self._unread > _KEPT // 2 or self._unread_bytes > _KEPT_BYTES // 2
-            self._wake(None if wakes_all else key)
+            for prefix in [key[:length] for length in self._lengths if key[:length] in self._readers]:
+                self._wake(prefix, entry.index - 1)
 
-    def _wake(self, key: str | None = None) -> None:
-        """Wake the readers of a changed key, or all."""
-        if key is None:
-            self._unread = self._unread_bytes = 0
-        for prefix, readers in self._readers.items():
-            if readers.waiting and (key is None or key.startswith(prefix)):
-                readers.wake()
+    def _wake(self, prefix: str, quiet_through: int) -> None:
+        if (readers := self._readers.pop(prefix, None)) is not None:
+            self._lengths[len(prefix)] -= 1
+            if not self._lengths[len(prefix)]:
+                del self._lengths[len(prefix)]
+            readers.quiet_through = quiet_through
+            readers.wake()
 
     def reset(self) -> None:
         """Drop the recorded changes after a restore or `clear`. Readers start again with the whole content."""
         self._recent.clear()
         self._bytes = 0
         self._complete_after = self._owner.entry.index
-        self._wake()
+        for prefix in list(self._readers):
+            self._wake(prefix, 0)
 
     def watch(self) -> None:
         if not self.is_watched:
@@ -246,29 +279,70 @@ class Changes(Generic[V]):
         """Whether the node has started."""
         return self._owner._home.open_caller is not None
 
-    async def read(self, after: int | None, prefix: str) -> tuple[int, list[Update[V]]]:
-        return self._owner.entry.index, self.after(after, prefix)
+    async def read(self, cursor: Cursor) -> tuple[list[Update[V]], str | None]:
+        """As `step`, once there is an update. Meanwhile `cursor` advances past the changes of other keys."""
+        while not (found := self.step(cursor))[0]:
+            caller = self._owner._home.open_caller
+            if caller is not None and (cursor.position or 0) > self._owner.entry.index:
+                # Either this node lags, or the index is from another history. Any entry can show which.
+                await caller.core.wait_applied(caller.core.applied)
+            else:
+                await self._wait(cursor)
+        return found
 
-    async def wait(self, prefix: str, after: int) -> None:
-        """Wait for a change of a key that begins with `prefix`, after the entry `after`. May end earlier."""
-        caller = self._owner._home.open_caller
-        if caller is not None and after > self._owner.entry.index:
-            # Either this node lags, or the index is from another history. Any entry can show which.
-            return await caller.core.wait_applied(caller.core.applied)
-        readers = self._readers.setdefault(prefix, Waiters(self._owner))
+    async def _wait(self, cursor: Cursor) -> None:
+        prefix, position = cursor.prefix, max(cursor.position or 0, self._owner.entry.index)
+        if (readers := self._readers.get(prefix)) is None:
+            readers = self._readers[prefix] = _Readers(self._owner)
+            self._lengths[len(prefix)] += 1
         try:
             await readers.wait()
         finally:
-            if not readers.waiting and self._readers.get(prefix) is readers:
-                del self._readers[prefix]
+            quiet_through = self._owner.entry.index if readers.quiet_through is None else readers.quiet_through
+            cursor.position = max(position, quiet_through)
+            if quiet_through:
+                self._first_seen = min(self._first_seen or quiet_through, quiet_through)
+            if not readers.waiting and readers.quiet_through is None:
+                self._wake(prefix, quiet_through)
+
+    def step(self, cursor: Cursor) -> tuple[list[Update[V]], str | None]:
+        """Return the next updates of a reader, and its next `Cursor.last_key`.
+
+        The first page of the whole content is an update with `is_whole`. Each further page follows the changes since
+        the page before, so all of them together give the content as of the last page.
+        """
+        self.watch()
+        index, updates = self._owner.entry.index, self._recorded_after(cursor.position, cursor.prefix)
+        if updates is not None and cursor.last_key is None:
+            return updates, None
+        if (cursor.position or 0) > index:  # the earlier pages are from a node that is ahead
+            updates = None
+        items, last_key = self._page(cursor, None if updates is None else cursor.last_key)
+        return [*(updates or ()), Update(index, items, frozenset(), is_whole=updates is None)], last_key
+
+    def _page(self, cursor: Cursor, after: str | None) -> tuple[dict[str, V], str | None]:
+        """Return the items that follow the key `after`, and the last of their keys unless no more follow."""
+        table, limit = self._owner._items, _PAGE_KEYS * cursor.page_scale
+        keys = list(islice(self._owner._order.keys_after(after, cursor.prefix), limit + 1))
+        bytes_left = min(_PAGE_BYTES * cursor.page_scale, _PAGE_BYTES_MAX)
+        for count, key in enumerate(keys):
+            bytes_left -= len(key) + len(table._find(key) or b"")
+            if count == limit or (count and bytes_left < 0):
+                return {key: table[key] for key in keys[:count]}, keys[count - 1]
+        return self._owner._under(cursor.prefix) if after is None else {key: table[key] for key in keys}, None
 
     def after(self, index: int | None, prefix: str) -> list[Update[V]]:
         """Return the updates after the entry `index`, or one with the whole content if some of them are no longer
         known.
         """
+        if (updates := self._recorded_after(index, prefix)) is not None:
+            return updates
+        return [Update(self._owner.entry.index, self._owner._under(prefix), frozenset(), is_whole=True)]
+
+    def _recorded_after(self, index: int | None, prefix: str) -> list[Update[V]] | None:
         self._first_seen = self._first_seen or self._owner.entry.index
         if index is None or index < self._complete_after or self._is_foreign(index):
-            return [Update(self._owner.entry.index, self._read_all(prefix), frozenset(), is_whole=True)]
+            return None
         entries: dict[int, dict[str, V | _Gone]] = {}
         for at, key, value, _ in reversed(self._recent):
             if at <= index:
@@ -301,19 +375,25 @@ class RemoteChanges(Generic[V]):
     has_begun = True
 
     def __init__(self, remote: Connection, owner: Replicated) -> None:
-        """`owner` has the query `_changed`."""
-        self._owner = owner
-        self._poll = remote.poll()
+        self._queries = owner._schema().queries
+        self._wait = remote.wait(owner)
 
     def watch(self) -> None:
         """Do nothing: the node begins to record at the first `read`."""
 
-    async def read(self, after: int | None, prefix: str) -> tuple[int, list[Update[V]]]:
-        """Return the index of the last entry that the node has applied, and the updates after the entry `after`."""
-        return await self._poll.query(self._owner, "_changed", prefix, after)
-
-    async def wait(self, prefix: str, after: int) -> None:
-        """Do nothing: the next `read` waits for a change."""
+    async def read(self, cursor: Cursor) -> tuple[list[Update[V]], str | None]:
+        """As `Changes.read`. At a node of a former release there may be no update."""
+        fields = cursor.prefix, cursor.position, cursor.last_key, cursor.page_scale
+        try:
+            # Only the node's cursor advances past other keys. So the wait goes on there if this call is cancelled.
+            arguments = self._queries["_watch_step"].encode(fields, {})
+            updates, last_key = await self._wait.ask("changes", None, "_watch_step", arguments, resumes=True)
+        except DeclinedError:
+            after, last_key = cursor.position if cursor.last_key is None else None, None
+            arguments = self._queries["_changed"].encode((cursor.prefix, after), {})
+            newest, updates = await self._wait.poll("_changed", arguments)
+            cursor.position = max(cursor.position or 0, newest)
+        return updates, last_key
 
 
 class Watch(AsyncIterator[Update[V]]):
@@ -322,8 +402,9 @@ class Watch(AsyncIterator[Update[V]]):
     def __init__(self, owner: Replicated, prefix: str, after: int | None) -> None:
         """Start after the entry `after`, or with the whole content if it is None. `owner` has `_changes`."""
         self._follow(owner._home.current(owner))
-        self._prefix = prefix
-        self._position = after
+        self._cursor = Cursor(prefix, after)
+        self._pages: dict[str, V] = {}
+        """The whole content, as far as it has arrived."""
         self._buffer: deque[Update[V]] = deque()
 
     def _follow(self, owner: Any) -> None:
@@ -343,17 +424,28 @@ class Watch(AsyncIterator[Update[V]]):
             while not self._buffer:
                 if (owner := self._owner._home.current(self._owner)) is not self._owner:
                     self._follow(owner)
-                newest, found = await self._changes.read(self._position, self._prefix)
-                self._buffer.extend(found)
-                if not found:
-                    # Everything up to `newest` counts as read. The caller's `after` may be higher, if it comes from
-                    # another node.
-                    self._position = max(self._position or 0, newest)
-                    await wait_or_move(owner, self._changes.wait(self._prefix, self._position))
+                if self._cursor.last_key is not None:
+                    await asyncio.sleep(0)  # other tasks run between two pages
+                found = await wait_or_move(owner, self._changes.read(self._cursor))
+                if found and found[0]:
+                    self._take(*found)
         except NodeClosedError:
             if not self._changes.has_begun:
                 raise
             raise StopAsyncIteration from None
-        update = self._buffer.popleft()
-        self._position = update.index
-        return update
+        return self._buffer.popleft()
+
+    def _take(self, updates: list[Update[V]], last_key: str | None) -> None:
+        """Buffer updates. Pages are put together first: the reader gets the whole content as one update."""
+        cursor = self._cursor
+        has_pages, cursor.position, cursor.last_key = cursor.last_key is not None, updates[-1].index, last_key
+        if not has_pages and last_key is None:
+            self._buffer.extend(updates)
+            return
+        if has_pages and updates[0].is_whole:
+            cursor.page_scale = min(2 * cursor.page_scale, _PAGE_BYTES_MAX)
+        for update in updates:
+            update.into(self._pages)
+        if last_key is None:
+            self._buffer.append(Update(cursor.position, self._pages, frozenset(), is_whole=True))
+            self._pages, cursor.page_scale = {}, 1

@@ -12,8 +12,8 @@ docs/sync.md says which programs this is for, and how it behaves.
 
 Calls have these deadlines. If a call takes `timeout`, None removes its deadline.
 
-- `connect`, `lock`, `semaphore`, `ready`, `wait_for_leader`, `snapshot`, `Queue.get` and `Queue.wait_for_room` wait
-  10 seconds at most. Their asynchronous forms have no deadline.
+- `connect`, `lock`, `semaphore`, `ready`, `wait_for_leader`, `snapshot`, `wait_until`, `Queue.get` and
+  `Queue.wait_for_room` wait 10 seconds at most. Their asynchronous forms have no deadline.
 - Other calls have the deadlines in `Config`: 10 seconds for proposals and reads.
 - The first call also connects. Connecting has the deadline of `connect`, not that of the call.
 - Entering an `election`, its `leader()` and `resign()`, iterations, `wait_stopped()`, and the start of a node with
@@ -46,6 +46,7 @@ from ._names import (
     Timer,
     connect,
 )
+from ._query_watch import wait_until, watch_query
 from ._wrapping import Steps
 
 __all__ = [
@@ -71,4 +72,6 @@ __all__ = [
     "Tick",
     "Timer",
     "connect",
+    "wait_until",
+    "watch_query",
 ]

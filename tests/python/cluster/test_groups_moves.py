@@ -13,7 +13,7 @@ from typing import Any
 import pytest
 
 import aioraft
-from aioraft.objects import Counter, Dict, Queue
+from aioraft.objects import Counter, Dict, Queue, wait_until
 from aioraft.testing import Cluster
 from machines import Adder, Kept
 from processes import DEADLINE_S
@@ -144,7 +144,7 @@ async def test_a_watch_misses_no_change() -> None:
                 (await anext(watch)).into(mirror)
 
         for key, move in zip("abc", (it.away, it.back, it.away), strict=True):
-            following = asyncio.create_task(follow(key))
+            following = asyncio.gather(follow(key), wait_until(it.handle.state.get, key))
             await move()
             await it.other.state.put(key, 1)
             await following

@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import asyncio
 import re
 from typing import Any
 
@@ -9,9 +10,10 @@ import pytest
 
 from aioraft.objects import Dict, Objects, Queue
 from aioraft.testing.plugin import RaftCluster, RaftSimulation
+from beside import beside
 from documents import ROOT, blocks
 
-ACCOUNTS, MODELS, EXCEPTIONS = blocks("docs/objects.md", "python")
+ACCOUNTS, WAITING, MODELS, EXCEPTIONS = blocks("docs/objects.md", "python")
 
 
 def run(program: str) -> dict[str, Any]:
@@ -22,13 +24,18 @@ def run(program: str) -> dict[str, Any]:
 
 @pytest.mark.asyncio
 async def test_accounts(raft_cluster: RaftCluster, capsys: pytest.CaptureFixture[str]) -> None:
-    shown = run(ACCOUNTS)
+    shown = run(ACCOUNTS + WAITING)
     async with raft_cluster(3, lambda: Objects({"accounts": shown["Accounts"]()})) as cluster:
         accounts = shown["Accounts"].on(cluster.nodes[0], "accounts")
         await shown["pay"](accounts)
         assert capsys.readouterr().out == "200 of which this node knew 200\n"
         assert not await accounts.transfer("ann", "bob", 301)
         assert (await accounts.balance("ann"), await accounts.balance("bob")) == (300, 200)
+        sent = asyncio.Queue[int]()
+        async with beside(shown["show_balance"](accounts, "eve", sent.put)):
+            for cents in (5, 10):
+                await accounts.deposit("eve", 5)
+                assert await sent.get() == cents
 
 
 @pytest.mark.asyncio

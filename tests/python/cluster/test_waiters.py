@@ -1,0 +1,202 @@
+"""What waiters and watchers cost, on nodes and clients: log entries, requests, and runs of their code."""
+
+from __future__ import annotations
+
+import asyncio
+import contextlib
+import gc
+from collections.abc import AsyncIterator
+from typing import Any
+
+import pytest
+import pytest_asyncio
+
+import aioraft
+from aioraft._outcomes import DeclinedError
+from aioraft.objects import Dict, Objects, Queue, _turns, _waiting, wait_until, watch_query
+from aioraft.objects._remote_wait import RemoteWait
+from aioraft.testing import Cluster
+from beside import beside
+from waiting import DEADLINE_S, until
+
+pytestmark = pytest.mark.asyncio
+
+ITEMS = 20
+
+
+def make() -> Objects:
+    return Objects({"keys": Dict[Any](), "jobs": Queue[int](maxsize=1)})
+
+
+@pytest_asyncio.fixture
+async def cluster() -> AsyncIterator[Cluster[Any]]:
+    async with Cluster(1, make) as cluster:
+        await Dict[Any].on(cluster.nodes[0], "keys").clear()  # waits for the node's note
+        yield cluster
+
+
+@pytest_asyncio.fixture(params=["node", "client"])
+async def caller(request: pytest.FixtureRequest, cluster: Cluster[Any]) -> AsyncIterator[aioraft.Calls[Any]]:
+    async with cluster.connect() as client:
+        yield client if request.param == "client" else cluster.nodes[0]
+
+
+@pytest.fixture
+def steps(monkeypatch: pytest.MonkeyPatch) -> list[int]:
+    """For each time that a node has looked for a watcher's updates, how many items it has found."""
+    found = list[int]()
+    step = _waiting.Changes[Any].step
+
+    def counted(*arguments: Any) -> Any:
+        result = step(*arguments)
+        found.append(sum(len(update.items) for update in result[0]))
+        return result
+
+    monkeypatch.setattr(_waiting.Changes, "step", counted)
+    return found
+
+
+async def until_waiting(cluster: Cluster[Any], count: int) -> None:
+    queues = [Queue[int].on(node, "jobs") for node in cluster.nodes]
+    lines = [turns._waiters.waiting for it in queues for turns in (it._consumers, it._producers)]
+    await until(lambda: sum(map(len, lines)) == count, f"{count} wait")
+
+
+async def entries_for_an_item(cluster: Cluster[Any], consumers: list[aioraft.Calls[Any]]) -> float:
+    async def consume(jobs: Queue[int]) -> None:
+        while True:
+            done.put_nowait(await jobs.done((await jobs.get()).lease))
+
+    node, done = await cluster.leader(), asyncio.Queue[bool]()
+    await Queue[int].on(node, "jobs").clear()
+    async with beside(*(consume(Queue[int].on(it, "jobs")) for it in consumers)), asyncio.timeout(DEADLINE_S):
+        await until_waiting(cluster, len(consumers))
+        before = await node.read_barrier()
+        for item in range(ITEMS):
+            await Queue[int].on(node, "jobs").put(item)
+            assert await done.get()
+        return (await node.read_barrier() - before) / ITEMS
+
+
+async def test_one_of_a_hundred_consumers_is_woken(cluster: Cluster[Any], caller: aioraft.Calls[Any]) -> None:
+    assert await entries_for_an_item(cluster, 100 * [caller]) <= 4
+
+
+async def test_consumers_at_several_nodes_stop_colliding(monkeypatch: pytest.MonkeyPatch) -> None:
+    monkeypatch.setattr(_turns, "_HESITATION_S", (0.1, 0.6))  # for a busy machine
+    async with Cluster(3, make) as cluster:
+        cluster.delay(0.002)
+        assert await entries_for_an_item(cluster, [*cluster.nodes * 33]) <= 4
+
+
+async def test_one_of_a_hundred_producers_is_woken(cluster: Cluster[Any], caller: aioraft.Calls[Any]) -> None:
+    async def produce(jobs: Queue[int]) -> None:
+        while True:
+            await jobs.wait_for_room()
+            with contextlib.suppress(aioraft.ApplyError):
+                await jobs.put(1)
+
+    [node] = cluster.nodes
+    jobs, before = Queue[int].on(node, "jobs"), await node.read_barrier()
+    async with beside(*(produce(Queue[int].on(caller, "jobs")) for _ in range(100))):
+        for _ in range(ITEMS):
+            await jobs.done((await jobs.get(timeout=DEADLINE_S)).lease)
+        assert await node.read_barrier() - before <= 4 * ITEMS
+
+
+async def test_others_are_woken_if_a_turn_is_not_used(
+    caller: aioraft.Calls[Any], monkeypatch: pytest.MonkeyPatch
+) -> None:
+    monkeypatch.setattr(_turns, "_TURN_S", 0.02)
+    jobs = Queue[int].on(caller, "jobs")
+    async with asyncio.timeout(10):  # one at a time, they would need 20 s
+        await asyncio.gather(*(jobs.wait_for_room() for _ in range(1000)))
+
+
+async def test_an_unused_turn_causes_no_timeout(cluster: Cluster[Any], monkeypatch: pytest.MonkeyPatch) -> None:
+    monkeypatch.setattr(_turns, "_TURN_S", 3600)
+    for timeout in (None, 0, 0.6):
+        await Queue[int].on(cluster.nodes[0], "jobs").wait_for_room(timeout=timeout)
+
+
+async def test_a_consumer_that_is_cancelled_or_gone_leaves_the_line(cluster: Cluster[Any]) -> None:
+    async with cluster.connect() as client:
+        first, second = (asyncio.create_task(Queue[int].on(client, "jobs").get()) for _ in range(2))
+        await until_waiting(cluster, 2)
+        first.cancel()
+        await until_waiting(cluster, 1)
+    await until_waiting(cluster, 0)
+    with pytest.raises(aioraft.NodeClosedError):
+        await second
+
+
+async def test_writes_cost_nothing_for_the_watchers_of_other_keys(
+    cluster: Cluster[Any], caller: aioraft.Calls[Any], steps: list[int], monkeypatch: pytest.MonkeyPatch
+) -> None:
+    monkeypatch.setattr(_waiting, "_KEPT", 3)
+    keys = Dict[Any].on(cluster.nodes[0], "keys")
+    watches = [Dict[Any].on(caller, "keys").watch(f"{number}/") for number in range(100)]
+    await asyncio.gather(*map(anext, watches))
+    waiting = [asyncio.ensure_future(anext(watch)) for watch in watches]
+    await until(lambda: len(keys._changes._readers) == 100, "all wait")
+    steps.clear()
+    for number in range(20):
+        await keys.put("other", number)
+    assert (steps, caller.metrics().reads.answered) == ([], 0)
+    for task in waiting:
+        task.cancel()
+    await asyncio.wait(waiting)
+    await keys.put("7/a", 1)
+    update = await anext(watches[7])
+    assert (update.items, update.is_whole, steps) == ({"7/a": 1}, False, [1])
+    del watches, waiting, task
+    gc.collect()
+    await until(lambda: not keys._changes._readers and not keys._changes._lengths, "dropped watches end")
+
+
+@pytest.mark.parametrize(
+    ("limit", "size", "kept"), [("_PAGE_KEYS", 5, 1000), ("_PAGE_BYTES", 30, 1000), ("_PAGE_KEYS", 1, 1)]
+)
+async def test_the_whole_content_comes_in_pages_as_one_update(
+    cluster: Cluster[Any],
+    caller: aioraft.Calls[Any],
+    steps: list[int],
+    monkeypatch: pytest.MonkeyPatch,
+    limit: str,
+    size: int,
+    kept: int,
+) -> None:
+    async def change_both_ends() -> None:
+        for number in range(10**6):
+            await keys.update({"a/": number, "a/z": number})
+
+    monkeypatch.setattr(_waiting, limit, size)
+    monkeypatch.setattr(_waiting, "_KEPT", kept)
+    keys, still = Dict[Any].on(cluster.nodes[0], "keys"), {f"a/{number}": 0 for number in range(200)}
+    await keys.update({**still, "a/": -1, "a/z": -1, "b": 0})
+    watch = Dict[Any].on(caller, "keys").watch("a/")
+    async with beside(change_both_ends()), asyncio.timeout(DEADLINE_S):
+        whole, later = await anext(watch), await anext(watch)
+    last = whole.items["a/z"]
+    assert (whole.is_whole, whole.items) == (True, {**still, "a/": last, "a/z": last})
+    assert steps[0] < 10
+    assert kept == 1 or later.items == {"a/": last + 1, "a/z": last + 1}
+
+
+async def test_a_client_polls_a_node_of_a_former_release(
+    cluster: Cluster[Any], monkeypatch: pytest.MonkeyPatch
+) -> None:
+    async def decline(*_: object, **__: object) -> None:
+        raise DeclinedError("the node has declined the call")
+
+    monkeypatch.setattr(RemoteWait, "ask", decline)
+    async with cluster.connect() as client, asyncio.timeout(DEADLINE_S):
+        keys, jobs = Dict[Any].on(client, "keys"), Queue[int].on(client, "jobs")
+        watch, sizes = keys.watch(), watch_query(keys.size)
+        assert ((await anext(watch)).is_whole, await anext(sizes)) == (True, 0)
+        waiting = asyncio.gather(anext(watch), anext(sizes), wait_until(keys.get, "a"), jobs.get())
+        await keys.delete("nothing")
+        await jobs.put(3)
+        await keys.put("a", 2)
+        update, size, value, job = await waiting
+        assert (update.items, size, value, job.item) == ({"a": 2}, 1, 2, 3)
