@@ -2,8 +2,9 @@
 //! host, for which the process runs the real client, as a *remote* does. That client ends with the process.
 
 use super::clock::Time;
+use super::event::MachineEvent;
 use super::machine::Process;
-use super::network::MachineId;
+use super::network::{MachineId, FIRST_REMOTE};
 use super::remotes::{Remote, RemoteCall};
 use super::world::World;
 use crate::caller::Route;
@@ -25,6 +26,10 @@ impl World {
         if remote == all.len() {
             all.push(Remote::of_node(machine, group));
             self.start_remote_client(remote, Some(group), (route == Route::HostHereFirst).then_some(machine));
+        }
+        // The checkers ignore a machine that a recovery has left out, but its session may reach the recovered cluster.
+        if self.checkers.is_outside(machine) {
+            self.report(FIRST_REMOTE + remote, &MachineEvent::GroupCalled { group, number });
         }
         let command = Command::new(&number.to_le_bytes());
         self.propose_remotely(remote, RemoteCall::Number { number }, command, Some(self.now + timeout));

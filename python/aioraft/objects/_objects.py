@@ -247,6 +247,8 @@ class Objects(StateMachine[Any]):
         if any(entry.kind == TIME and entry.data for entry in entries):  # a note can bring initial fields
             return self.targets
         heads = {(data := entry.data)[: data[0] + 1] for entry in entries if entry.kind == OBJECT}
+        if not heads <= self._methods.by_head.keys():  # not the command of one object
+            return self.targets
         return {self._methods.by_head[head].target._name for head in heads}
 
     def _update_decoders(self) -> None:

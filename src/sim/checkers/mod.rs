@@ -254,6 +254,11 @@ impl Checkers {
         }
     }
 
+    /// Whether the cluster was recovered without this machine.
+    pub fn is_outside(&self, machine: MachineId) -> bool {
+        self.outsiders.contains(&machine)
+    }
+
     /// Reports a recovery to the checkers. Returns the index up to which the recovered machine's log held what was
     /// committed, and how many later entries had been applied on any node.
     ///

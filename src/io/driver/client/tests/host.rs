@@ -246,7 +246,8 @@ impl Host {
             match request {
                 ClientRequest::Open { session, .. } => self.open(connection, session, &reply),
                 ClientRequest::AnsweredBelow(_) => {}
-                ClientRequest::Propose { number, payload, .. } => {
+                ClientRequest::Propose { number, payload, .. }
+                | ClientRequest::ProposeUnchecked { number, payload, .. } => {
                     self.proposed.borrow_mut().push(number);
                     let Some(session) = self.open.borrow().get(&connection).copied() else { continue };
                     if !matches!(
@@ -306,9 +307,15 @@ impl Host {
             ClientRead::Query { payload: b"wrong", .. } => {
                 return reply(Reply::Failed { call, problem: ReadFailure::Refused, reason: "it is not known" });
             }
+            // An admission query, for a command of eight bytes. Those that begin with an odd byte are admitted.
+            ClientRead::Query { payload: [0x92, .., 0xc6, 0, 0, 0, 8, first, _, _, _, _, _, _, _], .. } => {
+                vec![0, 0xc2 + first % 2]
+            }
             ClientRead::Query { payload, .. } => payload.to_vec(),
             // Never answered.
-            ClientRead::WatchClaim { .. } | ClientRead::Locks { .. } | ClientRead::Status => return,
+            ClientRead::Wait { .. } | ClientRead::WatchClaim { .. } | ClientRead::Locks { .. } | ClientRead::Status => {
+                return
+            }
         };
         reply(Reply::Answered { call, index, answer: &answer });
     }
