@@ -55,7 +55,7 @@ class Dict(Replicated, Generic[V]):
 
     def __init__(self) -> None:
         self._deadlines = Deadlines(self, self._ends)
-        self._changes = Changes(self)
+        self._changes = Changes(self, self._items)
 
     @command
     @grows(3, unless=_replaces)

@@ -373,10 +373,7 @@ class Remote:
         return result
 
     def wait(self, target: Replicated) -> RemoteWait:
-        return RemoteWait(self, target)
-
-    def poll(self) -> Poll:
-        return Poll(self)
+        return RemoteWait(lambda: self.core, functools.partial(self.ask, target), lambda: Poll(self).next)
 
     @property
     def core(self) -> Core:

@@ -6,7 +6,7 @@ import asyncio
 import contextlib
 import weakref
 from collections.abc import Awaitable, Callable
-from typing import TYPE_CHECKING, Any
+from typing import TYPE_CHECKING, Any, TypeAlias
 
 from .._outcomes import await_query
 from .._pacing import paced_call
@@ -14,19 +14,26 @@ from ._values import encoder
 
 if TYPE_CHECKING:
     from .._core import Core
-    from ._remote import Poll, Remote
-    from ._replicated import Replicated
 
 __all__ = ["RemoteWait"]
+
+Send: TypeAlias = Callable[[bytes], Awaitable[tuple[int, bytes]]]
 
 
 class RemoteWait:
     """The waits of one reader, one after another."""
 
-    def __init__(self, remote: Remote, target: Replicated) -> None:
-        self._remote = remote
-        self._target = target
-        self._poll: Poll | None = None
+    def __init__(
+        self,
+        find_core: Callable[[], Core],
+        run_query: Callable[[str, bytes, Send], Awaitable[tuple[int, Any]]],
+        begin_poll: Callable[[], Send],
+    ) -> None:
+        """`run_query` is `Remote.ask` for the reader's object, and `begin_poll` returns `next` of a new `Poll`."""
+        self._find_core = find_core
+        self._run_query = run_query
+        self._begin_poll = begin_poll
+        self._poll: Send | None = None
         self._sent: _Sent | None = None
         self.answer = b""
         """The last result, encoded."""
@@ -42,7 +49,7 @@ class RemoteWait:
         async def send(asked: bytes) -> Any:
             question = encoder()((kind, detail, asked))
             if self._sent is None or self._sent.question != question:
-                self._sent = _Sent(self._remote.core, question)
+                self._sent = _Sent(self._find_core(), question)
             sent, self._sent = self._sent, None
             try:
                 return await await_query(asyncio.shield(sent.answer))
@@ -61,17 +68,15 @@ class RemoteWait:
         """Return the index that the node has applied, and the result of a query. Each further call first waits for
         another entry.
         """
-        self._poll = self._poll or self._remote.poll()
-        return await self._ask(query, arguments, self._poll.next)
+        self._poll = self._poll or self._begin_poll()
+        return await self._ask(query, arguments, self._poll)
 
-    async def _ask(
-        self, query: str, arguments: bytes, send: Callable[[bytes], Awaitable[tuple[int, bytes]]]
-    ) -> tuple[int, Any]:
+    async def _ask(self, query: str, arguments: bytes, send: Send) -> tuple[int, Any]:
         async def send_and_keep(question: bytes) -> tuple[int, bytes]:
             index, self.answer = await send(question)
             return index, self.answer
 
-        return await self._remote.ask(self._target, query, arguments, send_and_keep)
+        return await self._run_query(query, arguments, send_and_keep)
 
 
 class _Sent:

@@ -20,8 +20,8 @@ from .._outcomes import DeclinedError
 from .._pacing import paced_call
 
 if TYPE_CHECKING:
-    from ._ready_made import Dict
     from ._replicated import Connection, Replicated
+    from ._table import Table
 
 __all__ = [
     "DELETED",
@@ -160,7 +160,8 @@ class _Readers(Waiters):
 class Changes(Generic[V]):
     """The latest changes of a `Dict`, for its readers on this node."""
 
-    def __init__(self, owner: Dict[V]) -> None:
+    def __init__(self, owner: Replicated, items: Table[str, V]) -> None:
+        self._items = items
         self._owner = owner
         self.is_watched = False
         """Whether changes are recorded, which begins with the first reader."""
@@ -256,14 +257,14 @@ class Changes(Generic[V]):
 
     def _page(self, cursor: Cursor, after: str | None) -> tuple[dict[str, V], str | None]:
         """Return the items that follow the key `after`, and the last of their keys unless no more follow."""
-        table, limit = self._owner._items, _PAGE_KEYS * cursor.page_scale
+        table, limit = self._items, _PAGE_KEYS * cursor.page_scale
         keys = table._sorted_keys(cursor.prefix, after, limit + 1)
         bytes_left = min(_PAGE_BYTES * cursor.page_scale, _PAGE_BYTES_MAX)
         for count, key in enumerate(keys):
             bytes_left -= len(key) + len(table._find(key) or b"")
             if count == limit or (count and bytes_left < 0):
                 return {key: table[key] for key in keys[:count]}, keys[count - 1]
-        return self._owner._under(cursor.prefix) if after is None else {key: table[key] for key in keys}, None
+        return dict(table._under(cursor.prefix)) if after is None else {key: table[key] for key in keys}, None
 
     def after(self, index: int | None, prefix: str) -> list[Update[V]]:
         """Return the updates after the entry `index`, or one with the whole content if some of them are no longer
@@ -271,7 +272,7 @@ class Changes(Generic[V]):
         """
         if (updates := self._recorded_after(index, prefix)) is not None:
             return updates
-        return [Update(self._owner.entry.index, self._owner._under(prefix), frozenset(), is_whole=True)]
+        return [Update(self._owner.entry.index, dict(self._items._under(prefix)), frozenset(), is_whole=True)]
 
     def _recorded_after(self, index: int | None, prefix: str) -> list[Update[V]] | None:
         self._first_seen = self._first_seen or self._owner.entry.index
