@@ -71,7 +71,7 @@ class ClientWaits:
             return await self._results.next(target, query, arguments, detail)
         if kind == "changes" and isinstance(target, Dict):
             cursor = Cursor(*signature.read_arguments(arguments))
-            return signature._write_result(await cast("Dict[Any]", target)._changes.read(cursor))
+            return signature._write_result(await cast(Any, target)._changes.read(cursor))
         if kind == "turn" and isinstance(target, Queue):
             await target._turns_for(query).wait(check_timeout(detail))
             return signature._write_result(True)

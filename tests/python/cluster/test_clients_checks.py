@@ -13,8 +13,9 @@ import aioraft
 from aioraft.objects import Counter, Objects, Set
 from aioraft.objects._answers import Answers
 from aioraft.testing import Cluster
+from processes import DEADLINE_S
 from relay import Relay
-from waiting import DEADLINE_S, until
+from waiting import until
 
 pytestmark = pytest.mark.asyncio
 

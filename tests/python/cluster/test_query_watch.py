@@ -11,7 +11,8 @@ import aioraft
 import aioraft.sync
 from aioraft.objects import Counter, Dict, Local, Objects, wait_until, watch_query
 from aioraft.testing import Cluster
-from waiting import DEADLINE_S, until
+from processes import DEADLINE_S
+from waiting import until
 
 pytestmark = pytest.mark.asyncio
 

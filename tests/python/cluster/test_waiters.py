@@ -17,7 +17,8 @@ from aioraft.objects import Dict, Objects, Queue, _turns, _waiting, wait_until, 
 from aioraft.objects._remote_wait import RemoteWait
 from aioraft.testing import Cluster
 from beside import beside
-from waiting import DEADLINE_S, until
+from processes import DEADLINE_S
+from waiting import until
 
 pytestmark = pytest.mark.asyncio
 
@@ -200,3 +201,14 @@ async def test_a_client_polls_a_node_of_a_former_release(
         await keys.put("a", 2)
         update, size, value, job = await waiting
         assert (update.items, size, value, job.item) == ({"a": 2}, 1, 2, 3)
+
+
+@pytest.mark.nightly
+async def test_the_waits_of_a_client_are_limited_and_hold_up_no_command(cluster: Cluster[Any]) -> None:
+    async with cluster.connect() as client, asyncio.timeout(4 * DEADLINE_S):
+        keys = Dict[Any].on(client, "keys")
+        waiting = [asyncio.create_task(wait_until(keys.get, "a")) for _ in range(66_000)]
+        with pytest.raises(aioraft.RaftError, match="watches and waits"):
+            await waiting[-1]
+        await keys.put("a", 1, timeout=None)
+        assert (await asyncio.gather(*waiting, return_exceptions=True)).count(1) > 64_000
