@@ -251,6 +251,8 @@ def some(schema: dict[str, Any], rng: random.Random) -> Any:
     """Return a value that a schema allows, often a boundary value."""
     if "anyOf" in schema:
         return some(rng.choice(schema["anyOf"]), rng)
+    if "enum" in schema:
+        return rng.choice(schema["enum"])
     if "const" in schema:
         return schema["const"]
     match schema.get("type"):
@@ -267,8 +269,8 @@ def some(schema: dict[str, Any], rng: random.Random) -> Any:
         case "array":
             return [some(schema.get("items", {}), rng) for _ in range(rng.randrange(3))]
         case "object" if "properties" in schema:
-            name = rng.choice([*schema["properties"]])
-            return {name: some(schema["properties"][name], rng)}
+            names = rng.sample([*schema["properties"]], bool(schema["properties"])) + schema.get("required", [])
+            return {name: some(schema["properties"][name], rng) for name in names}
         case "object":
             return {name: some(schema.get("additionalProperties") or {}, rng) for name in ("", "b")}
         case _:

@@ -14,7 +14,7 @@ import pytest
 import aioraft
 import aioraft.sync
 from aioraft import Transaction
-from aioraft.objects import Counter, Dict, Job, Queue
+from aioraft.objects import Counter, Dict, Job, Queue, watch_query
 from aioraft.objects._transactions._ledger import Ledger
 from aioraft.objects._transactions._records import Commit, Decision
 from aioraft.testing import TEST_CONFIG
@@ -190,7 +190,7 @@ async def test_every_method_returns_in_a_transaction_what_it_returns_outside() -
     rng, leases, plain_leases = make_random(), [0] * 3, [0] * 3
     async with shops("client's group") as it:
         plain = Shop(await it.cluster.leader())
-        for _ in range(rounds(400, quick=25)):
+        for _ in range(rounds(25, nightly=400)):
             calls = [random_call(rng) for _ in range(rng.randrange(60))]
             shop = rng.choice([it.own, it.other])
             assert await shop.calls.transact(run, shop, calls, leases) == await run(None, plain, calls, plain_leases)
@@ -246,7 +246,9 @@ async def test_a_watcher_gets_one_update(place: str) -> None:
         await stock.update({"a/1": 1, "a/2": 2, "c": 3})
         await anext(updates := stock.watch())
         await stock.replace("a/", {"a/2": 5, "a/3": 6})
+        assert await anext(values := watch_query(stock.get, "b")) is None
         await it.own.calls.transact(write)
+        assert await anext(values) == 1
         seen = [await anext(updates), await anext(updates)]
         assert [(one.items, one.gone) for one in seen] == [({"a/2": 5, "a/3": 6}, {"a/1"}), ({"b": 1}, {"a/2"})]
 
