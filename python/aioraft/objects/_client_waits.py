@@ -71,8 +71,8 @@ class ClientWaits:
             return await self._results.next(target, query, arguments, detail)
         if kind == "changes" and isinstance(target, Dict):
             cursor = Cursor(*signature.read_arguments(arguments))
-            return signature._write_result(await cast(Any, target)._changes.read(cursor))
+            return signature.write(await cast(Any, target)._changes.read(cursor))
         if kind == "turn" and isinstance(target, Queue):
             await target._turns_for(query).wait(check_timeout(detail))
-            return signature._write_result(True)
+            return signature.write(True)
         raise ConfigError(f"the client waits for {safe_repr(kind)}, which needs a newer aioraft: upgrade the nodes")

@@ -44,7 +44,7 @@ class _Result:
         if version != self.version:
             signature = self._signature
             value = signature.function(self.target, *signature.read_arguments(self._arguments))
-            data = signature._write_result(value)
+            data = signature.write(value)
             if data != self.data:
                 self.is_true, self.data, self.digest = bool(signature.copy(value)), data, digest_of(data)
                 self.waiters.wake()

@@ -316,10 +316,18 @@ class Core:
         """
         Makes `start` run the echo driver instead of a node. It has no Raft, and is for tests and benchmarks.
         """
+    def answer_wait(self, /, token: "int", answer: "bytes") -> None:
+        """
+        For nodes: send the encoded answer to a client's wait.
+        """
     @property
     def applied(self, /) -> int:
         """
         The last index that the state machine on this node has applied.
+        """
+    def cancel_wait(self, /, number: "int") -> None:
+        """
+        End a `wait`, also at the host. Its future stays as it is.
         """
     def change_members(self, /, changes: "list[tuple[str, int, str, dict[str, str] | None]]", timeout: "float | None", force: "bool" = False) -> Future[tuple[int, list[int]]]:
         """
@@ -401,7 +409,7 @@ class Core:
         Announce that `close` follows. From now on, a call fails with `NodeClosedError` if it cannot succeed because
         other nodes have closed. Does nothing if the node does not run.
         """
-    def propose(self, /, data: bytes | bytearray | memoryview, timeout: "float | None", kind: "int" = 1, key: "bytes | None" = None) -> Future[Any]:
+    def propose(self, /, data: bytes | bytearray | memoryview, timeout: "float | None", kind: "int" = 1, key: "bytes | None" = None, fence: "tuple[int, int, int] | None" = None) -> Future[Any]:
         """
         Propose a copy of `data`. The future resolves with the result of `apply` on this node.
 
@@ -409,7 +417,8 @@ class Core:
         `ProposalTimeoutError` or `NotCommittedError` (not committed), `OutcomeUnknownError` (it may be applied),
         `ApplyError` or `AppliedWithoutResultError` (it is applied). `kind` becomes `Entry.kind`. Of all commands with
         the same `key`, which `aioraft._entries` encodes, only the first is applied; the others fail with
-        `AppliedWithoutResultError`.
+        `AppliedWithoutResultError`. `fence` has the owner, the number and the token of a claim: unless that holds at the
+        command's entry, the future fails with `LockLostError`.
         """
     def propose_for_thread(self, /, call: "object", data: bytes | bytearray | memoryview, timeout: "float | None") -> bool:
         """
@@ -418,10 +427,10 @@ class Core:
 
         Returns False while the node is `full`, and proposes nothing then.
         """
-    def propose_in_task(self, /, data: bytes | bytearray | memoryview, timeout: "float | None", kind: "int" = 1, key: "bytes | None" = None, unchecked: "bool" = False) -> Awaitable[Any]:
+    def propose_in_task(self, /, data: bytes | bytearray | memoryview, timeout: "float | None", kind: "int" = 1, key: "bytes | None" = None, unchecked: "bool" = False, fence: "tuple[int, int, int] | None" = None) -> Awaitable[Any]:
         """
         Like `propose`, but cheaper. The calling task must await the returned object at once, and do nothing else with
-        it.
+        it. A client's `unchecked` command is checked by its host first, and may fail with `DeclinedError`.
         """
     def propose_many(self, /, items: Iterable[bytes | bytearray | memoryview], timeout: "float | None", kind: "int" = 1) -> Future[list[Any]]:
         """
@@ -435,9 +444,6 @@ class Core:
         fails with `ReadTimeoutError`, or with `ApplyError` if that `apply` raises. Unless `stale` is set, the answer
         includes everything that was committed before this call.
         """
-    def wait(self, /, question: "bytes") -> tuple[int, Future[Any]]: ...
-    def cancel_wait(self, /, number: "int") -> None: ...
-    def answer_wait(self, /, token: "int", answer: "bytes") -> None: ...
     def read_applied(self, /, after: "int", max_bytes: "int") -> Future[tuple[list[Entry], int]]:
         """
         Read the applied entries after index `after` from the log, about `max_bytes` of them. The future resolves with
@@ -503,6 +509,11 @@ class Core:
         """
         Transfer leadership from this node to `to`, or to the member with the most complete log. The future resolves
         with the id of the new leader, or fails with `TransferError` or `TransferTimeoutError`.
+        """
+    def wait(self, /, question: "bytes") -> tuple[int, Future[Any]]:
+        """
+        For clients: as a stale `query` of the replicated objects, which the host answers only once it has news. Return a
+        number for `cancel_wait`, and the future. That fails with `DeclinedError` at a host of a former release.
         """
     def wait_applied(self, /, beyond: "int") -> Future[None]:
         """
@@ -726,13 +737,17 @@ class ReadyItems:
     def __deepcopy__(self, /, _memo: "dict[int, Any]") -> ReadyItems: ...
     def __len__(self, /) -> int: ...
     def __new__(cls, /) -> ReadyItems: ...
-    def add(self, /, number: int, priority: int) -> None:
+    def add(self, /, number: SupportsIndex, priority: SupportsIndex) -> None:
         """
         Add an item.
         """
-    def discard(self, /, number: int, priority: int) -> None:
+    def discard(self, /, number: SupportsIndex, priority: SupportsIndex) -> None:
         """
         Remove an item, if it is there.
+        """
+    def nth(self, /, position: SupportsIndex) -> tuple[int, int] | None:
+        """
+        Return the number and the priority of the item at this position, or None.
         """
     def pop(self, /) -> int:
         """
@@ -757,7 +772,7 @@ class Rows:
     def __deepcopy__(self, /, _memo: "dict[int, Any]") -> Rows: ...
     def __len__(self, /) -> int: ...
     def __new__(cls, /, *, is_list: bool = False) -> Rows: ...
-    def cut(self, /, position: int, *, moves_earlier: bool) -> None:
+    def cut(self, /, position: SupportsIndex, *, moves_earlier: bool) -> None:
         """
         Remove a row. To close the gap, the earlier keys rise by one, or the later ones fall.
         """
@@ -777,7 +792,7 @@ class Rows:
         """
         Return the first key that has this value, or None.
         """
-    def first_due(self, /, now: float) -> Any | None:
+    def first_due(self, /, now: SupportsFloat | SupportsIndex) -> Any | None:
         """
         Return the lowest key with the earliest time, or None if that is after `now`.
         """
@@ -801,19 +816,19 @@ class Rows:
         """
         From now on, keep the rows sorted by their values too, which are times.
         """
-    def insert(self, /, position: int, value: bytes, *, moves_earlier: bool) -> None:
+    def insert(self, /, position: SupportsIndex, value: bytes, *, moves_earlier: bool) -> None:
         """
         Add a row. To make room, the keys up to `position` fall by one, or those from there on rise.
         """
-    def last_time(self, /, until: float, count: int) -> float | None:
+    def last_time(self, /, until: SupportsFloat | SupportsIndex, count: SupportsIndex) -> float | None:
         """
         Return the last of the `count` earliest times that is not after `until`, or None.
         """
-    def newest(self, /, count: int) -> list[Any]:
+    def newest(self, /, count: SupportsIndex) -> list[Any]:
         """
-        Return the key that was added last, or None.
+        Return the `count` keys that were added last, the newest first.
         """
-    def page(self, /, cursor: int, limit: int) -> tuple[list[Any], int]:
+    def page(self, /, cursor: SupportsIndex, limit: SupportsIndex) -> tuple[list[Any], int]:
         """
         Return up to `limit` keys in the table's order, and the cursor for the next ones. The first cursor is 0.
         """
@@ -833,7 +848,7 @@ class Rows:
         """
         Return the present rows, which later changes do not affect.
         """
-    def sorted_keys(self, /, prefix: str, after: str | None, limit: int) -> list[Any]:
+    def sorted_keys(self, /, prefix: str, after: str | None, limit: SupportsIndex) -> list[Any]:
         """
         Return the first `limit` keys after `after` that begin with `prefix`, sorted.
         """

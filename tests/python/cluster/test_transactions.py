@@ -250,7 +250,7 @@ async def test_a_watcher_gets_one_update(place: str) -> None:
         await it.own.calls.transact(write)
         assert await anext(values) == 1
         seen = [await anext(updates), await anext(updates)]
-        assert [(one.items, one.gone) for one in seen] == [({"a/2": 5, "a/3": 6}, {"a/1"}), ({"b": 1}, {"a/2"})]
+        assert [(one.items, {*one.gone}) for one in seen] == [({"a/2": 5, "a/3": 6}, {"a/1"}), ({"b": 1}, {"a/2"})]
 
 
 async def increment(t: Transaction, shop: Shop, seconds: float = 0.0) -> int:

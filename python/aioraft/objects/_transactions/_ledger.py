@@ -98,6 +98,11 @@ class SavedLedger:
 class Ledger:
     """A verdict depends on indexes and keys alone. It must not depend on values: builds encode them differently."""
 
+    receipts: Receipts
+    rejected: Recent
+    """The numbers of the commits that were not applied, for callers that have missed their verdict (rule X5)."""
+    _favoured: _Favoured | None
+
     def __init__(self, host: Host) -> None:
         self.host = host
         self._histories: dict[str, History] = {}
@@ -271,9 +276,7 @@ class Ledger:
 
     def restore(self, saved: SavedLedger) -> None:
         """Called once the objects have the snapshot's state."""
-        self.receipts, self._favoured = saved.receipts, saved.favoured
-        self.rejected = saved.rejected
-        """The numbers of the commits that were not applied, for callers that have missed their verdict (rule X5)."""
+        self.receipts, self.rejected, self._favoured = saved.receipts, saved.rejected, saved.favoured
         targets = self.host.targets
         for history in self._histories.values():
             history.restore(None, self.host.entry)

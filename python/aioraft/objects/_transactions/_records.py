@@ -118,6 +118,4 @@ Reading: TypeAlias = tuple[int, list[Answer]] | None
 """The index at which these answers and the earlier reads are all valid; None if there is none."""
 
 
-@functools.cache
-def decoder_of(hint: Any) -> Callable[[bytes], Any]:
-    return decoder(hint)
+decoder_of: Callable[[Any], Callable[[bytes], Any]] = functools.cache(decoder)

@@ -5,7 +5,7 @@ from __future__ import annotations
 import dataclasses
 import functools
 import inspect
-from collections.abc import Sequence
+from collections.abc import Callable, Sequence
 from typing import Any, Final
 
 from .._queue import Queue
@@ -43,14 +43,12 @@ _SCOPES: Final[dict[object, _Scopes]] = {
 }
 
 
-@functools.cache
-def ready_made_base(cls: Any) -> Any:
+def _base_of(cls: Any) -> Any:
     """Return the ready-made class that `cls` is, or extends; otherwise None."""
     return next((base for base in cls.__mro__ if base in (Counter, Dict, List, Map, Queue, Set)), None)
 
 
-@functools.cache
-def ready_made_methods(cls: Any) -> frozenset[str]:
+def _methods_of(cls: Any) -> frozenset[str]:
     """Return the commands and queries of a class that do exactly what those of a ready-made class do."""
     members: dict[str, Any] = dict(vars(ready_made_base(cls) or object))
     functions = {name: it for name, it in members.items() if inspect.isfunction(it) and not name.startswith("__")}
@@ -58,6 +56,10 @@ def ready_made_methods(cls: Any) -> frozenset[str]:
     if any(name.startswith("_") for name in replaced):
         return frozenset()
     return frozenset(name for name, it in functions.items() if hasattr(it, "made_by")) - replaced
+
+
+ready_made_base: Callable[[Any], Any] = functools.cache(_base_of)
+ready_made_methods: Callable[[Any], frozenset[str]] = functools.cache(_methods_of)
 
 
 def keyed_table(target: Replicated) -> Any:
