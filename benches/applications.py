@@ -24,7 +24,10 @@ CALLS = {
     "queue": "`Queue`: put, take, done",
     "read": "read",
     "lock": "lock, release",
+    "transfer": "transfer",
+    "hot": "hot key",
 }
+HOT_TASKS = 64
 WORKERS = 4
 
 
@@ -49,7 +52,7 @@ def plan(systems: Sequence[Contender], options: argparse.Namespace) -> Plan:
         return [
             Load(in_flight=in_flight, seconds=options.seconds, what=what)
             for what in options.calls
-            for in_flight in options.in_flight
+            for in_flight in ([HOT_TASKS] if what == "hot" else options.in_flight)
             if what in system.kinds and in_flight >= system.processes and (what != "lock" or in_flight == 1)
         ]
 
@@ -58,7 +61,8 @@ def plan(systems: Sequence[Contender], options: argparse.Namespace) -> Plan:
 
 def tables(cells: Sequence[Cell]) -> str:
     """Return a table for each number of calls in flight: median latencies for one call, and rates for more."""
-    text = ""
+    text, hot = "", [cell for cell in cells if cell.load.what == "hot"]
+    cells = [cell for cell in cells if cell.load.what != "hot"]
     for in_flight in sorted({cell.load.in_flight for cell in cells}):
         title, key = ("median ms", "p50_ms") if in_flight == 1 else ("per second", "rate")
         found = {(cell.who, cell.load.what): cell.found for cell in cells if cell.load.in_flight == in_flight}
@@ -68,6 +72,9 @@ def tables(cells: Sequence[Cell]) -> str:
             for who in dict.fromkeys(who for who, _ in found)
         ]
         text += table((f"{title}, {in_flight} in flight", *(CALLS[what] for what in calls)), rows) + "\n"
+    if hot:
+        figures = [(cell.who, *(cell.found.get(it, "failed") for it in ("rate", "slowest_ms"))) for cell in hot]
+        text += table((f"one hot key, {HOT_TASKS} in flight", "per second", "slowest, ms"), figures) + "\n"
     return text.removesuffix("\n")
 
 

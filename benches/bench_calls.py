@@ -12,13 +12,13 @@ from typing import Any
 
 import aioraft
 from aioraft.objects import Counter, Dict, Queue
-from load import Call, acquire_and_release, put_to_keys, run_loads, send
+from load import Call, acquire_and_release, put_to_keys, run_loads, send, transaction_calls
 
 MANY = 256  # values in each call of `propose_many`
 
 
 def new_objects() -> dict[str, aioraft.Replicated]:
-    return {"dict": Dict[bytes](), "counter": Counter(), "queue": Queue[bytes]()}
+    return {"dict": Dict[bytes](), "counter": Counter(), "queue": Queue[bytes](), "accounts": Dict[int]()}
 
 
 def make_calls(cluster: aioraft.Calls[Any], keys: int) -> dict[str, list[Call]]:
@@ -40,6 +40,13 @@ def make_calls(cluster: aioraft.Calls[Any], keys: int) -> dict[str, list[Call]]:
         assert job is not None, "each task puts an item before it takes one"
         await queue.done(job.lease)
 
+    accounts = Dict[int].on(cluster, "accounts")
+
+    async def add(t: aioraft.Transaction, amounts: dict[str, int]) -> None:
+        for key, amount in amounts.items():
+            await t.on(accounts).put(key, (await t.on(accounts).get(key) or 0) + amount)
+
+    calls |= transaction_calls(lambda amounts: cluster.transact(add, amounts), keys)
     return calls | {
         "put": [put_to_keys(dictionary.put, keys)],
         "add": [lambda _: counter.add(1)],

@@ -26,6 +26,7 @@ from demo import reserved_addresses as reserved_addresses  # noqa: E402
 TARGET = pathlib.Path(os.environ.get("CARGO_TARGET_DIR", HERE.parent / "target"))
 
 FSYNCED = "fsynced by a majority"
+TRANSACTIONS = ("transfer", "hot")
 
 
 @dataclasses.dataclass(frozen=True)
@@ -123,7 +124,7 @@ def aioraft_clients(count: int, *, unix: bool, keys: int = 0) -> Contender:
 
 
 def _kinds(keys: int) -> Sequence[str]:
-    return ("put", "add", "queue") if keys else ("propose", "propose_many", "read", "lock")
+    return ("put", "add", "queue", *TRANSACTIONS) if keys else ("propose", "propose_many", "read", "lock")
 
 
 async def _start_filled_nodes(stack: AsyncExitStack, folder: pathlib.Path, keys: int) -> tuple[Nodes, int]:
@@ -215,7 +216,8 @@ def etcd(connections: int, keys: int = 0) -> Contender:
             yield Cluster([client], [*children, client])
 
     name = f"etcd + aetcd, {connections} connection{'s' if connections > 1 else ''}"
-    return Contender(name, FSYNCED, start, etcd_missing, ("put" if keys else "propose", "read", "lock"))
+    writes = ("put", *TRANSACTIONS) if keys else ("propose",)
+    return Contender(name, FSYNCED, start, etcd_missing, (*writes, "read", "lock"))
 
 
 def etcd_member(number: int, peers: dict[int, str], clients: dict[int, str], folder: pathlib.Path) -> Child:
@@ -263,7 +265,7 @@ def redis(keys: int) -> Contender:
         "fsynced on one disk",
         start,
         missing_dependency,
-        ("put", "add", "queue", "read", "lock"),
+        ("put", "add", "queue", "read", "lock", *TRANSACTIONS),
     )
 
 

@@ -12,10 +12,11 @@ import functools
 import sys
 import time
 from collections.abc import Callable, Coroutine
+from typing import Any
 
 import aetcd
 
-from load import Call, acquire_and_release, put_to_keys, run_loads, send
+from load import Call, acquire_and_release, put_to_keys, run_loads, send, transaction_calls
 
 TIMEOUT_S = 30.0
 KEY = b"bench"
@@ -58,6 +59,19 @@ def lock_call(client: aetcd.Client) -> Call:
     return lambda _: acquire_and_release(client.lock(KEY + b"-lock"))
 
 
+async def add(client: Any, amounts: dict[str, int]) -> None:
+    """One request reads all keys. A commit that conflicts reads them again, as in etcd's own STM."""
+    keys, steps = [key.encode() for key in amounts], client.transactions
+    reads = [steps.get(key) for key in keys]
+    is_done, (_, found) = False, await client.transaction([], reads, [])
+    while not is_done:
+        unchanged, writes = [], []
+        for key, amount, rows in zip(keys, amounts.values(), found, strict=True):
+            unchanged.append(steps.mod(key) == (rows[0][1].mod_revision if rows else 0))
+            writes.append(steps.put(key, b"%d" % (amount + (int(rows[0][0]) if rows else 0))))
+        is_done, found = await client.transaction(unchanged, writes, reads)
+
+
 async def main(connections: int, keys: int, addresses: list[str]) -> None:
     leader = await find_leader(addresses)
     async with contextlib.AsyncExitStack() as stack:
@@ -71,7 +85,8 @@ async def main(connections: int, keys: int, addresses: list[str]) -> None:
             "read": get_call,
             "lock": lock_call,
         }
-        await run_loads({what: [make_call(client) for client in clients] for what, make_call in kinds.items()})
+        calls = {what: [make_call(client) for client in clients] for what, make_call in kinds.items()}
+        await run_loads(calls | transaction_calls(functools.partial(add, clients[0]), keys))
 
 
 if __name__ == "__main__":

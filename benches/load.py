@@ -43,22 +43,25 @@ async def measure(load: Load, calls: Sequence[Call]) -> dict[str, float]:
     latencies_s = array.array("d")
     begin = time.perf_counter() + load.warm_up_s
     end = begin + load.seconds
-    done = 0
+    done, slowest_s = 0, 0.0
 
     async def client(call: Call) -> None:
-        nonlocal done
+        nonlocal done, slowest_s
         while (start := time.perf_counter()) < end:
             await call(next(values))
             now = time.perf_counter()
             done += 1
             if begin <= now < end:
                 latencies_s.append(now - start)
+            else:  # a call that starves ends only with the load
+                slowest_s = max(slowest_s, now - start)
 
     lag = asyncio.create_task(loop_lag(begin, end))
     async with asyncio.TaskGroup() as clients:
         for _, call in zip(range(load.in_flight), itertools.cycle(calls), strict=False):
             clients.create_task(client(call))
-    return summarize(latencies_s, load.seconds) | {"calls": done, "lag_p99_ms": percentile_ms(await lag, 0.99)}
+    found = summarize(latencies_s, load.seconds) | {"calls": done, "lag_p99_ms": percentile_ms(await lag, 0.99)}
+    return found | {"slowest_ms": 1000 * max(slowest_s, *latencies_s)}
 
 
 async def loop_lag(begin: float, end: float) -> list[float]:
@@ -106,6 +109,16 @@ def put_to_keys(put: Callable[[str, bytes], Awaitable[object]], keys: int) -> Ca
     """Return a call that puts its value under the next of `keys` keys, which are used in a random order."""
     shuffled = itertools.cycle(random.sample([f"key-{key}" for key in range(keys)], keys))
     return lambda value: put(next(shuffled), value)
+
+
+def transaction_calls(add: Callable[[dict[str, int]], Awaitable[object]], keys: int) -> dict[str, list[Call]]:
+    """Return the calls that use transactions. `add` reads these accounts, and adds the amounts to them, in one."""
+
+    def transfer(_: bytes) -> Awaitable[object]:
+        payer = random.randrange(keys)
+        return add({f"account-{payer}": -1, f"account-{(payer + random.randrange(1, keys)) % keys}": 1})
+
+    return {"transfer": [transfer], "hot": [lambda _: add({"hot": 1})]}
 
 
 async def acquire_and_release(lock: AbstractAsyncContextManager[object]) -> None:

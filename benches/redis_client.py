@@ -13,7 +13,7 @@ from redis.asyncio import Redis
 from redis.asyncio.retry import Retry
 from redis.backoff import ConstantBackoff
 
-from load import Call, acquire_and_release, put_to_keys, run_loads, send
+from load import Call, acquire_and_release, put_to_keys, run_loads, send, transaction_calls
 
 LOCK_TTL_S = 10  # the default of aioraft's locks
 CONNECTIONS_MAX = 4096  # redis-py needs one for each call in flight
@@ -25,7 +25,16 @@ def make_calls(client: Any, keys: int) -> dict[str, list[Call]]:
         await client.lpush("queue", value)
         await client.lrem("taken", -1, await client.lmove("queue", "taken", "RIGHT", "LEFT"))
 
+    async def add(amounts: dict[str, int]) -> None:
+        async def attempt(pipeline: Any) -> None:
+            found = await pipeline.mget(*amounts)
+            pipeline.multi()
+            pipeline.mset({key: int(it or 0) + amounts[key] for key, it in zip(amounts, found, strict=True)})
+
+        await client.transaction(attempt, *amounts)  # WATCH, and again after a conflict
+
     return {
+        **transaction_calls(add, keys),
         "put": [put_to_keys(client.set, keys)],
         "add": [lambda _: client.incr("counter")],
         "queue": [put_and_take],
