@@ -10,7 +10,6 @@ have failed several times within one *turn* (one iteration of the event loop), e
 from __future__ import annotations
 
 import asyncio
-import dataclasses
 import functools
 import inspect
 import itertools
@@ -308,15 +307,16 @@ class JobQueue:
         self._run()
 
 
-@dataclasses.dataclass
 class Deadline:
     """A timeout that several calls share, in seconds."""
 
-    timeout: float | None
-    began: float = dataclasses.field(default_factory=lambda: asyncio.get_running_loop().time())
+    __slots__ = ("_began", "_time", "timeout")
+
+    def __init__(self, timeout: float | None) -> None:
+        self.timeout = timeout
+        self._time = asyncio.get_running_loop().time  # in Python 3.11, finding the loop takes a system call
+        self._began = self._time()
 
     def seconds(self) -> float | None:
         """Return how many seconds are left; None without a limit."""
-        if self.timeout is None:
-            return None
-        return max(0.0, self.timeout - (asyncio.get_running_loop().time() - self.began))
+        return None if self.timeout is None else max(0.0, self.timeout - (self._time() - self._began))

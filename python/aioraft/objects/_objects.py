@@ -112,7 +112,7 @@ class Objects(StateMachine[Any]):
         """When an object's `wake` or the comparison of the state is next due, whichever is earlier. This is replicated
         time: `_run_due` runs before the first entry whose timestamp has reached it."""
         for name, target in self.targets.items():
-            target._home, target._name = self, name
+            target._adopt_by(self, name)
             object.__setattr__(target, "_checked", target._schema().checked)  # `__new__` lacked the type parameters
             for table, hint in target._schema().tables.items():
                 getattr(target, table)._attach(self, hint)

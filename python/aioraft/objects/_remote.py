@@ -138,7 +138,7 @@ class Remote:
         else:
             check_target(name, target)
             hide_state(target)
-        target._home, target._name = self, name
+        target._adopt_by(self, name)
         self.targets.setdefault(name, target)
 
     # The methods of `Home` and `Sender` in `_replicated`, which the objects call

@@ -228,13 +228,24 @@ class Replicated:
     writes the initial values into the log, and all other nodes use them.
     """
 
-    __slots__ = ("__dict__", "__orig_class__", "__weakref__", "_alarm", "_checked", "_home", "_name", "_quiet_until")
+    __slots__ = (
+        "__dict__",
+        "__orig_class__",
+        "__weakref__",
+        "_alarm",
+        "_checked",
+        "_home",
+        "_known_schema",
+        "_name",
+        "_quiet_until",
+    )
 
     _is_replicated_class = True  # for `_state_machine`, which this module imports
 
     if TYPE_CHECKING:  # hidden at run time, where these annotations would declare replicated state
         _alarm: float | None
         _home: Home
+        _known_schema: Schema | None
         _name: str
         _quiet_until: float
         """The node asks for no entry for `_alarm` before this time. Not replicated: any entry calls a due `wake`."""
@@ -264,6 +275,7 @@ class Replicated:
     def __new__(cls, *args: Any, **kwargs: Any) -> Self:
         """Create the tables and the default values that the class declares."""
         self = super().__new__(cls)
+        object.__setattr__(self, "_known_schema", None)
         object.__setattr__(self, "_checked", self._schema().checked)
         self._alarm = None
         self._quiet_until = 0.0
@@ -333,8 +345,11 @@ class Replicated:
     # Private
 
     def _schema(self) -> Schema:
-        kind: Any = getattr(self, "__orig_class__", None) or type(self)
-        return schema_of(kind)
+        return self._known_schema or schema_of(cast(Any, getattr(self, "__orig_class__", None) or type(self)))
+
+    def _adopt_by(self, home: Home, name: str) -> None:
+        self._home, self._name = home, name
+        self._known_schema = self._schema()  # `__new__` lacked the type parameters
 
     def _prepare_load(self, tables: Mapping[str, Table[Any, Any]], *, has_new_types: bool) -> Iterator[None]:
         """Do the long work of a restore in short steps, before the state is replaced and `load` is called.
@@ -783,7 +798,7 @@ _RESERVED_NAMES: Final = frozenset({"entry", "load", "now", "on", "save", "wake"
 """Names that `Replicated` itself uses."""
 
 
-_INTERNAL: Final = frozenset({"__orig_class__", "_alarm", "_home", "_name", "_quiet_until"})
+_INTERNAL: Final = frozenset({"__orig_class__", "_alarm", "_home", "_known_schema", "_name", "_quiet_until"})
 """Attributes that are not part of the state."""
 
 

@@ -55,10 +55,14 @@ class Channel(abc.ABC):
     def generation(self, target: Replicated) -> int: ...
 
     @abc.abstractmethod
-    async def encode(
+    def agreed(self, target: Replicated, command: str) -> Method | None:
+        """Return the newest version of a command, if every voter is known to have it."""
+
+    @abc.abstractmethod
+    async def negotiate(
         self, target: Replicated, command: str, args: tuple[Any, ...], kwargs: dict[str, Any], deadline: Deadline
-    ) -> tuple[Method, bytes]:
-        """Return the newest version of a command that every voter knows, and a call in it."""
+    ) -> Method:
+        """Return the newest version of a command that every voter knows, and that takes these arguments."""
 
     @abc.abstractmethod
     async def read(
@@ -99,13 +103,14 @@ class LocalChannel(Channel):
     def follow_generation(self, target: Replicated, sent: int, error: ConfigError) -> None:
         raise error
 
-    async def encode(
+    def agreed(self, target: Replicated, command: str) -> Method | None:
+        return self._caller.agreed.get((target._name, command))
+
+    async def negotiate(
         self, target: Replicated, command: str, args: tuple[Any, ...], kwargs: dict[str, Any], deadline: Deadline
-    ) -> tuple[Method, bytes]:
-        if (method := self._caller.agreed.get((target._name, command))) is not None:
-            return method, method.head + method.signature.encode(args, kwargs)
+    ) -> Method:
         own = self._targets[target._name]
-        return await self._caller.negotiate_version(own, command, args, kwargs, deadline.seconds())
+        return (await self._caller.negotiate_version(own, command, args, kwargs, deadline.seconds()))[0]
 
     async def read(
         self, index: int | None, reads: Collection[Read], asks: Sequence[Ask], deadline: Deadline
@@ -162,15 +167,16 @@ class RemoteChannel(Channel):
         self._remote.follow_generation(target, sent, error)
         self._agreed.clear()
 
-    async def encode(
+    def agreed(self, target: Replicated, command: str) -> Method | None:
+        return self._agreed.get((id(target), command))
+
+    async def negotiate(
         self, target: Replicated, command: str, args: tuple[Any, ...], kwargs: dict[str, Any], deadline: Deadline
-    ) -> tuple[Method, bytes]:
-        method = self._agreed.get((id(target), command))
-        if method is None:
-            method = await self._remote.negotiate_version(target, command, args, kwargs, deadline)
-            if method.declared_version == max(target._schema().commands[command]):
-                self._agreed[id(target), command] = method
-        return method, method.head + method.signature.encode(args, kwargs)
+    ) -> Method:
+        method = await self._remote.negotiate_version(target, command, args, kwargs, deadline)
+        if method.declared_version == max(target._schema().commands[command]):
+            self._agreed[id(target), command] = method
+        return method
 
     async def read(
         self, index: int | None, reads: Collection[Read], asks: Sequence[Ask], deadline: Deadline

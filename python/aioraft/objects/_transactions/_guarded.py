@@ -78,7 +78,8 @@ async def call_guarded(
         claim_of(guards.holding, channel.log)
     versions = target._schema().commands[command]
     try:
-        method, step = await channel.encode(target, command, args, kwargs, deadline)
+        method = channel.agreed(target, command) or await channel.negotiate(target, command, args, kwargs, deadline)
+        step = method.head + method.signature.encode(args, kwargs)
         signature = versions[method.declared_version]
         receipt = await channel.propose(signature.what, Guarded(step, key), guards.holding, deadline)
         if isinstance(receipt, str):

@@ -96,7 +96,7 @@ class History:
 
     def mark(self, key: str | int, entry: Entry, resizes: bool) -> None:
         """Called by the object's `Table` when a key is put or deleted."""
-        self.keys.mark(shortened(key), entry)
+        self.keys.mark(key[:_KEY_CHARS_MAX] if type(key) is str else key, entry)
         if resizes:
             self.resized_at = entry.index
 

@@ -170,7 +170,7 @@ class Ledger:
 
     def _try_steps(self, steps: list[Step], entry: Entry) -> None:
         """Raise what a step would raise, before the first one has changed anything (rule X3)."""
-        for target in {id(step[0].target): step[0].target for step in steps if _may_fail(*step)}.values():
+        for target in {id(it.target): it.target for it, arguments in steps if _may_fail(it, arguments)}.values():
             with self.draft(target).at(entry) as draft:
                 for method, arguments in steps:
                     if method.target is target:

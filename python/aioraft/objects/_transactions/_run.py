@@ -176,8 +176,7 @@ class Run:
         needs_favour = self._conflicts >= _CONFLICTS_UNTIL_FAVOUR
         favour_s = min(_FAVOUR_MIN_S + 3 * self._longest_s, _FAVOUR_MAX_S) if needs_favour else 0.0
         kept = None if self._key is None else _encode_result(self._function, result)
-        steps = [step.data for step in attempt._steps]
-        commit = Commit(next(channel.numbers), index, [*attempt._reads], steps, age, favour_s, self._key, kept)
+        commit = Commit(next(channel.numbers), index, [*attempt._reads], attempt._steps, age, favour_s, self._key, kept)
         after = index or channel.core.applied
         try:
             decision: Decision = await channel.propose(_WHAT, commit, self._holding, self._deadline)

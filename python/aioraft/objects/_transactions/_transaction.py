@@ -5,8 +5,8 @@ from __future__ import annotations
 import asyncio
 import functools
 import secrets
-from collections.abc import Coroutine
-from typing import TYPE_CHECKING, Any, Final, NamedTuple, ParamSpec, TypeVar, cast
+from collections.abc import Callable, Coroutine
+from typing import TYPE_CHECKING, Any, Final, ParamSpec, TypeVar, cast
 
 from ..._errors import ConfigError, NotCommittedError, ProposalTooLargeError, ReadTimeoutError, describe_type
 from ..._moved import CopyMovedError
@@ -36,14 +36,6 @@ class Conflict(BaseException):
     """Ends an attempt whose next read would not fit its earlier ones. `except Exception` lets it pass."""
 
 
-class _Step(NamedTuple):
-    name: str
-    command: str
-    subject: Any
-    """The command's first argument, which is its key if it has one."""
-    data: bytes
-
-
 class Transaction:
     """The first argument of a transaction's function: see `Node.transact`. It can be used until the function ends."""
 
@@ -58,7 +50,9 @@ class Transaction:
         """All reads show the state after this entry."""
         self._reads: dict[Read, Any] = {}
         """Each read, and the first argument of its call."""
-        self._steps: list[_Step] = []
+        self._steps: list[bytes] = []
+        self._steps_of: dict[str, list[tuple[str, Any, bytes]]] = {}
+        """By the names of objects: each command, its first argument (the key, if it has one), and its step."""
         self._step_bytes = 0
         self._calls = 0
         """How many calls were made, and have not ended."""
@@ -75,7 +69,8 @@ class Transaction:
         objects of another group, node or client.
         """
         self._check_target(target)
-        return cast(T, _View(self, target))
+        view: T = _view_class(type(target))(self, target)
+        return view
 
     def write(self, command: CommandCall[P, Any], /, *args: P.args, **kwargs: P.kwargs) -> Coroutine[Any, Any, None]:
         """Add a command without asking for its result: `await t.write(hits.add, 1)`.
@@ -85,7 +80,8 @@ class Transaction:
         """
         target, name = split_command(command)
         self._check_target(target)
-        return self._begin_call(target, name, False, *args, **kwargs)
+        self._calls += 1
+        return self._call(target, name, False, args, kwargs)
 
     def __repr__(self) -> str:
         return f"<aioraft.Transaction: {len(self._reads)} reads, {len(self._steps)} commands>"
@@ -98,12 +94,6 @@ class Transaction:
                 f"the {type(target).__name__} {target._name!r} is not an object of the group, node or client that runs "
                 "this transaction: a transaction stays within one group, so put objects that change together into one"
             )
-
-    def _begin_call(
-        self, target: Replicated, method: str, wants_result: bool, /, *args: Any, **kwargs: Any
-    ) -> Coroutine[Any, Any, Any]:
-        self._calls += 1
-        return self._call(target, method, wants_result, args, kwargs)
 
     async def _call(
         self, target: Replicated, method: str, wants_result: bool, args: tuple[Any, ...], kwargs: dict[str, Any]
@@ -136,7 +126,10 @@ class Transaction:
         if command == "take" and ready_made_base(target.__class__) is Queue:
             # A lease is usually numbered by its entry, whose index is not known yet. No index is this high.
             command, args = "_take_as", (1 << 62 | secrets.randbits(62), *args)
-        method, data = await self._channel.encode(target, command, args, kwargs, self._deadline)
+        method = self._channel.agreed(target, command) or await self._channel.negotiate(
+            target, command, args, kwargs, self._deadline
+        )
+        data = method.head + method.signature.encode(args, kwargs)
         if len(self._steps) == STEPS_MAX:
             raise _too_large_error(f"more than {STEPS_MAX} commands", "use update() or extend()")
         if self._step_bytes + len(data) > (limit := self._channel.config.max_entry_bytes):
@@ -145,14 +138,15 @@ class Transaction:
         if wants_result and method.signature.hint is not type(None):
             signature = target._schema().commands[command][method.declared_version]
             result = await self._result(target, command, signature, subject, data, None)
-        self._steps.append(_Step(target._name, command, subject, data))
+        self._steps.append(data)
+        self._steps_of.setdefault(target._name, []).append((command, subject, data))
         self._step_bytes += len(data)
         return result
 
     async def _result(
         self, target: Replicated, method: str, signature: Signature, subject: Any, data: bytes, query: str | None
     ) -> Any:
-        earlier = self._earlier_steps(target, method, subject) if self._steps else ()
+        earlier = self._earlier_steps(target, method, subject) if target._name in self._steps_of else ()
         while True:
             ask = Ask(target._name, self._channel.generation(target), query, data, earlier)
             try:
@@ -169,17 +163,16 @@ class Transaction:
 
     def _earlier_steps(self, target: Replicated, method: str, subject: Any) -> tuple[bytes, ...]:
         """Return the steps on which a result may depend. The node runs them again for each such read."""
-        steps = [step for step in self._steps if step.name == target._name]
-        if steps and method not in ready_made_methods(target.__class__):
+        steps, kind = self._steps_of[target._name], type(target)
+        if method not in ready_made_methods(kind):
             raise ConfigError(
-                f"{type(target).__name__}.{method} is a query of your own, which cannot see this transaction's writes "
-                "to its object: call it before them"
+                f"{kind.__name__}.{method} is a query of your own, which cannot see this transaction's writes to its "
+                "object: call it before them"
             )
-        base = ready_made_base(target.__class__)
-        is_by_keys = base is Dict or (base is Set and all(step.command != "pop" for step in steps))
-        if is_by_keys and _has_one_key(method, subject):
-            steps = [step for step in steps if not _has_one_key(step.command, step.subject) or step.subject == subject]
-        return tuple(step.data for step in steps)
+        base = ready_made_base(kind)
+        is_by_keys = base is Dict or (base is Set and all(command != "pop" for command, _, _ in steps))
+        is_by_keys = is_by_keys and _has_one_key(method, subject)
+        return tuple([data for it, key, data in steps if not (is_by_keys and _has_one_key(it, key)) or key == subject])
 
     async def _ask(self, ask: Ask, subject: Any) -> tuple[bytes, Any]:
         """Return the encoded result and the exception of a call, and remember what it has read."""
@@ -222,7 +215,7 @@ class Transaction:
     def _may_change(self, read: Read) -> bool:
         """Guess whether this transaction changes what it has read."""
         (name, scope, _), key = read, self._reads.get(read)
-        subjects: list[Any] = [step.subject for step in self._steps if step.name == name]
+        subjects: list[Any] = [subject for _, subject, _ in self._steps_of.get(name, ())]
         subjects += [it for bulk in subjects if type(bulk) is dict for it in cast("dict[object, object]", bulk)]
         if scope == PREFIX:
             return any(type(it) is str and it.startswith(key or "") for it in subjects)
@@ -232,23 +225,35 @@ class Transaction:
 class _View:
     """An object within a transaction."""
 
-    __slots__ = ("__target", "__transaction")
+    __slots__ = ("_bound_to",)
 
     def __init__(self, transaction: Transaction, target: Replicated) -> None:
-        self.__transaction = transaction
-        self.__target = target
+        self._bound_to = transaction, target
 
     def __getattr__(self, name: str) -> Any:
-        target = self.__target
-        member = getattr(type(target), name, None)
-        if hasattr(member, "made_by"):
-            return functools.partial(self.__transaction._begin_call, target, name, True)
-        if not callable(member):
+        _, target = self._bound_to
+        if not callable(getattr(type(target), name, None)):
             raise AttributeError(f"{type(target).__name__} has no command or query {name!r}")
         raise ConfigError(
             f"{type(target).__name__}.{name} is neither a command nor a query, and a transaction cannot wait: call it "
             "before the transaction, and pass its result"
         )
+
+
+def _make_view_class(kind: Any) -> type:
+    def method(name: str) -> Callable[..., Any]:
+        def call(view: _View, /, *args: Any, **kwargs: Any) -> Coroutine[Any, Any, Any]:
+            transaction, target = view._bound_to
+            transaction._calls += 1
+            return transaction._call(target, name, True, args, kwargs)
+
+        return call
+
+    names = [name for name in dir(kind) if hasattr(getattr(kind, name, None), "made_by")]
+    return type(kind.__name__, (_View,), {"__slots__": (), **{name: method(name) for name in names}})
+
+
+_view_class: Callable[[Any], Any] = functools.cache(_make_view_class)
 
 
 def split_command(command: object) -> tuple[Any, str]:
