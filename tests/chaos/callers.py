@@ -8,14 +8,15 @@ import asyncio
 import contextlib
 import pathlib
 import random
-from typing import Any, Literal, TypeAlias
+from typing import Any, TypeAlias
 
 import aioraft
 import clocks
 import network
+from bank_callers import BankCallers
 from counting_node import Program
 from group_callers import GroupCallers
-from history import Recorder
+from history import Recorder, outcome_of
 from holders import WorkLog
 from objects import NOTHING, encode, kind
 from schedule import LOCK_TTL_S
@@ -44,10 +45,17 @@ class Callers(Program):
         self._last_seen: dict[int, int] = {}
         self._coordination_tasks: list[asyncio.Task[None]] = []
         self._group_callers = GroupCallers(node, incarnation, seed)
-        self._skills |= {"probe": self._probe}
+        self._bank_callers = BankCallers(node, incarnation, seed)
+        self._skills |= {"probe": self._probe, "close bank": self._bank_callers.close}
 
     async def _start_load(
-        self, in_flight: int, history: str = "", notes: str = "", group_notes: str = "", breaks: str = ""
+        self,
+        in_flight: int,
+        history: str = "",
+        notes: str = "",
+        group_notes: str = "",
+        bank_notes: str = "",
+        breaks: str = "",
     ) -> None:
         """Start the callers. `breaks` names a deliberate mistake for them to make, which the checks must find."""
         self._work_log = WorkLog(pathlib.Path(notes))
@@ -57,6 +65,7 @@ class Callers(Program):
         self._coordination_tasks = [asyncio.create_task(self._lock_loop(name)) for name in MAX_STEPS_BY_LOCK]
         self._coordination_tasks.append(asyncio.create_task(self._tick_loop()))
         self._coordination_tasks += self._group_callers.start(pathlib.Path(group_notes))
+        self._coordination_tasks += self._bank_callers.start(pathlib.Path(bank_notes))
         for task in self._load + self._coordination_tasks:
             task.add_done_callback(self._ended)
 
@@ -165,17 +174,6 @@ class Callers(Program):
             await self._call(key, action, PROBE_TIMEOUT_S)
             await self._call(key, ["read"], PROBE_TIMEOUT_S)
         await self._group_callers.probe()
-
-
-def outcome_of(error: aioraft.RaftError) -> Literal["applied", "refused", "unknown"]:
-    """Return the history's outcome for a call that raised `error`. A failed read counts as refused."""
-    match error.outcome:
-        case None | aioraft.Outcome.NOT_COMMITTED:
-            return "refused"
-        case aioraft.Outcome.UNKNOWN:
-            return "unknown"
-        case _:
-            return "applied"
 
 
 def set_ip_and_clock_drift(number: int, seed: str) -> None:

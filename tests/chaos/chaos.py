@@ -5,7 +5,8 @@
 The histories go to the simulator's linearizability checker (the judge, `src/sim/history.rs`). The exit status is 1 if
 the judge finds a violation, or is undecided too often; if the cluster does not recover, or its replicas differ; if a
 call was lost, applied twice, or applied though it was refused; if a call did not end, or a process left a traceback; if
-two processes worked under one lock at once, or claimed the same tick; or if a group answered after its removal.
+two processes worked under one lock at once, or claimed the same tick; if a group answered after its removal; or if
+the transactions of the bank are not strictly serializable.
 """
 
 from __future__ import annotations
@@ -29,8 +30,10 @@ from typing import Any
 TESTS = pathlib.Path(__file__).parents[1]
 sys.path[:0] = [str(TESTS / "python/support"), str(TESTS / "soak")]
 
+import bank_bugs  # noqa: E402
 import clocks  # noqa: E402
 import network  # noqa: E402
+from bank_notes import check_bank  # noqa: E402
 from disks import Disks, build_shim, preload  # noqa: E402
 from faults import CALLERS, Cluster, Faults  # noqa: E402
 from group_notes import check_groups  # noqa: E402
@@ -74,6 +77,8 @@ class Run:
         self._notes.mkdir()
         self._group_notes = folder / "group-notes"
         self._group_notes.mkdir()
+        self._bank_notes = folder / "bank-notes"
+        self._bank_notes.mkdir()
         self._problems: list[str] = []
 
     async def run(self) -> list[str]:
@@ -121,6 +126,7 @@ class Run:
                 histories=self._histories,
                 notes=self._notes,
                 group_notes=self._group_notes,
+                bank_notes=self._bank_notes,
                 breaks=self._options.breaks,
             )
             try:
@@ -164,6 +170,7 @@ class Run:
                 await cluster.ask(cluster.processes, "probe")
                 say(f"chaos: recovered {time.monotonic() - began:.1f} s after the last fault")
                 await cluster.ask(cluster.processes, "stop")
+                await cluster.ask(cluster.processes, "close bank")
                 while not replicas_agree(reports := await cluster.ask(cluster.all, "report")):
                     pass  # commands of abandoned calls are still being applied
         except TimeoutError:
@@ -178,6 +185,9 @@ class Run:
         self._problems += problems
         group_counts, problems = check_groups(self._group_notes, self._options.seconds)
         self._problems += problems
+        bank_counts, problems = check_bank(self._bank_notes, self._options.seconds, clients)
+        self._problems += problems
+        say(f"chaos: the bank had {_format_counts(bank_counts)}")
         if report["votes"] != {str(process.number): True for process in cluster.all}:
             self._problems.append(f"the members are not the expected ones: {report['votes']}")
         if outcomes["ok"] < ANSWERED_PER_S_MIN * self._options.seconds:
@@ -240,8 +250,8 @@ def parse_arguments() -> argparse.Namespace:
         "--break",
         dest="breaks",
         default="",
-        choices=["stale-reads", "retries"],
-        help="clients that read without a barrier, or propose again what may be applied: to see that it is found",
+        choices=["stale-reads", "retries", *bank_bugs.BUGS],
+        help="a deliberate bug in the callers or in transactions: to see that it is found",
     )
     return parser.parse_args()
 
@@ -257,6 +267,7 @@ def main() -> int:
     os.environ |= preload(build_shim(folder), folder)
     os.environ["LD_PRELOAD"] += f":{network.prepare(folder)}"
     os.environ[clocks.VARIABLE] = clocks.prepare(folder)
+    os.environ[bank_bugs.VARIABLE] = options.breaks
     try:
         problems = asyncio.run(Run(options, folder).run())
     except Exception:

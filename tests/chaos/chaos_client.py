@@ -11,6 +11,7 @@ TESTS = pathlib.Path(__file__).parents[1]
 sys.path[:0] = [str(TESTS / "python/support"), str(TESTS / "soak")]
 
 import aioraft  # noqa: E402
+import bank_bugs  # noqa: E402
 from callers import Callers, set_ip_and_clock_drift  # noqa: E402
 from counting_node import configured, given, read_questions  # noqa: E402
 
@@ -27,6 +28,7 @@ async def main(*, members: dict[int, str], incarnation: str, seed: str, **settin
 
 if __name__ == "__main__":
     settings = given()
+    bank_bugs.enable()
     set_ip_and_clock_drift(settings.pop("number"), settings["seed"])
     del settings["data_dir"]  # a client stores nothing
     asyncio.run(main(**settings))

@@ -14,6 +14,7 @@ TESTS = pathlib.Path(__file__).parents[1]
 sys.path[:0] = [str(TESTS / "python/support"), str(TESTS / "soak")]
 
 import aioraft  # noqa: E402
+import bank_bugs  # noqa: E402
 from callers import Callers, set_ip_and_clock_drift  # noqa: E402
 from counting_node import given, main  # noqa: E402
 from objects import Objects  # noqa: E402
@@ -49,5 +50,6 @@ class NodeCallers(Callers):
 
 if __name__ == "__main__":
     settings = given()
+    bank_bugs.enable()
     set_ip_and_clock_drift(settings["number"], settings["seed"])
     asyncio.run(main(NodeCallers, Objects(), **settings))

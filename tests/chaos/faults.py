@@ -51,6 +51,7 @@ class Cluster(Processes):
         histories: pathlib.Path,
         notes: pathlib.Path,
         group_notes: pathlib.Path,
+        bank_notes: pathlib.Path,
         breaks: str,
     ) -> None:
         """The first `node_count` nodes of `proxy_addresses` are members. The others join later, in their order."""
@@ -75,6 +76,7 @@ class Cluster(Processes):
         self.histories = histories
         self.notes = notes
         self.group_notes = group_notes
+        self.bank_notes = bank_notes
         self.killed: set[str] = set()
         """The `incarnation` of each killed process: its name, which a restart changes. The last calls of these
         processes may have no recorded end."""
@@ -96,7 +98,12 @@ class Cluster(Processes):
 
     async def start_load(self, process: Process) -> None:
         """Start the callers of a running process."""
-        folders = {"history": self.histories, "notes": self.notes, "group_notes": self.group_notes}
+        folders = {
+            "history": self.histories,
+            "notes": self.notes,
+            "group_notes": self.group_notes,
+            "bank_notes": self.bank_notes,
+        }
         files = {name: str(folder / process.incarnation) for name, folder in folders.items()}
         await process.ask("load", in_flight=CALLERS, **files, breaks=self._deliberate_bug)
 

@@ -69,13 +69,13 @@ class GroupCallers:
                 await asyncio.sleep(PAUSE_S)
 
     async def _use_loop(self, name: str, lock: str | None) -> None:
-        while not _is_cancelled():
+        while not is_cancelled():
             await self._use(name, lock)
             await asyncio.sleep(self._random.uniform(0, 2 * PAUSE_S))
 
     async def _use(self, name: str, lock: str | None) -> bool:
         """Write to a group, and then work under its `lock`, if there is one. Return whether that succeeded."""
-        with _tolerating_faults():
+        with tolerating_faults():
             group = await self._groups.open(name, timeout=TIMEOUT_S)
             life = await self._write(group)
             if lock is not None:
@@ -105,10 +105,10 @@ class GroupCallers:
                 self._log.record_end(grant, f"{group.name}/")
 
     async def _removal_loop(self) -> None:
-        while not _is_cancelled():
+        while not is_cancelled():
             await asyncio.sleep(self._random.expovariate(1 / REMOVAL_PAUSE_S))
             name, began_ns = self._random.choice([name for name in NAMES if name != KEPT]), now_ns()
-            with _tolerating_faults():
+            with tolerating_faults():
                 await self._groups.remove(name, timeout=TIMEOUT_S)
                 self._log.record_removal(name, began_ns)
 
@@ -120,14 +120,14 @@ def _hosts(group: aioraft.Group[Tally]) -> list[int]:
     return []
 
 
-def _is_cancelled() -> bool:
+def is_cancelled() -> bool:
     """Whether this task was cancelled. If its lock is lost at the same time, it may get only that error."""
     task = asyncio.current_task()
     return task is not None and task.cancelling() > 0
 
 
 @contextlib.contextmanager
-def _tolerating_faults() -> Iterator[None]:
+def tolerating_faults() -> Iterator[None]:
     """Suppress the errors that faults, moves and removals cause."""
     try:
         yield

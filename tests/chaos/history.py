@@ -7,6 +7,7 @@ import os
 import pathlib
 from typing import Any, Literal
 
+import aioraft
 from clocks import now_ns
 from objects import NOTHING
 
@@ -40,6 +41,17 @@ class Recorder:
         words = [call, what, now_ns(), *("-" if word == NOTHING else word for word in rest)]
         line = " ".join(map(str, words)).encode() + b"\n"
         assert os.write(self._file, line) == len(line)
+
+
+def outcome_of(error: aioraft.RaftError) -> Literal["applied", "refused", "unknown"]:
+    """Return the history's outcome for a call that raised `error`. A failed read counts as refused."""
+    match error.outcome:
+        case None | aioraft.Outcome.NOT_COMMITTED:
+            return "refused"
+        case aioraft.Outcome.UNKNOWN:
+            return "unknown"
+        case _:
+            return "applied"
 
 
 @dataclasses.dataclass(slots=True)

@@ -52,9 +52,16 @@ A = "1.1"
 
 @pytest.mark.parametrize(
     ("breaks", "found"),
-    [("stale-reads", "has a non-linearizable history"), ("retries", "calls are applied twice: ")],
+    [
+        ("stale-reads", "has a non-linearizable history"),
+        ("retries", "calls are applied twice: "),
+        ("missed-conflict", "has committed, though it read the key"),
+        ("phantom", "missed a phantom"),
+        ("half-transaction", "whole transactions leave"),
+        ("early-fence", "after the next holder"),
+    ],
 )
-def test_a_run_with_deliberately_buggy_callers_fails(tmp_path: pathlib.Path, breaks: str, found: str) -> None:
+def test_a_run_with_a_deliberate_bug_fails(tmp_path: pathlib.Path, breaks: str, found: str) -> None:
     program = pathlib.Path(__file__).with_name("chaos.py")
     broken = subprocess.run(
         [sys.executable, program, "--seconds", "8", "--seed", MILD_SEED, "--static", "--break", breaks],

@@ -1,0 +1,49 @@
+"""Deliberate bugs in transactions, which the checker of the bank must find. Each patches aioraft in this process.
+
+All replicas get the same bug, so their comparison of states finds nothing.
+"""
+
+from __future__ import annotations
+
+import os
+from typing import Any
+from unittest import mock
+
+from aioraft.objects._transactions import _channels
+from aioraft.objects._transactions._history import History
+from aioraft.objects._transactions._ledger import Ledger
+from aioraft.objects._transactions._records import KEY, PREFIX, Commit
+from aioraft.objects._transactions._transaction import Transaction
+
+VARIABLE = "CHAOS_BREAKS"
+"""Names the bug. A node needs it before it replays its log."""
+
+_apply_steps, _result = Ledger._apply_steps, Transaction._result
+
+
+def _apply_half(ledger: Ledger, commit: Commit, entry: Any) -> Any:
+    """Of a transfer, only the line in the journal and the payer's side are applied."""
+    return _apply_steps(ledger, commit._replace(steps=commit.steps[:2]) if len(commit.steps) == 4 else commit, entry)
+
+
+async def _read_only_listed_keys(t: Transaction, target: Any, method: str, *rest: Any) -> Any:
+    """A read by prefix depends only on the keys that it has found."""
+    result = await _result(t, target, method, *rest)
+    for read in [read for read in t._reads if read[1] == PREFIX]:
+        del t._reads[read]
+        t._reads.update({(target._name, KEY, key): key for key in result})
+    return result
+
+
+BUGS: dict[str, Any] = {
+    "missed-conflict": mock.patch.object(History, "has_changed", lambda *_: False),
+    "phantom": mock.patch.object(Transaction, "_result", _read_only_listed_keys),
+    "half-transaction": mock.patch.object(Ledger, "_apply_steps", _apply_half),
+    # The grant is still checked when the call begins, but not at its entry.
+    "early-fence": mock.patch.object(_channels, "fence_of", lambda *_: (0, 0, 0)),
+}
+
+
+def enable() -> None:
+    if (name := os.environ[VARIABLE]) in BUGS:
+        BUGS[name].start()
