@@ -180,6 +180,8 @@ class Queue(Replicated, Generic[T]):
     @grows(3, unless=_has_few_leases)
     def _take_as(self, number: int, lease: float = 30.0) -> Job[T] | None:
         """As `take`, for a transaction, which chooses the number of the lease."""
+        if number in self._ends:
+            raise ValueError("the number that was drawn for the lease is in use: repeat the transaction")
         self._is_counting = True
         return self._take_next(number, lease)
 

@@ -10,4 +10,5 @@ On a node, `_ledger` applies the entries, by the `_history` of each object and t
 answers reads, and `_admission` checks entries before they are proposed. Steps are tried on a `_draft` of their object.
 
 `_records` has the entries and questions, and `_scopes` says what each method of a ready-made object reads.
+`_keys` converts the keys that a build with other types has read.
 """

@@ -2,7 +2,7 @@
 
 from __future__ import annotations
 
-from collections.abc import Iterator, Set
+from collections.abc import Callable, Iterator, Set
 from itertools import chain, takewhile
 from typing import TYPE_CHECKING, Any, Final
 
@@ -63,6 +63,9 @@ class Recent:
     def restore(self, saved: list[Any]) -> None:
         self.horizon, self._began, self._began_ns, self._older, self._newer = saved
 
+    def convert(self, convert: Callable[[Any], Any]) -> None:
+        self._older, self._newer = ({convert(key): at for key, at in it.items()} for it in (self._older, self._newer))
+
 
 class History:
     """The changes of one object. A node begins to keep it when a transaction first reads the object there.
@@ -71,9 +74,11 @@ class History:
     reads have none.
     """
 
-    __slots__ = ("changed_at", "keys", "replicated_at", "resized_at")
+    __slots__ = ("_convert", "changed_at", "keys", "replicated_at", "resized_at")
 
-    def __init__(self, entry: Entry) -> None:
+    def __init__(self, entry: Entry, convert: Callable[[Any], Any] | None) -> None:
+        """`convert`: see `converter_of`."""
+        self._convert = convert
         self.restore(None, entry)
 
     def restore(self, saved: list[Any] | None, entry: Entry) -> None:
@@ -84,11 +89,13 @@ class History:
         """The last entry that has run a command of the object, or its `wake`."""
         self.mark_all(entry)
         if saved is not None:
-            self.replicated_at, self.changed_at, self.resized_at, keys = saved
+            self.replicated_at, self.changed_at, self.resized_at, keys, has_plain_keys = saved
             self.keys.restore(keys)
+            if has_plain_keys and self._convert is not None:
+                self.keys.convert(self._convert)
 
     def save(self) -> tuple[Any, ...]:
-        return self.replicated_at, self.changed_at, self.resized_at, self.keys.save()
+        return self.replicated_at, self.changed_at, self.resized_at, self.keys.save(), self._convert is None
 
     def replicate(self, entry: Entry) -> None:
         self.replicated_at = entry.index
@@ -106,6 +113,8 @@ class History:
 
     def has_changed(self, key: object, index: int) -> bool:
         """Whether the key may have changed after the entry `index`."""
+        if self._convert is not None:
+            key = self._convert(key)
         return index < self.keys.horizon or index < self.keys.index_of(key)
 
     def changed_prefix(self, prefixes: Set[str], index: int) -> str | None:

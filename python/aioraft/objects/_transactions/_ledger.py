@@ -14,6 +14,7 @@ from .._ready_made import Dict
 from .._values import encoder
 from ._draft import Draft
 from ._history import History, Recent
+from ._keys import converter_of
 from ._receipts import Receipts
 from ._records import (
     KEY,
@@ -240,7 +241,7 @@ class Ledger:
         """Return the history of an object. The first call begins it."""
         if target._name not in self._histories:
             host = self.host
-            history = self._histories[target._name] = History(host.entry)
+            history = self._histories[target._name] = History(host.entry, converter_of(target))
 
             def mark() -> None:
                 history.changed_at = host.entry.index
@@ -285,8 +286,12 @@ class Ledger:
 
 
 def _may_fail(method: Method, arguments: Sequence[Any]) -> bool:
-    """False for the most common step, `Dict.put` without a `ttl`."""
-    return not (method.command == "put" and arguments[-1] is None and ready_made_base(method.target.__class__) is Dict)
+    """False for the most common step, `Dict.put` without a `ttl`. Raises if its value cannot be stored."""
+    target: Any = method.target
+    if method.command != "put" or arguments[-1] is not None or ready_made_base(target.__class__) is not Dict:
+        return True
+    target._items._write(arguments[1])  # a validator may have changed it since the caller encoded it
+    return False
 
 
 def _if_small(data: bytes) -> bytes | None:

@@ -11,8 +11,8 @@ from typing import Any, Final
 from .._queue import Queue
 from .._ready_made import Counter, Dict, List, Map, Set
 from .._replicated import Replicated
-from .._shapes import shape_of
 from ._history import shortened
+from ._keys import plain_key
 from ._records import KEY, PREFIX, SIZE, WHOLE, Read
 
 __all__ = ["keyed_table", "read_of", "ready_made_base", "ready_made_methods"]
@@ -84,12 +84,6 @@ def read_of(
             return name, WHOLE, None
         if base is Dict and scope == KEY and any(command == "put" and args[0] == key for command, args in earlier):
             return None
-    if base is Map:
-        key = target._encode_key(key) if _has_fixed_encoding(target._schema()) else None
+    if base is Map or base is Set:
+        key = plain_key(target, key)
     return (name, scope, shortened(key)) if type(key) in (str, int) else (name, WHOLE, None)
-
-
-@functools.cache
-def _has_fixed_encoding(schema: Any) -> bool:
-    """Whether all builds encode the keys of a `Map` alike. A class of the application may gain a field."""
-    return not any(part.name for part in shape_of(schema.tables["_items"].__args__[0]).walk())

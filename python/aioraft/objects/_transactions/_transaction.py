@@ -124,8 +124,9 @@ class Transaction:
         if command not in ready_made_methods(target.__class__):
             raise own_command_error(f"{type(target).__name__}.{command}")
         if command == "take" and ready_made_base(target.__class__) is Queue:
-            # A lease is usually numbered by its entry, whose index is not known yet. No index is this high.
-            command, args = "_take_as", (1 << 62 | secrets.randbits(62), *args)
+            # A lease is usually numbered by its entry, whose index is not known yet. No log is 2^47 entries
+            # long, and JavaScript would round a number above 2^53.
+            command, args = "_take_as", (1 << 52 | 1 << 47 | secrets.randbits(52), *args)
         method = self._channel.agreed(target, command) or await self._channel.negotiate(
             target, command, args, kwargs, self._deadline
         )

@@ -1,0 +1,78 @@
+"""Transactions whose log is applied by a build with other types, and values that change when they are decoded."""
+
+from __future__ import annotations
+
+import dataclasses
+import pathlib
+from typing import Annotated, Any
+
+import pytest
+
+import aioraft
+from aioraft import Transaction
+from aioraft.objects import Counter, Dict, Map, Queue, Set
+from make_archive import node_with
+from records import migrated, record
+
+pytestmark = pytest.mark.asyncio
+
+NEXT = migrated(Annotated[int, "the next number"], lambda old: old + 1)
+SEAT = migrated(record("Seat", row=int), lambda old: {"row": old})
+
+
+@pytest.mark.parametrize("has_snapshot", [False, True])
+@pytest.mark.parametrize(("kind", "hint"), [(Set, NEXT), (Map, NEXT), (Map, float), (Map, SEAT)])
+async def test_x2_verdicts_stay_when_the_type_of_the_keys_changes(
+    kind: Any, hint: Any, has_snapshot: bool, tmp_path: pathlib.Path
+) -> None:
+    async def count(t: Transaction, read: int, changes: list[int]) -> None:
+        await (t.on(keys).has(read) if kind is Set else t.on(keys).get(read))
+        await t.write(hits.add, 1)
+        if changes:
+            await (keys.add(changes.pop()) if kind is Set else keys.put(changes.pop(), 0))
+            if has_snapshot:
+                await node.snapshot()
+
+    for changed in (1, 2):
+        keys, hits = kind[int if kind is Set else (int, int)](), Counter()
+        async with node_with(tmp_path / str(changed), keys=keys, hits=hits) as node:
+            await node.transact(count, 2, list[int]())
+            await node.transact(count, 2, [changed])
+        keys, hits = kind[hint if kind is Set else (hint, int)](), Counter()
+        async with node_with(tmp_path / str(changed), keys=keys, hits=hits):
+            assert await hits.value() == 2
+
+
+@dataclasses.dataclass
+class Doubling:
+    number: int
+
+    def __post_init__(self) -> None:
+        self.number *= 2
+
+
+async def test_x3_a_value_that_cannot_be_stored_once_it_is_decoded_fails_all_commands(tmp_path: pathlib.Path) -> None:
+    async def write(t: Transaction) -> None:
+        await t.on(values).put("small", Doubling(1))
+        await t.on(values).put("large", Doubling(2**62))
+
+    values = Dict[Doubling]()
+    async with node_with(tmp_path, values=values) as node:
+        with pytest.raises(aioraft.NotCommittedError):
+            await node.transact(write)
+        assert await values.size() == 0
+
+
+async def test_a_lease_survives_json_and_is_not_granted_twice(
+    tmp_path: pathlib.Path, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    jobs = Queue[str]()
+    async with node_with(tmp_path, jobs=jobs) as node:
+        for item in "ab":
+            await jobs.put(item)
+        monkeypatch.setattr("secrets.randbits", lambda bits: 2**bits - 1)
+        job = await node.transact(lambda t: t.on(jobs).take())
+        assert job is not None
+        with pytest.raises(aioraft.NotCommittedError):
+            await node.transact(lambda t: t.on(jobs).take())
+        assert await jobs.done(int(float(job.lease)))
