@@ -8,6 +8,7 @@
     python tests/formats/make_archive.py objects-2
     python tests/formats/make_archive.py objects-3
     python tests/formats/make_archive.py placed-4
+    python tests/formats/make_archive.py transactions-5
 
 Run it before a release whose files differ in any way from the last archive's, with a name that identifies the format.
 Existing archives are never rewritten: `test_formats.py` and `test_cli_round_trip.py` open each of them.
@@ -16,6 +17,7 @@ Existing archives are never rewritten: `test_formats.py` and `test_cli_round_tri
 from __future__ import annotations
 
 import asyncio
+import contextlib
 import dataclasses
 import json
 import pathlib
@@ -23,6 +25,7 @@ import subprocess
 import sys
 import tarfile
 import tempfile
+import types
 from typing import Any
 
 import aioraft
@@ -210,6 +213,53 @@ async def fill_objects(data_dir: pathlib.Path, *, unions: bool) -> dict[str, obj
     return {"aioraft": aioraft.__version__}
 
 
+class Store:
+    """The objects of the archive of transactions."""
+
+    def __init__(self, data_dir: pathlib.Path) -> None:
+        self.stock, self.mails, self.hits = Dict[int](), Queue[str](), Counter()
+        self.node = node_with(data_dir, stock=self.stock, mails=self.mails, hits=self.hits)
+
+    async def sell(self, t: aioraft.Transaction, item: str, has_read: asyncio.Event, may_write: asyncio.Event) -> int:
+        left = (await t.on(self.stock).get(item) or 0) - 1
+        has_read.set()
+        await may_write.wait()
+        await t.on(self.stock).put(item, left)
+        for number in range(20):
+            await t.on(self.mails).put(f"{item} {number}", delay=3600 if number == 19 else 0)
+        return left
+
+
+async def fill_transactions(data_dir: pathlib.Path) -> dict[str, object]:
+    """The verdicts on the log's transactions depend on the history in the snapshot, and the order of their mails on
+    the snapshot's queue, whose numbers are ahead of the log.
+    """
+    it, may_write = Store(data_dir), asyncio.Event()
+    async with it.node as running:
+        await it.stock.update({"axe": 10, "bolt": 20, "nut": 30})
+        at_once = asyncio.Event()
+        await running.transact(it.sell, "axe", at_once, at_once, key="axe")
+        await aioraft.using(it.hits, key="in the snapshot").add(1)
+        sales = []
+        for item in ("bolt", "nut"):
+            has_read = asyncio.Event()
+            sales.append(asyncio.create_task(running.transact(it.sell, item, has_read, may_write, key=item)))
+            await has_read.wait()
+        await it.stock.put("nut", 40)  # so its first sale is rejected
+        async with running.lock("till") as grant:
+            snapshot_index = await running.snapshot()
+            may_write.set()
+            await asyncio.gather(*sales)
+            for _ in range(2):
+                await aioraft.using(it.hits, key="in the log").add(10, holding=grant)
+        # A holder that knows of its loss would write no entry.
+        fields = {name: getattr(grant._claim, name) for name in ("claims", "number", "token")}
+        unaware = types.SimpleNamespace(_claim=types.SimpleNamespace(**fields, is_lost=False, is_active=True))
+        with contextlib.suppress(aioraft.LockLostError):
+            await it.hits.add(100, holding=unaware)
+    return {"aioraft": aioraft.__version__, "snapshot": snapshot_index}
+
+
 def main() -> None:
     archive = HERE / f"{sys.argv[1]}.tar.gz"
     if archive.exists():
@@ -222,6 +272,8 @@ def main() -> None:
         elif sys.argv[1].startswith("objects"):
             filled = fill_objects(pathlib.Path(home) / "data", unions=sys.argv[1] != "objects-2")
             content, expected = "data", asyncio.run(filled)
+        elif sys.argv[1].startswith("transactions"):
+            content, expected = "data", asyncio.run(fill_transactions(pathlib.Path(home) / "data"))
         elif sys.argv[1].startswith("placed"):
             content, expected = "data", asyncio.run(place(pathlib.Path(home)))
         else:

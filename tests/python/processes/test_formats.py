@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import asyncio
 import json
 import pathlib
 import tarfile
@@ -19,6 +20,7 @@ from records import doubled, migrated, record
 ARCHIVES = sorted(make_archive.HERE.glob("format-*.tar.gz"))
 WITHOUT_GROUPS = [archive for archive in ARCHIVES if "replicas" not in archive.name]
 """The archives whose snapshot has no table of groups."""
+NEWEST = make_archive.HERE / "transactions-5.tar.gz"
 BACKUPS = sorted(make_archive.HERE.glob("backup-*.tar.gz"))
 
 
@@ -32,8 +34,8 @@ def unpacked(archive: pathlib.Path, folder: pathlib.Path, name: str = "data") ->
 @pytest.mark.asyncio
 async def test_there_is_an_archive_of_the_format_that_is_written_now(tmp_path: pathlib.Path) -> None:
     formats = {_core.inspect(str(unpacked(archive, tmp_path / archive.name)[0]))["format"] for archive in ARCHIVES}
-    formats.add(_core.inspect(str(unpacked(make_archive.HERE / "placed-4.tar.gz", tmp_path / "placed")[0]))["format"])
-    await make_archive.place(tmp_path / "new")  # it begins with format 1
+    formats.add(_core.inspect(str(unpacked(NEWEST, tmp_path / "newest")[0]))["format"])
+    await make_archive.fill_transactions(tmp_path / "new/data")  # it begins with format 1
     text = (tmp_path / "new/data/FORMAT").read_text()
     assert text == f"aioraft data directory, format {max(formats)}\n"
 
@@ -114,7 +116,7 @@ async def test_a_directory_of_an_earlier_format_opens(archive: pathlib.Path, tmp
 
 @pytest.mark.asyncio
 async def test_a_directory_of_a_later_format_is_refused_with_the_reason(tmp_path: pathlib.Path) -> None:
-    data_dir, _ = unpacked(make_archive.HERE / "placed-4.tar.gz", tmp_path)
+    data_dir, _ = unpacked(NEWEST, tmp_path)
     path = data_dir / "FORMAT"
     words, _, number = path.read_text().rpartition(" ")
     path.write_text(f"{words} {int(number) + 1}\n")
@@ -187,6 +189,28 @@ async def test_stored_objects_open_and_take_a_migration(name: str, has_types: bo
     if has_types:
         with pytest.raises(aioraft.FatalError, match=r"Item.count is gone"):
             await read("renamed", record(name=str, amount=(int, 0)))
+
+
+@pytest.mark.asyncio
+async def test_stored_transactions_keys_and_fences_keep_their_verdicts(tmp_path: pathlib.Path) -> None:
+    data_dir, expected = unpacked(make_archive.HERE / "transactions-5.tar.gz", tmp_path)
+    report = _core.inspect(str(data_dir))
+    assert (report["format"], [it["index"] for it in report["snapshots"]]) == (5, [expected["snapshot"]])
+    store, left, at_once = make_archive.Store(data_dir), {"axe": 9, "bolt": 19, "nut": 39}, asyncio.Event()
+    async with store.node as node:
+        assert {item: await node.transact(store.sell, item, at_once, at_once, key=item) for item in left} == left
+        assert await store.stock.items() == left
+        assert [await aioraft.using(store.hits, key=key).add(5) for key in ("in the snapshot", "in the log")] == [1, 11]
+        assert (await store.hits.value(), await store.mails.size()) == (11, 60)
+        jobs = await asyncio.gather(*(store.mails.take() for _ in range(60)))
+        assert [job.item for job in jobs if job] == [f"{item} {number}" for item in left for number in range(19)]
+        assert await node.transact(store.sell, "nut", at_once, at_once) == 38
+
+
+@pytest.mark.asyncio
+async def test_a_group_that_is_placed_around_a_lost_node_needs_only_format_4(tmp_path: pathlib.Path) -> None:
+    await make_archive.place(tmp_path)
+    assert _core.inspect(str(tmp_path / "data"))["format"] == 4
 
 
 def format_of(backup: pathlib.Path) -> int:
