@@ -191,8 +191,14 @@ pub enum Mutant {
     ForgetKeys,
     /// The fence of a command is checked when it is proposed, not at its entry (rule L5).
     FenceCheckedEarly,
-    /// A call whose entry a snapshot replaces ends as applied, although its fence may have refused it (rule L5).
-    InstallIgnoresFences,
+    /// A process that has lost its presence does not join again.
+    PresenceNeverReturns,
+    /// The shards that remain after an even division get no holder (rule L6).
+    ShardsWithoutRemainder,
+    /// A process with too many shards gives up all of them (rule L6).
+    ShardsAllMove,
+    /// The release of a shard does not wake the processes that wait for one.
+    FreeShardsUnnoticed,
     /// The keys of commands are lost when a snapshot is restored (rule C2).
     SnapshotWithoutKeys,
     /// A connection on which nothing arrives is kept open.
@@ -257,7 +263,7 @@ pub enum Mutant {
 #[cfg(feature = "mutants")]
 impl Mutant {
     /// All bugs.
-    pub const ALL: [Self; 114] = [
+    pub const ALL: [Self; 117] = [
         Self::AcknowledgeBeforeFsync,
         Self::AnswerEmptyReadyAtOnce,
         Self::PersistOutOfOrder,
@@ -335,7 +341,10 @@ impl Mutant {
         Self::ClientIgnoresRecovery,
         Self::ForgetKeys,
         Self::FenceCheckedEarly,
-        Self::InstallIgnoresFences,
+        Self::PresenceNeverReturns,
+        Self::ShardsWithoutRemainder,
+        Self::ShardsAllMove,
+        Self::FreeShardsUnnoticed,
         Self::SnapshotWithoutKeys,
         Self::KeepSilentConnections,
         Self::DialLoggedOnly,

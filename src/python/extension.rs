@@ -14,7 +14,8 @@ pub mod _core {
             admin::AdminClient,
             call_queue::CallQueue,
             caller::{
-                lease_check_pause, lease_initial_margin, lease_length, lease_renewal_due, ClaimNumbers, GroupRoutes,
+                lease_check_pause, lease_initial_margin, lease_length, lease_renewal_due, plan_shards, ClaimNumbers,
+                GroupRoutes,
             },
             capture::Capture,
             chunks::Chunks,

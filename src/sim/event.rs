@@ -152,6 +152,10 @@ pub enum MachineEvent<'a> {
     /// The application did not get a lock at once, although no other application requested that lock
     /// (`lockers::FIRST_SINGLE_USE_LOCK`).
     RefusedLock { name: u64 },
+    /// The application keeps only this many shards, because it sees so many members.
+    GivesUpShards { kept: usize, members: usize },
+    /// Long after the last fault, the application runs this many shards, and sees so many members.
+    EndsSharing { running: usize, members: usize },
     /// A call may take effect only while the grant with this token holds the lock.
     Fences { call: u64, name: u64, token: u64 },
     /// The application has claimed the tick of a timer that was due at this time.

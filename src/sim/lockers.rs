@@ -4,6 +4,8 @@
 //!
 //! In some runs applications also use locks in their copies of groups, which move.
 
+mod sharers;
+
 use std::collections::{BTreeMap, BTreeSet};
 
 use super::clock::{Time, MS, SECOND};
@@ -53,6 +55,7 @@ pub struct ApplicationLocks {
     /// When the last renewal was sent.
     renewal_sent_ns: u64,
     pending: BTreeMap<Token, LockCall>,
+    sharer: sharers::Sharer,
 }
 
 impl ApplicationLocks {
@@ -68,7 +71,7 @@ impl ApplicationLocks {
 
     /// How many commands are pending.
     pub fn open_calls(&self) -> usize {
-        self.pending.values().filter(|call| !matches!(call, LockCall::Watch { .. })).count()
+        self.pending.values().filter(|call| !matches!(call, LockCall::Watch { .. } | LockCall::Holders(_))).count()
     }
 }
 
@@ -116,6 +119,7 @@ struct HeldLock {
 enum LockCall {
     Acquire { claim: ClaimId, sent_ns: u64 },
     Watch { claim: ClaimId },
+    Holders(&'static str),
     Renew { sent_ns: u64 },
     Tick { name: u64 },
     Release { claim: ClaimId },
@@ -148,6 +152,9 @@ impl World {
         if !locks.claims.is_empty() && now_ns >= renewal_due_ns(ttl, 0, locks.renewed_ns, locks.renewal_sent_ns) {
             locks.renewal_sent_ns = now_ns;
             self.propose_lock_action(process, group, LockCall::Renew { sent_ns: now_ns }, &CoordinationAction::Renew);
+        }
+        if self.plan.shards > 0 {
+            return self.maintain_shards(machine, process, now_ns);
         }
         let may_begin = !process.node.is_closing()
             && self.now < HEALED_AT + LAST_CLAIM_DELAY
@@ -273,6 +280,7 @@ impl World {
                 self.handle_claim_answer(machine, process, group, claim, answer);
             }
             (LockCall::Watch { claim }, answer) => self.handle_claim_answer(machine, process, group, claim, answer),
+            (LockCall::Holders(_), _) => process.locks(group).sharer.is_woken = true,
             (LockCall::Renew { sent_ns }, _) => self.handle_renewal(machine, process, group, sent_ns),
             (LockCall::Tick { name }, ClaimAnswer::Tick { tick, is_claimed: true, .. }) => {
                 self.report(machine, &MachineEvent::ClaimedTick { name, at_ns: tick.at_ns, token: tick.token });
@@ -312,6 +320,7 @@ impl World {
             ClaimAnswer::Holds(token) => {
                 let longest = if self.now < HEALED_AT { 3 * SECOND } else { 50 * MS };
                 let until = self.now + self.callers.locks.rng.u64(0..longest);
+                let until = if self.plan.shards > 0 { Time::MAX } else { until };
                 claim_state.held = Some(HeldLock { token: *token, until });
                 if group == FIRST_GROUP {
                     let holder = Holder { owner: self.machines[machine].node, claim, token: *token };
@@ -329,6 +338,11 @@ impl World {
                 let keep_ns = if self.plan.loses_answers { 5 * SECOND } else { 0 };
                 let action = CoordinationAction::Tick { claim, at_ns, is_replicated: false, is_done: false, keep_ns };
                 self.propose_lock_action(process, group, LockCall::Tick { name }, &action);
+            }
+            // A shard is taken only if it is free.
+            ClaimAnswer::Waits if self.plan.shards > 0 => {
+                process.locks(group).claims.remove(&claim);
+                self.release_claim(process, group, claim);
             }
             ClaimAnswer::Waits => {
                 if (FIRST_SINGLE_USE_LOCK..FIRST_GROUP_LOCK).contains(&name) {

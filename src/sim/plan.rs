@@ -277,6 +277,8 @@ pub struct Plan {
     pub keyed_percent: u32,
     /// The percentage of commands that have a fence, if applications use locks.
     pub fenced_percent: u32,
+    /// If not 0, the applications share this many shards, and use no other locks.
+    pub shards: usize,
     /// A lower `max_entry_bytes` for some machines: as leaders, they refuse commands that the other nodes accept.
     pub entry_limits: BTreeMap<MachineId, u64>,
     /// Whether nodes detect that a peer's process has ended, and not only that its connections are lost.
@@ -317,7 +319,7 @@ pub struct Plan {
 /// The edition of the rules by which plans are drawn now. A change that draws something new must increase it, and draw
 /// from a random generator of its own: then a seed in the corpus (`tests/corpus.txt`, seeds that once failed) still
 /// stands for the plan with which it failed.
-pub const EDITION: u32 = 34;
+pub const EDITION: u32 = 36;
 
 impl Plan {
     /// The plan of `seed`.
@@ -523,6 +525,9 @@ impl Plan {
         } else if let Some(mut rng) = rare(33, 0x5a, 20) {
             plan = plain(*pick(&mut rng, &[4, 5]));
             plan.draw_moving_and_failing_copies(&mut rng);
+        } else if let Some(mut rng) = rare(36, 0x7e, 20) {
+            plan = plain(*pick(&mut rng, &[3, 5]));
+            plan.draw_shards(&mut rng);
         }
         // Editions before 4 keep the faults during the cluster's formation in the order in which they were drawn.
         if edition >= 4 {
@@ -849,6 +854,13 @@ impl Plan {
         self.faults = (6 * SECOND..HEALED_AT - 5 * SECOND).step_by(9 * SECOND as usize).map(crash).collect();
     }
 
+    /// Lets the applications share shards, and write under them.
+    fn draw_shards(&mut self, rng: &mut Rng) {
+        self.draw_snapshots(rng);
+        self.draw_locks(rng);
+        (self.shards, self.fenced_percent) = (*pick(rng, &[2, 7, 16]), 30);
+    }
+
     /// Gives only some nodes a high `max_entry_bytes`, as if an operator had raised it on only a part of the cluster.
     /// So the next leader may permanently refuse a command that one leader accepted.
     fn draw_entry_limits(&mut self, rng: &mut Rng) {
@@ -1017,6 +1029,7 @@ impl Plan {
             loses_answers: false,
             keyed_percent: 0,
             fenced_percent: 0,
+            shards: 0,
             entry_limits: BTreeMap::new(),
             cannot_dial: BTreeSet::new(),
             groups: 0,

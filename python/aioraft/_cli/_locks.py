@@ -40,7 +40,7 @@ HeldIn: TypeAlias = tuple[str | None, LockHolder]
 
 _GroupLocks: TypeAlias = tuple[list[tuple[str, int, tuple[str, int, int, int | None, int, str]]], bool, bool]
 
-_KINDS = ("lock", "semaphore", "election", "every", "cron")
+_KINDS = ("lock", "semaphore", "election", "every", "cron", "presence", "share", "shard")
 
 
 def _listing_arguments(parser: argparse.ArgumentParser) -> None:

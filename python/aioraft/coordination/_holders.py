@@ -33,7 +33,7 @@ import os
 import socket
 from collections import OrderedDict
 from collections.abc import Callable, Iterable, Iterator
-from typing import TYPE_CHECKING, Any, Final
+from typing import TYPE_CHECKING, Any, Final, TypeAlias
 
 from .._core import ClaimNumbers, lease_check_pause, lease_initial_margin, lease_length, lease_renewal_due
 from .._errors import (
@@ -60,6 +60,7 @@ if TYPE_CHECKING:
 
 __all__ = [
     "DEFAULT_TTL",
+    "LISTED_MAX",
     "Claim",
     "Claims",
     "Leftovers",
@@ -85,6 +86,12 @@ _RENEWAL_SHARE_WINDOW_S: Final = 0.01
 # How many holders of a lock an error names, and how long it may take to ask for them.
 _HOLDERS_SHOWN_MAX: Final = 3
 _HOLDERS_TIMEOUT_S: Final = 0.25
+
+
+LISTED_MAX: Final = 16 << 10
+"""A node lists no more holders at once."""
+
+Tokens: TypeAlias = tuple[int, ...]
 
 
 class Lease:
@@ -168,6 +175,8 @@ class Claim:
         """The body under the lock, if it is an `async with`."""
         self.on_lost: Callable[[], None] | None = None
         """Called by the event loop when the lock is lost. Set it before the first await after `Claims.acquire`."""
+        self.on_diverted: Callable[[], None] | None = None
+        """Called when the copy that has this held claim begins to move away. It waits for the release."""
         self.is_active = True  # False once this node has released the claim, or stopped waiting for it
         self.releasing: asyncio.Future[None] | None = None
         """The future of the `release` command, once that was sent."""
@@ -333,12 +342,14 @@ class Claims:
         """In a node's copy of a group: returns the `Claims` that make new claims, which change when the copy moves."""
         self.is_diverted = False
         """Whether the copy is moving away. It leaves when its last claim has ended (rule G8)."""
+        self.shares: set[str] = set()
+        """The names of the running calls of `share`."""
         self._leases = Leases()
         self._unrenewed: OrderedDict[int, Claim] = OrderedDict()  # held, and not watched yet; oldest first
         self._renewing: asyncio.Future[None] | None = None
         self._renewal_sent_at = 0.0
         self._awaiting_renewal: list[asyncio.Future[None]] = []
-        self._watching: dict[tuple[str, int], asyncio.Future[list[tuple[int, int]]]] = {}
+        self._watching: dict[tuple[str, Tokens], asyncio.Future[list[tuple[int, int]]]] = {}
         self._next_check: asyncio.TimerHandle | None = None
         self._checked_ttl = 0.0  # the shortest `ttl` at the last check
         self._check_at = math.inf  # when the next check is due
@@ -392,6 +403,8 @@ class Claims:
     def _drop_if_waiting(self, claim: Claim) -> None:
         if not claim.token:
             self.drop(claim)
+        elif claim.on_diverted is not None:
+            claim.on_diverted()
 
     async def _timeout_reason(self, name: str) -> str:
         """Return why a lock was not acquired, as part of an error message: its holders, if they are known in time."""
@@ -436,10 +449,18 @@ class Claims:
         self._unrenewed[claim.number] = claim
         return claim
 
-    async def wait_holders(self, name: str, seen: int | None) -> list[tuple[int, int]]:
-        """Wait until the holder's token differs from `seen`, and return the holders of `name` with their tokens.
+    async def list_after_change(self, name: str, seen: Tokens | None) -> tuple[Tokens, list[LockHolder]]:
+        """As `wait_holders`. Return the tokens for the next call, and the holders in full, which may be newer."""
+        while True:
+            holders = await self.wait_holders(name, seen)
+            with contextlib.suppress(CopyMovedError):
+                rows = await self._current().core.locks(LISTED_MAX, name)
+                return tuple(token for _, token in holders), [*map(holder_from_core, rows)]
 
-        `seen` is 0 if there was no holder. With None, the call does not wait.
+    async def wait_holders(self, name: str, seen: Tokens | None) -> list[tuple[int, int]]:
+        """Wait until the holders' tokens differ from `seen`, and return the holders of `name` with their tokens.
+
+        With None, the call does not wait.
 
         Cancelling a call does not end the watch in the core. The next call with the same arguments continues it.
         """
@@ -448,17 +469,17 @@ class Claims:
             with contextlib.suppress(CopyMovedError):
                 return await claims._wait_holders(name, seen)
 
-    async def _wait_holders(self, name: str, seen: int | None) -> list[tuple[int, int]]:
+    async def _wait_holders(self, name: str, seen: Tokens | None) -> list[tuple[int, int]]:
         if seen is None:
             return await self.table.wait_holders(name, None)
         watching = self._watching.get((name, seen))
         if watching is None:
-            watching = self.table.wait_holders(name, [seen] if seen else [])
+            watching = self.table.wait_holders(name, list(seen))
             self._watching[name, seen] = watching
             watching.add_done_callback(functools.partial(self._on_watch_done, (name, seen)))
         return await asyncio.shield(watching)
 
-    def _on_watch_done(self, key: tuple[str, int], watching: asyncio.Future[Any]) -> None:
+    def _on_watch_done(self, key: tuple[str, Tokens], watching: asyncio.Future[Any]) -> None:
         del self._watching[key]
         _is_applied(watching)
 
@@ -735,7 +756,8 @@ class LockHolder:
     """The holder of a lock, a semaphore, an election or a timer, as far as this node knows."""
 
     kind: str
-    """What is held: "lock", "semaphore", "election", "every" or "cron"."""
+    """What is held: "lock", "semaphore", "election", "every", "cron", "presence", "shard", or "share" for a process that
+    takes shards."""
     name: str
     """The name of the lock, election or timer."""
     holder: int

@@ -180,7 +180,7 @@ class LeaderChanges(AsyncIterator["Leader | None"]):
     def __init__(self, claims: Claims, name: str) -> None:
         self._claims = claims
         self._name = name
-        self._last_token: int | None = None  # the last leader's token; 0 if there was none
+        self._seen: tuple[int, ...] | None = None  # the last leader's token, if there was one
 
     def __aiter__(self) -> LeaderChanges:
         return self
@@ -188,10 +188,10 @@ class LeaderChanges(AsyncIterator["Leader | None"]):
     async def __anext__(self) -> Leader | None:
         """Wait until the leader is not the one that was returned last, and return the new one."""
         try:
-            holders = await self._claims.wait_holders(f"{_ELECTION_KIND}:{self._name}", self._last_token)
+            holders = await self._claims.wait_holders(f"{_ELECTION_KIND}:{self._name}", self._seen)
         except NodeClosedError:
             raise StopAsyncIteration from None
-        self._last_token = holders[0][1] if holders else 0
+        self._seen = tuple(token for _, token in holders)
         return Leader(*holders[0]) if holders else None
 
 

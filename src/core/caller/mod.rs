@@ -6,10 +6,12 @@
 //! | `claim_numbers` | the numbers of claims, and which claims the next copy of a group must release |
 //! | [`lease`] | how long a holder relies on its lock, and when it renews it |
 //! | `group_routes` | whether calls to a group go to this node's copy, or to a host |
+//! | [`shards`] | which shards a process takes, and which it gives up |
 
 mod claim_numbers;
 mod group_routes;
 pub mod lease;
+pub mod shards;
 
 pub use self::claim_numbers::ClaimNumbers;
 pub use self::group_routes::{CopyChange, GroupRoutes, Route};

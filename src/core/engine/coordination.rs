@@ -35,6 +35,11 @@ const TICK_CLEANUP_DELAY_NS: u64 = 60_000_000_000;
 /// Why a command with a fence is refused (rule L5). Clients recognise the refusal by this text: never change it.
 pub const LOCK_LOST_REASON: &str = "the call was not applied: the lock given as `holding` had ended before it";
 
+/// The name under which all shards of one share are listed and watched: `shard:feeds#` for `shard:feeds#7/64`.
+pub fn family_of(name: &str) -> Option<&str> {
+    name.starts_with("shard:").then(|| name.get(..=name.find('#')?)).flatten()
+}
+
 /// A command about locks and timers.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum CoordinationAction {
@@ -372,14 +377,10 @@ impl Coordination {
         self.names.get(name).map_or(&[], |name| &name.holders)
     }
 
-    /// Up to `limit` holders, sorted by name. If `name` is given, only the holders of that name.
+    /// Up to `limit` holders, sorted by name. If `name` is given, only those of that name or family.
     pub fn list_held(&self, limit: usize, name: Option<&str>) -> Vec<HeldClaim> {
-        let name_range =
-            name.map_or((Bound::Unbounded, Bound::Unbounded), |name| (Bound::Included(name), Bound::Included(name)));
-        let holders = self
-            .names
-            .range::<str, _>(name_range)
-            .flat_map(|(key, name)| name.holders.iter().map(move |holder| (key, name, holder)));
+        let holders =
+            self.named(name).flat_map(|(key, name)| name.holders.iter().map(move |holder| (key, name, holder)));
         let held = holders.take(limit).map(|(key, name, holder)| {
             let claim = self.claim_of(holder);
             let since_ns = claim.map_or(0, |claim| claim.held_since_ns);
@@ -387,6 +388,16 @@ impl Coordination {
             HeldClaim { name: key.clone(), holder: *holder, since_ns, waiting: name.wait_queue.len(), note }
         });
         held.collect()
+    }
+
+    /// The holders of a name, or of all names of a family ([`family_of`]).
+    pub fn holders_under(&self, name: &str) -> Vec<Holder> {
+        self.named(Some(name)).flat_map(|(_, name)| &name.holders).copied().collect()
+    }
+
+    fn named<'a>(&'a self, wanted: Option<&'a str>) -> impl Iterator<Item = (&'a String, &'a NameState)> {
+        let names = self.names.range::<str, _>((wanted.map_or(Bound::Unbounded, Bound::Included), Bound::Unbounded));
+        names.take_while(move |(name, _)| wanted.is_none_or(|it| *name == it || family_of(name) == wanted))
     }
 
     fn claim_of(&self, holder: &Holder) -> Option<&Claim> {

@@ -3,8 +3,9 @@
 
 use std::collections::BTreeMap;
 
-use super::coordination::{ClaimAnswer, ClaimId, Coordination, CoordinationEvent, Holder};
+use super::coordination::{family_of, ClaimAnswer, ClaimId, Coordination, CoordinationEvent, Holder};
 use super::{NodeId, Token};
+use crate::mutants::{self, Mutant};
 
 #[derive(Debug, Default)]
 pub struct Watches {
@@ -56,12 +57,12 @@ impl Watches {
         name: String,
         seen: Vec<u64>,
     ) -> Option<AnsweredCall> {
-        let holders = table.holders(&name);
-        if have_tokens(holders, &seen) {
+        let holders = table.holders_under(&name);
+        if have_tokens(&holders, &seen) {
             self.holders.entry(name).or_default().push((token, seen));
             return None;
         }
-        Some((token, ClaimAnswer::Holders(holders.to_vec())))
+        Some((token, ClaimAnswer::Holders(holders)))
     }
 
     /// Takes the calls that `event` answers.
@@ -70,7 +71,14 @@ impl Watches {
             CoordinationEvent::Holds(Holder { owner, claim, .. }) | CoordinationEvent::Ended(owner, claim) => {
                 (*owner, *claim)
             }
-            CoordinationEvent::Holders(name) => return self.take_name(table, name),
+            CoordinationEvent::Holders(name) => {
+                let family = family_of(name).filter(|_| !mutants::on(Mutant::FreeShardsUnnoticed));
+                return [name.as_str()]
+                    .into_iter()
+                    .chain(family)
+                    .flat_map(|name| self.take_name(table, name))
+                    .collect();
+            }
         };
         let waiting = self.claims.remove(&claim).unwrap_or_default().into_iter();
         waiting.filter_map(|(token, until)| self.add_claim(table, token, claim, until)).collect()
@@ -78,12 +86,12 @@ impl Watches {
 
     fn take_name(&mut self, table: &Coordination, name: &str) -> Vec<AnsweredCall> {
         let Some(waiting) = self.holders.remove(name) else { return Vec::new() };
-        let holders = table.holders(name);
-        let (wait, answered): (Vec<_>, Vec<_>) = waiting.into_iter().partition(|(_, seen)| have_tokens(holders, seen));
+        let holders = table.holders_under(name);
+        let (wait, answered): (Vec<_>, Vec<_>) = waiting.into_iter().partition(|(_, seen)| have_tokens(&holders, seen));
         if !wait.is_empty() {
             self.holders.insert(name.to_owned(), wait);
         }
-        answered.into_iter().map(|(token, _)| (token, ClaimAnswer::Holders(holders.to_vec()))).collect()
+        answered.into_iter().map(|(token, _)| (token, ClaimAnswer::Holders(holders.clone()))).collect()
     }
 
     /// A snapshot has replaced the table of locks. Takes the calls that the new `table` answers.

@@ -3,7 +3,7 @@
 use parking_lot::Mutex;
 use pyo3::prelude::*;
 
-use crate::caller::{self, lease, CopyChange, Route};
+use crate::caller::{self, lease, shards, CopyChange, Route};
 use crate::ids::GroupId;
 use crate::port::ClaimId;
 
@@ -108,6 +108,19 @@ pub fn lease_renewal_due(ttl: f64, delay: f64, renewed_at: f64, sent_at: f64) ->
 #[pyfunction]
 pub fn lease_check_pause(ttl: f64) -> f64 {
     seconds(lease::check_pause_ns(ns(ttl)))
+}
+
+/// Return the shards that the member `me` gives up, those that it takes, and whether it needs more. None if it is not
+/// among the `members`.
+#[pyfunction]
+#[allow(clippy::needless_pass_by_value)] // PyO3 converts the lists
+pub fn plan_shards(
+    me: u64,
+    members: Vec<u64>,
+    holders: Vec<Option<u64>>,
+    own: Vec<usize>,
+) -> Option<(Vec<usize>, Vec<usize>, bool)> {
+    shards::plan(me, &members, &holders, &own).map(|plan| (plan.give_up, plan.take, plan.wants_more))
 }
 
 /// The cast saturates: a negative number becomes 0.

@@ -21,8 +21,8 @@ impl Checker for Fences {
     fn on_event(&mut self, _: &EventContext, event: &MachineEvent) -> Verdict {
         match event {
             _ if self.is_recovered => {}
-            MachineEvent::Fences { call, name, token } => drop(self.calls.insert(*call, (*name, *token))),
-            MachineEvent::HoldsLock { name, token, .. } => drop(self.grants.insert((*name, *token))),
+            MachineEvent::Fences { call, name, token } => _ = self.calls.insert(*call, (*name, *token)),
+            MachineEvent::HoldsLock { name, token, .. } => _ = self.grants.insert((*name, *token)),
             MachineEvent::Applied { applied } if applied.command.fence().is_some() => {
                 self.applied.extend(decode(applied.command.payload()).map(|(call, _)| (call, applied.index)));
             }

@@ -13,6 +13,7 @@
 //! | `pace` | those timestamps are neither early nor late |
 //! | `members`, `incarnations`, `sessions` | membership changes, `aioraft recover`, and clients' sessions after it |
 //! | `locks`, `fences`, `groups` | locks and timers, commands under them, and the Raft groups besides the cluster's own log |
+//! | `shards` | every process is present, and runs its part of the shards |
 //! | `backups` | a backup has everything that was applied before its request |
 //! | `entries`, `drain`, `idle`, `log_bytes`, `log_budget` | costs: of a command, of an overload, of idle groups, and of the log |
 //! | `stops`, `recovery`, `bounds` | no stop without a reason, progress after the last fault, and bounded memory |
@@ -51,6 +52,7 @@ mod pace;
 mod recovery;
 mod safety;
 mod sessions;
+mod shards;
 mod stops;
 mod time;
 mod voters;
@@ -199,6 +201,7 @@ impl Checkers {
             ("state machine safety", Box::<safety::Safety>::default()),
             ("leader completeness", Box::<completeness::Completeness>::default()),
             ("exactly once", Box::<exactly_once::ExactlyOnce>::default()),
+            ("shards are shared evenly", Box::new(shards::Shards::new(plan))),
             ("fences hold", Box::<fences::Fences>::default()),
             ("reported outcomes are correct", Box::<outcomes::Outcomes>::default()),
             ("nothing acknowledged is lost", Box::<acknowledged::Acknowledged>::default()),

@@ -184,7 +184,7 @@ impl Engine {
                 effects.push(unknown_outcome(token, "its key is not remembered any more"));
             }
             // The lock may have ended before this command, or after it.
-            _ if self.applier.has_lost_lock(command) && !mutants::on(Mutant::InstallIgnoresFences) => {
+            _ if self.applier.has_lost_lock(command) => {
                 effects.push(unknown_outcome(token, "its lock has ended, and this node learned that from a snapshot"));
             }
             // The answer to a command about locks is in the snapshot.

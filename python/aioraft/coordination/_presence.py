@@ -1,0 +1,185 @@
+"""Which processes are alive. A presence is a claim on a name without a limit, whose note carries a value."""
+
+from __future__ import annotations
+
+import asyncio
+import contextlib
+import dataclasses
+import json
+import logging
+from collections.abc import AsyncIterator, Awaitable, Callable
+from types import TracebackType
+from typing import Any, Final
+
+from .._config import check_timeout
+from .._errors import ConfigError, FatalError, NodeClosedError, ProposalError, ReentrantCallError, describe_type
+from .._pacing import paced_calls, paced_iterator
+from ._holders import Claim, Claims, LockHolder, check_name, check_ttl, default_note
+
+__all__ = ["Attendance", "Presence", "PresenceChanges", "Present", "announce", "note_of", "value_of"]
+
+_log = logging.getLogger("aioraft.locks")
+
+_KIND: Final = "presence"
+_NO_LIMIT: Final = 2**32 - 1
+_VALUE_BYTES_MAX: Final = 700
+_RETRY_S: Final = 0.5
+
+
+@dataclasses.dataclass(frozen=True, slots=True)
+class Present:
+    """A process that is present, as far as this node knows."""
+
+    id: int
+    """The id of the node, or of the client (`Client.id`)."""
+    token: int
+    """Identifies this presence. It is higher for later ones, also when a process returns after a lost lease."""
+    value: Any
+    """What the process has given, as JSON returns it."""
+
+
+def note_of(value: object) -> str:
+    """Return the note that carries a value, and tells operators who has given it. Raises `ConfigError`."""
+    try:
+        text = json.dumps(value, ensure_ascii=False, allow_nan=False)
+        size_bytes = len(text.encode())
+    except (TypeError, ValueError, RecursionError) as error:
+        raise ConfigError(f"value = {describe_type(value)}: it must be what JSON can hold ({error})") from None
+    if size_bytes > _VALUE_BYTES_MAX:
+        raise ConfigError(
+            f"the value takes {size_bytes} bytes as JSON, and may take {_VALUE_BYTES_MAX}: keep the rest in a Dict"
+        )
+    return f"{text} on {default_note()}"
+
+
+def value_of(holder: LockHolder) -> Any:
+    """Undo `note_of`. None if the note is lost, as in a snapshot of the first release."""
+    with contextlib.suppress(ValueError):
+        return json.JSONDecoder().raw_decode(holder.note)[0]
+
+
+async def announce(
+    claims: Claims, kind: str, name: str, note: str, ttl: float, timeout: float | None = None
+) -> tuple[Claim, asyncio.Event]:
+    """Return a new presence, and an event that is set when it must be made again."""
+    claim = await claims.acquire(f"the {kind} {name!r}", f"{kind}:{name}", _NO_LIMIT, ttl, timeout, note)
+    is_over = asyncio.Event()
+    claim.is_idle, claim.on_lost, claim.on_diverted = True, is_over.set, is_over.set
+    if claim.claims.is_diverted:
+        is_over.set()
+    return claim, is_over
+
+
+@paced_calls
+class Attendance:
+    """Keeps this process present during an `async with`. Made by `Node.present`."""
+
+    def __init__(
+        self, claims: Callable[[], Claims], name: str, value: object, *, ttl: float, timeout: float | None
+    ) -> None:
+        self._get_claims = claims
+        self._name = check_name(name)
+        self._note = note_of(value)
+        self._ttl = check_ttl(ttl)
+        self._timeout = check_timeout(timeout)
+        self._is_entered = False
+
+    def __repr__(self) -> str:
+        return f"<aioraft.Attendance {self._name!r}>"
+
+    async def __aenter__(self) -> None:
+        """Wait until this process is present; see `Node.present`."""
+        if self._is_entered:
+            raise ReentrantCallError(f"the presence {self._name!r} is entered already: call present() again")
+        self._is_entered = True
+        try:
+            self._keeping = asyncio.create_task(self._keep(await self._announce(self._timeout)))
+        except BaseException:
+            self._is_entered = False
+            raise
+
+    async def __aexit__(
+        self, kind: type[BaseException] | None, error: BaseException | None, trace: TracebackType | None
+    ) -> None:
+        self._is_entered = False
+        self._keeping.cancel()
+        await self._claim.release()
+
+    async def _announce(self, timeout: float | None) -> asyncio.Event:
+        self._claim, is_over = await announce(self._get_claims(), _KIND, self._name, self._note, self._ttl, timeout)
+        return is_over
+
+    async def _keep(self, is_over: asyncio.Event) -> None:
+        with contextlib.suppress(NodeClosedError, FatalError):
+            while await is_over.wait():
+                former = self._claim
+                try:
+                    if former.is_lost:
+                        former.claims.drop(former)
+                    is_over = await self._announce(None)
+                    _log.info("this process is present as %r again%s", self._name, former.cause)
+                except ProposalError as error:
+                    _log.warning("this process is not present as %r, and tries again: %s", self._name, error)
+                    await asyncio.sleep(_RETRY_S)
+                finally:
+                    former.claims.drop(former)  # when a copy moves, the process stays present throughout
+
+
+@paced_calls
+class Presence:
+    """The processes that are present under a name. Made by `Node.presence`."""
+
+    def __init__(
+        self, claims: Callable[[], Claims], holders: Callable[[str], Awaitable[list[LockHolder]]], name: str
+    ) -> None:
+        """`holders` reads those of a name linearizably."""
+        self._get_claims = claims
+        self._holders = holders
+        self._name = check_name(name)
+
+    def __repr__(self) -> str:
+        return f"<aioraft.Presence {self._name!r}>"
+
+    async def all(self) -> list[Present]:
+        """Return who is present, the longest first. It includes every presence that began before this call.
+
+        Raises `ReadTimeoutError` after `Config.read_timeout`.
+        """
+        return _present(await self._holders(f"{_KIND}:{self._name}"))
+
+    @paced_iterator
+    def watch(self) -> PresenceChanges:
+        """Iterate over who is present: first as this node knows it now, then after each change.
+
+        Raises `NodeClosedError` or `FatalError` at once if the node is not running.
+        """
+        return PresenceChanges(self._get_claims(), f"{_KIND}:{self._name}")
+
+
+@paced_calls
+class PresenceChanges(AsyncIterator[list[Present]]):
+    """The iterator of `Presence.watch`. A slow reader gets only the newest list. It ends when the node is closed."""
+
+    def __init__(self, claims: Claims, name: str) -> None:
+        self._claims = claims
+        self._name = name
+        self._seen: tuple[int, ...] | None = None
+        self._last: list[LockHolder] | None = None
+
+    def __aiter__(self) -> PresenceChanges:
+        return self
+
+    async def __anext__(self) -> list[Present]:
+        """Wait until the list differs from the last one. If this is cancelled, the next call returns the change."""
+        try:
+            while True:
+                self._seen, holders = await self._claims.list_after_change(self._name, self._seen)
+                last, self._last = self._last, holders
+                if last is None or [it.token for it in last] != [it.token for it in holders]:
+                    return _present(holders)
+        except NodeClosedError:
+            raise StopAsyncIteration from None
+
+
+def _present(holders: list[LockHolder]) -> list[Present]:
+    return [Present(holder.holder, holder.token, value_of(holder)) for holder in holders]

@@ -1,0 +1,225 @@
+"""Work that the live processes share. Each is present under "share:NAME", and a shard is the lock
+"shard:NAME#NUMBER/COUNT". `src/core/caller/shards.rs` plans which ones a process takes (rule L6).
+"""
+
+from __future__ import annotations
+
+import asyncio
+import contextlib
+import dataclasses
+import hashlib
+import logging
+import time
+from collections.abc import Awaitable, Callable
+from typing import Any, Final, cast
+
+from .._core import plan_shards
+from .._errors import ConfigError, LockLostError, LockTimeoutError, RaftError, safe_repr
+from .._loops import Worker, check_handler, retry_delay_s
+from ._holders import Claim, Claims, LockHolder, Tokens, check_name, check_ttl
+from ._lock import Grant, Lock
+from ._presence import announce, note_of, value_of
+
+__all__ = ["Owner", "Shard", "Share", "find_owner", "names_of", "parse_shard"]
+
+_log = logging.getLogger("aioraft.locks")
+
+_SHARDS_MAX: Final = 4096
+_NAME_CHARS_MAX: Final = 100
+
+_GATHER_S: Final = 0.25
+"""While no shard has a holder, a process waits this long for others that start with it."""
+
+_COLLISION_PAUSE_S: Final = 0.05
+_STEADY_S: Final = 5.0
+"""The pause after a handler that has run this long is the shortest again."""
+
+
+def _shard_of(key: str, count: int) -> int:
+    """Applications may store data by these numbers, so this function must never change."""
+    if not isinstance(key, str):
+        raise TypeError(f"key = {safe_repr(key)}: it must be a string")
+    return int.from_bytes(hashlib.sha256(key.encode("utf-8", "surrogatepass")).digest()[:8]) % count
+
+
+def names_of(name: str) -> tuple[str, str]:
+    """Return the names under which the members of a share, and its shards, are listed. Raises `ConfigError`."""
+    if len(check_name(name)) > _NAME_CHARS_MAX or "#" in name:
+        raise ConfigError(f"name = {safe_repr(name)}: it may have {_NAME_CHARS_MAX} characters, and no #")
+    return f"share:{name}", f"shard:{name}#"
+
+
+def parse_shard(name: str) -> tuple[int, int]:
+    """Return the number of a shard, and the count, from the name of its lock."""
+    number, _, count = name.rpartition("#")[2].partition("/")
+    return int(number), int(count)
+
+
+class Shard(Grant):
+    """A part of the work that only this process does: see `Node.share`. It is a lock's `Grant`, also for `holding=`."""
+
+    @property
+    def number(self) -> int:
+        """Which shard this is, from 0."""
+        return parse_shard(self.name)[0]
+
+    def __contains__(self, key: str) -> bool:
+        """Whether a key belongs to this shard: the first eight bytes of its SHA-256, big-endian, modulo `shards`."""
+        number, count = parse_shard(self.name)
+        return _shard_of(key, count) == number
+
+
+class _ShardLock(Lock):
+    _grant = Shard
+
+
+@dataclasses.dataclass(frozen=True, slots=True)
+class Owner:
+    """The process that has the shard of a key. It may lose it at any time."""
+
+    id: int
+    """The id of the node, or of the client (`Client.id`)."""
+    value: Any
+    """The `value` that it has given to `share`, such as its URL."""
+    shard: int
+    """`Shard.number`."""
+    token: int
+    """`Shard.token`."""
+
+
+async def find_owner(holders: Callable[[str, int], Awaitable[list[LockHolder]]], name: str, key: str) -> Owner | None:
+    """`holders` returns at most so many holders of a name."""
+    members, shards = names_of(name)
+    _shard_of(key, 1)
+    for some in await holders(shards, 1):
+        _, count = parse_shard(some.name)
+        number = _shard_of(key, count)
+        for held in await holders(f"{shards}{number}/{count}", 1):
+            for member in await holders(members, _SHARDS_MAX):  # later ones get no shard
+                if member.holder == held.holder:
+                    return Owner(held.holder, _terms(member).get("value"), number, held.token)
+    return None
+
+
+def _terms(member: LockHolder) -> dict[str, Any]:
+    return cast("dict[str, Any]", value_of(member) or {})
+
+
+class Share:
+    """This process's part in a share."""
+
+    def __init__(
+        self,
+        claims: Callable[[], Claims],
+        name: str,
+        count: int,
+        handler: Callable[[Shard], object],
+        value: object,
+        ttl: float,
+    ) -> None:
+        """Raises `ConfigError`."""
+        if type(count) is not int or not 1 <= count <= _SHARDS_MAX:
+            raise ConfigError(f"shards = {safe_repr(count)}: it must be a whole number from 1 to {_SHARDS_MAX}")
+        check_handler(handler, "a shard")
+        self._get_claims = claims
+        self._members, self._shards = names_of(name)
+        self._name, self._count, self._handler = name, count, handler
+        self._note = note_of({"shards": count} if value is None else {"shards": count, "value": value})
+        self._ttl = check_ttl(ttl)
+        self._tasks: dict[int, asyncio.Task[None]] = {}
+        """The tasks that take, run or release a shard, the oldest first."""
+        self._has_ended_task = asyncio.Event()
+        self._other_count: int | None = None
+
+    async def take_part(self, worker: Worker) -> None:
+        """Join, and run shards until the presence is lost, or its copy of a group moves."""
+        claim, is_over = await announce(self._get_claims(), "share", self._name, self._note, self._ttl)
+        following = asyncio.create_task(self._follow(worker, claim))
+        following.add_done_callback(lambda _: is_over.set())
+        try:
+            await is_over.wait()
+        finally:
+            # The presence ends first, so that the others take each shard as soon as its work has ended.
+            claim.claims.drop(claim)
+            following.cancel()
+            self._give_up(list(self._tasks))
+            await asyncio.wait([following, *self._tasks.values()])
+            error = None if following.cancelled() else following.exception()
+        if error is not None:
+            raise error
+
+    async def _follow(self, worker: Worker, presence: Claim) -> None:
+        claims = presence.claims
+        if not await claims.wait_holders(self._shards, None):
+            await asyncio.sleep(_GATHER_S)
+        while self._get_claims() is claims:  # otherwise new shards would have another owner than the presence
+            self._has_ended_task.clear()
+            seen_members, members = await claims.list_after_change(self._members, None)
+            seen_shards, held = await claims.list_after_change(self._shards, None)
+            if (plan := self._plan(presence, members, held)) is None:
+                return
+            give_up, take, wants_more = plan
+            self._give_up(give_up)
+            for number in take:
+                if number not in self._tasks:  # the work under a lost shard may not have ended yet
+                    self._begin(worker, number)
+            await self._wait_for_change(claims, seen_members, seen_shards if wants_more else None)
+
+    def _plan(
+        self, presence: Claim, members: list[LockHolder], held: list[LockHolder]
+    ) -> tuple[list[int], list[int], bool] | None:
+        me = next((member.holder for member in members if member.token == presence.token), 0)
+        counts = [_terms(member).get("shards", self._count) for member in members]
+        shards = {parse_shard(it.name): it.holder for it in held}
+        own = [number for number, task in self._tasks.items() if not task.cancelling()]
+        # With another count a key has another shard. The eldest member's count is used, once no other is in use.
+        other = next((it for it in (*counts[:1], *(count for _, count in shards)) if it != self._count), None)
+        if me and other is not None:
+            if other != self._other_count:
+                _log.warning("%r has %d shards in other processes: this one waits until they end", self._name, other)
+            self._other_count = other
+            return own if counts[0] != self._count else [], [], True
+        alike = [member.holder for member, count in zip(members, counts, strict=True) if count == self._count]
+        return plan_shards(me, alike, [shards.get((number, self._count)) for number in range(self._count)], own)
+
+    async def _wait_for_change(self, claims: Claims, members: Tokens, shards: Tokens | None) -> None:
+        waits: list[Awaitable[object]] = [self._has_ended_task.wait(), claims.wait_holders(self._members, members)]
+        waits += [] if shards is None else [claims.wait_holders(self._shards, shards)]
+        tasks = [asyncio.ensure_future(wait) for wait in waits]
+        try:
+            await asyncio.wait(tasks, return_when=asyncio.FIRST_COMPLETED)
+        finally:
+            errors = [task.exception() for task in tasks if not task.cancel() and not task.cancelled()]
+        for error in filter(None, errors):
+            raise error
+
+    def _begin(self, worker: Worker, number: int) -> None:
+        def end(_: object) -> None:
+            del self._tasks[number]
+            self._has_ended_task.set()
+
+        self._tasks[number] = asyncio.create_task(self._hold(worker, number), name=f"{worker.what}, shard {number}")
+        self._tasks[number].add_done_callback(end)
+
+    def _give_up(self, numbers: list[int]) -> None:
+        for number in numbers:
+            if not self._tasks[number].cancelling():  # a second cancellation would interrupt the handler's clean-up
+                self._tasks[number].cancel("the shard goes to another process")
+
+    async def _hold(self, worker: Worker, number: int) -> None:
+        name, task, endings = f"{self._name}#{number}/{self._count}", self._tasks[number], 0
+        try:
+            with contextlib.suppress(LockLostError):
+                async with _ShardLock(self._get_claims, "shard", name, permits=1, ttl=self._ttl, timeout=0) as shard:
+                    while not shard.lost:
+                        began = time.monotonic()
+                        await worker.call(self._handler, shard)
+                        if task.cancelling():  # the handler has caught its cancellation
+                            return
+                        endings = 1 if time.monotonic() > began + _STEADY_S else endings + 1
+                        await asyncio.sleep(retry_delay_s(endings))
+        except LockTimeoutError:  # another process has planned from an older table
+            await asyncio.sleep(_COLLISION_PAUSE_S)
+        except RaftError as error:
+            _log.warning("the shard %r was not taken: %s", name, error)
+            await asyncio.sleep(_STEADY_S)
