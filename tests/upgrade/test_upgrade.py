@@ -173,3 +173,60 @@ async def test_new_kinds_of_entries_wait_for_the_last_upgrade_and_end_the_way_ba
         assert "has format 3" in processes.errors(3).read_text()
         processes.start(3, THIS)
         await processes.all_make_progress()
+
+
+def calls_of_level_5(calls, keys, grant):
+    async def copy(t):
+        await t.on(keys).put("new/copy", await t.on(keys).get("none") or 0)
+
+    return [
+        lambda: calls.transact(copy, timeout=None),
+        lambda: calls.transact(lambda t: t.on(keys).put("new/blind", 1), timeout=None),
+        lambda: calls.transact(copy, key="once", timeout=None),
+        lambda: aioraft.using(keys, key="once").put("new/keyed", 1, timeout=None),
+        lambda: keys.put("new/fenced", 1, holding=grant, timeout=None),
+    ]
+
+
+async def check_refusals(calls, keys):
+    """The calls have no timeout, so they must not wait for the upgrade."""
+    async with asyncio.timeout(DEADLINE_S), calls.lock("fence") as grant:
+        for call in (*calls_of_level_5(calls, keys, grant), lambda: calls.propose(b"", holding=grant, timeout=None)):
+            with pytest.raises(aioraft.NotCommittedError, match="upgrade"):
+                await call()
+    assert await keys.keys("new/") == []
+
+
+async def test_transactions_keys_and_fences_are_refused_until_the_last_upgrade(tmp_path):
+    async def check_client_of(number):
+        async with aioraft.connect([processes.members[number]]) as client:
+            await check_refusals(client, Dict[int].on(client, "keys"))
+            shop = await client.groups("shops", Dict[int]).open("0")
+            await check_refusals(shop, shop.state)
+
+    async with former_cluster(tmp_path) as processes:
+        await check_client_of(1)
+        await processes.stop(1)
+        objects = {"keys": Dict[int](), "jobs": Queue[str]()}
+        async with aioraft.Node(id=1, members=processes.members, data_dir=tmp_path / "1", objects=objects) as node:
+            node.groups("rooms", Dict[int], replicas=2)
+            shop = await node.groups("shops", Dict[int]).open("0")
+            for leader in (2, 1):
+                if (present := (await node.wait_for_leader()).leader) != leader:
+                    admin = _core.AdminClient(processes.members[present], cluster=node.cluster)
+                    await asyncio.to_thread(admin.transfer_leader, leader, DEADLINE_S)
+                await check_refusals(node, objects["keys"])
+                await check_refusals(shop, shop.state)
+                await check_client_of(leader)
+        processes.start(1, FORMER)  # the refused calls have not raised the format
+        await processes.all_make_progress()
+
+        for number in processes.members:
+            await processes.restart(number, THIS)
+        async with aioraft.connect(processes.members.values()) as client, client.lock("fence") as grant:
+            keys = Dict[int].on(client, "keys")
+            for call in calls_of_level_5(client, keys, grant):
+                await call()
+            assert await keys.keys("new/") == ["new/blind", "new/copy", "new/fenced", "new/keyed"]
+        await processes.all_make_progress()  # the former release's client too
+        await check_ledger(processes)

@@ -118,7 +118,7 @@ class Objects(StateMachine[Any]):
                 getattr(target, table)._attach(self, hint)
         self._methods = Methods(self.targets)
         self._dispatch_info = {head: _dispatch_info(method) for head, method in self._methods.by_head.items()}
-        self._dispatch_info[COMMIT] = self._ledger.apply_commit, decoder_of(tuple[Commit]), (tuple,), None
+        self._dispatch_info[COMMIT] = self._ledger.apply_commit, decoder_of(tuple[Commit]), (bool, tuple), None
         self._dispatch_info[GUARDED] = self._ledger.apply_guarded, decoder_of(tuple[Guarded]), (Receipt, str), None
         self._known_commands = KnownCommands(
             self._methods.versions(), InitialFields(self.targets), LoggedTypes(self.targets)
@@ -301,9 +301,10 @@ class Objects(StateMachine[Any]):
         if any(entry.kind == TIME and entry.data for entry in entries):  # a note can bring initial fields
             return self.targets
         heads = {(data := entry.data)[: data[0] + 1] for entry in entries if entry.kind == OBJECT}
+        heads -= {COMMIT, GUARDED}  # see `decode_step`
         if not heads <= self._methods.by_head.keys():  # not the command of one object
             return self.targets
-        return {self._methods.by_head[head].target._name for head in heads - {COMMIT, GUARDED}}  # see `decode_step`
+        return {self._methods.by_head[head].target._name for head in heads}
 
     def _update_decoders(self) -> None:
         for head, method in self._methods.by_head.items():

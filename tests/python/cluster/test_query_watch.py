@@ -88,7 +88,8 @@ async def test_watchers_share_a_query_which_runs_only_after_commands_of_its_obje
         await until(lambda: watchers(room) == 100, "all wait")
         for _ in range(20):
             await hits.add()
-        await room.say("hello")
+            await client.transact(lambda t: t.write(hits.add))
+        await aioraft.using(room, key="once").say("hello")
         await waiting
         assert room.runs <= 4
 

@@ -48,7 +48,7 @@ def entries(monkeypatch: pytest.MonkeyPatch) -> set[int]:
     """The numbers of the transactions' entries."""
     numbers, apply = set[int](), Ledger.apply_commit
 
-    def counted(ledger: Ledger, commit: Commit) -> Decision:
+    def counted(ledger: Ledger, commit: Commit) -> Decision | bool:
         numbers.add(commit.number)
         return apply(ledger, commit)
 

@@ -76,3 +76,15 @@ async def test_a_lease_survives_json_and_is_not_granted_twice(
         with pytest.raises(aioraft.NotCommittedError):
             await node.transact(lambda t: t.on(jobs).take())
         assert await jobs.done(int(float(job.lease)))
+
+
+async def test_a_replay_that_reaches_another_verdict_is_refused(tmp_path: pathlib.Path) -> None:
+    numbers = Dict[int]()
+    async with node_with(tmp_path, numbers=numbers) as node:
+        await node.transact(lambda t: t.write(numbers.increment, "a"))
+        assert node._replay is not None
+        node._replay.store()
+        await numbers.put("after the check", 1)
+    with pytest.raises(aioraft.FatalError, match="another result"):
+        async with node_with(tmp_path, numbers=Dict[float]()) as node:  # a float cannot be incremented
+            await node.read_barrier()

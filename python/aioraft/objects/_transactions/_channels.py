@@ -42,6 +42,9 @@ _FEW_READS: Final = 16
 
 _FIRST_PAUSE_S: Final = 0.005
 
+_UNKNOWN_TO_FORMER: Final = "the client asks for ['transaction'"
+"""How a release without transactions begins its refusal of their questions."""
+
 
 class Channel(abc.ABC):
     def __init__(self, core: Core, config: Config, log: LogId) -> None:
@@ -203,7 +206,7 @@ class RemoteChannel(Channel):
             self._agreed.clear()
             await self._wait_for_admission(what, data, deadline)
             _, result = await self._send(data, holding, deadline, is_unchecked=False)
-        return decoder_of(Decision if isinstance(record, Commit) else Receipt | str)(result)
+        return decoder_of(Decision | bool if isinstance(record, Commit) else Receipt | str)(result)
 
     async def _wait_for_admission(self, what: str, data: bytes, deadline: Deadline) -> None:
         pause_s = _FIRST_PAUSE_S
@@ -220,6 +223,12 @@ class RemoteChannel(Channel):
             )
         except NotCommittedError as error:
             raise from_node(error) from None
+        except ConfigError as error:
+            if str(error).startswith(_UNKNOWN_TO_FORMER):
+                raise NotCommittedError(
+                    "this call needs a newer release of aioraft than the connected node runs: upgrade every member"
+                ) from None
+            raise
         return decoder_of(hint)(answer)
 
 

@@ -49,8 +49,9 @@ def converter_of(target: Any) -> Callable[[Any], Any] | None:
 
 @functools.cache
 def _shape_unless_plain(schema: Any) -> Shape | None:
-    if not issubclass(schema.cls, Map | Set):
+    bases = schema.cls.__mro__
+    if Map not in bases and Set not in bases:
         return None
-    shape = shape_of(schema.tables["_items"].__args__[0] if issubclass(schema.cls, Map) else schema.keys["elements"])
+    shape = shape_of(schema.tables["_items"].__args__[0] if Map in bases else schema.keys["elements"])
     is_plain = not any(part.name or part.kind in ("float", "Decimal") for part in shape.walk())
     return None if is_plain else shape

@@ -113,15 +113,18 @@ class Ledger:
 
     # Entries
 
-    def apply_commit(self, commit: Commit) -> Decision:
-        """Apply all steps of a transaction, or none."""
+    def apply_commit(self, commit: Commit) -> Decision | bool:
+        """Apply all steps of a transaction and return True, or apply none and return why.
+
+        The check of a replay does not look into tuples. It notices another verdict only because True is a scalar.
+        """
         entry = self.host.entry
         decision = (self._check_reads(commit, entry) if commit.reads else None) or self._apply_steps(commit, entry)
         if decision is not _APPLIED:
             self.rejected.mark(commit.number, entry)
         if self._favoured is not None and self._favoured.age == commit.age and decision[0] != Verdict.CONFLICT:
             self._favoured = None
-        return decision
+        return True if decision is _APPLIED else decision
 
     def _check_reads(self, commit: Commit, entry: Entry) -> Decision | None:
         reads = self._tracked_reads(commit, entry)

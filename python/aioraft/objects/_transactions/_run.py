@@ -8,7 +8,7 @@ import functools
 import inspect
 import time
 from collections.abc import Awaitable, Callable
-from typing import TYPE_CHECKING, Any, Final
+from typing import TYPE_CHECKING, Any, Final, Literal
 
 from ..._errors import (
     AppliedWithoutResultError,
@@ -179,10 +179,10 @@ class Run:
         commit = Commit(next(channel.numbers), index, [*attempt._reads], attempt._steps, age, favour_s, self._key, kept)
         after = index or channel.core.applied
         try:
-            decision: Decision = await channel.propose(_WHAT, commit, self._holding, self._deadline)
+            decision: Decision | Literal[True] = await channel.propose(_WHAT, commit, self._holding, self._deadline)
         except AppliedWithoutResultError:
             return await self._find_verdict(commit.number, after), None, None
-        return decision
+        return (Verdict.APPLIED, None, None) if decision is True else decision
 
     async def _find_verdict(self, number: int, after: int) -> Verdict:
         """The entry is in the log, and its result was lost. That result may have been a conflict (rule X5)."""
