@@ -81,6 +81,7 @@ async def change_and_undo(shop: Shop) -> None:
 
 
 async def expire(shop: Shop) -> None:
+    await shop.calls.read_barrier()  # this node may not have the key yet
     async for update in shop.stock.watch("soon"):
         if not update.items:
             return

@@ -42,7 +42,7 @@ class Draft:
         return self
 
     def __enter__(self) -> Any:
-        own, real = vars(self._object), vars(self._target)
+        own, real = self._object.__dict__, self._target.__dict__
         for name in self._fields:  # all are immutable
             own[name] = real[name]
         for name, table in self._tables.items():
@@ -54,7 +54,7 @@ class Draft:
 
     def __exit__(self, *_: object) -> None:
         """Let go of the state, which `clear` or a restore may replace."""
-        vars(self._object).pop("_ready", None)
+        self._object.__dict__.pop("_ready", None)
         for table in self._tables.values():
             table._rows = None
 

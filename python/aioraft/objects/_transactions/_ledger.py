@@ -88,7 +88,7 @@ class SavedLedger:
         if part == "history":
             self.histories[content[0]] = content[1]
         elif part == "receipts":
-            self.receipts.tables[content[0]].extend(*content[1:])
+            self.receipts.tables[int(content[0])].extend(*content[1:])
         elif part == "rejected":
             self.rejected.restore(content[0])
         else:
