@@ -32,6 +32,7 @@ from ._errors import (
 )
 from ._fences import Holding, LogId, fence_of
 from ._leadership import Leadership, LeadershipChanges, Leading, wait_until_leader_known
+from ._loops import Loops
 from ._metrics import LockMetrics, Metrics
 from ._metrics import from_core as metrics_from_core
 from ._pacing import paced_calls, paced_iterator, paces_itself, pause_after_failures
@@ -261,6 +262,10 @@ class CoordinationCalls(abc.ABC):
             )
         return self._held
 
+    @property
+    def _loops(self) -> Loops:
+        return self._log_id.home
+
     def _leftovers(self) -> Leftovers | None:
         """Return the claims that this node's earlier copies have left, if this is a node's copy of a group."""
         return None
@@ -281,7 +286,7 @@ class CoordinationCalls(abc.ABC):
         """Release all locks, in half of `Config.close_timeout` at most; return how much of that timeout is left."""
         began = time.monotonic()
         if self._held is not None:
-            await self._held.close(self._config.close_timeout / 2)
+            await self._held.close((self._config.close_timeout - self._loops.closing_s) / 2)
         return max(0.0, self._config.close_timeout - (time.monotonic() - began))
 
 
@@ -314,7 +319,7 @@ class Calls(CoordinationCalls, Generic[R]):
             raise ConfigError(f"config = {safe_repr(config)}: it must be an aioraft.Config")
         self._config = config
         self._lock_totals = LockCounts()
-        self._log_id = LogId(object(), 0)
+        self._log_id = LogId(Loops(config.close_timeout), 0)
         self._propose_timeout = config.propose_timeout
         self._read_timeout = config.read_timeout
         self._running: Core | None = None
@@ -657,7 +662,7 @@ class Calls(CoordinationCalls, Generic[R]):
 
         Can be called from any thread, and after the node has ended. `aioraft.prometheus` exports all of it.
         """
-        return metrics_from_core(self._core.metrics(), self._lock_metrics())
+        return metrics_from_core(self._core.metrics(), self._lock_metrics(), self._loops.metrics())
 
     @property
     def cluster(self) -> str:

@@ -159,6 +159,7 @@ class Client(Calls[Any]):
         own_locks, began = self._release_own_locks(), time.monotonic()
         self._session.remote.has_ended = True
         try:
+            await self._loops.close()
             if self._groups:
                 from ._groups import close_all
 

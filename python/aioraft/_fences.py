@@ -8,6 +8,7 @@ from ._errors import ConfigError, LockLostError, describe_type
 
 if TYPE_CHECKING:
     from ._core import Core
+    from ._loops import Loops
     from .coordination._holders import Claim
 
 __all__ = ["Holding", "LogId", "claim_of", "fence_of"]
@@ -16,8 +17,8 @@ __all__ = ["Holding", "LogId", "claim_of", "fence_of"]
 class LogId(NamedTuple):
     """Names a log within this process. It stays the same when a group's copy comes or goes."""
 
-    home: object
-    """Stands for the node or client."""
+    home: Loops
+    """Stands for the node or client, whose background loops it has."""
     group: int
 
 

@@ -17,6 +17,7 @@ __all__ = [
     "ReadMetrics",
     "SnapshotMetrics",
     "SnapshotProgress",
+    "TaskMetrics",
 ]
 
 
@@ -169,6 +170,18 @@ class LockMetrics:
 
 
 @dataclasses.dataclass(frozen=True, slots=True, kw_only=True)
+class TaskMetrics:
+    """Background work of this process, in all groups: `Queue.consume`, `Timer.run`, `Election.run` and `tasks=`."""
+
+    running: int = 0
+    """Loops that run at this moment. `consume` counts as its `concurrency`."""
+    failures: int = 0
+    """How often a handler has raised an exception. Its loop goes on."""
+    ended: int = 0
+    """The `tasks=` of a web application that have ended before their node. `/readyz` fails then."""
+
+
+@dataclasses.dataclass(frozen=True, slots=True, kw_only=True)
 class ClientMetrics:
     """Clients: processes that are not nodes."""
 
@@ -219,6 +232,8 @@ class Metrics:
     """Snapshots of the state machine."""
     locks: LockMetrics = LockMetrics()
     """Locks, semaphores, elections and timers."""
+    tasks: TaskMetrics = TaskMetrics()
+    """Background work."""
     clients: ClientMetrics = ClientMetrics()
     """Processes that use this node."""
     groups: tuple[GroupMetrics, ...] = ()
@@ -231,7 +246,7 @@ class Metrics:
     """How often each limit has refused or delayed something; docs/observability.md lists the limits."""
 
 
-def from_core(figures: dict[str, Any], locks: LockMetrics) -> Metrics:
+def from_core(figures: dict[str, Any], locks: LockMetrics, tasks: TaskMetrics) -> Metrics:
     proposals, reads = figures["proposals"], figures["reads"]
     return Metrics(
         proposals=ProposalMetrics(**proposals | {"latency": _histogram_from_core(proposals["latency"])}),
@@ -244,6 +259,7 @@ def from_core(figures: dict[str, Any], locks: LockMetrics) -> Metrics:
         peers=tuple(_peer_from_core(peer) for peer in figures["peers"]),
         snapshots=SnapshotMetrics(**figures["snapshots"]),
         locks=locks,
+        tasks=tasks,
         clients=ClientMetrics(**figures["clients"]),
         limits=figures["limits"],
     )

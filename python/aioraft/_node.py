@@ -391,8 +391,9 @@ class Node(ReplicaCalls[R], ChangesMembers):
     async def aclose(self) -> None:
         """Close the node, after a transfer of its leadership and the end of pending calls.
 
-        1. Locks, elections and the ticks of timers are released: the code under them is cancelled, and has half of
-           `Config.close_timeout` to end. Then other nodes can take over at once.
+        1. Loops such as `Queue.consume` stop: work under way has half of `Config.close_timeout` to finish. Then locks,
+           elections and the ticks of timers are released: the code under them is cancelled, and has half of the
+           remaining time to end. Then other nodes can take over at once.
         2. New calls raise `NodeClosedError`, and `leading()` ends. A leader transfers leadership to the connected voter
            with the longest log, which saves an election timeout. This takes half of `Config.close_timeout` at most, and
            is skipped if no voter can take over.
@@ -415,6 +416,7 @@ class Node(ReplicaCalls[R], ChangesMembers):
             raise WrongLoopError(f"{self._display_name} is starting in another event loop: close it from that loop")
         own_locks, began = self._release_own_locks(), time.monotonic()
         try:
+            await self._loops.close()
             own_locks += await self._groups.close_remote()
         except BaseException:  # the node closes even if this call is cancelled
             self._close_core(self._config.close_timeout)

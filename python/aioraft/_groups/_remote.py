@@ -6,6 +6,7 @@ from __future__ import annotations
 
 import asyncio
 import contextlib
+import time
 from collections.abc import Callable, Mapping
 from typing import TYPE_CHECKING, Any, Final, Generic, Never, TypeVar
 from weakref import WeakValueDictionary
@@ -118,12 +119,16 @@ class RemoteGroup(Group[S]):
 
     async def aclose(self) -> None:
         """Release locks, let pending calls end, and close the session. `open` connects again."""
-        await self._close(0.0)
+        began = time.monotonic()
+        try:
+            await self._loops.close_group(self._group_id)
+        finally:
+            await self._close(time.monotonic() - began)
 
     async def close_with_home(self) -> None:
         """Close as `aclose` does, within half of `Config.close_timeout`. The node or client needs the other half."""
         self._is_process_ending = self._home._is_process_ending
-        await self._close(self._config.close_timeout / 2)
+        await self._close((self._config.close_timeout + self._loops.closing_s) / 2)
 
     async def _close(self, spent_s: float) -> None:
         own_locks = self._release_own_locks()

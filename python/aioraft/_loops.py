@@ -1,0 +1,188 @@
+"""`Loops`: the background loops of a node or client, such as `Queue.consume`, and how they end.
+
+A loop repeats a *step* in one or several tasks, its `Worker`s. A step waits for something to do, and calls the
+application's *handler*. Neither an outage nor an exception of the handler ends the loop.
+"""
+
+from __future__ import annotations
+
+import asyncio
+import contextlib
+import inspect
+import logging
+import time
+from collections.abc import Awaitable, Callable, Generator, Iterable
+from typing import Any, Final
+
+from ._errors import ConfigError, FatalError, NodeClosedError, RaftError, WrongLoopError, describe_type
+from ._metrics import TaskMetrics
+from ._moved import CopyMovedError
+
+__all__ = ["Loops", "Worker", "check_handler", "is_passing", "retry_delay_s"]
+
+_DELAY_FIRST_S: Final = 0.1
+_DELAY_MAX_S: Final = 5.0
+
+_WORK_SHARE: Final = 0.5
+_CLEAN_UP_SHARE: Final = 0.1
+"""The shares of `Config.close_timeout` for work under way, and for its end after a cancellation."""
+
+_log: Final = logging.getLogger("aioraft.tasks")
+
+
+def retry_delay_s(failures: int, first_s: float = _DELAY_FIRST_S, max_s: float = _DELAY_MAX_S) -> float:
+    """Return the pause after this many failures in a row. It doubles with each."""
+    return min(max_s, first_s * 2.0 ** min(max(failures - 1, 0), 64))
+
+
+def is_passing(error: RaftError) -> bool:
+    """Whether the call that has raised `error` may succeed later."""
+    lasting = (FatalError, NodeClosedError, ConfigError, WrongLoopError)
+    return isinstance(error, CopyMovedError) or not isinstance(error, lasting)
+
+
+def check_handler(handler: Any, argument: str) -> None:
+    """Raise `ConfigError` unless `handler` takes one argument. Its loop would otherwise fail for ever."""
+    try:
+        with contextlib.suppress(ValueError):  # some builtin functions have no signature
+            inspect.signature(handler, follow_wrapped=False).bind(None)
+    except TypeError as error:
+        raise ConfigError(
+            f"the handler is {describe_type(handler)}: it must be a function that takes {argument} ({error})"
+        ) from None
+
+
+class Worker:
+    """One task of a loop. When the loop is stopped, the task is cancelled at once, unless it is `working`."""
+
+    def __init__(self, loops: Loops, what: str, group: int, step: Callable[[Worker], Awaitable[object]]) -> None:
+        self._loops = loops
+        self.what = what
+        self.group = group
+        self.is_stopping = False
+        self.is_working = False
+        self._pauses = 0
+        self._resumed_at = 0.0
+        self.task = asyncio.create_task(self._repeat(step), name=f"aioraft: {what}")
+
+    async def _repeat(self, step: Callable[[Worker], Awaitable[object]]) -> None:
+        while not self.is_stopping:
+            try:
+                await step(self)
+            except NodeClosedError:
+                return
+            except RaftError as error:
+                if not is_passing(error):
+                    raise
+                _log.warning("%s tries again: %s", self.what, error, extra={"aioraft": {"task": self.what}})
+                await self.pause()
+
+    async def call(self, handler: Callable[..., object], *args: object) -> bool:
+        """Run the handler; return whether it has succeeded. Its exception is logged and counted."""
+        try:
+            if inspect.isawaitable(result := handler(*args)):
+                await result
+        except (Exception, asyncio.CancelledError) as error:
+            task = asyncio.current_task()
+            # A handler also gets a CancelledError from a cancelled future that it awaits.
+            if isinstance(error, asyncio.CancelledError) and task is not None and task.cancelling():
+                raise
+            self._loops.failures += 1
+            _log.exception("the handler of %s has failed", self.what, extra={"aioraft": {"task": self.what}})
+            if task is not None and task.cancelling():  # the exception has replaced the cancellation
+                raise asyncio.CancelledError from error
+            return False
+        return True
+
+    @contextlib.contextmanager
+    def working(self) -> Generator[None, None, None]:
+        """Mark work that may finish when the loop is stopped. The step must return after it."""
+        self.is_working = True
+        try:
+            yield
+        finally:
+            self.is_working = False
+
+    async def pause(self) -> None:
+        """Wait before another attempt. The pauses grow while they follow each other closely."""
+        if not self.is_stopping:
+            self._pauses = 1 if time.monotonic() > self._resumed_at + _DELAY_MAX_S else self._pauses + 1
+            await asyncio.sleep(retry_delay_s(self._pauses))
+            self._resumed_at = time.monotonic()
+
+    def stop(self) -> None:
+        if not self.is_stopping and not self.is_working and self.task is not asyncio.current_task():
+            self.task.cancel(f"{self.what} is stopped")
+        self.is_stopping = True
+
+
+class Loops:
+    """The loops of one node or client, in all its groups."""
+
+    def __init__(self, close_timeout: float) -> None:
+        self._close_timeout = close_timeout
+        self.workers: set[Worker] = set()
+        self.is_closing = False
+        self.closing_s = 0.0
+        """How much of `Config.close_timeout` the loops have used."""
+        self.failures = 0
+        self.ended: list[str] = []
+        """The names of the application's `tasks=` that have ended before their node."""
+
+    async def run(
+        self, what: str, group: int, step: Callable[[Worker], Awaitable[object]], concurrency: int = 1
+    ) -> None:
+        """Repeat `step` in `concurrency` tasks, until this call is cancelled, or the node or the group is closed.
+
+        `what` names the loop in the log. A step that raises a passing error is repeated after a pause.
+        """
+        if self.is_closing:
+            raise NodeClosedError(f"{what} was not started: its node or client is closed", False)
+        workers = [Worker(self, what, group, step) for _ in range(concurrency)]
+        tasks = [worker.task for worker in workers]
+        self.workers.update(workers)
+        try:
+            await asyncio.wait(tasks, return_when=asyncio.FIRST_COMPLETED)
+        finally:
+            try:
+                await self._stop(workers)
+                await asyncio.wait(tasks)
+            finally:
+                self.workers.difference_update(workers)
+                errors = [task.exception() for task in tasks if task.done() and not task.cancelled()]
+        for error in errors:
+            if error is not None:
+                raise error
+
+    async def close(self) -> None:
+        """Stop all loops, while their node still works and holds its locks. Without loops, this does not yield."""
+        if any(worker.task.get_loop() is not asyncio.get_running_loop() for worker in list(self.workers)):
+            raise WrongLoopError("this node or client runs in another event loop: close it from that loop")
+        self.is_closing, began = True, time.monotonic()
+        if self.workers:
+            await self._stop(self.workers)
+            self.closing_s = min(self._close_timeout, self.closing_s + time.monotonic() - began)
+
+    async def close_group(self, group: int) -> None:
+        await self._stop(worker for worker in self.workers if worker.group == group)
+
+    async def _stop(self, workers: Iterable[Worker]) -> None:
+        """Let work under way finish, and cancel what takes too long. If this is cancelled, so is the work."""
+        tasks: list[asyncio.Task[None]] = []
+        for worker in workers:
+            worker.stop()
+            if not worker.task.done() and worker.task is not asyncio.current_task():  # a handler may close its node
+                tasks.append(worker.task)
+        if not tasks:
+            return
+        try:
+            await asyncio.wait(tasks, timeout=self._close_timeout * _WORK_SHARE)
+        finally:
+            for task in tasks:
+                if not task.cancelling():
+                    task.cancel("its time to finish is over")
+        await asyncio.wait(tasks, timeout=self._close_timeout * _CLEAN_UP_SHARE)
+
+    def metrics(self) -> TaskMetrics:
+        """May be called from any thread."""
+        return TaskMetrics(running=len(self.workers), failures=self.failures, ended=len(self.ended))
