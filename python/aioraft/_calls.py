@@ -41,6 +41,7 @@ from ._state_machine import StateMachine
 from ._status import Status, from_core, why_no_leader
 from .coordination._holders import (
     DEFAULT_TTL,
+    LISTED_MAX,
     Claims,
     Leftovers,
     LockCounts,
@@ -51,6 +52,8 @@ from .coordination._holders import (
     holder_from_core,
 )
 from .coordination._lock import Election, Lock
+from .coordination._presence import Attendance, Presence
+from .coordination._shards import Owner, Shard, Share, find_owner
 from .coordination._timer import Cron, Interval, Missed, Schedule, Timer
 from .objects._objects import Objects
 from .objects._replicated import Replicated
@@ -103,6 +106,10 @@ class CoordinationCalls(abc.ABC):
     @abc.abstractmethod
     def _running_core(self) -> Core:
         """Return the core if it runs. Raises if it has stopped, is closed or is closing."""
+
+    @abc.abstractmethod
+    async def read_barrier(self) -> int:
+        """See `Calls.read_barrier`."""
 
     def lock(
         self, name: str, ttl: float = DEFAULT_TTL, timeout: float | None = None, *, note: str | None = None
@@ -230,6 +237,68 @@ class CoordinationCalls(abc.ABC):
             )
         return self._timer(name, Cron(expression, tz), missed, ttl)
 
+    def present(
+        self, name: str, value: object = None, *, ttl: float = DEFAULT_TTL, timeout: float | None = None
+    ) -> Attendance:
+        """Show this process to `presence(name)` during an `async with`.
+
+        ```python
+        async with node.present("workers", {"url": url}):
+            await serve()
+        ```
+
+        `value`: what JSON can hold, in at most 700 bytes. Operators see it, so it must have no secrets.
+
+        The presence ends as a lock would: with the body, with the process, or after `ttl` without contact. But the body
+        is never cancelled, and the presence returns by itself when the cluster can be reached again.
+
+        `timeout`: seconds for entering; None waits for ever. Raises `LockTimeoutError`.
+        """
+        return Attendance(self._claims, name, value, ttl=ttl, timeout=timeout)
+
+    def presence(self, name: str) -> Presence:
+        """Return who is `present` under this name: `async for alive in node.presence("workers").watch()`."""
+        return Presence(self._claims, self._current_holders, name)
+
+    async def share(
+        self, name: str, *, shards: int, run: Callable[[Shard], object], value: object = None, ttl: float = DEFAULT_TTL
+    ) -> None:
+        """Run this process's part of `shards` shards, until this call is cancelled or the node is closed.
+
+        ```python
+        async def poll(shard: aioraft.Shard) -> None:
+            while True:
+                await fetch([url for url in feeds if url in shard])
+
+
+        await node.share("feeds", shards=64, run=poll)  # in every process
+        ```
+
+        The shards are spread evenly over all nodes and clients that make this call. Each is a lock, and `run` is the
+        body under it, in a task of its own: it is cancelled before another process gets the shard. If it returns or
+        raises, it is called again after a pause, which grows from 0.1 to 5 seconds. Exceptions are logged and counted.
+
+        `shards`: 1 to 4,096. A process with another number waits until the earlier processes have ended.
+        `value`: what `owner` returns for this process, as for `present`. See `CoordinationCalls` for the rest.
+        """
+        share, what, group = (
+            Share(self._claims, name, shards, run, value, ttl),
+            f"the share {name!r}",
+            self._log_id.group,
+        )
+        self._running_core()
+        if any((worker.what, worker.group) == (what, group) for worker in self._loops.workers):
+            raise ConfigError(f"this node or client takes part in {what} already: call share() once")
+        await self._loops.run(what, group, share.take_part)
+
+    async def owner(self, name: str, key: str) -> Owner | None:
+        """Return the process that has the shard of `key` in the share `name`; None while that shard has none.
+
+        This is what this node knows, so the shard may have moved: let the receiver write with `holding=shard`. Raises
+        as `locks` does.
+        """
+        return await find_owner(self._holders, name, key)
+
     async def locks(self, *, limit: int = 1000) -> list[LockHolder]:
         """Return the holders of all locks in the cluster, by kind and name, for dashboards and operators.
 
@@ -241,10 +310,17 @@ class CoordinationCalls(abc.ABC):
         """
         if not isinstance(limit, int) or isinstance(limit, bool) or not 1 <= limit <= 1_000_000:
             raise ConfigError(f"limit = {safe_repr(limit)}: it must be a whole number from 1 to 1000000")
+        return await self._holders(None, limit)
+
+    async def _current_holders(self, name: str) -> list[LockHolder]:
+        await self.read_barrier()
+        return await self._holders(name, LISTED_MAX)
+
+    async def _holders(self, name: str | None, limit: int) -> list[LockHolder]:
         seconds = self._config.read_timeout
         try:
             async with asyncio.timeout(seconds):
-                return [holder_from_core(held) for held in await self._running_core().locks(limit)]
+                return [holder_from_core(held) for held in await self._running_core().locks(limit, name)]
         except TimeoutError as error:
             raise ReadTimeoutError(f"for {seconds} s no node has answered the request for the list of locks") from error
 

@@ -55,6 +55,7 @@ from ._metrics import (
 from ._node import Node
 from ._state_machine import SnapshotData, StateMachine
 from ._status import GroupCounts, GroupHealth, GroupInfo, GroupOrder, MemoryStatus, PeerState, PeerStatus, Role, Status
+from .coordination import Shard
 from .objects import Replicated, command, migration, query
 from .objects._transactions._guarded import using
 from .objects._transactions._transaction import Transaction
@@ -124,6 +125,7 @@ __all__ = [
     "RemovedError",
     "Replicated",
     "Role",
+    "Shard",
     "SnapshotData",
     "SnapshotError",
     "SnapshotMetrics",

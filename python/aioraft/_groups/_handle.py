@@ -214,8 +214,8 @@ class Handle(Group[S]):
     async def wait_stopped(self) -> None:
         await self._repeated(lambda group, _: group.wait_stopped(), None)
 
-    async def locks(self, *, limit: int = 1000) -> list[LockHolder]:
-        return await self._repeated(lambda group, _: group.locks(limit=limit), None)
+    async def _holders(self, name: str | None, limit: int) -> list[LockHolder]:
+        return await self._repeated(lambda group, _: group._holders(name, limit), None)
 
     async def snapshot(self, *, timeout: float | None = None) -> int:
         return await self._repeated(lambda group, left: group.snapshot(timeout=left), check_timeout(timeout))

@@ -4,15 +4,18 @@
 
 Those methods of `Node` are defined in `aioraft._calls`. In this package, `_lock` has locks, semaphores and elections,
 `_timer` the timers, and `_drop_in` the plug-in classes. All are built on `_holders`, which acquires and renews locks,
-and times their leases with `_clock`.
+and times their leases with `_clock`. So are `_presence` and `_shards`, for `Node.present` and `Node.share`.
 """
 
 from ._drop_in import DistributedLock, LeaderElection, LeadershipChecker, LeaderTask
 from ._holders import LockHolder
 from ._lock import Election, Grant, Leader, LeaderChanges, Lock
+from ._presence import Attendance, Presence, PresenceChanges, Present
+from ._shards import Owner, Shard
 from ._timer import Missed, Tick, Timer
 
 __all__ = [
+    "Attendance",
     "DistributedLock",
     "Election",
     "Grant",
@@ -24,6 +27,11 @@ __all__ = [
     "Lock",
     "LockHolder",
     "Missed",
+    "Owner",
+    "Presence",
+    "PresenceChanges",
+    "Present",
+    "Shard",
     "Tick",
     "Timer",
 ]

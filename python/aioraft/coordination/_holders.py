@@ -342,8 +342,6 @@ class Claims:
         """In a node's copy of a group: returns the `Claims` that make new claims, which change when the copy moves."""
         self.is_diverted = False
         """Whether the copy is moving away. It leaves when its last claim has ended (rule G8)."""
-        self.shares: set[str] = set()
-        """The names of the running calls of `share`."""
         self._leases = Leases()
         self._unrenewed: OrderedDict[int, Claim] = OrderedDict()  # held, and not watched yet; oldest first
         self._renewing: asyncio.Future[None] | None = None

@@ -87,6 +87,7 @@ class Lock:
     """
 
     _lost_error: type[LockLostError] = LockLostError
+    _grant: type[Grant] = Grant
 
     def __init__(
         self,
@@ -127,7 +128,7 @@ class Lock:
             self._timeout,
             self._note,
         )
-        grant = Grant(self._name, claim, Body(claim.what))
+        grant = self._grant(self._name, claim, Body(claim.what))
         self._grants.append(grant)
         return grant
 

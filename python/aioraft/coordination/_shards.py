@@ -16,7 +16,7 @@ from typing import Any, Final, cast
 from .._core import plan_shards
 from .._errors import ConfigError, LockLostError, LockTimeoutError, RaftError, safe_repr
 from .._loops import Worker, check_handler, retry_delay_s
-from ._holders import Claim, Claims, LockHolder, Tokens, check_name, check_ttl
+from ._holders import Claim, Claims, LockHolder, Tokens, check_name, check_ttl, holder_from_core
 from ._lock import Grant, Lock
 from ._presence import announce, note_of, value_of
 
@@ -206,11 +206,18 @@ class Share:
             if not self._tasks[number].cancelling():  # a second cancellation would interrupt the handler's clean-up
                 self._tasks[number].cancel("the shard goes to another process")
 
+    async def _is_count_in_use(self) -> bool:
+        """If this is true after a grant, a process with another count will find that shard held, and wait for it."""
+        eldest = map(holder_from_core, await self._get_claims().core.locks(1, self._members))
+        return any(_terms(member).get("shards", self._count) == self._count for member in eldest)
+
     async def _hold(self, worker: Worker, number: int) -> None:
         name, task, endings = f"{self._name}#{number}/{self._count}", self._tasks[number], 0
         try:
             with contextlib.suppress(LockLostError):
                 async with _ShardLock(self._get_claims, "shard", name, permits=1, ttl=self._ttl, timeout=0) as shard:
+                    if not await self._is_count_in_use():
+                        return
                     while not shard.lost:
                         began = time.monotonic()
                         await worker.call(self._handler, shard)

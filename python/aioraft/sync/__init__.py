@@ -25,6 +25,7 @@ a thread of its own.
 
 from ._blocking import Blocking
 from ._names import (
+    Attendance,
     Calls,
     Client,
     ClientGroups,
@@ -39,6 +40,7 @@ from ._names import (
     Lock,
     Map,
     Node,
+    Presence,
     Queue,
     Set,
     Term,
@@ -51,6 +53,7 @@ from ._transaction import Transaction
 from ._wrapping import Steps
 
 __all__ = [
+    "Attendance",
     "Blocking",
     "Calls",
     "Client",
@@ -66,6 +69,7 @@ __all__ = [
     "Lock",
     "Map",
     "Node",
+    "Presence",
     "Queue",
     "Set",
     "Steps",

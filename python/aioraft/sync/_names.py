@@ -36,11 +36,12 @@ from .._errors import ConfigError, NodeClosedError, RaftError, safe_repr
 from .._fences import Holding
 from .._node import _ById, _ByName, _JoinSettings
 from .._state_machine import StateMachine
-from ..coordination import Grant, _lock, _timer
-from ..coordination._holders import Claim
+from ..coordination import Grant, Shard, _lock, _presence, _timer
+from ..coordination._holders import DEFAULT_TTL, Claim
 from ..objects._hints import fill_in
 from ..objects._replicated import Replicated, find_on
 from ._blocking import Blocking
+from ._handlers import run_loop
 from ._transaction import Transaction, transact
 from ._wrapping import (
     WAIT_S,
@@ -60,6 +61,7 @@ from ._wrapping import (
 )
 
 __all__ = [
+    "Attendance",
     "Calls",
     "Client",
     "Commits",
@@ -73,6 +75,7 @@ __all__ = [
     "Lock",
     "Map",
     "Node",
+    "Presence",
     "Queue",
     "Set",
     "Term",
@@ -205,6 +208,22 @@ class Election(ContextManagerProxy[Grant]):
         self._resign()
 
 
+class Attendance(ContextManagerProxy[object]):
+    """As `aioraft.coordination.Attendance`."""
+
+    def __exit__(
+        self, kind: type[BaseException] | None, error: BaseException | None, trace: TracebackType | None
+    ) -> None:
+        self._leave(kind, error, trace)
+
+
+class Presence(Proxy):
+    """As `aioraft.coordination.Presence`."""
+
+    all = blocking(_presence.Presence.all)
+    watch = iterating(_presence.Presence.watch)
+
+
 def _give_up(election: _lock.Election) -> None:
     for grant in election._lock._grants:
         grant._give_up()
@@ -289,6 +308,17 @@ class Calls(Proxy, Returning[R]):
     election = returning_lock(Election, _Calls.election)
     every = returning_proxy(Timer, _Calls.every)
     cron = returning_proxy(Timer, _Calls.cron)
+    present = returning_lock(Attendance, _Calls.present)
+    presence = returning_lock(Presence, _Calls.presence)
+    owner = blocking(_Calls.owner)
+
+    def share(
+        self, name: str, *, shards: int, run: Callable[[Shard], Any], value: Any = None, ttl: float = DEFAULT_TTL
+    ) -> None:
+        """As `aioraft.Node.share`, with a thread for each shard. `run` must return soon after `shard.lost` has become
+        true: until then its shard cannot move.
+        """
+        run_loop(self, run, lambda calls, handler: calls.share(name, shards=shards, run=handler, value=value, ttl=ttl))
 
     @overload
     def object(self, kind: type[B], name: str) -> B: ...

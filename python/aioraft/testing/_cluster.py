@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import asyncio
+import collections
 import contextlib
 import os
 import pathlib
@@ -18,6 +19,8 @@ from .._core import Faults
 from .._errors import FatalError, LockLostError, NodeClosedError, RaftError
 from .._node import Node
 from .._state_machine import StateMachine, check_factory
+from ..coordination import Present
+from ..coordination._shards import names_of, parse_shard
 from ..objects._replicated import Replicated
 from ._lost_changes import find_lost_changes
 
@@ -325,6 +328,25 @@ class Cluster(Generic[R]):
                 return await _first_result([_wait_until_leads(node) for node in self._nodes.values()])
         except TimeoutError:
             raise TimeoutError(f"no node led a majority within {timeout:g} s: {self._describe_nodes()}") from None
+
+    async def wait_present(self, name: str, processes: int, *, timeout: float = 10.0) -> list[Present]:
+        """Wait until exactly so many are `present` under this name, and return them. Raises TimeoutError."""
+        async with asyncio.timeout(timeout):
+            presence = (await self.leader(timeout=timeout)).presence(name)
+            return await anext(alive async for alive in presence.watch() if len(alive) == processes)
+
+    async def wait_shared(self, name: str, processes: int, *, timeout: float = 10.0) -> dict[int, int]:
+        """Wait until all shards of a `share` are spread evenly over so many nodes and clients. Return the id of each
+        shard's holder, by the shard's number. Raises TimeoutError.
+        """
+        async with asyncio.timeout(timeout):
+            claims, seen = (await self.leader(timeout=timeout))._claims(), None
+            while True:
+                seen, held = await claims.list_after_change(names_of(name)[1], seen)
+                counts = collections.Counter(it.holder for it in held).values()
+                is_whole = bool(held) and len(held) == parse_shard(held[0].name)[1]
+                if is_whole and len(counts) == min(processes, len(held)) and max(counts) - min(counts) <= 1:
+                    return dict(sorted((parse_shard(it.name)[0], it.holder) for it in held))
 
     async def wait_agreement(self, *, timeout: float = 10.0) -> int:
         """Wait until every running node has applied all that is committed, and return that index.

@@ -27,6 +27,8 @@ PAIRS: dict[type, type] = {
     aioraft.Term: aioraft.sync.Term,
     coordination.Lock: aioraft.sync.Lock,
     coordination.Election: aioraft.sync.Election,
+    coordination.Attendance: aioraft.sync.Attendance,
+    coordination.Presence: aioraft.sync.Presence,
     coordination.Timer: aioraft.sync.Timer,
     coordination.Tick: aioraft.sync.Tick,
 }

@@ -193,6 +193,23 @@ fn s5_a_proposal_in_an_installed_snapshot_ends_as_applied_without_result() {
 }
 
 #[test]
+fn l5_a_command_in_an_installed_snapshot_has_an_unknown_outcome_if_its_lock_has_ended() {
+    let mut world = TestCluster::led_by(1, 3);
+    propose(&mut world, 3, 1..2);
+    let ended = crate::engine::coordination::Holder { owner: 0, claim: 1, token: 1 };
+    world.machine(3).engine.handle_proposal(2, Command::new(b"refused").with_fence(ended).unwrap(), u64::MAX);
+    world.poll(3);
+    let (_, _, forwarded) = world.network.pop_front().unwrap();
+    world.isolate(3);
+    world.deliver_anyway(3, 1, forwarded);
+    propose(&mut world, 1, 4..6);
+    world.machine(1).engine.handle_snapshot_call(100, u64::MAX);
+    world.tick(3);
+    catch_up(&mut world);
+    assert!(matches!(world.machine(3).failed[..], [(2, Failure::Unknown { .. })]), "{:?}", world.machine(3).failed);
+}
+
+#[test]
 fn s5_a_node_that_needs_a_snapshot_gets_the_result_of_what_it_proposes_meanwhile() {
     let mut world = with_lagging_follower(0);
     world.heal();
