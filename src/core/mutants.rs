@@ -89,6 +89,13 @@ pub enum Mutant {
     RepeatContext,
     /// A read barrier does not wait until the application has applied its index (rule C6).
     BarrierIgnoresCursor,
+    /// A follower's read is answered before the leader has committed an entry of its term (rule C6).
+    ReadBeforeOwnTerm,
+    /// A leader and a follower confirm a read although they are a majority of only the new voters of a joint
+    /// configuration (rule C6).
+    ReadIgnoresOutgoingVoters,
+    /// A leader and a learner confirm a read, as if they were two of three voters (rule C6).
+    ReadCountsLearner,
     /// A new leader ignores the timestamps of entries that it has not applied yet: replicated time can go back.
     StampFromApplied,
     /// A new leader continues from the last timestamp in its log, however old that is: deadlines are late (rule T1).
@@ -251,7 +258,7 @@ pub enum Mutant {
 #[cfg(feature = "mutants")]
 impl Mutant {
     /// All bugs.
-    pub const ALL: [Self; 111] = [
+    pub const ALL: [Self; 114] = [
         Self::AcknowledgeBeforeFsync,
         Self::AnswerEmptyReadyAtOnce,
         Self::PersistOutOfOrder,
@@ -281,6 +288,9 @@ impl Mutant {
         Self::JoinRoundUnderWay,
         Self::RepeatContext,
         Self::BarrierIgnoresCursor,
+        Self::ReadBeforeOwnTerm,
+        Self::ReadIgnoresOutgoingVoters,
+        Self::ReadCountsLearner,
         Self::StampFromApplied,
         Self::StampFromLastEntry,
         Self::CountTimeTwice,

@@ -105,6 +105,12 @@ pub enum MachineEvent<'a> {
     Voted { term: u64, from: NodeId, to: NodeId },
     /// A node confirms to another one that its disk holds the leader's log up to `index`.
     Acknowledged { term: u64, from: NodeId, to: NodeId, index: u64 },
+    /// A node asks its leader for a read index. `round` identifies the request.
+    AskedForRead { round: &'a [u8] },
+    /// A node answers a heartbeat of the leader of this term.
+    AnsweredHeartbeat { term: u64, from: NodeId },
+    /// A leader gives another node a read index.
+    AnsweredRead { round: &'a [u8], term: u64, to: NodeId, index: u64 },
     /// The node has a replica of this Raft group. Not reported for the first group, which is the cluster's own log.
     GroupAdded { group: GroupId, name: &'a str },
     /// The node's copy of a group has moved away, perhaps while work under a lock in it went on.

@@ -42,9 +42,10 @@ impl World {
         }
     }
 
-    /// Reports to the checkers what a message says about its sender's vote and disk.
+    /// Reports to the checkers what a message says about its sender's vote, disk and reads.
     pub(super) fn report_message(&mut self, machine: MachineId, message: &Message) {
         let Message { term, from, to, index, .. } = *message;
+        let round = message.entries.first().map_or(&[][..], |entry| &entry.data);
         match message.get_msg_type() {
             MessageType::MsgRequestVoteResponse if !message.reject => {
                 self.report(machine, &MachineEvent::Voted { term, from, to });
@@ -52,6 +53,9 @@ impl World {
             MessageType::MsgAppendResponse if !message.reject => {
                 self.report(machine, &MachineEvent::Acknowledged { term, from, to, index });
             }
+            MessageType::MsgHeartbeatResponse => self.report(machine, &MachineEvent::AnsweredHeartbeat { term, from }),
+            MessageType::MsgReadIndex => self.report(machine, &MachineEvent::AskedForRead { round }),
+            MessageType::MsgReadIndexResp => self.report(machine, &MachineEvent::AnsweredRead { round, term, to, index }),
             _ => {}
         }
     }

@@ -417,7 +417,11 @@ impl Engine {
         if self.writes.room == LogRoom::Full && message.msg_type == MessageType::MsgAppend as i32 {
             return Ok(());
         }
-        self.step_with_time(message);
+        if message.msg_type == MessageType::MsgReadIndex as i32 && self.is_confirmed_by_request(from) {
+            self.answer_read_request(message);
+        } else {
+            self.step_with_time(message);
+        }
         self.report_failure_to(from);
         Ok(())
     }

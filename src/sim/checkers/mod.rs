@@ -47,6 +47,7 @@ mod members;
 mod moves;
 mod outcomes;
 mod pace;
+mod reads;
 mod recovery;
 mod safety;
 mod sessions;
@@ -206,6 +207,7 @@ impl Checkers {
             ("a recovered cluster supersedes the former one", Box::<incarnations::Incarnations>::default()),
             ("no needless election", Box::new(deposed::Deposed::new(plan))),
             ("only voters count", Box::new(voters::Voters::new(&plan.tuning))),
+            ("a majority confirms a read", Box::<reads::Reads>::default()),
             ("replicas agree", Box::<digests::Digests>::default()),
             ("commits() is what was applied", Box::<commits::Commits>::default()),
             ("bounded memory", Box::new(bounds::Bounds::new(&plan.tuning, plan.takes_snapshots))),

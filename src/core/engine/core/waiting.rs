@@ -3,6 +3,7 @@
 use std::borrow::Cow;
 use std::collections::BTreeSet;
 
+use raft::eraftpb::{Message, MessageType};
 use raft::StateRole;
 
 use super::Engine;
@@ -72,11 +73,43 @@ impl Engine {
         }
         // A leader that is no longer a voter serves no reads: a newer leader may exist (rule M2).
         let has_vote = raft.state != StateRole::Leader || raft.prs().conf().voters().contains(self.id);
-        if reachable && has_vote && raft.commit_to_current_term() {
+        if reachable && has_vote && self.knows_all_commits() {
             if let Some(context) = self.calls.reads.start_round() {
                 self.raw.read_index(context);
             }
         }
+    }
+
+    /// A new leader's commit index may lack acknowledged entries, until it has committed one of its own term.
+    fn knows_all_commits(&self) -> bool {
+        self.raw.raft.commit_to_current_term() || mutants::on(Mutant::ReadBeforeOwnTerm)
+    }
+
+    /// Whether this leader can answer a read request of `follower` without a round of heartbeats (rule C6).
+    ///
+    /// That round would show that a majority had no later term when the read began. The request shows the same for its
+    /// sender: a follower asks only the leader of its term, and ignores the answer if it has a later term by then.
+    pub(super) fn is_confirmed_by_request(&self, follower: NodeId) -> bool {
+        let pair = [self.id, follower];
+        let is_majority = if mutants::on(Mutant::ReadIgnoresOutgoingVoters) {
+            let voters = self.conf_state().voters;
+            pair.iter().filter(|id| voters.contains(id)).count() > voters.len() / 2
+        } else if mutants::on(Mutant::ReadCountsLearner) {
+            self.raw.raft.prs().conf().voters().ids().len() <= 3
+        } else {
+            self.raw.raft.prs().has_quorum(&pair.into_iter().collect())
+        };
+        is_majority && self.knows_all_commits()
+    }
+
+    /// Answers a read request with the commit index, after the entries that raft-rs has yet to send.
+    pub(super) fn answer_read_request(&mut self, request: Message) {
+        let raft = &mut self.raw.raft;
+        let (term, index) = (raft.term, raft.raft_log.committed);
+        let mut answer =
+            Message { from: self.id, to: request.from, term, index, entries: request.entries, ..Default::default() };
+        answer.set_msg_type(MessageType::MsgReadIndexResp);
+        raft.msgs.push(answer);
     }
 
     /// Ends read barriers once the application has applied `index`.

@@ -118,7 +118,7 @@ fn a_read_request_to_a_follower_is_dropped_and_pending_reads_are_bounded() {
         read
     };
     assert_eq!(refusal(TestCluster::led_by(2, 3), &read(1)), Some(DropReason::NotLeader));
-    let mut world = TestCluster::led_by(1, 3);
+    let mut world = TestCluster::led_by(1, 5);
     let engine = &mut world.machine(1).engine;
     let refused = (0..1_000_000).find_map(|sequence| engine.handle_message(2, read(sequence)).err());
     assert_eq!(refused, Some(DropReason::ReadFlood));

@@ -6,7 +6,7 @@ use raft::StateRole;
 use super::membership::{Change, Member, IDS_SKIPPED_AFTER_RECOVERY};
 use super::*;
 
-fn add(id: NodeId) -> Change {
+pub(super) fn add(id: NodeId) -> Change {
     Change::AddLearner { id, member: Member { identity: u128::from(id), address: "x:1".into(), ..Default::default() } }
 }
 

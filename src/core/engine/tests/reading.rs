@@ -1,6 +1,6 @@
 //! Read barriers (rule C6).
 
-use raft::eraftpb::MessageType;
+use raft::eraftpb::{ConfChangeSingle, ConfChangeType, ConfChangeV2, MessageType};
 
 use super::*;
 
@@ -93,4 +93,54 @@ fn a_barrier_waits_no_longer_than_its_deadline_wherever_it_is() {
         [(50, Failure::TimedOutUnsent { reason: "a majority did not answer in time".into() })]
     );
     assert!(!world.machine(2).engine.has_pending_calls());
+}
+
+/// Whether node 1 answers a read request of `id` before it has heard from any other node.
+fn is_answered_at_once(world: &mut TestCluster, id: NodeId) -> bool {
+    let entry = raft::eraftpb::Entry { data: reads::context(id, 1, 1), ..Default::default() };
+    let mut request = Message { from: id, to: 1, entries: vec![entry], ..Default::default() };
+    request.set_msg_type(MessageType::MsgReadIndex);
+    world.machine(1).engine.handle_message(id, request).unwrap();
+    let sent = std::mem::take(&mut world.machine(1).engine.raw.raft.msgs);
+    sent.iter().any(|message| message.msg_type() == MessageType::MsgReadIndexResp)
+}
+
+#[test]
+fn c6_a_followers_read_takes_two_messages_with_three_voters() {
+    let mut world = TestCluster::led_by(1, 3);
+    world.read(2, 50);
+    for id in [2, 1] {
+        world.poll(id);
+        let (from, to, packet) = world.network.pop_front().unwrap();
+        assert!(world.network.is_empty());
+        world.deliver(from, to, packet);
+    }
+    world.poll(2);
+    assert_eq!(world.machine(2).barriers.len(), 1);
+}
+
+#[test]
+fn c6_a_request_confirms_the_leader_only_if_the_two_are_a_majority() {
+    assert!(!is_answered_at_once(&mut TestCluster::led_by(1, 4), 2));
+    let mut world = TestCluster::led_by(1, 3);
+    world.join(4);
+    world.change_and_wait(1, 9, &[members::add(4)]);
+    assert_eq!([2, 3, 4].map(|id| is_answered_at_once(&mut world, id)), [true, true, false], "4 is a learner");
+    let single = |(kind, node_id)| ConfChangeSingle { change_type: kind as i32, node_id };
+    let changes = [(ConfChangeType::AddNode, 4), (ConfChangeType::RemoveNode, 3)].map(single).into();
+    world.machine(1).engine.raw.apply_conf_change(&ConfChangeV2 { changes, ..Default::default() }).unwrap();
+    assert_eq!(
+        [2, 3, 4].map(|id| is_answered_at_once(&mut world, id)),
+        [true, false, false],
+        "only 2 is in both halves"
+    );
+}
+
+#[test]
+fn c6_a_delayed_request_gets_no_answer_before_the_first_commit_of_the_term() {
+    let mut world = TestCluster::led_by(2, 3);
+    let raft = &mut world.machine(1).engine.raw.raft;
+    raft.become_candidate();
+    raft.become_leader();
+    assert!(!is_answered_at_once(&mut world, 3));
 }
