@@ -184,6 +184,7 @@ impl Engine {
                 break;
             }
         }
+        self.release_cached_entries();
         self.finish_replay();
         self.continue_repairs(now.boottime_ns);
         self.request_snapshot_if_due();
@@ -193,6 +194,17 @@ impl Engine {
         }
         self.share_time(now);
         Ok(std::mem::take(&mut self.effects))
+    }
+
+    /// Frees the entries that the application has got, and that a leader has to send to no follower.
+    fn release_cached_entries(&mut self) {
+        if !self.raw.store().cache.exceeds_tail() {
+            return;
+        }
+        let raft = &self.raw.raft;
+        let matched = raft.prs().iter().filter(|_| raft.state == StateRole::Leader).map(|(_, peer)| peer.matched);
+        let index = matched.fold(self.applier.queue.delivered().min(self.applied()), u64::min);
+        self.raw.mut_store().cache.release(index);
     }
 
     /// The id of this engine's group.

@@ -9,6 +9,9 @@ use crate::mutants::{self, Mutant};
 /// Approximate memory of an entry, besides its payload.
 pub(super) const ENTRY_OVERHEAD_BYTES: usize = 96;
 
+/// This much stays even if all replicas have it: for readers of `commits`, and for the followers of a next leader.
+const TAIL_BYTES: usize = 2 << 20;
+
 /// The last entries of the log, without a gap. Those that are not durable are always among them.
 pub struct EntryCache {
     entries: VecDeque<CachedEntry>,
@@ -53,6 +56,23 @@ impl EntryCache {
         let ready = if mutants::on(Mutant::CutCacheByIndex) { u64::MAX } else { ready };
         while self.bytes > self.bytes_max && self.entries.front().is_some_and(|front| front.ready <= ready) {
             self.entries.pop_front().inspect(|cached| self.bytes -= memory_bytes(&cached.entry));
+        }
+    }
+
+    /// Whether [`Self::release`] can drop entries.
+    pub fn exceeds_tail(&self) -> bool {
+        self.bytes > TAIL_BYTES
+    }
+
+    /// Drops the entries through `index` that are durable (rule P3), except for a short tail.
+    pub fn release(&mut self, index: u64) {
+        let is_done = |cached: &CachedEntry| cached.entry.index <= index && cached.ready <= self.durable_ready;
+        while self.bytes > TAIL_BYTES && self.entries.front().is_some_and(is_done) {
+            self.entries.pop_front().inspect(|cached| self.bytes -= memory_bytes(&cached.entry));
+        }
+        // A ring touches all its memory in time, however few entries it has.
+        if self.entries.capacity() > 8 * self.entries.len() {
+            self.entries.shrink_to(2 * self.entries.len());
         }
     }
 
