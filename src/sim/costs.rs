@@ -165,6 +165,7 @@ impl World {
                 group,
                 bytes: bytes_from(status.first_index + self.plan.tuning.snapshot_trail),
                 bytes_with_trail: bytes_from(status.first_index),
+                allowance: if self.plan.has_spare_disks { status.snapshot_bytes } else { 0 },
                 is_taking_snapshot: replica.engine.is_taking_snapshot(),
             }
         });

@@ -266,6 +266,8 @@ pub struct FinalLog {
     /// The bytes of its applied entries, without the first `snapshot_trail` entries.
     pub bytes: u64,
     pub bytes_with_trail: u64,
+    /// The size of its snapshot, if the disk has room for a log of that size; otherwise 0.
+    pub allowance: u64,
     pub is_taking_snapshot: bool,
 }
 

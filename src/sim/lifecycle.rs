@@ -142,7 +142,8 @@ impl World {
         let (session_ttl_min, load_warm_up) = (Duration::ZERO, Duration::from_secs(3));
         let settings = NodeSettings { session_ttl_min, load_warm_up, turns_at_once: 2, ..options.node_settings() };
         let cursor = Arc::new(Cursor::at(applied));
-        let node = Node::new(settings, replica, cursor.clone(), groups, members, self.moment(machine));
+        let mut node = Node::new(settings, replica, cursor.clone(), groups, members, self.moment(machine));
+        node.handle_disk_usage(0, if self.plan.has_spare_disks { u64::MAX } else { 0 });
         Ok(Box::new(Process {
             pid,
             id,

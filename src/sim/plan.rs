@@ -253,6 +253,8 @@ pub struct Plan {
     pub takes_snapshots: bool,
     /// Whether state machines are durable: they save their own state (rule D2).
     pub has_durable_state: bool,
+    /// Whether disks have room, so that a log may grow as large as its snapshot.
+    pub has_spare_disks: bool,
     /// Whether processes crash and disks are slow when a snapshot is installed.
     pub has_install_faults: bool,
     /// Whether processes crash when a membership change is appended or takes effect.
@@ -315,7 +317,7 @@ pub struct Plan {
 /// The edition of the rules by which plans are drawn now. A change that draws something new must increase it, and draw
 /// from a random generator of its own: then a seed in the corpus (`tests/corpus.txt`, seeds that once failed) still
 /// stands for the plan with which it failed.
-pub const EDITION: u32 = 33;
+pub const EDITION: u32 = 34;
 
 impl Plan {
     /// The plan of `seed`.
@@ -507,6 +509,7 @@ impl Plan {
         if let Some(mut rng) = rare(33, 0x50, 2) {
             plan.tuning.log_bytes = *pick(&mut rng, &[1000, 6000]);
         }
+        plan.has_spare_disks = rare(34, 0x60, 4).is_some() && !plan.has_install_faults;
         // These plans have nothing of the above, because any other fault or caller would change what is counted.
         let plain = |nodes| Self { edition, uses_files: false, ..Self::first_edition(seed, Some(nodes)) };
         if let Some(mut rng) = rare(31, 0x43, 20) {
@@ -1020,6 +1023,7 @@ impl Plan {
             session_ttl: 0,
             takes_snapshots: false,
             has_durable_state: false,
+            has_spare_disks: false,
             has_install_faults: false,
             has_change_faults: false,
             has_names: false,
@@ -1254,6 +1258,7 @@ mod tests {
         assert_eq!(drawn(31), 0xa776f269c6405152);
         assert_eq!(drawn(32), 0x68002ab2955bd25a);
         assert_eq!(drawn(33), 0x39a99a663288b9da);
-        assert_eq!(EDITION, 33, "a new edition needs a line of its own here");
+        assert_eq!(drawn(34), 0x0);
+        assert_eq!(EDITION, 34, "a new edition needs a line of its own here");
     }
 }

@@ -22,7 +22,7 @@ pub struct SnapshotPolicy {
     /// A snapshot is taken after this many entries, if their commands together have at least as many bytes as the last
     /// snapshot. So no more bytes are written for snapshots than for the log (Raft thesis 5.1.3).
     pub entries: u64,
-    /// A snapshot is taken after this many bytes of commands in any case.
+    /// A snapshot is taken after this many bytes of commands, or after [`Snapshots::log_allowance`] if that is more.
     pub bytes: u64,
     /// Entries before the snapshot that stay in the log.
     pub trail: u64,
@@ -71,6 +71,8 @@ pub struct Snapshots {
     pub shortened_through: u64,
     /// The log has no snapshot for that yet, or was not compacted since.
     pub is_shortening: bool,
+    /// The largest state that the disk has room to postpone a snapshot of.
+    pub spare_disk_bytes: u64,
     pub catch_up: SnapshotCatchUp,
     attempts: Attempts,
     /// A snapshot of another node that raft-rs is about to install.
@@ -230,7 +232,28 @@ impl Snapshots {
     fn has_log_grown(&self, applied: u64, bytes: u64) -> bool {
         let (entries, bytes) =
             (applied.saturating_sub(self.last_position.0), bytes.saturating_sub(self.last_position.1));
-        (entries >= self.policy.entries && bytes >= self.bytes()) || bytes >= self.policy.bytes
+        (entries >= self.policy.entries && bytes >= self.bytes()) || bytes >= self.policy.bytes.max(self.log_allowance())
+    }
+
+    /// How many bytes the log may grow by whatever its limits are: as many as the last snapshot has, if the disk has
+    /// room. With a snapshot at fixed intervals, the bytes written would grow with the square of the state's size.
+    pub fn log_allowance(&self) -> u64 {
+        Some(self.bytes()).filter(|bytes| *bytes <= self.spare_disk_bytes).unwrap_or(0)
+    }
+
+    /// Notes where a trail may begin while a snapshot is postponed. Otherwise it could be as large as the state.
+    pub fn note_position(&mut self, applied: u64, bytes: u64) {
+        let newest = self.earlier_positions.back().map_or(self.last_position, |it| self.last_position.max(*it));
+        if bytes.saturating_sub(newest.1) >= self.policy.bytes {
+            self.push_position(self.last_position);
+            self.push_position((applied, bytes));
+        }
+    }
+
+    fn push_position(&mut self, position: (u64, u64)) {
+        if self.earlier_positions.back().is_none_or(|last| *last < position) {
+            self.earlier_positions.push_back(position);
+        }
     }
 
     /// Whether the application supports snapshots, and none has just failed.
@@ -249,7 +272,8 @@ impl Snapshots {
 
     /// A snapshot begins at index `applied`.
     pub fn begin(&mut self, applied: u64, bytes: u64, conf_state: ConfState) {
-        self.earlier_positions.push_back(std::mem::replace(&mut self.last_position, (applied, bytes)));
+        self.push_position(self.last_position);
+        self.last_position = (applied, bytes);
         (self.is_wanted, self.is_checkpoint) = (false, false);
         self.in_progress = Some((applied, conf_state));
     }
@@ -400,7 +424,18 @@ mod tests {
         assert!(snapshots.is_due(15, 700));
         let snapshots = Snapshots::new(policy, 10, Some((long(50_000), ConfState::default())));
         assert!(!snapshots.is_due(1000, 8999));
-        assert!(snapshots.is_due(11, 9000), "`SnapshotPolicy::bytes` applies however large the last snapshot is");
+        assert!(snapshots.is_due(11, 9000), "`SnapshotPolicy::bytes` applies if the disk has no room");
+        let snapshots = Snapshots { spare_disk_bytes: 50_000, ..snapshots };
+        assert!(!snapshots.is_due(11, 49_999) && snapshots.is_due(11, 50_000));
+    }
+
+    #[test]
+    fn the_trail_of_a_postponed_snapshot_is_still_limited_by_bytes() {
+        let policy = SnapshotPolicy { is_supported: true, entries: u64::MAX, bytes: 1000, trail: 10_000 };
+        let mut snapshots = Snapshots::new(policy, 1, None);
+        (2..=200).for_each(|index| snapshots.note_position(index, 100 * index));
+        snapshots.begin(200, 20_000, ConfState::default());
+        assert_eq!(snapshots.trail_start(200), 190);
     }
 
     #[test]

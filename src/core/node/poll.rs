@@ -13,8 +13,10 @@ impl Node {
         let (now, is_first) = (self.now.clock, group == self.replica.group);
         let is_past_deadline = self.group(group).is_some_and(|it| now.boottime_ns >= it.engine.next_deadline_ns());
         let obstacle = is_past_deadline.then(|| self.obstacle(routes));
+        let spare_disk_bytes = self.spare_disk_bytes();
         let Some(replica) = self.groups.get_or_first(&mut self.replica, group) else { return Ok(()) };
         replica.sync_applied_index();
+        replica.engine.set_spare_disk_bytes(spare_disk_bytes);
         self.closing.fail_hopeless_calls(&mut replica.engine);
         if let Some(obstacle) = obstacle {
             replica.engine.set_no_leader_reason(obstacle);

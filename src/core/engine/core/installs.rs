@@ -224,6 +224,7 @@ impl Engine {
     pub(super) fn request_snapshot_if_due(&mut self) {
         self.snapshots.is_wanted |= self.raw.store().needs_newer_snapshot.take();
         let (applied, bytes) = (self.applier.state.index, self.applier.applied_bytes);
+        self.snapshots.note_position(applied, bytes);
         let log = &self.raw.raft.raft_log;
         // raft-rs hands out committed entries only once they are durable here.
         if applied >= log.committed.min(log.persisted) {

@@ -20,6 +20,16 @@ impl Engine {
         self.writes.room = room;
     }
 
+    /// Sets the size of the largest state that the disk has room to postpone a snapshot of.
+    pub fn set_spare_disk_bytes(&mut self, bytes: u64) {
+        self.snapshots.spare_disk_bytes = bytes;
+    }
+
+    /// How many bytes of the log are not worth a snapshot, because that would be larger.
+    pub fn log_allowance(&self) -> u64 {
+        self.snapshots.log_allowance()
+    }
+
     /// Whether [`Self::shorten_log`] can begin now: snapshots work, none is under way, and no follower that has got one
     /// still needs the log.
     pub fn can_shorten_log(&self) -> bool {

@@ -7,6 +7,9 @@
 //! Only logs that can be shortened now are counted. A copy that cannot take a snapshot would otherwise use up the
 //! budget, and make all others take one for each command. A copy whose application has failed is shortened by a rebuild.
 //!
+//! While the disk has room, a log counts only as far as it is larger than its group's snapshot. Otherwise large states
+//! would be written again and again for a few entries.
+//!
 //! Commands can come faster than snapshots are written. Then the longer logs stop growing for a moment ([`LogRoom`]),
 //! but only while snapshots succeed: an application that hangs must not stop its groups on the other nodes.
 
@@ -14,7 +17,7 @@ use std::collections::BTreeMap;
 use std::time::Duration;
 
 use super::GroupReplica;
-use crate::engine::{GroupId, LogRoom};
+use crate::engine::{Engine, GroupId, LogRoom};
 use crate::mutants::{self, Mutant};
 use crate::node::{Node, Tuning};
 
@@ -74,6 +77,10 @@ pub(super) struct LogBudget {
     /// The room of the logs that have more than `short_bytes`.
     room: LogRoom,
     short_bytes: u64,
+    /// The size of the log's files.
+    file_bytes: u64,
+    /// See [`Node::spare_disk_bytes`].
+    spare_disk_bytes: u64,
 }
 
 impl LogBudget {
@@ -109,9 +116,10 @@ impl LogBudget {
             let usage = engine.usage();
             size.bytes = local.load.log_bytes(&usage);
             // As for one group: entries alone cause no snapshot that is larger than they are.
-            if size.bytes >= usage.snapshot_bytes {
+            if size.bytes > usage.snapshot_bytes {
                 size.entries = usage.applied.saturating_sub(usage.truncated).saturating_sub(FREE_ENTRIES);
             }
+            size.bytes = size.bytes.saturating_sub(engine.log_allowance());
         }
         if !engine.is_shortening_log() && !local.failure.as_ref().is_some_and(|failure| failure.is_rebuilding()) {
             self.has_progressed |= self.running.remove(&local.replica.group).is_some();
@@ -130,7 +138,8 @@ impl LogBudget {
 impl GroupReplica {
     /// How many bytes of the log go for each byte that its snapshot costs.
     fn gain(&self) -> f64 {
-        self.log_size.bytes as f64 / (self.replica.engine.usage().snapshot_bytes + SNAPSHOT_COST_BYTES) as f64
+        let engine = &self.replica.engine;
+        (self.log_size.bytes + engine.log_allowance()) as f64 / (engine.usage().snapshot_bytes + SNAPSHOT_COST_BYTES) as f64
     }
 }
 
@@ -183,14 +192,35 @@ impl Node {
         self.groups.logs.is_urgent = is_urgent;
     }
 
+    /// The log's files have `file_bytes`, and their disk has `free_bytes` left.
+    pub fn handle_disk_usage(&mut self, file_bytes: u64, free_bytes: u64) {
+        // The next snapshot must fit, even if the whole log has added to the state.
+        let spare_bytes = free_bytes.saturating_sub(file_bytes).saturating_sub(self.settings.tuning.log_bytes) / 2;
+        (self.groups.logs.file_bytes, self.groups.logs.spare_disk_bytes) = (file_bytes, spare_bytes);
+    }
+
+    /// The size of the largest state that the disk has room to postpone a snapshot of.
+    pub(in crate::node) fn spare_disk_bytes(&self) -> u64 {
+        self.groups.logs.spare_disk_bytes
+    }
+
     /// The disk is almost full, or the log is much too long. The first group, and those that are too large for a purge
     /// to copy, take a snapshot and remove all entries before it. Then all others do for which that frees space.
+    ///
+    /// While the disk has room, a state is left out if it is larger than all files of the log.
     pub fn handle_disk_shortage(&mut self) {
-        self.replica.engine.handle_low_disk_space();
+        let LogBudget { file_bytes, spare_disk_bytes, .. } = self.groups.logs;
+        let compact = |engine: &mut Engine| {
+            engine.set_spare_disk_bytes(spare_disk_bytes);
+            if engine.log_allowance() <= file_bytes {
+                engine.handle_low_disk_space();
+            }
+        };
+        compact(&mut self.replica.engine);
         let large_bytes = self.settings.tuning.log_bytes / 64;
         let is_large = |local: &GroupReplica| local.load.log_bytes(&local.replica.engine.usage()) >= large_bytes;
         for (group, local) in self.groups.replicas.iter_mut().filter(|(_, local)| is_large(local)) {
-            local.replica.engine.handle_low_disk_space();
+            compact(&mut local.replica.engine);
             self.groups.due.insert(*group);
         }
         self.choose_logs(true, |local| local.gain() >= 1.0 && !is_large(local));

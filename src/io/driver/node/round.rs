@@ -32,6 +32,7 @@ impl Environment for Driver {
         let report = self.data.persister.take_report();
         let is_low_on_space = report.figures.compaction_requests > self.data.figures.compaction_requests;
         self.data.figures = report.figures;
+        self.node.handle_disk_usage(report.figures.bytes, report.figures.free_bytes);
         if is_low_on_space {
             self.free_disk_space();
         }
