@@ -114,8 +114,9 @@ test-upgrade: venv build ## Build the former release from git, and test a rollin
 		python -m zipfile -e dist/*.whl package; }
 	AIORAFT_FORMER=$(CURDIR)/target/former/$(FORMER)/package $(BIN)/python -m pytest $(or $(ARGS),tests/upgrade)
 
-test-large: venv build ## Take, send and restore a snapshot of 1 GiB; prints stalls, memory and the latency of proposals
+test-large: venv build ## Take, send and restore a snapshot of 1 GiB, and a database of 3 GiB (needs 20 GiB of disk); prints stalls, memory and the latency of proposals
 	AIORAFT_NIGHTLY=1 AIORAFT_STATE_MIB=1024 $(BIN)/python -m pytest -rP tests/python/processes/test_snapshot_size.py tests/python/processes/test_snapshot_transfer.py
+	AIORAFT_DATABASE_MIB=3072 $(BIN)/python -m pytest -rP tests/python/processes/test_large_database.py
 
 test-lowest: venv build ## Test with the oldest allowed versions of pytest and of the extras' dependencies
 	$(BIN)/python .ci/lowest.py

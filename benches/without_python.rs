@@ -56,6 +56,7 @@ async fn run(id: u64, members: BTreeMap<u64, String>, data_dir: PathBuf) {
         client_socket: None,
         durable_applied: None,
         has_durable_state: false,
+        takes_bookmarks: false,
         checks_replays: false,
         logger: slog::Logger::root(slog::Discard, slog::o!()),
         dispatch: tracing::Dispatch::none(),

@@ -1,6 +1,7 @@
 """A state machine on SQLite: its table of accounts is durable, so a restarted node applies only new entries to it.
 
 Run `python examples/durable_sqlite.py DIRECTORY`, kill it with any signal, and run it again: each transfer counts once.
+The database may be larger than memory. The node keeps no copy of it.
 """
 
 from __future__ import annotations
@@ -10,10 +11,12 @@ import contextlib
 import json
 import os
 import pathlib
+import shutil
 import signal
 import sqlite3
 import sys
-from collections.abc import Callable
+import tempfile
+from collections.abc import Callable, Generator, Iterable, Iterator
 
 import aioraft
 
@@ -29,6 +32,9 @@ class Accounts(aioraft.StateMachine[int]):
 
     def __init__(self, path: pathlib.Path) -> None:
         self.path = path
+        self.scratch = path.with_suffix(".scratch")
+        shutil.rmtree(self.scratch, ignore_errors=True)  # copies that a killed process has left
+        self.scratch.mkdir()
         self.db = self.connect()
         self.db.executescript(SCHEMA)
 
@@ -40,7 +46,7 @@ class Accounts(aioraft.StateMachine[int]):
         # No fsync for each entry: if a power failure removes the last ones, the node applies them again from its log.
         db.execute("PRAGMA synchronous=NORMAL")
         # On macOS, an fsync alone leaves data in the drive's cache.
-        db.execute("PRAGMA checkpoint_fullfsync=ON")
+        db.execute("PRAGMA fullfsync=ON")
         return db
 
     def apply(self, entry: aioraft.Entry) -> int:
@@ -72,24 +78,48 @@ class Accounts(aioraft.StateMachine[int]):
         found: tuple[int, int] | None = self.db.execute("SELECT entry_index, entry_term FROM position").fetchone()
         return found
 
-    def snapshot(self) -> Callable[[], bytes]:
+    def make_durable(self) -> None:
+        # A commit with an fsync makes all earlier ones durable too. The node then removes their entries from its log.
+        self.db.execute("PRAGMA synchronous=FULL")
+        try:
+            (version,) = self.db.execute("PRAGMA user_version").fetchone()
+            self.db.execute(f"PRAGMA user_version={version}")  # always writes a page
+        except sqlite3.Error:
+            self.db.close()  # a failed fsync may have lost data, so the next entry stops the node
+            raise
+        self.db.execute("PRAGMA synchronous=NORMAL")
+
+    def snapshot(self) -> Callable[[], Iterator[bytes]]:
+        """Only for another node, or for a backup."""
         reader = self.connect()
         # This begins the read transaction of the snapshot, which does not see later entries.
         reader.execute("BEGIN")
         reader.execute("SELECT * FROM position").fetchall()
 
-        def serialise() -> bytes:  # in a thread
-            with contextlib.closing(reader):
-                return reader.serialize()
+        def chunks() -> Iterator[bytes]:  # in a thread
+            with contextlib.closing(reader), self.scratch_file() as copy:
+                with contextlib.closing(sqlite3.connect(copy)) as target:
+                    target.execute("PRAGMA synchronous=OFF")
+                    reader.backup(target)
+                reader.rollback()
+                with copy.open("rb") as file:
+                    while chunk := file.read(1 << 20):
+                        yield chunk
 
-        return serialise
+        return chunks
 
-    def restore(self, data: bytes) -> None:
-        received = self.path.with_suffix(".received")
-        received.write_bytes(data)
-        with contextlib.closing(sqlite3.connect(received)) as source:
-            source.backup(self.db)  # in one transaction: a kill leaves the old state or the new one
-        received.unlink()
+    def restore(self, data: bytes | Iterable[bytes]) -> None:
+        with self.scratch_file() as received:
+            with received.open("wb") as file:
+                file.writelines([data] if isinstance(data, bytes) else data)
+            with contextlib.closing(sqlite3.connect(received)) as source:
+                source.backup(self.db)  # in one transaction: a kill leaves the old state or the new one
+        self.db.execute("PRAGMA wal_checkpoint(TRUNCATE)")  # SQLite would read all of that transaction at a start
+
+    @contextlib.contextmanager
+    def scratch_file(self) -> Generator[pathlib.Path]:
+        with tempfile.TemporaryDirectory(dir=self.scratch) as folder:
+            yield pathlib.Path(folder, "copy")
 
 
 async def main(directory: pathlib.Path) -> None:

@@ -47,6 +47,7 @@ class ComparedMachine:
         """The core calls this instead of `apply` for entries of `Node.propose` while no comparison is due."""
         self._apply_batch = machine.apply_batch
         self.query, self.snapshot = machine.query, machine.snapshot
+        self.make_durable, self.durable_applied = machine.make_durable, machine.durable_applied
 
     def apply(self, entry: Entry) -> Any:
         if entry.kind != APPLICATION:

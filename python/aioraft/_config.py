@@ -99,15 +99,16 @@ class Config:
     """How many bytes of committed entries wait in memory for `apply`; the node reads the others from the log again. If
     you use `Node.groups`, all groups together may use the same amount again. Capped at 1/32 of the memory limit."""
     entry_cache_bytes: int = 64 * _MIB
-    """How many bytes of the log's newest entries are kept in memory. If you use `Node.groups`, all groups together
-    may use the same amount again. Capped at 1/32 of the memory limit."""
+    """How many bytes of the log's newest entries are kept in memory while a follower or `apply` lags; otherwise 2 MiB
+    at most. If you use `Node.groups`, all groups together may use the same amount again. Capped at 1/32 of the memory
+    limit."""
     snapshot_entries: int | None = 100_000
     """A node takes a snapshot when it has applied this many entries since the last one, and these entries are together
     at least as large as the last snapshot. The second condition keeps a large state from being written too often. None:
     the number of entries is ignored."""
     snapshot_bytes: int | None = 256 * _MIB
-    """A node takes a snapshot when the entries applied since the last one have this many bytes. None: their size does
-    not matter."""
+    """A node takes a snapshot when the entries applied since the last one have this many bytes. If the last snapshot
+    was larger and the disk has room, it waits for as many bytes as that had. None: their size does not matter."""
     snapshot_trail: int = 10_000
     """How many entries before a snapshot stay in the log, up to a size of about `snapshot_bytes`. A follower that lacks
     only these gets them, and not the whole snapshot."""

@@ -33,7 +33,15 @@ from ._start import (
     log_no_compaction,
     warn_of_missing_members,
 )
-from ._state_machine import StateMachine, claim, has_batch, has_snapshot, is_durable, read_durable_applied
+from ._state_machine import (
+    StateMachine,
+    claim,
+    has_batch,
+    has_make_durable,
+    has_snapshot,
+    is_durable,
+    read_durable_applied,
+)
 from ._status import GroupInfo, GroupOrder
 from .objects._objects import Objects
 from .objects._replicated import Replicated
@@ -353,6 +361,7 @@ class Node(ReplicaCalls[R], ChangesMembers):
             metadata=self._metadata,
             own_socket=not isinstance(self._listen, socket.socket),
             durable=is_durable(self._state_machine),
+            bookmarks=has_make_durable(self._state_machine),
             checks_replays=self._checks is not None,
         )
         self._running = core

@@ -16,14 +16,14 @@ import io
 import logging
 import threading
 import time
-from collections.abc import AsyncIterable, Awaitable, Callable, Coroutine, Iterable, Iterator, Mapping
+from collections.abc import AsyncIterable, Awaitable, Callable, Coroutine, Generator, Iterable, Iterator, Mapping
 from typing import TYPE_CHECKING, Any, Final
 
 from ._errors import describe_type, safe_repr
 
 if TYPE_CHECKING:
     from ._core import Capture, Chunks, Core
-    from ._state_machine import Chunk, StateMachine
+    from ._state_machine import Chunk, SnapshotData, StateMachine
 
 __all__ = ["OBJECTS_MAGIC", "restore", "take"]
 
@@ -55,7 +55,7 @@ def take(core: Core, machine: StateMachine[Any], capture: Capture) -> None:
     """Call `snapshot` of `machine`, and write the result to `capture`. Raises only `_EXIT_EXCEPTIONS`."""
     loop = asyncio.get_running_loop()
     try:
-        returned: Any = machine.snapshot()
+        returned: Any = _make_durable(machine, capture) if capture.is_bookmark else machine.snapshot()
         if _is(returned, *_CHUNK):
             _write_value(capture, returned)
         elif callable(returned) and not _is(returned, Iterable):
@@ -66,6 +66,23 @@ def take(core: Core, machine: StateMachine[Any], capture: Capture) -> None:
         _fail(capture, error)
         if isinstance(error, _EXIT_EXCEPTIONS):
             raise
+
+
+def _make_durable(machine: StateMachine[Any], capture: Capture) -> SnapshotData:
+    """Return the empty content of a bookmark, which is complete only once the state is durable (rule D5)."""
+    wait: Any = machine.make_durable()
+    capture.set_position(*machine.durable_applied() or (0, 0))
+    if wait is None:
+        return b""
+    if not callable(wait):
+        raise TypeError(f"make_durable() returned {describe_type(wait)}: it must be None, or a plain function")
+
+    def content() -> bytes:
+        if _is(returned := wait(), Awaitable, AsyncIterable, Generator):
+            raise TypeError(f"the function of make_durable() returned {describe_type(returned)}, which is not run")
+        return b""
+
+    return content
 
 
 class _ChunkPump:
@@ -183,15 +200,17 @@ def _is(value: object, *kinds: type) -> bool:
 
 def _fail(capture: Capture, error: BaseException) -> None:
     """End `capture`, and log the error: the node continues, and perhaps no call waits for the snapshot."""
+    method = "make_durable" if capture.is_bookmark else "snapshot"
     if not capture.is_over and not isinstance(error, _EXIT_EXCEPTIONS):
         _log.error(
-            "the snapshot of index %d failed, and the node continues: snapshot() raised %s",
+            "the snapshot of index %d failed, and the node continues: %s() raised %s",
             capture.index,
+            method,
             safe_repr(error),
             exc_info=error,
             extra={"aioraft": {"index": capture.index}},
         )
-    capture.fail(f"snapshot() raised {safe_repr(error)}")
+    capture.fail(f"{method}() raised {safe_repr(error)}")
 
 
 def _close(chunks: Iterator[object]) -> None:

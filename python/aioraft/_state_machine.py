@@ -25,6 +25,7 @@ __all__ = [
     "check_state_machine",
     "claim",
     "has_batch",
+    "has_make_durable",
     "has_snapshot",
     "is_claimed",
     "is_durable",
@@ -143,11 +144,27 @@ class StateMachine(abc.ABC, Generic[R]):
         """Override if the state is durable by itself, as in a database: return its position (index, term), or None.
 
         These are `Entry.index` and `Entry.term` of the last entry whose effect is durable. `apply` must store them
-        together with that effect, atomically. `Node.start` calls this once. The node then applies only the entries
+        together with that effect, atomically. `Node.start` calls this. The node then applies only the entries
         after that one, but first restores a snapshot if that is newer. It does not start if its log has no such entry,
         because then the state belongs to another log.
         """
         return None
+
+    def make_durable(self) -> Callable[[], object] | None:
+        """Override, with `durable_applied`, for a large state: make all applied entries survive a power failure.
+
+        The node then calls this instead of `snapshot` before it compacts its log, and keeps no copy of the state. It
+        calls `snapshot` only when another node or a backup needs the state. If the state is later lost, or replaced by
+        an older copy, the node refuses to start (docs/state-machines.md).
+
+        The node calls this on the event loop, between two calls of `apply`, and then `durable_applied`, which must
+        count all applied entries. To wait for the disk without blocking the loop, return a function: the node calls it
+        in a thread, while `apply` or `restore` may run. What `restore` has written must become durable too.
+
+        If either raises, the node logs the error, keeps its log, and tries again later. An fsync that has failed may
+        have lost data, so do not let a repeated one pass for a success.
+        """
+        raise NotImplementedError(f"{type(self).__name__} has no make_durable()")
 
 
 # The keys are ids, because a state machine may be unhashable, such as a dataclass.
@@ -185,7 +202,7 @@ def check_state_machine(machine: StateMachine[Any]) -> None:
         raise ConfigError(
             f"state_machine = {safe_repr(machine)}: it must be an instance of a subclass of aioraft.StateMachine"
         )
-    for method in ("apply", "apply_batch", "query", "snapshot", "restore", "durable_applied"):
+    for method in ("apply", "apply_batch", "query", "snapshot", "restore", "durable_applied", "make_durable"):
         if _is_async(getattr(machine, method)):
             raise ConfigError(
                 f"state_machine.{method} is async: it must be a plain method, since every node runs it at the same "
@@ -195,6 +212,11 @@ def check_state_machine(machine: StateMachine[Any]) -> None:
         raise ConfigError(
             f"state_machine = {safe_repr(machine)} has snapshot() and no restore(): a node that starts from its "
             "snapshot, or is sent one, needs both"
+        )
+    if has_make_durable(machine) and not (is_durable(machine) and has_snapshot(machine)):
+        raise ConfigError(
+            f"state_machine = {safe_repr(machine)} has make_durable(), so it also needs durable_applied() for its next "
+            "start, and snapshot() and restore() for other nodes and backups"
         )
     if inspect.isgeneratorfunction(machine.restore):
         raise ConfigError("state_machine.restore is a generator function, so a call runs nothing: remove its `yield`")
@@ -222,6 +244,10 @@ def has_batch(machine: StateMachine[Any]) -> bool:
 
 def has_snapshot(machine: StateMachine[Any]) -> bool:
     return _overrides(machine, "snapshot")
+
+
+def has_make_durable(machine: StateMachine[Any]) -> bool:
+    return _overrides(machine, "make_durable")
 
 
 def is_durable(machine: StateMachine[Any]) -> bool:

@@ -141,6 +141,10 @@ pub enum Mutant {
     RestoreTooEarly,
     /// A durable state machine gets entries again that it already contains (rule D2).
     IgnoreDurable,
+    /// A follower or a backup gets a bookmark, which lacks the application's state (rule D5).
+    SendBookmark,
+    /// A starting application restores a bookmark, if the last entries before that were not for it (rule D5).
+    RestoreBookmark,
     /// A snapshot contains the sessions at the time when it is taken, not those at its index (rule C2).
     SessionsLaterThanCapture,
     /// A read request without a context is passed to raft-rs.
@@ -258,7 +262,7 @@ pub enum Mutant {
 #[cfg(feature = "mutants")]
 impl Mutant {
     /// All bugs.
-    pub const ALL: [Self; 114] = [
+    pub const ALL: [Self; 116] = [
         Self::AcknowledgeBeforeFsync,
         Self::AnswerEmptyReadyAtOnce,
         Self::PersistOutOfOrder,
@@ -312,6 +316,8 @@ impl Mutant {
         Self::LoseVoteAtInstall,
         Self::RestoreTooEarly,
         Self::IgnoreDurable,
+        Self::SendBookmark,
+        Self::RestoreBookmark,
         Self::SessionsLaterThanCapture,
         Self::AdmitEmptyRead,
         Self::IgnoreAbortedTransfer,

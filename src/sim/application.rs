@@ -13,6 +13,7 @@ use super::state::ApplicationState;
 use super::trace::{hash_of, hash_pair};
 use super::world::{ScheduledEvent, World};
 use crate::caller::CopyChange;
+use crate::engine::bookmark::Bookmark;
 use crate::engine::{AppliedCommand, CallEnd, Failure, GroupId, SnapshotMarker, Token, BOOTSTRAP, FIRST_GROUP};
 use crate::port::{self, Completion, Request};
 use crate::storage::snapshot::{Head, SnapshotFile, SnapshotForm, SnapshotName, SnapshotStore};
@@ -229,7 +230,7 @@ impl World {
         let Some(results) = process.results_of(group) else {
             return process.queues.captured.push((group, index, Err("the group's application has ended".into())));
         };
-        let (applied, state) = match process.groups.applications.get(&group) {
+        let (applied, mut state) = match process.groups.applications.get(&group) {
             Some(application) => (application.final_state().0, application.to_bytes()),
             None => (process.application.applied, process.application.state.to_bytes()),
         };
@@ -240,7 +241,14 @@ impl World {
             group != FIRST_GROUP || process.application.unchecked.is_none(),
             "a snapshot was taken before the check"
         );
-        let meta = [meta.encode(), results.encode_for_snapshot()].concat();
+        let mut meta = [meta.encode(), results.encode_for_snapshot()].concat();
+        if Bookmark::is_in(&meta) {
+            let storage = &mut self.machines[machine].storage;
+            storage.synced_state.clone_from(&storage.saved_state);
+            let (index, term) = storage.synced_state.as_ref().map_or((0, 0), |synced| synced.through);
+            meta.extend(Bookmark { index, term }.encode_for_snapshot());
+            state.clear();
+        }
         let head = Head { group, index, term, form: SnapshotForm::Bytes, meta };
         let duration_max = [MS, 20 * MS, 2000 * MS][self.rng.usize(0..3)];
         let at = self.now + self.rng.u64(0..duration_max);
@@ -274,6 +282,7 @@ impl World {
     /// Replaces the application's state with the state in a snapshot.
     fn restore(&mut self, machine: MachineId, process: &mut Process, file: Arc<dyn SnapshotFile>) {
         let SnapshotName { index, term, .. } = *file.name();
+        assert!(!Bookmark::is_in(&file.head().meta), "a bookmark has no state to restore");
         process.queues.results.restore(&file.head().meta);
         let bytes = file.chunks().collect::<Result<Vec<_>, _>>().expect("the file is whole").concat();
         process.application.state = ApplicationState::from_bytes(&bytes).expect("an application wrote it");

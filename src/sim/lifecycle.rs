@@ -110,6 +110,7 @@ impl World {
             client_socket: None,
             durable_applied: kept.as_ref().map(|kept| kept.through),
             has_durable_state: self.plan.has_durable_state,
+            takes_bookmarks: self.plan.takes_bookmarks,
             checks_replays: self.plan.checks_replays,
             logger: slog::Logger::root(slog::Discard, slog::o!()),
             dispatch: tracing::Dispatch::none(),
@@ -220,6 +221,10 @@ impl World {
         if kind == Crash::PowerLoss {
             self.machines[machine].clock.reboot(&mut self.rng);
             self.machines[machine].faults.is_off = true;
+            if self.plan.takes_bookmarks && self.rng.bool() {
+                let storage = &mut self.machines[machine].storage;
+                storage.saved_state.clone_from(&storage.synced_state);
+            }
         }
         self.remove_process(machine, process, kind == Crash::PowerLoss, &StopReason::Crashed);
     }

@@ -58,6 +58,8 @@ pub struct MachineStorage {
     pub snapshots: Arc<dyn SnapshotStore>,
     /// What a durable state machine has saved (rule D2).
     pub saved_state: Option<SavedState>,
+    /// What it had saved at its last bookmark (rule D5).
+    pub synced_state: Option<SavedState>,
     /// Earlier copies of what it stores, by the time at which they were made.
     pub copies: BTreeMap<Time, StorageImage>,
 }
@@ -70,6 +72,7 @@ impl MachineStorage {
         for file in image.snapshots {
             copy_snapshot(file.as_ref(), self.snapshots.as_ref());
         }
+        self.synced_state.clone_from(&image.saved_state);
         self.saved_state = image.saved_state;
     }
 }
@@ -98,6 +101,7 @@ impl Machine {
                 disk,
                 snapshots: OpenLog::in_memory().snapshots,
                 saved_state: None,
+                synced_state: None,
                 copies: BTreeMap::new(),
             },
             process: None,

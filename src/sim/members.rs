@@ -55,7 +55,9 @@ impl World {
             }
             MessageType::MsgHeartbeatResponse => self.report(machine, &MachineEvent::AnsweredHeartbeat { term, from }),
             MessageType::MsgReadIndex => self.report(machine, &MachineEvent::AskedForRead { round }),
-            MessageType::MsgReadIndexResp => self.report(machine, &MachineEvent::AnsweredRead { round, term, to, index }),
+            MessageType::MsgReadIndexResp => {
+                self.report(machine, &MachineEvent::AnsweredRead { round, term, to, index })
+            }
             _ => {}
         }
     }

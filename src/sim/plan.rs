@@ -253,6 +253,8 @@ pub struct Plan {
     pub takes_snapshots: bool,
     /// Whether state machines are durable: they save their own state (rule D2).
     pub has_durable_state: bool,
+    /// Whether they take bookmarks. A power loss may then undo what they have saved since the last one.
+    pub takes_bookmarks: bool,
     /// Whether disks have room, so that a log may grow as large as its snapshot.
     pub has_spare_disks: bool,
     /// Whether processes crash and disks are slow when a snapshot is installed.
@@ -510,6 +512,7 @@ impl Plan {
             plan.tuning.log_bytes = *pick(&mut rng, &[1000, 6000]);
         }
         plan.has_spare_disks = rare(34, 0x60, 4).is_some() && !plan.has_install_faults;
+        plan.takes_bookmarks = plan.has_durable_state && edition >= 34 && !has_guest && stream(0x61).u32(0..4) > 0;
         // These plans have nothing of the above, because any other fault or caller would change what is counted.
         let plain = |nodes| Self { edition, uses_files: false, ..Self::first_edition(seed, Some(nodes)) };
         if let Some(mut rng) = rare(31, 0x43, 20) {
@@ -1023,6 +1026,7 @@ impl Plan {
             session_ttl: 0,
             takes_snapshots: false,
             has_durable_state: false,
+            takes_bookmarks: false,
             has_spare_disks: false,
             has_install_faults: false,
             has_change_faults: false,
@@ -1258,7 +1262,7 @@ mod tests {
         assert_eq!(drawn(31), 0xa776f269c6405152);
         assert_eq!(drawn(32), 0x68002ab2955bd25a);
         assert_eq!(drawn(33), 0x39a99a663288b9da);
-        assert_eq!(drawn(34), 0x0);
+        assert_eq!(drawn(34), drawn(33));
         assert_eq!(EDITION, 34, "a new edition needs a line of its own here");
     }
 }

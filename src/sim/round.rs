@@ -14,6 +14,7 @@ use super::plan::{Crash, HEALED_AT};
 use super::trace::hash_of;
 use super::world::{ScheduledEvent, World};
 use crate::driver::persister::batch_tasks;
+use crate::engine::bookmark::Bookmark;
 use crate::engine::membership::Change;
 use crate::engine::{Fault, GroupId, Leadership, NodeId, PersistRequest, BOOTSTRAP, FIRST_GROUP};
 use crate::messages;
@@ -288,7 +289,8 @@ impl World {
                 Output::RedirectClients => self.redirect_remotes(process.pid),
                 Output::AnswerTool(caller, answer) => {
                     if let ToTool::Backup(name) = &answer {
-                        self.machines[machine].storage.snapshots.open(name).expect("a backup has a file");
+                        let file = self.machines[machine].storage.snapshots.open(name).expect("a backup has a file");
+                        assert!(!Bookmark::is_in(&file.head().meta), "a backup lacks the state");
                     }
                     process.network.tool_answers.push((caller, answer));
                 }

@@ -259,6 +259,8 @@ def _snapshot_lines(report: Report) -> Iterator[str]:
         state = it["problem"] or ("in use" if it["named"] else "left over" if it["state"] == "whole" else it["state"])
         rows.append((it["index"], it["term"], format_bytes(it["bytes"]), state, it["file"]))
     yield from columns(rows) if rows[1:] else ()
+    if report["bookmark"] is not None:
+        yield f"the state is not in this directory: the state machine must have it up to entry {report['bookmark']}"
     if of_groups:
         yield f"{format_bytes(sum(of_groups))} in {len(of_groups)} file{'s' if len(of_groups) != 1 else ''} of groups"
 
@@ -488,6 +490,9 @@ class Report(TypedDict):
     timestamp_ns: int | None
     """Replicated time, the clock that the leaders' timestamps in the log define, as of `membership.committed`."""
     snapshots: list[Snapshot]
+    bookmark: int | None
+    """If the snapshot in use lacks the state (`StateMachine.make_durable`): the index up to which the state machine
+    must have it."""
     replays: list[Replay]
     """The logs, of all groups, that have stopped or have an order of `aioraft replay`."""
     guard: Guard | None

@@ -188,6 +188,8 @@ def _stopped_logs(arguments: argparse.Namespace, report: Report) -> list[int | N
         for it in _selected(report)
         if it["source"] is not None or (it["stop"] is not None and (source is not None or it["stop"]["is_check"]))
     ]
+    if not logs and source is not None and report["bookmark"] is not None:
+        return [None]  # the directory does not show whether the state machine still has its state
     if not logs:
         raise CommandError(
             f"the node in {data_dir} has not refused a replay: start it, and see what it says", ExitStatus.REFUSED
@@ -243,6 +245,8 @@ carried out at its next start. `aioraft inspect` shows where the node has stoppe
 
 Use --from or --accept if the replay gives another state than the node had, because the code was changed. They apply to
 all groups that have stopped, or to that of --group.
+
+Also use --from if a state machine with make_durable() has lost its data.
 
 Use --skip if a command stops every node: the entry then has no effect. Do that in the directory of every node.
 

@@ -86,6 +86,8 @@ enum PendingRestore {
     /// Once the snapshot is durable.
     WhenDurable(SnapshotName),
     Ready(SnapshotName),
+    /// The application has the state of a bookmark already, and only learns its index (rule D5).
+    Held,
 }
 
 /// Approximate memory that a queued command takes.
@@ -133,6 +135,13 @@ impl ApplicationQueue {
     pub fn resume_after(&mut self, index: u64) {
         (self.delivered, self.buffered_through) = (index, index);
         self.restore = PendingRestore::None;
+    }
+
+    /// Makes the application begin with its own state instead of the snapshot, which is a bookmark.
+    pub fn skip_restore(&mut self) {
+        if self.restore != PendingRestore::None {
+            self.restore = PendingRestore::Held;
+        }
     }
 
     /// Replaces everything by a snapshot of another node. The application gets it when it is durable here
@@ -238,6 +247,11 @@ impl ApplicationQueue {
         match self.restore {
             PendingRestore::None => {}
             PendingRestore::WhenDurable(_) => return Ok(None),
+            PendingRestore::Held => {
+                self.restore = PendingRestore::None;
+                let batch = AppliedBatch { entries: Vec::new(), through: self.delivered, bytes: 0 };
+                return Ok(Some(ApplicationStep::Apply(batch)));
+            }
             PendingRestore::Ready(name) => {
                 (self.restore, self.delivered) = (PendingRestore::None, name.index);
                 return Ok(Some(ApplicationStep::Restore(name)));

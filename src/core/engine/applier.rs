@@ -121,7 +121,7 @@ impl Applier {
         if state.membership.members.is_empty() {
             state.membership = std::mem::take(&mut self.state.membership);
         }
-        self.state = ReplicatedState { index, ..state };
+        self.state = ReplicatedState { index, bookmark: None, ..state };
         Ok(())
     }
 

@@ -138,6 +138,8 @@ pub struct Calls {
     pub reads: Reads,
     /// Calls for a snapshot, each with the lowest index that the snapshot may have.
     pub snapshots: WaitingCalls<u64>,
+    /// Likewise, backups that wait for an export.
+    pub exports: WaitingCalls<u64>,
     /// Calls to transfer leadership.
     pub transfers: WaitingCalls<()>,
     /// Changes of the members, until their joint configuration is left.
@@ -165,6 +167,7 @@ impl Calls {
             self.snapshots.next_deadline_ns.min(self.transfers.next_deadline_ns).min(self.changes.next_deadline_ns);
         proposals_and_reads
             .min(others)
+            .min(self.exports.next_deadline_ns)
             .min(self.application.next_deadline_ns)
             .min(self.held.next_deadline_ns.min(self.removals.next_deadline_ns))
     }
@@ -174,7 +177,10 @@ impl Calls {
     pub fn has_pending_beyond(&self, proposals: usize) -> bool {
         let others =
             [self.snapshots.is_empty(), self.changes.is_empty(), self.application.is_empty(), self.held.is_empty()];
-        self.proposals.len() > proposals || !self.reads.is_empty() || others.contains(&false)
+        self.proposals.len() > proposals
+            || !self.reads.is_empty()
+            || !self.exports.is_empty()
+            || others.contains(&false)
     }
 
     /// Whether the node's own application waits for a command, or for its result.
@@ -198,6 +204,6 @@ impl Calls {
         self.held.close().into_iter().for_each(|token| failed(token, Failure::ClosedUnsent));
         let tokens = [self.snapshots.close(), self.transfers.close(), self.changes.close(), self.application.close()];
         let tokens = tokens.into_iter().flatten().chain(self.watches.take_all()).chain(self.removals.close());
-        tokens.for_each(|token| failed(token, Failure::Closed));
+        tokens.chain(self.exports.close()).for_each(|token| failed(token, Failure::Closed));
     }
 }

@@ -2,6 +2,7 @@
 
 mod claims;
 mod elections;
+mod exports;
 mod failures;
 mod held;
 #[cfg(feature = "sim")]
@@ -28,6 +29,7 @@ use raft::eraftpb::{Entry, EntryType, Message, MessageType};
 use raft::{RawNode, StateRole};
 
 use self::elections::Elections;
+use self::exports::Exports;
 use self::failures::Failures;
 use self::held::EarlierRuns;
 use self::repairs::{is_of_repair, Repairs};
@@ -125,6 +127,7 @@ pub struct Engine {
     leader_state: Option<Box<LeaderState>>,
     transfers: Transfers,
     snapshots: Snapshots,
+    exports: Option<Box<Exports>>,
     replay: ReplayRecord,
     repairs: Repairs,
     failures: Failures,

@@ -47,6 +47,8 @@ pub struct LogView {
     pub cache: EntryCache,
     /// The snapshot for followers that need entries which were compacted, with its voters and learners.
     pub snapshot: Option<(SnapshotName, ConfState)>,
+    /// The newest snapshot is a bookmark, so followers need an export.
+    pub has_bookmark: bool,
     /// Whether a new member gets the snapshot even if the log still has all entries. The member may run a newer version
     /// of the application, which can no longer apply the commands from before the snapshot.
     pub new_members_get_snapshot: bool,
@@ -75,6 +77,7 @@ impl LogView {
             last_change: state.last_conf_change,
             cache: EntryCache::new(cache_bytes_max),
             snapshot: None,
+            has_bookmark: false,
             new_members_get_snapshot: true,
             needs_newer_snapshot: Cell::new(false),
             failure: parking_lot::Mutex::default(),
@@ -162,7 +165,8 @@ impl Storage for LogView {
     ) -> raft::Result<Vec<Entry>> {
         // Only a new member needs the log from its very first entry. `Compacted` makes raft-rs send it the snapshot
         // instead.
-        let is_in_snapshot = low <= self.origin + 1 && self.snapshot.as_ref().is_some_and(|(it, _)| it.index >= low);
+        let is_in_snapshot = low <= self.origin + 1
+            && (self.has_bookmark || self.snapshot.as_ref().is_some_and(|(it, _)| it.index >= low));
         if low <= self.terms.truncated.0 || self.new_members_get_snapshot && is_in_snapshot {
             return Err(raft::Error::Store(StorageError::Compacted));
         }

@@ -29,6 +29,7 @@ mod admission;
 mod appended;
 mod application_queue;
 mod applier;
+pub mod bookmark;
 mod calls;
 mod carried_time;
 mod changes;
@@ -391,6 +392,18 @@ pub enum Fault {
         /// Its term.
         term: u64,
         /// What the log has at that index.
+        found: String,
+    },
+    /// The application lacks the durable state for which the log was compacted (rule D5).
+    #[error(
+        "the state machine had made its state durable up to entry {expected}, and now {found}: its data is lost, or is \
+         another copy, and the data directory cannot replace it. Put the right data back; or take a peer's state: \
+         `aioraft replay DATA_DIR --from NODE`; or, without peers, restore a backup"
+    )]
+    StateLost {
+        /// The index in the bookmark.
+        expected: u64,
+        /// What the application has instead.
         found: String,
     },
     /// The log contains calls of replicated objects, and this node was started without any.

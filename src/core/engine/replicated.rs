@@ -4,6 +4,7 @@
 use prost::Message;
 use raft::eraftpb::{ConfState, Entry, EntryType};
 
+use super::bookmark::Bookmark;
 use super::clients::{ClientSessions, StoredClient};
 use super::command::{Command, CommandKind};
 use super::coordination::{Coordination, LogPosition, StoredCoordination};
@@ -16,9 +17,12 @@ use super::{AppliedCommand, Fault};
 use crate::former::{self, VERSION_OF_FOUNDERS};
 use crate::mutants::{self, Mutant};
 
-/// The newest format, which adds dated fencing tokens, and what is remembered of removed and lost groups. An older
+/// The format that adds dated fencing tokens, and what is remembered of removed and lost groups. An older
 /// one is written if it can hold the whole state, so that older builds can read it.
 const VERSION: u32 = 8;
+
+/// The newest format, which only bookmarks have. An older build would take one for the snapshot of an empty state.
+const VERSION_OF_BOOKMARKS: u32 = 9;
 
 /// The replicated state after one entry.
 #[derive(Clone, Debug, Default, PartialEq)]
@@ -47,6 +51,8 @@ pub struct ReplicatedState {
     pub groups: GroupTable,
     /// What a fencing token adds to the index, if [`tokens`](super::tokens) are dated; otherwise 0.
     pub dated_offset: u64,
+    /// Set only in a snapshot that lacks the application's state. It is this node's own, and not replicated.
+    pub bookmark: Option<Bookmark>,
 }
 
 #[derive(Clone, PartialEq, Message)]
@@ -78,6 +84,8 @@ struct StoredState {
     former_groups: Option<StoredFormerGroups>,
     #[prost(uint64, tag = "13")]
     dated_offset: u64,
+    #[prost(message, optional, tag = "20")]
+    bookmark: Option<Bookmark>,
 }
 
 /// Why a replicated state cannot be decoded.
@@ -88,7 +96,8 @@ pub enum MetaError {
     Damaged,
     /// Written by a newer build.
     #[error(
-        "the snapshot has format {0}, which a newer aioraft wrote (this one reads format {VERSION}): upgrade this node"
+        "the snapshot has format {0}, which a newer aioraft wrote (this one reads format {VERSION_OF_BOOKMARKS}): \
+         upgrade this node"
     )]
     Version(u32),
 }
@@ -121,7 +130,10 @@ impl ReplicatedState {
         let membership = (!self.membership.members.is_empty()).then(|| self.membership.to_stored());
         let coordination = (!self.coordination.is_empty()).then(|| self.coordination.to_stored());
         let stored = StoredState {
-            version: former::oldest_state_format(self).unwrap_or(VERSION),
+            version: match self.bookmark {
+                Some(_) => VERSION_OF_BOOKMARKS,
+                None => former::oldest_state_format(self).unwrap_or(VERSION),
+            },
             conf_state: Some(self.conf_state.clone()),
             sessions: self.sessions.to_stored(),
             timestamp_ns: self.timestamp_ns,
@@ -134,6 +146,7 @@ impl ReplicatedState {
             absent: self.groups.absent.iter().copied().collect(),
             former_groups: self.groups.former.to_stored(),
             dated_offset: self.dated_offset,
+            bookmark: self.bookmark,
         };
         stored.encode_to_vec()
     }
@@ -141,7 +154,7 @@ impl ReplicatedState {
     /// Reads what [`Self::encode`] wrote.
     pub fn decode(bytes: &[u8]) -> Result<Self, MetaError> {
         let stored = StoredState::decode(bytes).map_err(|_| MetaError::Damaged)?;
-        if !(VERSION_OF_FOUNDERS..=VERSION).contains(&stored.version) {
+        if !(VERSION_OF_FOUNDERS..=VERSION_OF_BOOKMARKS).contains(&stored.version) {
             return Err(MetaError::Version(stored.version));
         }
         let conf_state = stored.conf_state.ok_or(MetaError::Damaged)?;
@@ -173,6 +186,7 @@ impl ReplicatedState {
             keys,
             groups,
             dated_offset: stored.dated_offset,
+            bookmark: stored.bookmark,
         })
     }
 
@@ -300,6 +314,7 @@ mod tests {
             keys,
             groups,
             dated_offset: 1 << 52,
+            bookmark: Some(Bookmark { index: 7, term: 2 }),
         };
         assert_eq!(ReplicatedState::decode(&state.encode()), Ok(state));
     }
@@ -323,8 +338,8 @@ mod tests {
         }
         let unsorted = ReplicatedState { skipped: vec![9, 3], ..good.clone() };
         assert_eq!(ReplicatedState::decode(&unsorted.encode()), Err(MetaError::Damaged));
-        let newer = StoredState { version: 9, ..Default::default() };
-        assert_eq!(ReplicatedState::decode(&newer.encode_to_vec()), Err(MetaError::Version(9)));
+        let newer = StoredState { version: 10, ..Default::default() };
+        assert_eq!(ReplicatedState::decode(&newer.encode_to_vec()), Err(MetaError::Version(10)));
         assert_eq!(ReplicatedState::decode(b"\xff\xff"), Err(MetaError::Damaged));
     }
 }

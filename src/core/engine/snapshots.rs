@@ -32,6 +32,11 @@ pub struct SnapshotPolicy {
 /// 16 times this value.
 const RETRY_PAUSE_TICKS: u64 = 40;
 
+/// The pause after a failed snapshot that followed this many other failures.
+pub fn retry_pause_ticks(failures: u32) -> u64 {
+    RETRY_PAUSE_TICKS << failures.min(4)
+}
+
 /// A new member waits for a snapshot. If a wanted one is still missing after this many election timeouts, the member
 /// gets the log instead.
 const OVERDUE_TIMEOUTS: u64 = 60;
@@ -41,6 +46,10 @@ pub struct Snapshots {
     pub policy: SnapshotPolicy,
     /// The newest complete snapshot on this node's disk, with its voters and learners.
     pub newest: Option<(SnapshotName, ConfState)>,
+    /// This node's own snapshots are bookmarks (rule D5).
+    pub takes_bookmarks: bool,
+    /// `newest` is a bookmark.
+    pub is_bookmark: bool,
     /// The snapshot that the log names durably.
     pub recorded: Option<SnapshotName>,
     /// Snapshots that are newer than `recorded`, oldest first. The writes that name them are under way: after a crash,
@@ -208,7 +217,19 @@ impl Snapshots {
 
     pub fn is_possible(&self, applied: u64) -> bool {
         let newest = self.newest.as_ref().map_or(1, |(name, _)| name.index);
-        self.policy.is_supported && self.in_progress.is_none() && applied > newest
+        self.policy.is_supported
+            && !self.is_taking()
+            && (applied > newest || applied == newest && self.is_of_other_kind())
+    }
+
+    pub fn is_taking(&self) -> bool {
+        self.in_progress.is_some()
+    }
+
+    /// Whether the newest snapshot is whole although this node takes bookmarks, or the reverse. It is then replaced at
+    /// once, even at the same index: a whole one takes space, and a restart might restore it again.
+    fn is_of_other_kind(&self) -> bool {
+        self.newest.is_some() && self.is_bookmark != self.takes_bookmarks
     }
 
     /// Whether a snapshot is due at index `applied` without a call for it. `bytes` counts the commands applied so far.
@@ -218,7 +239,8 @@ impl Snapshots {
         }
         let has_log_grown = self.has_log_grown(applied, bytes);
         let is_too_old = self.is_shortening && self.newest_index() < self.shortened_through;
-        (has_log_grown || self.is_wanted || self.must_free_space || is_too_old) && self.may_attempt()
+        let is_wanted = self.is_wanted || self.is_of_other_kind();
+        (has_log_grown || is_wanted || self.must_free_space || is_too_old) && self.may_attempt()
     }
 
     /// Whether the log waits for a snapshot that is due, or was begun and has not succeeded.
@@ -232,7 +254,8 @@ impl Snapshots {
     fn has_log_grown(&self, applied: u64, bytes: u64) -> bool {
         let (entries, bytes) =
             (applied.saturating_sub(self.last_position.0), bytes.saturating_sub(self.last_position.1));
-        (entries >= self.policy.entries && bytes >= self.bytes()) || bytes >= self.policy.bytes.max(self.log_allowance())
+        (entries >= self.policy.entries && bytes >= self.bytes())
+            || bytes >= self.policy.bytes.max(self.log_allowance())
     }
 
     /// How many bytes the log may grow by whatever its limits are: as many as the last snapshot has, if the disk has
@@ -290,8 +313,10 @@ impl Snapshots {
         // If a follower needs a still newer snapshot, raft-rs requests one again.
         (self.attempts.failures, self.is_wanted, self.attempts.outstanding_ticks) = (0, false, 0);
         self.attempts.retry_tick = 0;
-        let is_newer = self.newest.as_ref().is_none_or(|(newest, _)| newest.index < name.index);
+        let is_newer = self.newest.as_ref().is_none_or(|(newest, _)| newest.index < name.index)
+            || name.index == self.newest_index() && self.is_of_other_kind();
         if is_newer {
+            self.is_bookmark = self.takes_bookmarks;
             self.being_recorded.push_back(name);
             self.newest = Some((name, conf_state));
         }
@@ -303,7 +328,7 @@ impl Snapshots {
         if self.end(index).is_none() {
             return false;
         }
-        self.attempts.retry_tick = self.attempts.ticks + (RETRY_PAUSE_TICKS << self.attempts.failures.min(4));
+        self.attempts.retry_tick = self.attempts.ticks + retry_pause_ticks(self.attempts.failures);
         self.attempts.failures += 1;
         // The next attempt does not wait until the log has grown again. A checkpoint is not repeated.
         self.is_wanted |= !self.is_checkpoint;
@@ -329,7 +354,7 @@ impl Snapshots {
     pub fn handle_installed(&mut self, name: SnapshotName, conf_state: ConfState, bytes: u64) {
         self.being_recorded.push_back(name);
         self.newest = Some((name, conf_state));
-        (self.in_progress, self.is_discarded) = (None, false);
+        (self.in_progress, self.is_discarded, self.is_bookmark) = (None, false, false);
         self.last_position = (name.index, bytes);
         self.earlier_positions.clear();
         (self.is_wanted, self.attempts.retry_tick, self.attempts.failures) = (false, 0, 0);

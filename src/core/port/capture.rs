@@ -15,6 +15,9 @@ pub trait Capture: Debug + Send + Sync {
     /// The index of the state that is to be captured.
     fn index(&self) -> u64;
 
+    /// Whether the application must make its state durable instead of writing it ([`crate::engine::bookmark`]).
+    fn is_bookmark(&self) -> bool;
+
     /// Adds bytes to the snapshot's head, after the engine's state. To be called before [`Self::open`].
     fn set_extra_meta(&self, extra_meta: Vec<u8>);
 

@@ -110,7 +110,7 @@ pub trait SnapshotStore: Send + Sync {
     ///
     /// - files that are being written;
     /// - new files, whose record may be about to be written to the log. A file is new if this store has finished it, no
-    ///   earlier call had it in `names`, and its index is higher than that of its group's file in `names`;
+    ///   earlier call had it in `names`, and its index is at least that of its group's file in `names`;
     /// - in each group, the partly received file with the highest index, if that index is higher than that of the
     ///   group's file in `names`;
     /// - files whose names are not those of snapshot files.

@@ -14,6 +14,7 @@ use std::sync::{Arc, Weak};
 
 use parking_lot::{Condvar, Mutex, MutexGuard};
 
+use crate::engine::bookmark::Bookmark;
 use crate::engine::{GroupId, NodeId};
 use crate::port::capture::{Capture, Piece};
 use crate::port::Wake;
@@ -182,8 +183,12 @@ impl Capture for FileCapture {
         self.0.head.index
     }
 
+    fn is_bookmark(&self) -> bool {
+        Bookmark::is_in(&self.0.head.meta)
+    }
+
     fn set_extra_meta(&self, extra_meta: Vec<u8>) {
-        self.0.state.lock().extra_meta = extra_meta;
+        self.0.state.lock().extra_meta.extend(extra_meta);
     }
 
     fn open(&self, form: SnapshotForm) {

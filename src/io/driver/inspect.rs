@@ -180,6 +180,7 @@ impl Report {
         let mut snapshots = self.read_snapshots(&snapshots, &log)?;
         let snapshot = snapshots.remove(&FIRST_GROUP);
         self.snapshot_members = snapshot.as_ref().map(|(name, meta)| (name.index, meta.conf_state.clone()));
+        self.bookmark = snapshot.as_ref().and_then(|(_, meta)| Some(meta.bookmark?.index));
         let former_table = snapshot.as_ref().map(|(_, meta)| meta.groups.clone());
         // Applies the committed entries as a starting node does, unless the log is damaged.
         if self.damage.is_empty() {

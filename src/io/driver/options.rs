@@ -40,6 +40,8 @@ pub struct NodeOptions {
     pub durable_applied: Option<(u64, u64)>,
     /// Whether the state machine is durable by itself, even if it contains no entry yet.
     pub has_durable_state: bool,
+    /// Whether it can make that state durable on request, so that snapshots need not contain it (rule D5).
+    pub takes_bookmarks: bool,
     /// See [`NodeSettings::checks_replays`].
     pub checks_replays: bool,
     /// The logger of raft-rs.

@@ -51,6 +51,9 @@ pub enum RestoreError {
         /// The error.
         source: MetaError,
     },
+    /// The file is a bookmark from a data directory (rule D5).
+    #[error("{} lacks the state, which its state machine keeps itself: use a file of `aioraft backup`", .0.display())]
+    Bookmark(PathBuf),
     /// The directory cannot be written.
     #[error(transparent)]
     Storage(#[from] StorageError),

@@ -225,7 +225,8 @@ pub fn resume(options: &NodeOptions, opened: OpenLog, nonces: &StartNonces) -> R
         durable: options.durable_applied,
         is_new_cluster,
     };
-    let engine = Engine::new(&settings, opening, reader.clone(), &options.logger)?;
+    let mut engine = Engine::new(&settings, opening, reader.clone(), &options.logger)?;
+    engine.admit_application(options.takes_bookmarks)?;
     // The other groups get no logger: raft-rs would repeat a message, such as that a majority is out of reach, for each
     // of thousands of groups.
     let logger = slog::Logger::root(slog::Discard, slog::o!());

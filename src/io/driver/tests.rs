@@ -212,6 +212,7 @@ pub(super) fn options(
         client_socket: None,
         durable_applied: None,
         has_durable_state: false,
+        takes_bookmarks: false,
         checks_replays: false,
         logger: slog::Logger::root(slog::Discard, slog::o!()),
         dispatch: tracing::Dispatch::none(),

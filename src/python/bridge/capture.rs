@@ -8,6 +8,8 @@ use pyo3::pybacked::PyBackedBytes;
 use pyo3::types::PyBytes;
 
 use super::owner::{ForeignThread, Owner};
+use crate::engine::bookmark::Bookmark;
+use crate::engine::epoch;
 use crate::hints::Chunk;
 use crate::port::capture;
 use crate::storage::snapshot::SnapshotForm;
@@ -55,6 +57,18 @@ impl Capture {
     #[getter]
     fn index(&self) -> u64 {
         self.inner.index()
+    }
+
+    /// Whether the state machine must make its state durable instead of writing it.
+    #[getter]
+    fn is_bookmark(&self) -> bool {
+        self.inner.is_bookmark()
+    }
+
+    /// Set the position of the state that a bookmark stands for. Call this before `open`.
+    #[pyo3(signature = (index: "int", term: "int"))]
+    fn set_position(&self, index: u64, term: u64) {
+        self.inner.set_extra_meta(Bookmark { index: epoch::plain(index), term }.encode_for_snapshot());
     }
 
     /// Whether the snapshot was finished or has failed, or its node has ended.

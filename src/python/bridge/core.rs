@@ -65,6 +65,7 @@ use crate::system::clock::now_ns;
 /// node takes snapshots of the state machine. `durable_applied` is the result of the state machine's method with that
 /// name, and `durable` says that it has that method. With `checks_replays` the node takes snapshots when it closes, and
 /// calls the methods of `state_machine.replay`, an `aioraft._replay.ReplayCheck`.
+/// `bookmarks` says that the state machine has `make_durable`.
 #[pyclass(frozen, weakref, module = "aioraft._core")]
 pub struct Core {
     pub(super) owner: Owner,
@@ -123,7 +124,7 @@ impl Core {
         durable_applied: "tuple[int, int] | None" = None, faults: "Faults | None" = None,
         joins: "tuple[str, int | None] | None" = None, client_socket: "str | None" = None,
         metadata: "dict[str, str] | None" = None, own_socket: "bool" = false, durable: "bool" = false,
-        checks_replays: "bool" = false
+        checks_replays: "bool" = false, bookmarks: "bool" = false
     ))]
     #[allow(clippy::too_many_arguments)] // Python passes all of them by name
     fn new(
@@ -147,6 +148,7 @@ impl Core {
         own_socket: bool,
         durable: bool,
         checks_replays: bool,
+        bookmarks: bool,
     ) -> PyResult<Self> {
         let waker = Arc::new(LoopWaker::new()?);
         let mut core = Self::new_unstarted(
@@ -172,6 +174,7 @@ impl Core {
             has_objects: objects,
             durable_applied: durable_applied.map(|(index, term)| (epoch::plain(index), term)),
             has_durable_state: durable,
+            takes_bookmarks: bookmarks,
             checks_replays,
             logger: slog::Logger::root(RaftDrain(Arc::clone(&core.logs.queue)), slog::o!()),
             dispatch: tracing::Dispatch::new(Subscriber(Arc::clone(&core.logs.queue))),

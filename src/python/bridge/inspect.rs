@@ -84,6 +84,7 @@ fn to_dict<'py>(py: Python<'py>, report: &Report) -> PyResult<Bound<'py, PyDict>
         sessions: replicated.map(|replicated| replicated.sessions.statuses().into_iter().map(AsDict).collect::<Vec<_>>()),
         timestamp_ns: replicated.map(|replicated| replicated.timestamp_ns),
         snapshots: report.snapshots.iter().map(|file| file_to_dict(py, file)).collect::<PyResult<Vec<_>>>()?,
+        bookmark: report.bookmark.filter(|_| shown.is_none()),
         replays: replays.collect::<PyResult<Vec<_>>>()?,
         guard: report.guard.as_ref().map(|guard| guard_to_dict(py, guard)).transpose()?,
     }))

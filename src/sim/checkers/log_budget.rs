@@ -25,7 +25,8 @@ impl Checker for LogBudget {
     fn on_end(&mut self, ending: &FinalClusterState) -> Verdict {
         let (allowed, mut sums) = (self.allowed, BTreeMap::<_, u64>::new());
         for log in ending.logs.iter().filter(|log| ending.must_recover && log.group != FIRST_GROUP) {
-            *sums.entry(log.machine).or_default() += if log.is_taking_snapshot { 0 } else { log.bytes_with_trail.saturating_sub(log.allowance) };
+            *sums.entry(log.machine).or_default() +=
+                if log.is_taking_snapshot { 0 } else { log.bytes_with_trail.saturating_sub(log.allowance) };
         }
         sums.into_iter().find(|(_, bytes)| *bytes > allowed).map_or(Ok(()), |(machine, bytes)| {
             Err(format!("machine {machine} keeps {bytes} bytes in the logs of its groups, but {allowed} are allowed"))

@@ -146,6 +146,11 @@ class Capture:
         The index whose state the snapshot contains.
         """
     @property
+    def is_bookmark(self, /) -> bool:
+        """
+        Whether the state machine must make its state durable instead of writing it.
+        """
+    @property
     def is_over(self, /) -> bool:
         """
         Whether the snapshot was finished or has failed, or its node has ended.
@@ -154,6 +159,10 @@ class Capture:
         """
         Begin the snapshot. With `chunked`, a restore gets the same chunks again. Otherwise the chunks are parts of a
         single value. Call this once, before the first chunk.
+        """
+    def set_position(self, /, index: "int", term: "int") -> None:
+        """
+        Set the position of the state that a bookmark stands for. Call this before `open`.
         """
     def wait_room(self, /) -> None:
         """
@@ -294,8 +303,9 @@ class Core:
     node takes snapshots of the state machine. `durable_applied` is the result of the state machine's method with that
     name, and `durable` says that it has that method. With `checks_replays` the node takes snapshots when it closes, and
     calls the methods of `state_machine.replay`, an `aioraft._replay.ReplayCheck`.
+    `bookmarks` says that the state machine has `make_durable`.
     """
-    def __new__(cls, /, *, loop: AbstractEventLoop, node_id: "int", members: "dict[int, str]", cluster: "str", data_dir: "str | None", listen: "str | int", advertise: "str | None", config: Any, state_machine: Any, batch: "bool" = False, snapshots: "bool" = False, objects: "bool" = False, durable_applied: "tuple[int, int] | None" = None, faults: "Faults | None" = None, joins: "tuple[str, int | None] | None" = None, client_socket: "str | None" = None, metadata: "dict[str, str] | None" = None, own_socket: "bool" = False, durable: "bool" = False, checks_replays: "bool" = False) -> Core: ...
+    def __new__(cls, /, *, loop: AbstractEventLoop, node_id: "int", members: "dict[int, str]", cluster: "str", data_dir: "str | None", listen: "str | int", advertise: "str | None", config: Any, state_machine: Any, batch: "bool" = False, snapshots: "bool" = False, objects: "bool" = False, durable_applied: "tuple[int, int] | None" = None, faults: "Faults | None" = None, joins: "tuple[str, int | None] | None" = None, client_socket: "str | None" = None, metadata: "dict[str, str] | None" = None, own_socket: "bool" = False, durable: "bool" = False, checks_replays: "bool" = False, bookmarks: "bool" = False) -> Core: ...
     def _drain(self, /) -> None:
         """
         Handle the driver's completions: committed entries and the results of calls. Called by the event loop.

@@ -92,10 +92,12 @@ async def test_the_program_goes_on_where_it_was_killed(tmp_path: pathlib.Path) -
     assert "None" not in said[2] + said[4]
 
 
-async def run_and_kill(folder: pathlib.Path, start: int, port: int, lines: int, then_s: float) -> list[list[Any]]:
+async def run_and_kill(
+    folder: pathlib.Path, start: int, port: int, kind: str, lines: int, then_s: float
+) -> list[list[Any]]:
     """Start the program, and kill it `then_s` seconds after it has printed `lines` lines. Return its output."""
     with (folder / "log").open("ab") as log:
-        arguments = [str(PROGRAM), str(folder), str(start), str(port)]
+        arguments = [str(PROGRAM), str(folder), str(start), str(port), kind]
         process = await asyncio.create_subprocess_exec(
             sys.executable,
             *arguments,
@@ -129,12 +131,13 @@ async def test_killed_at_random_points_each_command_is_applied_once(
     chance = make_random()
     acknowledged: set[str] = set()
     restores = 0
+    snapshots = "whole" if loses_its_database else "bookmarks"
     with reserved_addresses(1) as members:
         port = int(members[1].rsplit(":", 1)[1])
         for start in range(ROUNDS):
             # Kill it during its start, or later. The last run is long enough to acknowledge commands.
             lines = 100 if start == ROUNDS - 1 else chance.choice([1, 2, 3, chance.randrange(1, 400)])
-            said = await run_and_kill(tmp_path, start, port, lines, chance.uniform(0, 0.02))
+            said = await run_and_kill(tmp_path, start, port, snapshots, lines, chance.uniform(0, 0.02))
             (kind, held), *rest = said
             assert kind == "holds"
             for kind, *what in rest:
@@ -150,7 +153,7 @@ async def test_killed_at_random_points_each_command_is_applied_once(
             if loses_its_database and chance.random() < 0.3:
                 for file in tmp_path.glob("accounts.sqlite3*"):
                     file.unlink()
-                said = await run_and_kill(tmp_path, 1000 + start, port, 50, 0)
+                said = await run_and_kill(tmp_path, 1000 + start, port, snapshots, 50, 0)
                 assert said[0] == ["holds", None]
                 assert acknowledged <= balances(tmp_path / "accounts.sqlite3").keys()
                 restores += ["restores"] in said

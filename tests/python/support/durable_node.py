@@ -1,6 +1,7 @@
 """A node with the state machine of `examples/durable_sqlite.py`, which tests kill.
 
-Usage: `python durable_node.py FOLDER START PORT`. START is a label for this run of the program.
+Usage: `python durable_node.py FOLDER START PORT KIND`. START is a label for this run of the program. If KIND is
+"whole", the state machine lacks `make_durable`.
 
 It credits accounts "START-0", "START-1" and so on with 1 each, so that a command that is applied twice shows as a
 balance of 2. Each line that it prints is a JSON list: `["holds", position]`, `["applies", index]` for the first entry
@@ -14,6 +15,7 @@ import json
 import pathlib
 import random
 import sys
+from collections.abc import Iterable
 
 import aioraft
 from durable_sqlite import Accounts
@@ -37,9 +39,13 @@ class Watched(Accounts):
             say("applies", entry.index)
         return super().apply(entry)
 
-    def restore(self, data: bytes) -> None:
+    def restore(self, data: bytes | Iterable[bytes]) -> None:
         super().restore(data)
         say("restores")
+
+
+class WithWholeSnapshots(Watched):
+    make_durable = aioraft.StateMachine.make_durable  # type: ignore[assignment]
 
 
 async def credit(node: aioraft.Node[int], account: str) -> None:
@@ -47,8 +53,8 @@ async def credit(node: aioraft.Node[int], account: str) -> None:
     say("acknowledged" if balance == 1 else "doubled", account)
 
 
-async def main(folder: pathlib.Path, start: str, port: int) -> None:
-    accounts = Watched(folder / "accounts.sqlite3")
+async def main(folder: pathlib.Path, start: str, port: int, kind: str) -> None:
+    accounts = (WithWholeSnapshots if kind == "whole" else Watched)(folder / "accounts.sqlite3")
     say("holds", accounts.durable_applied())
     node = aioraft.Node(
         id=1, members={1: f"127.0.0.1:{port}"}, data_dir=folder / "raft", state_machine=accounts, config=CONFIG
@@ -64,4 +70,4 @@ async def main(folder: pathlib.Path, start: str, port: int) -> None:
                 await node.snapshot()
 
 
-asyncio.run(main(pathlib.Path(sys.argv[1]), sys.argv[2], int(sys.argv[3])))
+asyncio.run(main(pathlib.Path(sys.argv[1]), sys.argv[2], int(sys.argv[3]), sys.argv[4]))

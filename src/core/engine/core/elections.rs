@@ -51,7 +51,10 @@ impl Engine {
         self.calls.reads.tick();
         self.writes.queue.tick();
         self.snapshots.tick();
-        self.raw.mut_store().new_members_get_snapshot = !self.snapshots.is_overdue(self.settings.election_ticks);
+        self.tick_exports();
+        let has_export_failed = self.exports.as_ref().is_some_and(|exports| exports.has_failed());
+        self.raw.mut_store().new_members_get_snapshot =
+            !has_export_failed && !self.snapshots.is_overdue(self.settings.election_ticks);
         self.snapshots.catch_up.tick(self.raw.raft.prs(), self.settings.election_ticks as u64);
         self.resume_compaction();
         self.transfers.tick(self.raw.raft.raft_log.committed);

@@ -6,6 +6,7 @@ use raft::{SnapshotStatus, StateRole, Storage};
 use super::repairs::STATE_CONTEXT;
 use super::Engine;
 use crate::engine::admission::{self, DropReason};
+use crate::engine::bookmark::Bookmark;
 use crate::engine::calls::Waiter;
 use crate::engine::command::Command;
 use crate::engine::persist::PersistRequest;
@@ -69,7 +70,7 @@ impl Engine {
     }
 
     /// Requests a snapshot at entry `index` or a later one.
-    pub fn handle_snapshot_call_from(&mut self, token: Token, index: u64, deadline_ns: u64) {
+    pub(super) fn handle_snapshot_call_from(&mut self, token: Token, index: u64, deadline_ns: u64) {
         match self.snapshots.answer_call(index) {
             SnapshotCallAnswer::Wait => self.calls.snapshots.push(Waiter { token, deadline_ns }, index),
             SnapshotCallAnswer::Recorded(index) => {
@@ -96,6 +97,9 @@ impl Engine {
     /// The snapshot that the application was asked to take at `index` ([`crate::engine::ApplicationStep::Capture`]) is
     /// durable, or could not be taken.
     pub fn handle_captured(&mut self, index: u64, outcome: Result<SnapshotName, String>) {
+        if self.finish_export(index, &outcome) {
+            return;
+        }
         match outcome {
             Ok(name) => {
                 let keeps_log = self.snapshots.is_checkpoint && self.calls.snapshots.is_empty();
@@ -129,6 +133,7 @@ impl Engine {
     pub fn snapshots_in_use(&self) -> Vec<SnapshotName> {
         let mut in_use = self.snapshots.in_use();
         in_use.extend(self.repairs.file());
+        in_use.extend(self.exports.as_ref().and_then(|exports| exports.file()));
         in_use
     }
 
@@ -157,10 +162,10 @@ impl Engine {
         let conf_state = state.conf_state.clone();
         let changed = self.applier.state.groups.difference(&state.groups);
         let undelivered = self.applier.install(name, *state)?;
-        self.snapshots.handle_installed(name, conf_state.clone(), self.applier.applied_bytes);
-        let log = self.raw.mut_store();
-        log.install(name.index, name.term);
-        log.snapshot = Some((name, conf_state));
+        self.snapshots.handle_installed(name, conf_state, self.applier.applied_bytes);
+        self.raw.mut_store().install(name.index, name.term);
+        self.discard_exports();
+        self.offer_snapshot();
         self.writes.snapshot_ready = Some(number);
         self.end_changes_after_install();
         self.answer_watches_after_install();
@@ -222,7 +227,7 @@ impl Engine {
 
     /// If a snapshot is due, marks the point in the application's queue at which the application must take it.
     pub(super) fn request_snapshot_if_due(&mut self) {
-        self.snapshots.is_wanted |= self.raw.store().needs_newer_snapshot.take();
+        self.snapshots.is_wanted |= self.raw.store().needs_newer_snapshot.take() && !self.want_export();
         let (applied, bytes) = (self.applier.state.index, self.applier.applied_bytes);
         self.snapshots.note_position(applied, bytes);
         let log = &self.raw.raft.raft_log;
@@ -237,7 +242,11 @@ impl Engine {
         let is_checked = applied >= self.applier.queue.checked || mutants::on(Mutant::SnapshotBeforeCheck);
         let is_replaced = self.writes.snapshot_ready.is_some() || self.repairs.is_receiving();
         let is_possible = is_checked && !is_replaced && !self.applier.queue.is_ahead_of(applied);
-        let is_at_applied = |name: &SnapshotName| name.index == applied && self.applier.queue.applied >= applied;
+        // A newer snapshot may have the same index. Its record must not be overwritten, or the log would name a removed file.
+        let newest = self.snapshots.newest.as_ref().map(|(name, _)| *name);
+        let is_at_applied = |name: &SnapshotName| {
+            name.index == applied && self.applier.queue.applied >= applied && Some(*name) == newest
+        };
         if let Some(name) =
             self.snapshots.recorded.filter(is_at_applied).filter(|_| is_possible && self.snapshots.must_free_space)
         {
@@ -249,12 +258,21 @@ impl Engine {
         let is_requested =
             self.calls.snapshots.iter().any(|index| *index <= applied) && self.snapshots.is_possible(applied);
         let compacts = is_requested || self.snapshots.is_due(applied, bytes);
-        if !is_possible || !(compacts || self.snapshots.is_checkpoint_due(applied)) {
+        if !is_possible || self.exports.as_ref().is_some_and(|exports| exports.is_busy()) {
+            return;
+        }
+        if self.begin_export_if_due(compacts) {
+            let state = ReplicatedState { conf_state: self.conf_state(), ..self.applier.state.clone() };
+            return self.applier.request_snapshot(self.applied_term(), state);
+        }
+        if !compacts && !self.snapshots.is_checkpoint_due(applied) {
             return;
         }
         // The log still has the entry: it is compacted only up to the last snapshot.
         let Ok(term) = self.raw.store().term(applied) else { return };
-        let state = ReplicatedState { conf_state: self.conf_state(), ..self.applier.state.clone() };
+        // The application replaces this position by its own.
+        let bookmark = self.snapshots.takes_bookmarks.then_some(Bookmark { index: applied, term });
+        let state = ReplicatedState { conf_state: self.conf_state(), bookmark, ..self.applier.state.clone() };
         match compacts {
             true => self.snapshots.begin(applied, bytes, state.conf_state.clone()),
             false => self.snapshots.begin_checkpoint(applied, state.conf_state.clone()),
@@ -293,16 +311,15 @@ impl Engine {
                 self.snapshots.catch_up.limit_compaction(trail_start).max(begin)
             }
         };
-        let conf_state = self.snapshots.newest.as_ref().map(|(_, conf_state)| conf_state.clone()).unwrap_or_default();
         let index = if mutants::on(Mutant::CompactOnlyFirstGroup) && name.group != FIRST_GROUP { begin } else { index };
         let log = self.raw.mut_store();
-        log.snapshot = Some((name, conf_state));
         let truncated = log.term(index).ok().map(|term| (index, term));
         let truncated = truncated.filter(|_| index > begin && !mutants::on(Mutant::NeverCompact));
         if let Some((index, term)) = truncated {
             log.compact(index, term);
             self.applier.handle_compacted(index);
         }
+        self.offer_snapshot();
         let snapshot = Some(name).filter(|_| !mutants::on(Mutant::NamelessSnapshot));
         let persist = PersistRequest { truncated, snapshot, sync: true, ..Default::default() };
         self.effects.push(Effect::Persist(persist));

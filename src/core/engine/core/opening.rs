@@ -6,10 +6,12 @@ use raft::eraftpb::ConfState;
 use raft::RawNode;
 
 use super::elections::Elections;
+use super::exports::Exports;
 use super::repairs::Repairs;
 use super::rest::Rest;
 use super::{Engine, Peers, Writes, APPLIED_BYTES_PER_POLL};
 use crate::engine::applier::{Applier, Origin};
+use crate::engine::bookmark::Bookmark;
 use crate::engine::calls::Calls;
 use crate::engine::carried_time::CarriedTime;
 use crate::engine::election_timeout;
@@ -23,6 +25,7 @@ use crate::engine::send_budget::{SendBudget, BUDGET_BYTES_MIN};
 use crate::engine::snapshots::{SnapshotPolicy, Snapshots};
 use crate::engine::transfer::Transfers;
 use crate::engine::{Effect, Fault, GroupId, NodeId, FIRST_GROUP};
+use crate::mutants::{self, Mutant};
 use crate::storage::snapshot::SnapshotName;
 use crate::storage::{GroupState, LogReader};
 
@@ -112,7 +115,8 @@ impl Engine {
         let newest = snapshot.as_ref().map(|(name, meta)| (*name, meta.conf_state.clone()));
         let applied = newest.as_ref().map_or(begin, |(name, _)| name.index);
         let mut log = LogView::new(group, state, conf_state, reader, settings.entry_cache_bytes);
-        log.snapshot.clone_from(&newest);
+        let bookmark = snapshot.as_ref().and_then(|(_, meta)| meta.bookmark);
+        (log.snapshot, log.has_bookmark) = (newest.clone().filter(|_| bookmark.is_none()), bookmark.is_some());
         log.origin = origin;
         let config = raft::Config {
             id: settings.id,
@@ -141,10 +145,14 @@ impl Engine {
         let mut applier = Applier::new(own, begin, settings.max_buffered_bytes, founded);
         applier.begin_group(&start);
         applier.resume(snapshot, durable.map(|(index, _)| index))?;
+        if bookmark.is_some() && !mutants::on(Mutant::RestoreBookmark) {
+            applier.queue.skip_restore();
+        }
         applier.queue.has_objects = settings.has_objects;
         applier.queue.checked = replay.checked_index();
         applier.skips.clone_from(&replay.skips);
         let mut snapshots = Snapshots::new(settings.snapshots, begin, newest);
+        snapshots.is_bookmark = bookmark.is_some();
         snapshots.compacts_after = replay.skips.iter().copied().max();
         let budget_bytes_min = settings.max_message_bytes.min(BUDGET_BYTES_MIN as u64) as usize;
         let budget = SendBudget::new(budget_bytes_min, settings.election_timeout_ns / 2);
@@ -159,6 +167,7 @@ impl Engine {
             leader_state: None,
             transfers: Transfers::new(settings.id, settings.election_ticks),
             snapshots,
+            exports: bookmark.map(|it| Box::new(Exports::new(check_bookmark(it, durable, begin).err()))),
             repairs: Repairs::new(replay.source),
             replay,
             writes: Writes { replays_until: Some(commit), ..Writes::default() },
@@ -194,4 +203,14 @@ fn check_durable(state: &GroupState, durable: Option<(u64, u64)>) -> Result<(), 
         None => format!("ends at entry {}", state.last_index),
     };
     Err(Fault::Durable { index, term, found })
+}
+
+/// Checks that the application still has the state for which the log was compacted (rule D5).
+fn check_bookmark(bookmark: Bookmark, durable: Option<(u64, u64)>, begin: u64) -> Result<(), Fault> {
+    let found = match durable {
+        _ if bookmark.is_held_by(durable, begin) => return Ok(()),
+        Some((index, term)) => format!("stands at entry {index} of term {term}"),
+        None => "has no entry".to_owned(),
+    };
+    Err(Fault::StateLost { expected: bookmark.index, found })
 }

@@ -83,6 +83,11 @@ impl Repairs {
         self.incoming.is_some()
     }
 
+    /// Whether a peer waits for this node's state.
+    pub fn is_sending(&self) -> bool {
+        !self.outgoing.is_empty()
+    }
+
     /// Whether this node needs no ticks for repairs.
     pub fn is_idle(&self) -> bool {
         self.incoming.is_none() && self.orders.is_empty()
@@ -265,8 +270,12 @@ impl Engine {
     fn send_states(&mut self) {
         for (peer, state) in self.repairs.outgoing.clone() {
             let OutgoingState::Requested(index) = state else { continue };
-            let Some((name, conf_state)) = self.snapshots.newest.clone().filter(|(name, _)| name.index >= index) else {
-                self.snapshots.want_checkpoint(index);
+            let Some((name, conf_state)) = self.whole_snapshot().filter(|(name, _)| name.index >= index) else {
+                if self.exports.is_none() {
+                    self.snapshots.want_checkpoint(index);
+                } else if index <= self.applied() {
+                    self.want_export();
+                }
                 continue;
             };
             let mut message = self.repair_message(peer, MessageType::MsgSnapshot, STATE_CONTEXT);
@@ -280,7 +289,7 @@ impl Engine {
     }
 
     fn adopt_state(&mut self) {
-        if self.writes.snapshot_ready.is_some() {
+        if self.writes.snapshot_ready.is_some() || self.is_writing_bookmark_or_export() {
             return;
         }
         let lowest = self.lowest_incoming_index();
@@ -294,6 +303,7 @@ impl Engine {
         let undelivered = self.applier.queue.replace_state(name);
         self.end_undelivered_calls(undelivered, name.index);
         self.snapshots.handle_installed(name, conf_state, self.applier.applied_bytes);
+        self.discard_exports();
         // No trail stays: the snapshot lists the skipped commands only as far back as the source's log goes (rule C5).
         self.snapshots.must_free_space = true;
         self.compact_up_to(name);

@@ -178,6 +178,10 @@ impl Engine {
         self.calls
             .snapshots
             .expire(now.boottime_ns, |token, _| failed(token, Failure::TimedOutUnsent { reason: reason.into() }));
+        self.calls.exports.expire(now.boottime_ns, |token, _| {
+            let reason = "the state machine has not written its whole state in time: allow more time".into();
+            failed(token, Failure::TimedOutUnsent { reason });
+        });
         self.transfers.expire(&mut self.raw, now.boottime_ns, &mut self.calls.transfers, &mut failed);
         self.calls.removals.expire(now.boottime_ns, |token, _| failed(token, Failure::TimedOut));
         self.calls.changes.expire(now.boottime_ns, |token, _| failed(token, Failure::TimedOut));

@@ -4,6 +4,8 @@
 //! Each rule, and each known problem of raft-rs, has a test in the file of its topic.
 
 mod admission;
+mod bookmarks;
+mod caching;
 mod clients;
 mod commit_broadcast;
 mod delivery;
@@ -318,8 +320,10 @@ impl TestCluster {
                 None => break,
                 Some(ApplicationStep::Apply(batch)) => batch,
                 Some(ApplicationStep::Capture(SnapshotMarker { index, term, meta })) => {
-                    let name = SnapshotName { group: FIRST_GROUP, index, term, bytes: 0, checksum: 0 };
-                    machine.files.insert(name, (meta.encode(), machine.applied.clone()));
+                    let is_bookmark = meta.bookmark.is_some();
+                    let name = SnapshotName { group: FIRST_GROUP, index, term, bytes: 0, checksum: is_bookmark.into() };
+                    let state = if is_bookmark { Vec::new() } else { machine.applied.clone() };
+                    machine.files.insert(name, (meta.encode(), state));
                     machine.captured.push(name);
                     continue;
                 }

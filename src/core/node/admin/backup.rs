@@ -24,7 +24,7 @@ impl Node {
         let ToolRequest { caller, deadline_ns } = request;
         self.call_for_backup(caller, BackupRequest { group, deadline_ns }, |engine, token| {
             match is_stale || mutants::on(Mutant::BackupWithoutReadIndex) {
-                true => engine.handle_snapshot_call(token, deadline_ns),
+                true => engine.handle_backup_call(token, None, deadline_ns),
                 false => engine.handle_read(Reader { token, deadline_ns }),
             }
         })
@@ -50,7 +50,7 @@ impl Node {
                         let renewal = SessionAction::Renew { clients: Vec::new() }.encode();
                         engine.handle_proposal(token, Command::of(CommandKind::Client, &renewal), deadline_ns);
                     } else {
-                        engine.handle_snapshot_call_from(token, index, deadline_ns);
+                        engine.handle_backup_call(token, Some(index), deadline_ns);
                     }
                 })
             }
@@ -103,8 +103,7 @@ impl Node {
 
     /// Answers the tool with the snapshot of entry `index`, or a later one.
     fn send_backup(&mut self, caller: Caller, group: GroupId, index: u64) -> Result<(), Problem> {
-        let in_use = self.existing_replica(group)?.engine.snapshots_in_use();
-        let name = in_use.into_iter().filter(|name| name.index >= index).min_by_key(|name| name.index);
+        let name = self.existing_replica(group)?.engine.backup_file(index);
         let name = name.ok_or_else(|| refused("the snapshot has already been removed: try again"))?;
         self.push_output(Output::AnswerTool(caller, ToTool::Backup(name)));
         Ok(())

@@ -139,7 +139,8 @@ impl GroupReplica {
     /// How many bytes of the log go for each byte that its snapshot costs.
     fn gain(&self) -> f64 {
         let engine = &self.replica.engine;
-        (self.log_size.bytes + engine.log_allowance()) as f64 / (engine.usage().snapshot_bytes + SNAPSHOT_COST_BYTES) as f64
+        (self.log_size.bytes + engine.log_allowance()) as f64
+            / (engine.usage().snapshot_bytes + SNAPSHOT_COST_BYTES) as f64
     }
 }
 

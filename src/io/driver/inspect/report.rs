@@ -34,6 +34,8 @@ pub struct Report {
     pub log: Option<LogReport>,
     /// The index, the voters and the learners of the snapshot to which the log refers.
     pub snapshot_members: Option<(u64, ConfState)>,
+    /// If the first group's snapshot is a bookmark: the index up to which the state machine must have its state.
+    pub bookmark: Option<u64>,
     /// The replicated state at the last entry that this directory knows to be committed; `None` before the cluster is
     /// formed, or if a node could not continue from the log.
     pub replicated: Option<ReplicatedState>,

@@ -81,6 +81,9 @@ impl<'a> RestoreParams<'a> {
         let Head { group, index, term, form, meta } = snapshot.head();
         let meta_error = |source| RestoreError::Meta { file: self.file.to_path_buf(), source };
         let mut meta = Meta::decode(meta).map_err(meta_error)?;
+        if meta.bookmark.is_some() {
+            return Err(RestoreError::Bookmark(self.file.to_path_buf()));
+        }
         let position = start_position(*index, *term, self.wall_ns)?.filter(|_| *group == expected);
         let position_error =
             || RestoreError::InvalidPosition { file: self.file.to_path_buf(), index: *index, term: *term };

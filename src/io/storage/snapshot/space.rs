@@ -8,6 +8,7 @@ use std::sync::Arc;
 
 use super::store::StoreState;
 use super::{Head, SnapshotFile, SnapshotWriter};
+use crate::engine::bookmark::Bookmark;
 use crate::ids::GroupId;
 use crate::storage::file_error;
 use crate::storage::StorageError;
@@ -79,6 +80,10 @@ impl TrialWriter {
     /// than it had.
     pub fn if_too_large(shared: &Arc<StoreState>, head: &Head, path: &Path) -> Option<Self> {
         let least_bytes = *shared.space.lock().too_large.get(&head.group)?;
+        // A bookmark is small, and says nothing about the size of the state.
+        if Bookmark::is_in(&head.meta) {
+            return None;
+        }
         let hoped_bytes = least_bytes.saturating_add(least_bytes / 8);
         let Some(free_bytes) = shared.folder.free_bytes().filter(|free| *free < needed_bytes(hoped_bytes, hoped_bytes))
         else {
