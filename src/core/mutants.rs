@@ -190,6 +190,8 @@ pub enum Mutant {
     /// A client reports a command that its host refuses as "not committed", though a former host may have proposed it
     /// (rule S4).
     ClientTrustsLastRefusal,
+    /// A node declines a command that fails its check, though a former host may have proposed it (rule S4).
+    DeclineRepeatedCommands,
     /// A client that closes reports the commands that it has sent as "not committed" (rule S4).
     ClientCloseMeansNotCommitted,
     /// After its session has expired, a client sends its commands again in the next one (rule S1).
@@ -198,6 +200,10 @@ pub enum Mutant {
     ClientIgnoresRecovery,
     /// All commands with the same idempotency key are applied, not only the first.
     ForgetKeys,
+    /// The fence of a command is checked when it is proposed, not at its entry (rule L5).
+    FenceCheckedEarly,
+    /// A call whose entry a snapshot replaces ends as applied, although its fence may have refused it (rule L5).
+    InstallIgnoresFences,
     /// The keys of commands are lost when a snapshot is restored (rule C2).
     SnapshotWithoutKeys,
     /// A connection on which nothing arrives is kept open.
@@ -262,7 +268,7 @@ pub enum Mutant {
 #[cfg(feature = "mutants")]
 impl Mutant {
     /// All bugs.
-    pub const ALL: [Self; 116] = [
+    pub const ALL: [Self; 119] = [
         Self::AcknowledgeBeforeFsync,
         Self::AnswerEmptyReadyAtOnce,
         Self::PersistOutOfOrder,
@@ -339,10 +345,13 @@ impl Mutant {
         Self::ApplyForEndedClients,
         Self::ClientForgetsLostHost,
         Self::ClientTrustsLastRefusal,
+        Self::DeclineRepeatedCommands,
         Self::ClientCloseMeansNotCommitted,
         Self::ClientRepeatsInNextSession,
         Self::ClientIgnoresRecovery,
         Self::ForgetKeys,
+        Self::FenceCheckedEarly,
+        Self::InstallIgnoresFences,
         Self::SnapshotWithoutKeys,
         Self::KeepSilentConnections,
         Self::DialLoggedOnly,

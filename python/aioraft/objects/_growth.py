@@ -4,15 +4,14 @@ from __future__ import annotations
 
 import dataclasses
 import inspect
-from collections.abc import Callable, Iterator
-from operator import length_hint
+from collections.abc import Callable
 from typing import TYPE_CHECKING, Any, Final, TypeVar
 
 from .._core import weigh_msgpack
 from .._memory import ROW_BYTES, Need, check_spare
 
 if TYPE_CHECKING:
-    from ._table import Rows, Table
+    from ._table import Table
 
 __all__ = [
     "ENTRY_COPIES",
@@ -25,7 +24,6 @@ __all__ = [
     "growth_of",
     "handles",
     "is_no_longer",
-    "split_rows",
 ]
 
 F = TypeVar("F", bound=Callable[..., object])
@@ -41,8 +39,6 @@ _NEW_ROW_BYTES: Final = ROW_BYTES + 24
 
 ENTRY_COPIES: Final = 6
 """How many copies of an entry a node has at once: in messages, in the log's buffer, and in Python."""
-
-_PART_BYTES_MAX: Final = 1 << 20
 
 
 @dataclasses.dataclass(frozen=True, slots=True)
@@ -75,10 +71,19 @@ class Growth:
         items = 1
         if self.is_bulk:
             header_bytes = {b"\xdc": 3, b"\xdd": 5}.get(arguments[:1], 1)  # of the array of all arguments
-            _, items, value_bytes = weigh_msgpack(arguments[header_bytes:])
+            rest = arguments[header_bytes:]
+            _, items, value_bytes = weigh_msgpack(rest[_text_bytes(rest) :])
         if self.has_ttl and not arguments.endswith(b"\xc0"):  # None
             items *= 2
         return Need(self.most_bytes(len(arguments), items), transient_bytes, value_bytes, can_wait=True)
+
+
+def _text_bytes(data: bytes) -> int:
+    """Return the encoded length of the string with which `data` begins; 0 if there is none."""
+    if b"\xa0" <= data[:1] <= b"\xbf":
+        return 1 + (data[0] & 0x1F)
+    digits = {b"\xd9": 1, b"\xda": 2, b"\xdb": 4}.get(data[:1])
+    return 0 if digits is None else 1 + digits + int.from_bytes(data[1 : 1 + digits])
 
 
 _NOT_MARKED: Final = Growth()
@@ -96,8 +101,9 @@ def grows(
 ) -> Callable[[F], F]:
     """Mark a command, below its `@command`, that adds up to `rows` rows and stores its arguments `copies` times.
 
-    With `is_bulk` it adds them for each item of its first argument, and with `has_ttl` twice as many unless its last
-    argument is None. If there is no room, `unless(object, *arguments)` says whether this call may go on anyway.
+    With `is_bulk` it adds them for each item of its first argument, or of the second one after a string. With `has_ttl`
+    it adds twice as many unless its last argument is None. If there is no room, `unless(object, *arguments)` says
+    whether this call may go on anyway.
     """
     return _mark(Growth(rows, copies, is_bulk, has_ttl, unless))
 
@@ -135,17 +141,3 @@ def check_decodable(arguments: bytes, what: str) -> None:
     """Raise `MemoryLimitError` if this process has no memory to decode the arguments of the method `what`."""
     if len(arguments) > SMALL_BYTES:
         check_spare(weigh_msgpack(arguments)[0], f"the arguments of {what}")
-
-
-def split_rows(rows: Rows) -> Iterator[Rows]:
-    """Split a part of a snapshot by its bytes: a node at its limit has no memory for a copy of many large values."""
-    keys, values = rows
-    if sum(map(len, values)) + sum(map(length_hint, keys)) <= _PART_BYTES_MAX:
-        yield rows
-        return
-    begin = size_bytes = 0
-    for end, (key, value) in enumerate(zip(keys, values, strict=True), 1):
-        size_bytes += len(value) + length_hint(key)
-        if size_bytes >= _PART_BYTES_MAX or end == len(keys):
-            yield keys[begin:end], values[begin:end]
-            begin, size_bytes = end, 0

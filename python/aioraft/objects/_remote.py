@@ -9,9 +9,10 @@ from __future__ import annotations
 import asyncio
 import contextlib
 import functools
+import math
 import time
 import typing
-from collections.abc import Awaitable, Callable, Mapping, Sequence
+from collections.abc import Awaitable, Callable, Coroutine, Mapping, Sequence
 from typing import TYPE_CHECKING, Any, Final, Never, TypeAlias, TypeVar
 
 from .._config import DEFAULT_TIMEOUT, Timeout, check_timeout, resolve_timeout
@@ -29,13 +30,15 @@ from .._errors import (
     ReadTimeoutError,
     RemoteError,
 )
-from .._outcomes import await_query
+from .._outcomes import DeclinedError, await_query
 from .._pacing import Deadline, paced_call, pause_after_failures
 from ._caller import CHECK_AGAIN_S, describe_unknown_version, not_sent_error
 from ._gate import from_node
 from ._hints import parameters
+from ._lookup import OTHER_GENERATION
 from ._methods import Method
 from ._raised import revive
+from ._remote_wait import RemoteWait
 from ._replicated import check_object_name, check_objects, check_target, schema_of
 from ._stored_types import types_of
 from ._values import decoder, encoder
@@ -43,15 +46,12 @@ from ._values import decoder, encoder
 if TYPE_CHECKING:
     from .._config import Config
     from .._core import Core
+    from .._fences import LogId
     from ._replicated import Replicated, Sender, Signature
 
-__all__ = ["OTHER_GENERATION", "Admission", "Poll", "Remote", "hide_state"]
+__all__ = ["Admission", "Poll", "Remote", "hide_state"]
 
 T = TypeVar("T")
-
-OTHER_GENERATION: Final = "generation"
-"""The second argument of the `ConfigError` for a client whose types have another generation (see `_stored_types`). The
-third is the node's generation."""
 
 _POLL_INTERVAL_MIN_S: Final = 0.01
 """The shortest time between two polls for the same condition, if entries are applied all the time."""
@@ -66,15 +66,17 @@ _TURNS: Final = 8
 class Remote:
     """Sends the calls of objects to the node that a client is connected to, and decodes the answers.
 
-    Each command takes two requests: the node first checks the arguments and the version, then it proposes the command.
-    Concurrent commands share the first request (`AdmissionBatcher`).
+    A command takes one request: the node checks its arguments and version, and proposes it. If the node declines it,
+    the client asks until the node admits it in some version, or says why not, and then proposes it.
     """
 
     entry = Entry(0, 0, b"")
     is_frozen = False
     """Whether changes outside a command are refused. Always false: `_FieldOnNodes` refuses every use of a field."""
+    call_guarded: Callable[..., Coroutine[Any, Any, Any]]
+    """Set by the `Session` when it connects."""
 
-    def __init__(self, config: Config, objects: Mapping[str, Replicated]) -> None:
+    def __init__(self, config: Config, objects: Mapping[str, Replicated], log: LogId) -> None:
         """Raises `ConfigError` for objects that cannot be replicated, or that already belong to a node."""
         self.targets: dict[str, Replicated] = {}
         self.has_ended = False
@@ -82,6 +84,7 @@ class Remote:
         self.unfinished: set[asyncio.Task[None]] = set()
         self.successor: Callable[[str], Replicated] | None = None
         """Once the node of this session has got a copy of its group: returns the object that takes new calls."""
+        self.log = log
         self._config = config
         self._core: Core | None = None
         self._admission: AdmissionBatcher | None = None
@@ -161,7 +164,7 @@ class Remote:
 
     def future(self) -> Never:
         """Raise `ConfigError`, since nothing wakes `Waiters` on a client."""
-        raise ConfigError("Waiters work only on nodes: on a client, use a query")
+        raise ConfigError("Waiters work only on nodes: on a client, use wait_until or watch_query")
 
     async def command(
         self, target: Replicated, name: str, args: tuple[Any, ...], kwargs: dict[str, Any], timeout: Timeout
@@ -183,27 +186,27 @@ class Remote:
             if len(arguments) > self._config.max_entry_bytes:
                 self._check_size(calls)
             data = method.head + arguments
-            try:
-                is_admitted = await admission.admits(data, seconds)
-            except ReadTimeoutError as error:
-                raise not_sent_error(method.signature.what, str(error)) from error
-            if seconds is not None:
-                seconds = max(0.0, seconds - (time.monotonic() - began))
-            if not is_admitted:
-                deadline = Deadline(seconds)
+            is_unchecked = True
+            while True:
+                left = await wait_for_room(core, seconds) if core.full else seconds
                 try:
-                    method = await self._wait_for_admission(calls, deadline)
+                    index, encoded = await core.propose_in_task(data, left, OBJECT, None, is_unchecked)
+                    break
+                except ApplyError as error:
+                    error.__cause__ = error.__cause__ and revive(error.__cause__, method.signature.raises)
+                    raise
+                except DeclinedError:
+                    is_unchecked = False
+                deadline = Deadline(None if seconds is None else max(0.0, seconds - (time.monotonic() - began)))
+                try:
+                    if not await admission.admits(data, deadline.seconds()):
+                        method = await self._wait_for_admission(calls, deadline)
+                except ReadTimeoutError as error:
+                    raise not_sent_error(method.signature.what, str(error)) from error
                 except ConfigError as error:
-                    self._follow_generation(target, method.generation, error)
+                    self.follow_generation(target, method.generation, error)
                     return await self.command(target, name, args, kwargs, deadline.seconds())
                 data, seconds = method.head + calls[method], deadline.seconds()
-            if core.full:
-                seconds = await wait_for_room(core, seconds)
-            try:
-                index, encoded = await core.propose_in_task(data, seconds, OBJECT)
-            except ApplyError as error:
-                error.__cause__ = error.__cause__ and revive(error.__cause__, method.signature.raises)
-                raise
             try:
                 return method.signature.read(encoded)
             except ValueError as error:
@@ -222,25 +225,33 @@ class Remote:
 
     async def check_command(self, target: Replicated, name: str, kwargs: dict[str, Any]) -> None:
         """Raise what `command` would raise before it proposes, and propose nothing."""
+        await self.negotiate_version(target, name, (), kwargs, Deadline(self._config.propose_timeout))
+
+    async def negotiate_version(
+        self, target: Replicated, name: str, args: tuple[Any, ...], kwargs: dict[str, Any], deadline: Deadline
+    ) -> Method:
+        """Return the newest version in which the node would admit this call."""
         method, earlier = self._look_up(target, name)
-        calls = {method: method.signature.encode((), kwargs)}
+        calls = {method: method.signature.encode(args, kwargs)}
         for other in earlier:
             with contextlib.suppress(TypeError):  # this version takes other arguments
-                calls[other] = other.signature.encode((), kwargs)
+                calls[other] = other.signature.encode(args, kwargs)
         self._check_size({it: it.head + arguments for it, arguments in calls.items()})
-        seconds = self._config.propose_timeout
-        if self._trial is None or not await self._trial.admits(method.head + calls[method], seconds):
-            try:
-                await self._wait_for_admission(calls, Deadline(seconds))
-            except ConfigError as error:
-                self._follow_generation(target, method.generation, error)
-                await self.check_command(target, name, kwargs)
+        try:
+            if self._trial is not None and await self._trial.admits(method.head + calls[method], deadline.seconds()):
+                return method
+            return await self._wait_for_admission(calls, deadline)
+        except ReadTimeoutError as error:
+            raise not_sent_error(method.signature.what, str(error)) from error
+        except ConfigError as error:
+            self.follow_generation(target, method.generation, error)
+            return await self.negotiate_version(target, name, args, kwargs, deadline)
 
-    def _generation(self, target: Replicated) -> int:
+    def generation(self, target: Replicated) -> int:
         types = types_of(target._schema())
         return self._generations.get(target._name, 0) if types.is_untyped else types.generation
 
-    def _follow_generation(self, target: Replicated, sent: int, error: ConfigError) -> None:
+    def follow_generation(self, target: Replicated, sent: int, error: ConfigError) -> None:
         """Take the node's generation from its refusal, if the object has no types that could differ from the node's.
         Otherwise raise `error`.
         """
@@ -256,20 +267,20 @@ class Remote:
         """Run a query by `send`. Return the index of the last entry that the node had applied, and the result."""
         signature = target._schema().queries[name]
         while True:
-            generation = self._generation(target)
+            generation = self.generation(target)
             try:
                 index, encoded = await send(encode_query_question(target._name, name, arguments, generation))
             except RemoteError as error:
                 raise revive(error, signature.raises) from None
             except ConfigError as error:
-                self._follow_generation(target, generation, error)
+                self.follow_generation(target, generation, error)
             else:
                 return index, _read(signature, encoded)
 
     def _look_up(self, target: Replicated, name: str) -> tuple[Method, list[Method]]:
         """Return the newest version of a command, and the earlier ones."""
         versions = target._schema().commands[name].items()
-        generation = self._generation(target)
+        generation = self.generation(target)
         newest, *earlier = (Method(target, name, version, signature, generation) for version, signature in versions)
         return self._methods.setdefault((id(target), name), (newest, earlier))
 
@@ -370,13 +381,8 @@ class Remote:
         )
         return result
 
-    async def until(self, target: Replicated, name: str) -> None:
-        poll = self.poll()
-        while not (await poll.query(target, name))[1]:
-            pass
-
-    def poll(self) -> Poll:
-        return Poll(self)
+    def wait(self, target: Replicated) -> RemoteWait:
+        return RemoteWait(lambda: self.core, functools.partial(self.ask, target), lambda: Poll(self).next)
 
     @property
     def core(self) -> Core:
@@ -394,12 +400,6 @@ class Poll:
         self._pause_max_s = pause_max_s
         self._seen_index: int | None = None
         self._asked_at = 0.0
-
-    async def query(self, target: Replicated, name: str, *args: Any) -> tuple[int, Any]:
-        """Run a query as with `stale=True`. Return the index of the last entry that the node had applied, and the
-        result.
-        """
-        return await self._remote.ask(target, name, target._schema().queries[name].encode(args, {}), self.next)
 
     @paced_call
     async def next(self, question: bytes, deadline: Deadline | None = None) -> tuple[int, bytes]:
@@ -496,6 +496,12 @@ class _Batch:
         self.callers: list[asyncio.Future[bool]] = []
         self.bytes = 0
 
+    def has_timeout(self, seconds: float | None) -> bool:
+        """Whether the batch ends about when a command with these seconds left does."""
+        if seconds is None or self.seconds is None:
+            return seconds is self.seconds
+        return math.isclose(seconds, self.seconds, rel_tol=0.01)
+
 
 class AdmissionBatcher:
     """Batches the commands of one iteration of the event loop, and asks the client's node whether it admits them.
@@ -522,7 +528,7 @@ class AdmissionBatcher:
             caller.set_result(False)
             return caller
         batch = self._open_batch
-        if batch is None or batch.seconds != seconds or batch.bytes + len(entry) > _QUESTION_BYTES_MAX:
+        if batch is None or not batch.has_timeout(seconds) or batch.bytes + len(entry) > _QUESTION_BYTES_MAX:
             batch = self._open_batch = _Batch(seconds)
             loop.call_soon(self._send, batch)
         batch.entries.append(entry)

@@ -71,6 +71,7 @@ pub use self::admission::DropReason;
 pub use self::application_queue::{ApplicationStep, AppliedBatch, SnapshotMarker};
 pub use self::applier::Origin;
 pub use self::calls::Waiter as Reader;
+pub use self::coordination::LOCK_LOST_REASON;
 pub use self::core::{
     lets_leader_rest, preferred_leader, Engine, EngineSettings, EngineStatus, InitialState, LogRoom, PeerProgress,
     ReplicaUsage, SEEKING_ELECTION_TIMEOUTS,
@@ -283,6 +284,9 @@ pub enum Failure {
         /// Why, with what to do.
         reason: String,
     },
+    /// A client's unchecked command never takes effect, because its host has not admitted it; or the host's release
+    /// knows no such commands, or no waits. The application continues with queries.
+    Declined,
     /// Like [`Failure::Refused`], for a command that is longer than the leader allows.
     TooLong {
         /// The leader and its limit, with what to do.

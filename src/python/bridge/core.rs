@@ -44,7 +44,9 @@ use crate::hints::{AnyDict, AwaitableOf, Data, EventLoop, FutureOf, Items, Nothi
 use crate::ids::{GroupId, NodeId};
 use crate::logging::Loggers;
 use crate::port::measures::Limit;
-use crate::port::{Fatal, Port, Proposal, ReplayRequest, Request, Status, Token, Wake};
+use crate::port::{
+    ApplicationAnswer, Fatal, Port, Proposal, ReplayRequest, Request, Status, Token, Wake, UNCHECKED_TOKEN,
+};
 use crate::system::clock::now_ns;
 
 /// A node or a client of a cluster. Private: use `aioraft.Node`.
@@ -304,29 +306,40 @@ impl Core {
     /// `ProposalTimeoutError` or `NotCommittedError` (not committed), `OutcomeUnknownError` (it may be applied),
     /// `ApplyError` or `AppliedWithoutResultError` (it is applied). `kind` becomes `Entry.kind`. Of all commands with
     /// the same `key`, which `aioraft._entries` encodes, only the first is applied; the others fail with
-    /// `AppliedWithoutResultError`.
-    #[pyo3(signature = (data, timeout: "float | None", kind: "int" = 1, key: "bytes | None" = None))]
+    /// `AppliedWithoutResultError`. `fence` has the owner, the number and the token of a claim: unless that holds at the
+    /// command's entry, the future fails with `LockLostError`.
+    #[pyo3(signature = (
+        data, timeout: "float | None", kind: "int" = 1, key: "bytes | None" = None,
+        fence: "tuple[int, int, int] | None" = None
+    ))]
     fn propose<'py>(
         slf: &Bound<'py, Self>,
         data: Data<'_, 'py>,
         timeout: Option<f64>,
         kind: u8,
         key: Option<&[u8]>,
+        fence: Option<payload::Fence>,
     ) -> PyResult<FutureOf<'py, Py<PyAny>>> {
-        Self::send_proposal(slf, &data, timeout, kind, key, Futures::create).map(Into::into)
+        Self::send_proposal(slf, &data, timeout, (kind, key, fence), false, Futures::create).map(Into::into)
     }
 
     /// Like `propose`, but cheaper. The calling task must await the returned object at once, and do nothing else with
-    /// it.
-    #[pyo3(signature = (data, timeout: "float | None", kind: "int" = 1, key: "bytes | None" = None))]
+    /// it. A client's `unchecked` command is checked by its host first, and may fail with `DeclinedError`.
+    #[pyo3(signature = (
+        data, timeout: "float | None", kind: "int" = 1, key: "bytes | None" = None, unchecked: "bool" = false,
+        fence: "tuple[int, int, int] | None" = None
+    ))]
     fn propose_in_task<'py>(
         slf: &Bound<'py, Self>,
         data: Data<'_, 'py>,
         timeout: Option<f64>,
         kind: u8,
         key: Option<&[u8]>,
+        unchecked: bool,
+        fence: Option<payload::Fence>,
     ) -> PyResult<AwaitableOf<'py, Py<PyAny>>> {
-        Self::send_proposal(slf, &data, timeout, kind, key, Futures::create_for_task).map(Into::into)
+        Self::send_proposal(slf, &data, timeout, (kind, key, fence), unchecked, Futures::create_for_task)
+            .map(Into::into)
     }
 
     /// Propose a copy of `data` for a thread that waits. Instead of resolving a future, the node calls
@@ -459,6 +472,40 @@ impl Core {
         self.call(py, Call::Query(begun_ns), |token| {
             port.inbox.request(Request::Query { token, kind, is_stale: stale, payload: question, deadline_ns });
         })
+    }
+
+    /// For clients: as a stale `query` of the replicated objects, which the host answers only once it has news. Return a
+    /// number for `cancel_wait`, and the future. That fails with `DeclinedError` at a host of a former release.
+    #[pyo3(signature = (question: "bytes"))]
+    fn wait<'py>(&self, py: Python<'py>, question: Vec<u8>) -> PyResult<(Token, FutureOf<'py, Py<PyAny>>)> {
+        let (port, mut number) = (self.port_for_call(py)?, 0);
+        let future = self.call(py, Call::Read, |token| {
+            number = token;
+            port.inbox.request(Request::Wait { token, payload: question });
+        })?;
+        Ok((number, future))
+    }
+
+    /// End a `wait`, also at the host. Its future stays as it is.
+    #[pyo3(signature = (number: "int"))]
+    fn cancel_wait(&self, number: Token) -> PyResult<()> {
+        self.check_owner()?;
+        let waiter = self.state.lock().calls.take(number);
+        if let (Some(_), Some(port)) = (waiter, self.port.get()) {
+            port.inbox.request(Request::CancelWait { token: number });
+        }
+        Ok(())
+    }
+
+    /// For nodes: send the encoded answer to a client's wait.
+    #[pyo3(signature = (token: "int", answer: "bytes"))]
+    fn answer_wait(&self, token: Token, answer: &Bound<'_, PyAny>) -> PyResult<()> {
+        self.check_owner()?;
+        if let Some(port) = self.port.get() {
+            let (index, answer) = (port.cursor.applied(), Some(self.machine.limit_length(answer)?));
+            port.inbox.request(Request::ApplicationAnswers(vec![ApplicationAnswer { token, index, answer }]));
+        }
+        Ok(())
     }
 
     /// Take a snapshot, or wait for the one that is being taken. The future resolves with its index once it is durable,
@@ -896,8 +943,8 @@ impl Core {
         slf: &Bound<'py, Self>,
         data: &Data<'_, 'py>,
         timeout: Option<f64>,
-        kind: u8,
-        key: Option<&[u8]>,
+        (kind, key, fence): (u8, Option<&[u8]>, Option<payload::Fence>),
+        is_unchecked: bool,
         create: impl FnOnce(&Futures, Python<'py>) -> PyResult<Bound<'py, PyAny>>,
     ) -> PyResult<Bound<'py, PyAny>> {
         let (py, this) = (slf.py(), slf.get());
@@ -906,14 +953,20 @@ impl Core {
             None => Prefix::Kind(payload::parse_kind(kind)?),
             Some(key) => Prefix::Key(payload::parse_key(key)?),
         };
-        let command = this.copy_command(py, &data.0, prefix)?;
+        let mut command = this.copy_command(py, &data.0, prefix)?;
+        if let Some(fence) = fence {
+            command = payload::add_fence(&command, fence)?;
+        }
         let times = now_and_deadline(timeout)?;
         let port = this.running_port(py)?;
         this.check_timeout(timeout)?;
         let future = create(&this.futures, py)?;
         let next = {
             let mut state = this.state.lock();
-            let proposal = state.calls.propose(future.clone().unbind(), command, times);
+            let mut proposal = state.calls.propose(future.clone().unbind(), command, times);
+            if is_unchecked && this.identity.is_client {
+                proposal.token |= UNCHECKED_TOKEN;
+            }
             state.outbox.put(proposal)
         };
         match next {

@@ -15,6 +15,7 @@ use pyo3::IntoPyObjectExt;
 
 use super::call_stats::CallOutcome;
 use super::calls::{Call, Waiter};
+use super::chunks::Restoring;
 use super::claims;
 use super::core::Core;
 use super::entry::Entry;
@@ -32,7 +33,6 @@ use crate::port::{
     ApplicationAnswer, AppliedCommand, CallEnd, ClaimAnswer, Completion, Failure, Port, ReplayRequest, Request, Token,
     URGENT_TOKEN,
 };
-use crate::storage::snapshot::SnapshotFile;
 use crate::system::clock::now_ns;
 
 /// How long a slice may block the loop. A single call of `apply` may take longer.
@@ -193,10 +193,15 @@ impl Drain<'_> {
         let (py, replay) = (this.py(), &self.core.machine.replay);
         loop {
             if !backlog.held.is_empty() && !replay.is_pending() {
-                backlog.completions.extend(backlog.held.drain(..));
+                // They keep their order: the end of a wait must not overtake its beginning.
+                backlog.held.drain(..).rev().for_each(|held| backlog.completions.push_front(held));
             }
             if self.slice.is_over {
                 return Ok(());
+            }
+            if let Some(restoring) = backlog.restoring.take() {
+                backlog.restoring = self.restore(py, restoring)?;
+                continue;
             }
             if let Some(batch) = &mut backlog.batch {
                 if batch.entries.as_slice().iter().any(AppliedCommand::may_change_state) {
@@ -254,20 +259,24 @@ impl Drain<'_> {
                     }
                 }
                 Completion::Replay(record) => replay.begin(py, *record)?,
-                query @ Completion::Query { .. } if replay.is_pending() => backlog.held.push(query),
+                query @ (Completion::Query { .. } | Completion::Check { .. } | Completion::Wait { .. })
+                    if replay.is_pending() =>
+                {
+                    backlog.held.push(query)
+                }
                 Completion::Query { token, kind, payload } => {
                     let apply_guard = self.core.enter_apply();
                     let outcome = self.core.machine.query(py, kind, &payload)?;
                     drop(apply_guard);
-                    self.client_answers.push(ApplicationAnswer {
-                        token,
-                        index: self.port.cursor.applied(),
-                        answer: Some(outcome),
-                    });
-                    self.slice.read_clock();
+                    self.answer_client(token, outcome);
                 }
+                Completion::Check { token, payloads } => {
+                    let admits = self.core.machine.admits(py, payloads)?;
+                    self.answer_client(token, vec![u8::from(admits)]);
+                }
+                Completion::Wait { token, payload } => self.core.machine.wait(this, token, payload)?,
                 Completion::Capture(capture) => self.capture(this, capture)?,
-                Completion::Restore { file } => self.restore(py, file)?,
+                Completion::Restore { file } => backlog.restoring = self.restore(py, Box::new(Restoring::new(file)))?,
                 Completion::Ended(token, CallEnd::Snapshot(index)) => {
                     self.end_call(py, token, self.core.qualify(index))
                 }
@@ -291,6 +300,11 @@ impl Drain<'_> {
                 Completion::Stopped { fatal } => self.core.handle_stopped(py, fatal),
             }
         }
+    }
+
+    fn answer_client(&mut self, token: Token, answer: Vec<u8>) {
+        self.client_answers.push(ApplicationAnswer { token, index: self.port.cursor.applied(), answer: Some(answer) });
+        self.slice.read_clock();
     }
 
     /// The epoch has changed, and with it the meaning of the indexes that `Core.wait_applied` waits for.
@@ -427,18 +441,23 @@ impl Drain<'_> {
         Ok(())
     }
 
-    fn restore(&mut self, py: Python<'_>, file: Arc<dyn SnapshotFile>) -> Result<(), ApplyFailed> {
+    /// Takes one step of a restore, and returns the rest. The state and the applied index change together, in the last
+    /// step.
+    fn restore(&mut self, py: Python<'_>, mut rest: Box<Restoring>) -> Result<Option<Box<Restoring>>, ApplyFailed> {
         if self.core.has_stopped_applying() {
-            return Ok(());
+            return Ok(None);
         }
-        let index = file.head().index;
         let apply_guard = self.core.enter_apply();
-        self.core.machine.restore(py, file.clone())?;
+        let is_restored = self.core.machine.restore(py, &mut rest)?;
         drop(apply_guard);
-        self.port.results.restore(&file.head().meta);
-        self.port.cursor.set_applied(index);
         self.slice.read_clock();
-        self.core.machine.replay.on_restore(py, index)
+        if !is_restored {
+            return Ok(Some(rest));
+        }
+        let head = rest.file.head();
+        self.port.results.restore(&head.meta);
+        self.port.cursor.set_applied(head.index);
+        self.core.machine.replay.on_restore(py, head.index).map(|()| None)
     }
 
     /// Reports that entries of this size are applied. Wakes the driver if it can now deliver more entries.
@@ -454,7 +473,11 @@ impl Drain<'_> {
         if matches!(failure, Failure::Snapshot { .. }) && self.core.has_stopped_applying() {
             return; // `Core::fail_all` fails this call with the real reason: the node has ended
         }
-        let waiter = self.core.state.lock().end_waiter(token, CallOutcome::of_failure(&failure), self.slice.now_ns);
+        let waiter = match failure {
+            // The call goes on in another form, and is counted then.
+            Failure::Declined => self.core.state.lock().calls.take(token),
+            _ => self.core.state.lock().end_waiter(token, CallOutcome::of_failure(&failure), self.slice.now_ns),
+        };
         let Some(waiter) = waiter else { return };
         let failure = match failure {
             Failure::AppliedWithoutResult { index } => {
