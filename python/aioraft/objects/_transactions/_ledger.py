@@ -14,6 +14,7 @@ from .._ready_made import Dict
 from .._values import encoder
 from ._draft import Draft
 from ._history import History, Recent
+from ._keys import converter_of
 from ._receipts import Receipts
 from ._records import (
     KEY,
@@ -98,6 +99,11 @@ class SavedLedger:
 class Ledger:
     """A verdict depends on indexes and keys alone. It must not depend on values: builds encode them differently."""
 
+    receipts: Receipts
+    rejected: Recent
+    """The numbers of the commits that were not applied, for callers that have missed their verdict (rule X5)."""
+    _favoured: _Favoured | None
+
     def __init__(self, host: Host) -> None:
         self.host = host
         self._histories: dict[str, History] = {}
@@ -165,7 +171,7 @@ class Ledger:
 
     def _try_steps(self, steps: list[Step], entry: Entry) -> None:
         """Raise what a step would raise, before the first one has changed anything (rule X3)."""
-        for target in {id(step[0].target): step[0].target for step in steps if _may_fail(*step)}.values():
+        for target in {id(it.target): it.target for it, arguments in steps if _may_fail(it, arguments)}.values():
             with self.draft(target).at(entry) as draft:
                 for method, arguments in steps:
                     if method.target is target:
@@ -235,7 +241,7 @@ class Ledger:
         """Return the history of an object. The first call begins it."""
         if target._name not in self._histories:
             host = self.host
-            history = self._histories[target._name] = History(host.entry)
+            history = self._histories[target._name] = History(host.entry, converter_of(target))
 
             def mark() -> None:
                 history.changed_at = host.entry.index
@@ -271,9 +277,7 @@ class Ledger:
 
     def restore(self, saved: SavedLedger) -> None:
         """Called once the objects have the snapshot's state."""
-        self.receipts, self._favoured = saved.receipts, saved.favoured
-        self.rejected = saved.rejected
-        """The numbers of the commits that were not applied, for callers that have missed their verdict (rule X5)."""
+        self.receipts, self.rejected, self._favoured = saved.receipts, saved.rejected, saved.favoured
         targets = self.host.targets
         for history in self._histories.values():
             history.restore(None, self.host.entry)
@@ -282,8 +286,12 @@ class Ledger:
 
 
 def _may_fail(method: Method, arguments: Sequence[Any]) -> bool:
-    """False for the most common step, `Dict.put` without a `ttl`."""
-    return not (method.command == "put" and arguments[-1] is None and ready_made_base(method.target.__class__) is Dict)
+    """False for the most common step, `Dict.put` without a `ttl`. Raises if its value cannot be stored."""
+    target: Any = method.target
+    if method.command != "put" or arguments[-1] is not None or ready_made_base(target.__class__) is not Dict:
+        return True
+    target._items._write(arguments[1])  # a validator may have changed it since the caller encoded it
+    return False
 
 
 def _if_small(data: bytes) -> bytes | None:
