@@ -253,6 +253,10 @@ pub struct Plan {
     pub takes_snapshots: bool,
     /// Whether state machines are durable: they save their own state (rule D2).
     pub has_durable_state: bool,
+    /// Whether they take bookmarks. A power loss may then undo what they have saved since the last one.
+    pub takes_bookmarks: bool,
+    /// Whether disks have room, so that a log may grow as large as its snapshot.
+    pub has_spare_disks: bool,
     /// Whether processes crash and disks are slow when a snapshot is installed.
     pub has_install_faults: bool,
     /// Whether processes crash when a membership change is appended or takes effect.
@@ -514,6 +518,8 @@ impl Plan {
         if let Some(mut rng) = rare(33, 0x50, 2) {
             plan.tuning.log_bytes = *pick(&mut rng, &[1000, 6000]);
         }
+        plan.has_spare_disks = rare(34, 0x60, 4).is_some() && !plan.has_install_faults;
+        plan.takes_bookmarks = plan.has_durable_state && edition >= 34 && !has_guest && stream(0x61).u32(0..4) > 0;
         // These plans have nothing of the above, because any other fault or caller would change what is counted.
         let plain = |nodes| Self { edition, uses_files: false, ..Self::first_edition(seed, Some(nodes)) };
         if let Some(mut rng) = rare(31, 0x43, 20) {
@@ -1039,6 +1045,8 @@ impl Plan {
             session_ttl: 0,
             takes_snapshots: false,
             has_durable_state: false,
+            takes_bookmarks: false,
+            has_spare_disks: false,
             has_install_faults: false,
             has_change_faults: false,
             has_names: false,
@@ -1273,6 +1281,7 @@ mod tests {
         assert_eq!(drawn(31), 0xa776f269c6405152);
         assert_eq!(drawn(32), 0x68002ab2955bd25a);
         assert_eq!(drawn(33), 0x39a99a663288b9da);
-        assert_eq!(EDITION, 33, "a new edition needs a line of its own here");
+        assert_eq!(drawn(34), drawn(33));
+        assert_eq!(EDITION, 34, "a new edition needs a line of its own here");
     }
 }

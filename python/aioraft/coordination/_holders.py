@@ -754,8 +754,8 @@ class LockHolder:
     """The holder of a lock, a semaphore, an election or a timer, as far as this node knows."""
 
     kind: str
-    """What is held: "lock", "semaphore", "election", "every", "cron", "presence", "shard", or "share" for a process that
-    takes shards."""
+    """What is held: "lock", "semaphore", "election", "every", "cron", "presence", "shard", or "share" for a process
+    that takes shards."""
     name: str
     """The name of the lock, election or timer."""
     holder: int

@@ -12,7 +12,7 @@ docs/sync.md says which programs this is for, and how it behaves.
 
 Calls have these deadlines. If a call takes `timeout`, None removes its deadline.
 
-- `connect`, `lock`, `semaphore`, `ready`, `wait_for_leader`, `snapshot`, `wait_until`, `Queue.get` and
+- `connect`, `lock`, `semaphore`, `present`, `ready`, `wait_for_leader`, `snapshot`, `wait_until`, `Queue.get` and
   `Queue.wait_for_room` wait 10 seconds at most. Their asynchronous forms have no deadline.
 - Other calls have the deadlines in `Config`: 10 seconds for proposals and reads.
 - The first call also connects. Connecting has the deadline of `connect`, not that of the call.

@@ -57,4 +57,4 @@ async def test_l6_no_shard_runs_twice_and_a_restart_moves_only_its_own_part(tmp_
     events = sorted((int(number), float(at), int(change)) for at, number, change in lines)
     assert set(itertools.accumulate(change for *_, change in events)) == {0, 1}
     gaps = [b[1] - a[1] for a, b in itertools.pairwise(events) if a[0] == b[0] and a[2] < 0 and began < a[1] < ended]
-    print(f"{min(moves)} to {max(moves)} shards moved for a restart; a shard paused for {max(gaps):.2f} s at most")
+    sys.stdout.write(f"a restart moved {min(moves)} to {max(moves)} shards; one paused for {max(gaps):.2f} s at most\n")
