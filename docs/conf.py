@@ -38,8 +38,10 @@ site_map = {
     "Tutorial": ["docs/tutorial", "docs/serve", "examples/README"],
     "How to": [
         "docs/coordination",
+        "docs/sharing",
         "docs/recipes",
         "docs/objects",
+        "docs/transactions",
         "docs/changing-types",
         "docs/state-machines",
         "docs/changing-code",

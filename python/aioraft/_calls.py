@@ -10,9 +10,9 @@ import copy
 import datetime
 import math
 import time
-from collections.abc import Awaitable, Container, Iterable, Mapping
+from collections.abc import Awaitable, Callable, Container, Iterable, Mapping
 from types import TracebackType
-from typing import Any, Generic, Literal, Self, TypeVar, overload
+from typing import Any, Generic, Literal, Self, TypeVar, TypeVarTuple, overload
 
 from . import _core
 from ._config import DEFAULT_TIMEOUT, Config, Timeout, check_id, check_timeout, resolve_timeout
@@ -30,7 +30,9 @@ from ._errors import (
     describe_type,
     safe_repr,
 )
+from ._fences import Holding, LogId, fence_of
 from ._leadership import Leadership, LeadershipChanges, Leading, wait_until_leader_known
+from ._loops import Loops
 from ._metrics import LockMetrics, Metrics
 from ._metrics import from_core as metrics_from_core
 from ._pacing import paced_calls, paced_iterator, paces_itself, pause_after_failures
@@ -39,6 +41,7 @@ from ._state_machine import StateMachine
 from ._status import Status, from_core, why_no_leader
 from .coordination._holders import (
     DEFAULT_TTL,
+    LISTED_MAX,
     Claims,
     Leftovers,
     LockCounts,
@@ -49,9 +52,15 @@ from .coordination._holders import (
     holder_from_core,
 )
 from .coordination._lock import Election, Lock
+from .coordination._presence import Attendance, Presence
+from .coordination._shards import Owner, Shard, Share, find_owner
 from .coordination._timer import Cron, Interval, Missed, Schedule, Timer
 from .objects._objects import Objects
 from .objects._replicated import Replicated
+from .objects._transactions._channels import Channel
+from .objects._transactions._records import Key
+from .objects._transactions._run import Run, transact
+from .objects._transactions._transaction import Transaction
 
 __all__ = ["Calls", "CoordinationCalls", "ReplicaCalls", "wait_uninterrupted"]
 
@@ -87,6 +96,7 @@ class CoordinationCalls(abc.ABC):
 
     _config: Config
     _lock_totals: LockCounts
+    _log_id: LogId
     _session_ttl: float = math.inf
     _is_process_ending = False
     """Whether this node or client closes because its process ends. The work under its locks then ends, too."""
@@ -96,6 +106,10 @@ class CoordinationCalls(abc.ABC):
     @abc.abstractmethod
     def _running_core(self) -> Core:
         """Return the core if it runs. Raises if it has stopped, is closed or is closing."""
+
+    @abc.abstractmethod
+    async def read_barrier(self) -> int:
+        """See `Calls.read_barrier`."""
 
     def lock(
         self, name: str, ttl: float = DEFAULT_TTL, timeout: float | None = None, *, note: str | None = None
@@ -223,6 +237,68 @@ class CoordinationCalls(abc.ABC):
             )
         return self._timer(name, Cron(expression, tz), missed, ttl)
 
+    def present(
+        self, name: str, value: object = None, *, ttl: float = DEFAULT_TTL, timeout: float | None = None
+    ) -> Attendance:
+        """Show this process to `presence(name)` during an `async with`.
+
+        ```python
+        async with node.present("workers", {"url": url}):
+            await serve()
+        ```
+
+        `value`: what JSON can hold, in at most 700 bytes. Operators see it, so it must have no secrets.
+
+        The presence ends as a lock would: with the body, with the process, or after `ttl` without contact. But the body
+        is never cancelled, and the presence returns by itself when the cluster can be reached again.
+
+        `timeout`: seconds for entering; None waits for ever. Raises `LockTimeoutError`.
+        """
+        return Attendance(self._claims, name, value, ttl=ttl, timeout=timeout)
+
+    def presence(self, name: str) -> Presence:
+        """Return who is `present` under this name: `async for alive in node.presence("workers").watch()`."""
+        return Presence(self._claims, self._current_holders, name)
+
+    async def share(
+        self, name: str, *, shards: int, run: Callable[[Shard], object], value: object = None, ttl: float = DEFAULT_TTL
+    ) -> None:
+        """Run this process's part of `shards` shards, until this call is cancelled or the node is closed.
+
+        ```python
+        async def poll(shard: aioraft.Shard) -> None:
+            while True:
+                await fetch([url for url in feeds if url in shard])
+
+
+        await node.share("feeds", shards=64, run=poll)  # in every process
+        ```
+
+        The shards are spread evenly over all nodes and clients that make this call. Each is a lock, and `run` is the
+        body under it, in a task of its own: it is cancelled before another process gets the shard. If it returns or
+        raises, it is called again after a pause, which grows from 0.1 to 5 seconds. Exceptions are logged and counted.
+
+        `shards`: 1 to 4,096. A process with another number waits until the earlier processes have ended.
+        `value`: what `owner` returns for this process, as for `present`. See `CoordinationCalls` for the rest.
+        """
+        share, what, group = (
+            Share(self._claims, name, shards, run, value, ttl),
+            f"the share {name!r}",
+            self._log_id.group,
+        )
+        self._running_core()
+        if any((worker.what, worker.group) == (what, group) for worker in self._loops.workers):
+            raise ConfigError(f"this node or client takes part in {what} already: call share() once")
+        await self._loops.run(what, group, share.take_part)
+
+    async def owner(self, name: str, key: str) -> Owner | None:
+        """Return the process that has the shard of `key` in the share `name`; None while that shard has none.
+
+        This is what this node knows, so the shard may have moved: let the receiver write with `holding=shard`. Raises
+        as `locks` does.
+        """
+        return await find_owner(self._holders, name, key)
+
     async def locks(self, *, limit: int = 1000) -> list[LockHolder]:
         """Return the holders of all locks in the cluster, by kind and name, for dashboards and operators.
 
@@ -234,10 +310,17 @@ class CoordinationCalls(abc.ABC):
         """
         if not isinstance(limit, int) or isinstance(limit, bool) or not 1 <= limit <= 1_000_000:
             raise ConfigError(f"limit = {safe_repr(limit)}: it must be a whole number from 1 to 1000000")
+        return await self._holders(None, limit)
+
+    async def _current_holders(self, name: str) -> list[LockHolder]:
+        await self.read_barrier()
+        return await self._holders(name, LISTED_MAX)
+
+    async def _holders(self, name: str | None, limit: int) -> list[LockHolder]:
         seconds = self._config.read_timeout
         try:
             async with asyncio.timeout(seconds):
-                return [holder_from_core(held) for held in await self._running_core().locks(limit)]
+                return [holder_from_core(held) for held in await self._running_core().locks(limit, name)]
         except TimeoutError as error:
             raise ReadTimeoutError(f"for {seconds} s no node has answered the request for the list of locks") from error
 
@@ -251,9 +334,13 @@ class CoordinationCalls(abc.ABC):
         if self._held is None:
             timeout = self._config.propose_timeout
             self._held = Claims(
-                core, _core.Claims(core), timeout, self._session_ttl, self._leftovers(), self._lock_totals
+                core, _core.Claims(core), timeout, self._session_ttl, self._leftovers(), self._lock_totals, self._log_id
             )
         return self._held
+
+    @property
+    def _loops(self) -> Loops:
+        return self._log_id.home
 
     def _leftovers(self) -> Leftovers | None:
         """Return the claims that this node's earlier copies have left, if this is a node's copy of a group."""
@@ -275,10 +362,12 @@ class CoordinationCalls(abc.ABC):
         """Release all locks, in half of `Config.close_timeout` at most; return how much of that timeout is left."""
         began = time.monotonic()
         if self._held is not None:
-            await self._held.close(self._config.close_timeout / 2)
+            await self._held.close((self._config.close_timeout - self._loops.closing_s) / 2)
         return max(0.0, self._config.close_timeout - (time.monotonic() - began))
 
 
+Args = TypeVarTuple("Args")
+V = TypeVar("V")
 R = TypeVar("R")
 T = TypeVar("T", bound=Replicated)
 
@@ -306,6 +395,7 @@ class Calls(CoordinationCalls, Generic[R]):
             raise ConfigError(f"config = {safe_repr(config)}: it must be an aioraft.Config")
         self._config = config
         self._lock_totals = LockCounts()
+        self._log_id = LogId(Loops(config.close_timeout), 0)
         self._propose_timeout = config.propose_timeout
         self._read_timeout = config.read_timeout
         self._running: Core | None = None
@@ -402,7 +492,9 @@ class Calls(CoordinationCalls, Generic[R]):
     # Writing and reading
 
     @paces_itself
-    async def propose(self, data: Data, *, key: str | None = None, timeout: Timeout = DEFAULT_TIMEOUT) -> R:
+    async def propose(
+        self, data: Data, *, key: str | None = None, timeout: Timeout = DEFAULT_TIMEOUT, holding: Holding | None = None
+    ) -> R:
         """Propose `data`, which every node applies once, and return what `apply` returned on this node.
 
         Any node can propose: it forwards the proposal to the leader, and sends it again if that fails. The proposal is
@@ -414,6 +506,9 @@ class Calls(CoordinationCalls, Generic[R]):
         others raise `AppliedWithoutResultError`. So a command can be proposed again after a crash, or when an HTTP
         request is repeated. The cluster remembers a key for `Config.key_lifetime`.
 
+        `holding`: the grant of a lock, semaphore or election, or a tick, from this same node, client or group. The
+        proposal takes effect only if that still holds at its entry in the log, so it never follows the next holder's.
+
         `timeout`: seconds, by default `Config.propose_timeout`; None waits for ever.
 
         Raises:
@@ -423,6 +518,7 @@ class Calls(CoordinationCalls, Generic[R]):
           session has expired. It may be applied.
         - `ApplyError`: `apply` raised the exception in `__cause__`. The proposal counts as applied.
         - `AppliedWithoutResultError`: applied, but this node learned of it from a snapshot; or `key` was used before.
+        - `LockLostError`: not applied, because `holding` had ended.
         - `NodeClosedError`, `FatalError`: see their `outcome`.
 
         Cancelling stops the waiting, not the proposal.
@@ -435,10 +531,12 @@ class Calls(CoordinationCalls, Generic[R]):
             if core.full:
                 seconds = await wait_for_room(core, seconds)
             result: R  # an annotation, because `cast` would add a function call to each proposal
-            if key is None:
+            if key is None and holding is None:
                 result = await core.propose_in_task(data, seconds)
             else:
-                result = await core.propose_in_task(data, seconds, key=encode_key(key, self._config.key_lifetime))
+                digest = None if key is None else encode_key(key, self._config.key_lifetime)
+                fence = None if holding is None else fence_of(holding, self._log_id, core)
+                result = await core.propose_in_task(data, seconds, key=digest, fence=fence)
         except Exception:
             await pause_after_failures()
             raise
@@ -479,6 +577,60 @@ class Calls(CoordinationCalls, Generic[R]):
 
     def _propose_all(self, items: list[Data], seconds: float | None) -> Awaitable[list[Any]]:
         return propose_slices(self._core, items, seconds, self._config.max_entry_bytes)
+
+    async def transact(
+        self,
+        function: Callable[[Transaction, *Args], Awaitable[V]],
+        /,
+        *args: *Args,
+        key: str | None = None,
+        timeout: Timeout = DEFAULT_TIMEOUT,
+        holding: Holding | None = None,
+    ) -> V:
+        """Run `function(transaction, *args)`, apply all its writes or none, and return its result.
+
+        ```python
+        async def pay(t: aioraft.Transaction, payer: str, amount: int) -> None:
+            await t.on(balances).put(payer, (await t.on(balances).get(payer) or 0) - amount)
+            await t.on(receipts).put(f"{payer} has paid {amount}")
+
+
+        await node.transact(pay, "ada", 5)
+        ```
+
+        It takes effect as if it had run alone at one moment during this call. The function runs in this task, and runs
+        again if what it has read has changed meanwhile. It is never replayed. If it raises, nothing is written, and
+        this call raises the same exception. docs/transactions.md has the limits.
+
+        `key`: an idempotency key. Once a transaction with this key has written, later ones return its result without
+        running, for `Config.key_lifetime`. The result must take at most 1 KiB, and have the function's declared type.
+
+        `timeout`: seconds for all runs together, by default `Config.propose_timeout`; None tries for ever. It does not
+        interrupt the function. `holding`: as for `propose`.
+
+        Raises:
+        - `NotCommittedError` (`ProposalTimeoutError`, `ProposalTooLargeError`, `MemoryLimitError`): nothing is written.
+          If a command has failed, as `put` does on a full queue, its exception is the `__cause__`.
+        - `LockLostError`: nothing is written, because `holding` had ended.
+        - `OutcomeUnknownError`: all of it may be applied, or none. Repeat it only with the same `key`.
+        - `AppliedWithoutResultError`: `key` was used before, and that result was not kept.
+        - `ConfigError`; `NodeClosedError`, `FatalError`: see their `outcome`.
+
+        If it is cancelled after the function has returned, it may still be applied.
+        """
+        result: V = await transact(self._begin_run(function, key, timeout, holding), function, args)
+        return result
+
+    def _begin_run(
+        self, function: Callable[..., Any], key: str | None, timeout: Timeout, holding: Holding | None
+    ) -> Run:
+        self._running_core()
+        digest = None if key is None else Key.of(key, "", self._config.key_lifetime)
+        return Run(self._channel, function, digest, holding, resolve_timeout(timeout, self._propose_timeout))
+
+    @abc.abstractmethod
+    def _channel(self) -> Channel:
+        """Return the way to the log that the next attempt at a transaction takes."""
 
     async def query(self, question: Data, *, stale: bool = False, timeout: Timeout = DEFAULT_TIMEOUT) -> Any:
         """Call `query` of the state machine, and return its result; see `StateMachine.query`.
@@ -586,7 +738,7 @@ class Calls(CoordinationCalls, Generic[R]):
 
         Can be called from any thread, and after the node has ended. `aioraft.prometheus` exports all of it.
         """
-        return metrics_from_core(self._core.metrics(), self._lock_metrics())
+        return metrics_from_core(self._core.metrics(), self._lock_metrics(), self._loops.metrics())
 
     @property
     def cluster(self) -> str:
@@ -704,6 +856,11 @@ class ReplicaCalls(Calls[R]):
         elif self._replay is not None:
             await self._replay.wait()
         return self.state_machine.query(question)
+
+    def _channel(self) -> Channel:
+        if not isinstance(self._state_machine, Objects):
+            raise ConfigError(f"{self._display_name} has no replicated objects, which transactions need: see objects=")
+        return self._state_machine.channel()
 
     # Leadership
 

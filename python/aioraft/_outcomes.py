@@ -20,6 +20,7 @@ from ._entries import APPLICATION
 from ._errors import ApplyError, ConfigError, NotCommittedError, RemoteError
 
 if TYPE_CHECKING:
+    from ._core import Core
     from ._state_machine import StateMachine
 
 __all__ = [
@@ -32,11 +33,13 @@ __all__ = [
     "await_query",
     "declare_error",
     "decode",
+    "error_of",
     "msgpack",
     "of_error",
     "of_result",
     "too_long",
     "unwrap_result",
+    "wait",
 ]
 
 _RESULT: Final = b"\0"
@@ -142,6 +145,14 @@ def admits(machine: Any, commands: list[bytes]) -> bool:
         return False
 
 
+def wait(machine: Any, core: Core, token: int, question: bytes | None) -> None:
+    """Begin a client's wait at the replicated objects. Without a `question`, end it."""
+    if hasattr(machine, "query_object"):
+        machine.client_waits.handle(token, question)
+    elif question is not None:
+        core.answer_wait(token, of_error(ConfigError("these nodes have no replicated objects")))
+
+
 # On a client
 
 
@@ -158,7 +169,12 @@ def unwrap_result(outcome: bytes) -> bytes:
     """
     if outcome[:1] == _RESULT:
         return outcome[1:]
-    raise _decode_error(*json.loads(outcome[1:]))
+    raise error_of(outcome)
+
+
+def error_of(outcome: bytes) -> Exception:
+    """Undo `of_error`."""
+    return _decode_error(*json.loads(outcome[1:]))
 
 
 def _decode_error(module: str, name: str, text: str, args: list[Any] | dict[str, Any] | None) -> Exception:

@@ -36,6 +36,7 @@ from ._errors import (
     TransferTimeoutError,
     WrongLoopError,
 )
+from ._fences import Holding
 from ._groups import ClientGroups, Group, Groups
 from ._leadership import Leadership, LeadershipChanges, Leading, Term
 from ._metrics import (
@@ -54,7 +55,10 @@ from ._metrics import (
 from ._node import Node
 from ._state_machine import SnapshotData, StateMachine
 from ._status import GroupCounts, GroupHealth, GroupInfo, GroupOrder, MemoryStatus, PeerState, PeerStatus, Role, Status
+from .coordination import Shard
 from .objects import Replicated, command, migration, query
+from .objects._transactions._guarded import using
+from .objects._transactions._transaction import Transaction
 
 __all__ = [
     "DEFAULT_TIMEOUT",
@@ -84,6 +88,7 @@ __all__ = [
     "GroupOrder",
     "Groups",
     "Histogram",
+    "Holding",
     "Leadership",
     "LeadershipChanges",
     "Leading",
@@ -120,6 +125,7 @@ __all__ = [
     "RemovedError",
     "Replicated",
     "Role",
+    "Shard",
     "SnapshotData",
     "SnapshotError",
     "SnapshotMetrics",
@@ -130,6 +136,7 @@ __all__ = [
     "SupersededError",
     "Term",
     "Timeout",
+    "Transaction",
     "TransferError",
     "TransferTimeoutError",
     "UpdateMember",
@@ -138,4 +145,5 @@ __all__ = [
     "connect",
     "migration",
     "query",
+    "using",
 ]

@@ -89,6 +89,13 @@ pub enum Mutant {
     RepeatContext,
     /// A read barrier does not wait until the application has applied its index (rule C6).
     BarrierIgnoresCursor,
+    /// A follower's read is answered before the leader has committed an entry of its term (rule C6).
+    ReadBeforeOwnTerm,
+    /// A leader and a follower confirm a read although they are a majority of only the new voters of a joint
+    /// configuration (rule C6).
+    ReadIgnoresOutgoingVoters,
+    /// A leader and a learner confirm a read, as if they were two of three voters (rule C6).
+    ReadCountsLearner,
     /// A new leader ignores the timestamps of entries that it has not applied yet: replicated time can go back.
     StampFromApplied,
     /// A new leader continues from the last timestamp in its log, however old that is: deadlines are late (rule T1).
@@ -134,6 +141,10 @@ pub enum Mutant {
     RestoreTooEarly,
     /// A durable state machine gets entries again that it already contains (rule D2).
     IgnoreDurable,
+    /// A follower or a backup gets a bookmark, which lacks the application's state (rule D5).
+    SendBookmark,
+    /// A starting application restores a bookmark, if the last entries before that were not for it (rule D5).
+    RestoreBookmark,
     /// A snapshot contains the sessions at the time when it is taken, not those at its index (rule C2).
     SessionsLaterThanCapture,
     /// A read request without a context is passed to raft-rs.
@@ -189,6 +200,16 @@ pub enum Mutant {
     ClientIgnoresRecovery,
     /// All commands with the same idempotency key are applied, not only the first.
     ForgetKeys,
+    /// The fence of a command is checked when it is proposed, not at its entry (rule L5).
+    FenceCheckedEarly,
+    /// A process that has lost its presence does not join again.
+    PresenceNeverReturns,
+    /// The shards that remain after an even division get no holder (rule L6).
+    ShardsWithoutRemainder,
+    /// A process with too many shards gives up all of them (rule L6).
+    ShardsAllMove,
+    /// The release of a shard does not wake the processes that wait for one.
+    FreeShardsUnnoticed,
     /// The keys of commands are lost when a snapshot is restored (rule C2).
     SnapshotWithoutKeys,
     /// A connection on which nothing arrives is kept open.
@@ -253,7 +274,7 @@ pub enum Mutant {
 #[cfg(feature = "mutants")]
 impl Mutant {
     /// All bugs.
-    pub const ALL: [Self; 112] = [
+    pub const ALL: [Self; 122] = [
         Self::AcknowledgeBeforeFsync,
         Self::AnswerEmptyReadyAtOnce,
         Self::PersistOutOfOrder,
@@ -283,6 +304,9 @@ impl Mutant {
         Self::JoinRoundUnderWay,
         Self::RepeatContext,
         Self::BarrierIgnoresCursor,
+        Self::ReadBeforeOwnTerm,
+        Self::ReadIgnoresOutgoingVoters,
+        Self::ReadCountsLearner,
         Self::StampFromApplied,
         Self::StampFromLastEntry,
         Self::CountTimeTwice,
@@ -304,6 +328,8 @@ impl Mutant {
         Self::LoseVoteAtInstall,
         Self::RestoreTooEarly,
         Self::IgnoreDurable,
+        Self::SendBookmark,
+        Self::RestoreBookmark,
         Self::SessionsLaterThanCapture,
         Self::AdmitEmptyRead,
         Self::IgnoreAbortedTransfer,
@@ -330,6 +356,11 @@ impl Mutant {
         Self::ClientRepeatsInNextSession,
         Self::ClientIgnoresRecovery,
         Self::ForgetKeys,
+        Self::FenceCheckedEarly,
+        Self::PresenceNeverReturns,
+        Self::ShardsWithoutRemainder,
+        Self::ShardsAllMove,
+        Self::FreeShardsUnnoticed,
         Self::SnapshotWithoutKeys,
         Self::KeepSilentConnections,
         Self::DialLoggedOnly,

@@ -110,6 +110,7 @@ impl World {
             client_socket: None,
             durable_applied: kept.as_ref().map(|kept| kept.through),
             has_durable_state: self.plan.has_durable_state,
+            takes_bookmarks: self.plan.takes_bookmarks,
             checks_replays: self.plan.checks_replays,
             logger: slog::Logger::root(slog::Discard, slog::o!()),
             dispatch: tracing::Dispatch::none(),
@@ -142,7 +143,8 @@ impl World {
         let (session_ttl_min, load_warm_up) = (Duration::ZERO, Duration::from_secs(3));
         let settings = NodeSettings { session_ttl_min, load_warm_up, turns_at_once: 2, ..options.node_settings() };
         let cursor = Arc::new(Cursor::at(applied));
-        let node = Node::new(settings, replica, cursor.clone(), groups, members, self.moment(machine));
+        let mut node = Node::new(settings, replica, cursor.clone(), groups, members, self.moment(machine));
+        node.handle_disk_usage(0, if self.plan.has_spare_disks { u64::MAX } else { 0 });
         Ok(Box::new(Process {
             pid,
             id,
@@ -219,6 +221,10 @@ impl World {
         if kind == Crash::PowerLoss {
             self.machines[machine].clock.reboot(&mut self.rng);
             self.machines[machine].faults.is_off = true;
+            if self.plan.takes_bookmarks && self.rng.bool() {
+                let storage = &mut self.machines[machine].storage;
+                storage.saved_state.clone_from(&storage.synced_state);
+            }
         }
         self.remove_process(machine, process, kind == Crash::PowerLoss, &StopReason::Crashed);
     }

@@ -4,6 +4,8 @@
 //!
 //! In some runs applications also use locks in their copies of groups, which move.
 
+mod sharers;
+
 use std::collections::{BTreeMap, BTreeSet};
 
 use super::clock::{Time, MS, SECOND};
@@ -16,6 +18,7 @@ use crate::caller::lease::length_ns as lease;
 use crate::caller::lease::{initial_margin_ns, renewal_due_ns};
 use crate::caller::ClaimNumbers;
 use crate::engine::command::{Command, CommandKind};
+use crate::engine::coordination::Holder;
 use crate::engine::{Failure, GroupId, Token, WatchUntil, FIRST_GROUP};
 use crate::port::{ClaimAnswer, ClaimId, CoordinationAction, Proposal, Request};
 
@@ -52,6 +55,7 @@ pub struct ApplicationLocks {
     /// When the last renewal was sent.
     renewal_sent_ns: u64,
     pending: BTreeMap<Token, LockCall>,
+    sharer: sharers::Sharer,
 }
 
 impl ApplicationLocks {
@@ -67,7 +71,7 @@ impl ApplicationLocks {
 
     /// How many commands are pending.
     pub fn open_calls(&self) -> usize {
-        self.pending.values().filter(|call| !matches!(call, LockCall::Watch { .. })).count()
+        self.pending.values().filter(|call| !matches!(call, LockCall::Watch { .. } | LockCall::Holders(_))).count()
     }
 }
 
@@ -93,6 +97,8 @@ pub struct LockCalls {
     pub rng: fastrand::Rng,
     /// The last number given to a call or to the name of a new lock.
     pub count: u64,
+    /// The lock that a node's application got last in the first group.
+    pub last_grant: Option<(u64, Holder)>,
 }
 
 impl LockCalls {
@@ -113,6 +119,7 @@ struct HeldLock {
 enum LockCall {
     Acquire { claim: ClaimId, sent_ns: u64 },
     Watch { claim: ClaimId },
+    Holders(&'static str),
     Renew { sent_ns: u64 },
     Tick { name: u64 },
     Release { claim: ClaimId },
@@ -146,6 +153,9 @@ impl World {
             locks.renewal_sent_ns = now_ns;
             self.propose_lock_action(process, group, LockCall::Renew { sent_ns: now_ns }, &CoordinationAction::Renew);
         }
+        if self.plan.shards > 0 {
+            return self.maintain_shards(machine, process, now_ns);
+        }
         let may_begin = !process.node.is_closing()
             && self.now < HEALED_AT + LAST_CLAIM_DELAY
             && self.plan.idle_period(self.now).is_none()
@@ -153,6 +163,15 @@ impl World {
         if may_begin && process.locks(group).claims.len() < CLAIMS_MAX && self.callers.locks.rng.u32(0..4) == 0 {
             self.request_lock(machine, process, group, now_ns);
         }
+    }
+
+    /// Gives some commands a fence with the newest grant, which may have ended, or may end while they are under way.
+    pub(super) fn maybe_fence(&mut self, machine: MachineId, call: Token, command: Command) -> Command {
+        let (locks, percent) = (&mut self.callers.locks, self.plan.fenced_percent);
+        let grant = locks.last_grant.filter(|_| percent > 0 && self.now < HEALED_AT && locks.rng.u32(0..100) < percent);
+        let Some((name, holder)) = grant else { return command };
+        self.report(machine, &MachineEvent::Fences { call, name, token: holder.token });
+        command.with_fence(holder).expect("commands for the application take a fence")
     }
 
     fn lock_ttl(&self, group: GroupId) -> Time {
@@ -261,6 +280,7 @@ impl World {
                 self.handle_claim_answer(machine, process, group, claim, answer);
             }
             (LockCall::Watch { claim }, answer) => self.handle_claim_answer(machine, process, group, claim, answer),
+            (LockCall::Holders(_), _) => process.locks(group).sharer.is_woken = true,
             (LockCall::Renew { sent_ns }, _) => self.handle_renewal(machine, process, group, sent_ns),
             (LockCall::Tick { name }, ClaimAnswer::Tick { tick, is_claimed: true, .. }) => {
                 self.report(machine, &MachineEvent::ClaimedTick { name, at_ns: tick.at_ns, token: tick.token });
@@ -300,7 +320,12 @@ impl World {
             ClaimAnswer::Holds(token) => {
                 let longest = if self.now < HEALED_AT { 3 * SECOND } else { 50 * MS };
                 let until = self.now + self.callers.locks.rng.u64(0..longest);
+                let until = if self.plan.shards > 0 { Time::MAX } else { until };
                 claim_state.held = Some(HeldLock { token: *token, until });
+                if group == FIRST_GROUP {
+                    let holder = Holder { owner: self.machines[machine].node, claim, token: *token };
+                    self.callers.locks.last_grant = Some((name, holder));
+                }
                 self.trace_lock(machine, name, || format!("holds claim {claim} with token {token}"));
                 let now_ns = self.machines[machine].clock.now(self.now).boottime_ns;
                 let ttl = self.lock_ttl(group);
@@ -313,6 +338,11 @@ impl World {
                 let keep_ns = if self.plan.loses_answers { 5 * SECOND } else { 0 };
                 let action = CoordinationAction::Tick { claim, at_ns, is_replicated: false, is_done: false, keep_ns };
                 self.propose_lock_action(process, group, LockCall::Tick { name }, &action);
+            }
+            // A shard is taken only if it is free.
+            ClaimAnswer::Waits if self.plan.shards > 0 => {
+                process.locks(group).claims.remove(&claim);
+                self.release_claim(process, group, claim);
             }
             ClaimAnswer::Waits => {
                 if (FIRST_SINGLE_USE_LOCK..FIRST_GROUP_LOCK).contains(&name) {

@@ -6,6 +6,7 @@ from __future__ import annotations
 
 import asyncio
 import contextlib
+import time
 from collections.abc import Callable, Mapping
 from typing import TYPE_CHECKING, Any, Final, Generic, Never, TypeVar
 from weakref import WeakValueDictionary
@@ -22,7 +23,9 @@ from .._errors import (
 from .._outcomes import WHY_STOPPED, msgpack
 from .._pacing import paced_calls
 from .._session import Session
-from ..objects._replicated import Replicated
+from ..objects._objects import Objects
+from ..objects._replicated import UNATTACHED, Replicated
+from ..objects._transactions._channels import Channel
 from ._group import STATE, Group, Home, check_state, make_state
 
 if TYPE_CHECKING:
@@ -62,8 +65,12 @@ class RemoteGroup(Group[S]):
         self._forget = forget
         self.obstacle: str | None = None
         """Why `connect` has not ended, if a copy of the group has stopped."""
-        objects = {STATE: state} if isinstance(state, Replicated) else {}
-        self._session = Session(self._config, self._cluster, session_ttl, objects)
+        objects: Mapping[str, Replicated] = {STATE: state} if isinstance(state, Replicated) else {}
+        if isinstance(state, Objects):
+            objects = state.targets
+            for target in objects.values():
+                target._home = UNATTACHED  # they belong to the session instead
+        self._session = Session(self._config, self._cluster, session_ttl, objects, self._log_id)
 
     async def connect(self, addresses: list[str]) -> None:
         """Open a session in the group, on one of the nodes at `addresses`."""
@@ -112,12 +119,16 @@ class RemoteGroup(Group[S]):
 
     async def aclose(self) -> None:
         """Release locks, let pending calls end, and close the session. `open` connects again."""
-        await self._close(0.0)
+        began = time.monotonic()
+        try:
+            await self._loops.close_group(self._group_id)
+        finally:
+            await self._close(time.monotonic() - began)
 
     async def close_with_home(self) -> None:
         """Close as `aclose` does, within half of `Config.close_timeout`. The node or client needs the other half."""
         self._is_process_ending = self._home._is_process_ending
-        await self._close(self._config.close_timeout / 2)
+        await self._close((self._config.close_timeout + self._loops.closing_s) / 2)
 
     async def _close(self, spent_s: float) -> None:
         own_locks = self._release_own_locks()
@@ -162,6 +173,11 @@ class RemoteGroup(Group[S]):
         return ConfigError(
             f"{what}: this process has no copy of {self._display_name}; call query(), or ask a node that has one"
         )
+
+    def _channel(self) -> Channel:
+        if self._session.channel is None:
+            raise self._not_running_error()
+        return self._session.channel
 
     def _find_object(self, kind: type[T], name: str) -> Replicated:
         return self._session.remote.find(kind, name)

@@ -19,12 +19,17 @@ and the check of a replay. `_gate` refuses commands for which a voter has no mem
 `_table` has `Table`, and `_deadlines` has `Deadlines`. `_hints` reads annotations, `_shapes` describes the types in
 them, and `_composite` encodes those that msgspec does not. `_raised` brings declared exceptions to clients. When types
 change, `_stored_types` and `_logged_types` know with which shapes the snapshot and the log were written, and
-`_conversion` refuses the values or runs their `_migrations`.
+`_conversion` refuses the values or runs their `_migrations`. `_lookup` finds what a client names.
+`_transactions` is a package of its own.
+
+`_turns` decides which waiters of a queue are woken. `_query_watch` follows the result of any query, which `_results`
+keeps current on the node. A client waits through `_remote_wait`, and `_client_waits` stands in for it on the node.
 """
 
 from ._deadlines import Deadlines
 from ._migrations import migration
 from ._objects import Objects, ObjectsMismatch
+from ._query_watch import wait_until, watch_query
 from ._queue import Job, Queue
 from ._ready_made import Counter, Dict, List, Map, Set
 from ._replicated import Command, Local, Query, QueryCall, Replicated, command, query
@@ -54,4 +59,6 @@ __all__ = [
     "command",
     "migration",
     "query",
+    "wait_until",
+    "watch_query",
 ]

@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import asyncio
 import contextlib
+import math
 from collections.abc import Iterator, Mapping
 from typing import Any, Final, Generic, NamedTuple, TypeVar
 
@@ -11,6 +12,7 @@ from .._config import check_timeout
 from .._core import ReadyItems
 from .._errors import RaftError, ReadTimeoutError
 from .._memory import ROW_BYTES
+from .._outcomes import DeclinedError
 from .._pacing import Deadline
 from .._status import NO_LEADER
 from ._deadlines import Deadlines
@@ -18,7 +20,8 @@ from ._growth import decoded_bytes, grows, handles
 from ._levels import since_level
 from ._replicated import Local, Replicated, command, query
 from ._table import Table
-from ._waiting import Waiters, wait_or_move
+from ._turns import Turns
+from ._waiting import wait_or_move
 
 __all__ = ["Job", "Queue"]
 
@@ -36,7 +39,7 @@ class Job(NamedTuple, Generic[T]):
     """The number of the lease, which no other lease has. `done`, `renew` and `give_back` take it."""
 
 
-def _has_few_leases(queue: Queue[Any], _: float) -> bool:
+def _has_few_leases(queue: Queue[Any], *_: float) -> bool:
     return len(queue._leases) < _FREE_LEASES_MAX
 
 
@@ -71,19 +74,22 @@ class Queue(Replicated, Generic[T]):
     _is_counting: bool = False
     """Whether attempts are counted. Older builds do not count them, and all replicas must agree. So counting begins
     with the first `take` of version 2, which is proposed only once every voter knows that version."""
+    _last_number: int = 0
+    """The highest number of an item that is not the index of its entry: a transaction can put several items. From then
+    on, a delayed item has its negated number in `_ends`, because a lease may have the same number."""
     _ready: Local[ReadyItems]
     """The items that can be taken."""
     _restored_ready: Local[ReadyItems | None] = None
     """Those of a snapshot, from `_prepare_load` until `load`."""
     _deadlines: Local[Deadlines[int]]
-    _consumers: Local[Waiters]
-    _producers: Local[Waiters]
+    _consumers: Local[Turns]
+    _producers: Local[Turns]
 
     def __init__(self, *, maxsize: int = 0, attempts: int = 0) -> None:
         self._maxsize, self._attempts_max = maxsize, attempts
         self._ready = ReadyItems()
         self._deadlines = Deadlines(self, self._ends)
-        self._consumers, self._producers = Waiters(self), Waiters(self)
+        self._consumers, self._producers = Turns(self, self._count_ready), Turns(self, self._count_room)
 
     @command(version=2)
     @grows(4)
@@ -92,8 +98,10 @@ class Queue(Replicated, Generic[T]):
         caused by an OverflowError.
         """
         if 0 < self._maxsize <= len(self._items):
+            self._producers.note_missed()
             raise OverflowError(f"the queue is full, with {len(self._items)} items: see wait_for_room")
-        number = self.entry.index
+        self._producers.note_used()
+        number = self._new_number()
         if delay:
             self._delay(number, delay)
         self._items[number] = (priority, item)
@@ -103,7 +111,7 @@ class Queue(Replicated, Generic[T]):
     @put.before(1)
     @grows(2)
     def _put_1(self, item: T, priority: int = 0) -> None:
-        number = self.entry.index
+        number = self._new_number()
         self._items[number] = (priority, item)
         self._offer(number, priority)
 
@@ -114,7 +122,7 @@ class Queue(Replicated, Generic[T]):
         self, item: T, priority: int = 0, delay: float = 0.0, attempts: int = 0, failed: bool = False
     ) -> None:
         """Add an item that has had `attempts` already, or was set aside: for `aioraft import`."""
-        number = self.entry.index
+        number = self._new_number()
         if failed:
             self._failed[number] = (priority, item)
             return
@@ -129,9 +137,11 @@ class Queue(Replicated, Generic[T]):
     async def wait_for_room(self, *, timeout: float | None = None) -> None:
         """Wait until the queue is not full. If another producer was quicker, `put` still fails.
 
+        One producer is woken for each free place, and another if that one puts nothing for half a second.
+
         `timeout`: seconds; None waits for ever. Raises `ReadTimeoutError`.
         """
-        await self._until("_has_room", "_producers", timeout, "the queue was full")
+        await self._until("_has_room", timeout, "the queue was full")
 
     async def get(self, *, lease: float = 30.0, timeout: float | None = None) -> Job[T]:
         """Wait for an item, and lease it for `lease` seconds. If the call is cancelled, it takes no item.
@@ -140,7 +150,7 @@ class Queue(Replicated, Generic[T]):
         """
         deadline = Deadline(check_timeout(timeout))
         while True:
-            await self._until("_has_ready", "_consumers", deadline.seconds(), "there was no item")
+            await self._until("_has_ready", deadline.seconds(), "there was no item")
             taking = asyncio.ensure_future(self._take(lease))
             try:
                 job = await asyncio.shield(taking)
@@ -158,19 +168,30 @@ class Queue(Replicated, Generic[T]):
         """Lease the next item for `lease` seconds; return None if there is none."""
         if not self._is_counting:
             self._is_counting = True
-        return self._take_next(lease)
+        return self._take_next(self.entry.index, lease)
 
     @take.before(1)
     @grows(3, unless=_has_few_leases)
     def _take_1(self, lease: float = 30.0) -> Job[T] | None:
-        return self._take_next(lease)
+        return self._take_next(self.entry.index, lease)
 
-    def _take_next(self, lease: float) -> Job[T] | None:
+    @command
+    @since_level(5)
+    @grows(3, unless=_has_few_leases)
+    def _take_as(self, number: int, lease: float = 30.0) -> Job[T] | None:
+        """As `take`, for a transaction, which chooses the number of the lease."""
+        if number in self._ends:
+            raise ValueError("the number that was drawn for the lease is in use: repeat the transaction")
+        self._is_counting = True
+        return self._take_next(number, lease)
+
+    def _take_next(self, index: int, lease: float) -> Job[T] | None:
         if not self._ready:
+            self._consumers.note_missed()
             return None
-        index = self.entry.index
         self._deadlines.set(index, lease)
         number = self._ready.pop()
+        self._consumers.note_used()
         self._leases[index] = number
         return Job(self._items[number][1], index)
 
@@ -238,7 +259,7 @@ class Queue(Replicated, Generic[T]):
         """Remove all items, also leased ones and those that were set aside."""
         for table in (self._items, self._leases, self._ends, self._delayed, self._returns, self._failed):
             table.clear()
-        self._is_counting = False
+        self._is_counting, self._last_number = False, 0
         self._ready = ReadyItems()
         self._deadlines.restart()
         self._producers.wake()
@@ -275,10 +296,31 @@ class Queue(Replicated, Generic[T]):
     def _has_room(self) -> bool:
         return not 0 < self._maxsize <= len(self._items)
 
-    async def _until(self, condition: str, waiters: str, seconds: float | None, otherwise: str) -> None:
-        """Wait until the query `condition` returns true. A node runs it on its replica, whose attribute `waiters` wakes
-        it, and a client asks its node.
-        """
+    def _count_ready(self) -> int:
+        return len(self._ready)
+
+    def _count_room(self) -> float:
+        return self._maxsize - len(self._items) if self._maxsize > 0 else math.inf
+
+    def _turns_for(self, condition: str) -> Turns:
+        return self._consumers if condition == "_has_ready" else self._producers
+
+    async def _wait_for_turn(self, condition: str, seconds: float | None) -> bool:
+        query = self._schema().queries[condition]
+        if (remote := self._home.remote) is None:
+            if seconds != 0 or not query.function(self):
+                await self._turns_for(condition).wait(seconds)
+            return True
+        wait, arguments = remote.wait(self), query.encode((), {})
+        while True:
+            try:
+                return bool(await wait.ask("turn", seconds, condition, arguments))
+            except DeclinedError:
+                if (await wait.poll(condition, arguments))[1]:
+                    return True
+
+    async def _until(self, condition: str, seconds: float | None, otherwise: str) -> None:
+        """Wait until the query `condition` returns true, and it is this caller's turn."""
         queue, limit = self._home.current(self), asyncio.timeout(seconds)
         if queue._home.remote is not None and seconds == 0:  # ask once: no node answers before such a deadline
             if not await getattr(self, condition)():
@@ -286,12 +328,8 @@ class Queue(Replicated, Generic[T]):
             return
         try:
             async with limit:
-                while (remote := queue._home.remote) is None:
-                    if queue._schema().queries[condition].function(queue):
-                        return
-                    await wait_or_move(queue, getattr(queue, waiters).wait())
+                while not await wait_or_move(queue, queue._wait_for_turn(condition, seconds)):
                     queue = self._home.current(self)
-                await remote.until(queue, condition)
         except TimeoutError as error:
             if not limit.expired():
                 raise
@@ -304,7 +342,7 @@ class Queue(Replicated, Generic[T]):
         try:
             return await self.take(lease)
         except Exception:
-            self._home.current(self)._consumers.wake(1)  # the item is still there: wake another consumer for it
+            self._home.current(self)._consumers.pass_on()  # the item is still there: wake another consumer for it
             raise
 
     async def _return(self, taking: asyncio.Future[Job[T] | None]) -> None:
@@ -313,8 +351,15 @@ class Queue(Replicated, Generic[T]):
             if job is not None:
                 await self.give_back(job.lease, counts=False)
 
+    def _new_number(self) -> int:
+        index = self.entry.index
+        if index > self._last_number and index not in self._items and index not in self._failed:
+            return index
+        self._last_number = max(index, self._last_number) + 1
+        return self._last_number
+
     def _delay(self, number: int, seconds: float) -> None:
-        self._deadlines.set(number, seconds)
+        self._deadlines.set(-number if self._last_number else number, seconds)
         self._delayed[number] = None
 
     def _came_back(self, number: int, delay: float = 0.0, *, counts: bool = True) -> None:
@@ -335,21 +380,22 @@ class Queue(Replicated, Generic[T]):
         del self._items[number]
         if number in self._returns:
             del self._returns[number]
-        self._producers.wake()  # all producers, because the first one might not call `put` after all
+        self._producers.wake()
 
     def _offer(self, number: int, priority: int | None = None) -> None:
         if priority is None:
             priority, _ = self._items[number]
         self._ready.add(number, priority)
-        self._consumers.wake(1)
+        self._consumers.wake()
 
     def wake(self) -> None:
         """Take back the items whose lease has ended, and offer those whose delay has ended."""
         for key in self._deadlines.due():
-            if self._delayed.pop(key, 0) is None:
-                self._offer(key)
-            else:
+            if key in self._leases:
                 self._came_back(self._leases.pop(key))
+            else:
+                del self._delayed[abs(key)]
+                self._offer(abs(key))
 
     def _prepare_load(self, tables: Mapping[str, Table[Any, Any]], *, has_new_types: bool) -> Iterator[None]:
         ready, items = ReadyItems(), tables["_items"]

@@ -17,7 +17,7 @@ from ._replicated import Local, Replicated, command, query
 from ._shapes import shape_of
 from ._table import Table
 from ._values import encoder, plain_types, writer
-from ._waiting import DELETED, Changes, Update, Watch
+from ._waiting import DELETED, Changes, Cursor, Update, Watch
 
 __all__ = ["Counter", "Dict", "List", "Map", "Set"]
 
@@ -55,7 +55,7 @@ class Dict(Replicated, Generic[V]):
 
     def __init__(self) -> None:
         self._deadlines = Deadlines(self, self._ends)
-        self._changes = Changes(self, self._under)
+        self._changes = Changes(self, self._items)
 
     @command
     @grows(3, unless=_replaces)
@@ -154,6 +154,23 @@ class Dict(Replicated, Generic[V]):
         return len(keys)
 
     @command
+    @since_level(5)
+    @grows(is_bulk=True, has_ttl=True)
+    def replace(self, prefix: str, items: dict[str, V], ttl: float | None = None) -> None:
+        """Store several values, and remove all other keys that begin with `prefix`, in one step.
+
+        Raises `ApplyError`, caused by a ValueError, and changes nothing, if a key does not begin with `prefix`.
+        """
+        if (stray := next((key for key in items if not key.startswith(prefix)), None)) is not None:
+            raise ValueError(f"the key {stray!r} does not begin with {prefix!r}: give the keys with their prefix")
+        gone = [key for key in self._items._sorted_keys(prefix) if key not in items]
+        for key, value in items.items():
+            self._put(key, value, ttl)
+        for key in gone:
+            self._deadlines.drop(key)
+            self._remove(key)
+
+    @command
     def clear(self) -> None:
         """Remove everything. Readers of `watch` get an update with `is_whole`."""
         self._items.clear()
@@ -195,7 +212,15 @@ class Dict(Replicated, Generic[V]):
         return Watch(self, prefix, after)
 
     @query
+    def _watch_step(
+        self, prefix: str, position: int | None, last_key: str | None, page_scale: int
+    ) -> tuple[list[Update[V]], str | None]:
+        """What a client's `watch` waits for."""
+        return self._changes.step(Cursor(prefix, position, last_key, page_scale))
+
+    @query
     def _changed(self, prefix: str, after: int | None) -> list[Update[V]]:
+        """What clients of former releases poll."""
         self._changes.watch()
         return self._changes.after(after, prefix)
 

@@ -18,6 +18,7 @@ from typing import (
     Concatenate,
     Final,
     Generic,
+    NamedTuple,
     ParamSpec,
     Protocol,
     Self,
@@ -30,6 +31,7 @@ from typing import (
 from .._config import DEFAULT_TIMEOUT, Timeout
 from .._core import Entry
 from .._errors import ConfigError, MemoryLimitError, NodeClosedError, RaftError, describe_type, safe_repr
+from .._fences import Holding, LogId
 from .._outcomes import Encoded
 from .._pacing import raise_paced
 from ._growth import SMALL_BYTES, check_decodable
@@ -46,15 +48,17 @@ if TYPE_CHECKING:
 
     from .._core import Core
     from ..sync import _blocking as blocking
+    from ._remote_wait import RemoteWait
 
 __all__ = [
+    "GUARDS",
     "UNATTACHED",
     "Command",
     "CommandCall",
     "Connection",
+    "Guards",
     "Home",
     "Local",
-    "Polling",
     "Query",
     "QueryCall",
     "Replicated",
@@ -77,6 +81,16 @@ class Home(Protocol):
 
     entry: Entry
     """The entry that is being applied, or was applied last."""
+
+    @property
+    def log(self) -> LogId | None:
+        """The log of the object's commands. None before the node has started."""
+        ...
+
+    @property
+    def call_guarded(self) -> Callable[..., Coroutine[Any, Any, Any]]:
+        """As `Sender.command`, with `Guards` as a further argument. Call it only if there is an `open_caller`."""
+        ...
 
     @property
     def remote(self) -> Connection | None:
@@ -114,20 +128,8 @@ class Home(Protocol):
 class Connection(Protocol):
     """How an object on a client waits for changes of its state, which is on the nodes: a `Remote`."""
 
-    async def until(self, target: Replicated, name: str) -> None:
-        """Wait until the query `name` returns true."""
-        ...
-
-    def poll(self) -> Polling:
-        """Return a `Poll`, which repeats a query whenever the node has applied an entry."""
-        ...
-
-
-class Polling(Protocol):
-    """What objects need of a `Poll`."""
-
-    async def query(self, target: Replicated, name: str, *args: Any) -> tuple[int, Any]:
-        """Return the index of the last entry that the node had applied, and the result of the query."""
+    def wait(self, target: Replicated) -> RemoteWait:
+        """Return the means for one reader to wait for news of `target`."""
         ...
 
 
@@ -141,6 +143,7 @@ class Unattached:
     """The home of an object that belongs to no node yet."""
 
     entry = Entry(0, 0, b"")
+    log = None
     remote = None
     open_caller = None
     is_frozen = False
@@ -153,6 +156,9 @@ class Unattached:
 
     def current(self, target: Target) -> Target:
         return target
+
+    async def call_guarded(self, *_: Any) -> Any:
+        raise self.refusal("a call")
 
     def refusal(self, what: str) -> RaftError:
         return NodeClosedError(
@@ -216,19 +222,30 @@ class Replicated:
 
     The state is what the class body annotates. Allowed types are builtin ones (no sets), dataclasses, pydantic models,
     unions of those, named tuples and `msgspec.Struct`. A `list` or `dict` without a default starts empty. `Table` is
-    for large dictionaries, `Local` for attributes that are not replicated. `wake_at` sets a timer, `Waiters` let tasks
-    wait for a condition without polling, and `save` and `load` convert state that the codec cannot write. An instance
+    for large dictionaries, `Local` for attributes that are not replicated. `wake_at` sets a timer, `wait_until` and
+    `watch_query` follow a query's result, and `save` and `load` convert state that the codec cannot write. An instance
     belongs to one node. Arguments of `__init__` take effect only on the first node that has the object: that node
     writes the initial values into the log, and all other nodes use them.
     """
 
-    __slots__ = ("__dict__", "__orig_class__", "__weakref__", "_alarm", "_checked", "_home", "_name", "_quiet_until")
+    __slots__ = (
+        "__dict__",
+        "__orig_class__",
+        "__weakref__",
+        "_alarm",
+        "_checked",
+        "_home",
+        "_known_schema",
+        "_name",
+        "_quiet_until",
+    )
 
     _is_replicated_class = True  # for `_state_machine`, which this module imports
 
     if TYPE_CHECKING:  # hidden at run time, where these annotations would declare replicated state
         _alarm: float | None
         _home: Home
+        _known_schema: Schema | None
         _name: str
         _quiet_until: float
         """The node asks for no entry for `_alarm` before this time. Not replicated: any entry calls a due `wake`."""
@@ -258,6 +275,7 @@ class Replicated:
     def __new__(cls, *args: Any, **kwargs: Any) -> Self:
         """Create the tables and the default values that the class declares."""
         self = super().__new__(cls)
+        object.__setattr__(self, "_known_schema", None)
         object.__setattr__(self, "_checked", self._schema().checked)
         self._alarm = None
         self._quiet_until = 0.0
@@ -327,8 +345,11 @@ class Replicated:
     # Private
 
     def _schema(self) -> Schema:
-        kind: Any = getattr(self, "__orig_class__", None) or type(self)
-        return schema_of(kind)
+        return self._known_schema or schema_of(cast(Any, getattr(self, "__orig_class__", None) or type(self)))
+
+    def _adopt_by(self, home: Home, name: str) -> None:
+        self._home, self._name = home, name
+        self._known_schema = self._schema()  # `__new__` lacked the type parameters
 
     def _prepare_load(self, tables: Mapping[str, Table[Any, Any]], *, has_new_types: bool) -> Iterator[None]:
         """Do the long work of a restore in short steps, before the state is replaced and `load` is called.
@@ -374,17 +395,30 @@ R = TypeVar("R")
 R_co = TypeVar("R_co", covariant=True)
 
 
+class Guards(NamedTuple):
+    """The idempotency key and the fence of a command."""
+
+    key: str | None
+    holding: Holding | None
+
+
+GUARDS: Final = "the guards"
+"""The keyword under which `using` passes `Guards`. No argument can have this name."""
+
+
 class CommandCall(Protocol[P, R_co]):
     """A command of an object, as a callable.
 
     `timeout` is in seconds, by default `Config.propose_timeout`; None waits for ever. If the method itself has an
-    argument `timeout`, the value goes to that argument instead.
+    argument `timeout`, the value goes to that argument instead. Likewise `holding`: see `Node.propose`.
     """
 
     @overload
     def __call__(self, *args: P.args, **kwargs: P.kwargs) -> Coroutine[Any, Any, R_co]: ...
     @overload
     def __call__(self, *args: Any, timeout: Timeout, **kwargs: Any) -> Coroutine[Any, Any, R_co]: ...
+    @overload
+    def __call__(self, *args: Any, holding: Holding | None, **kwargs: Any) -> Coroutine[Any, Any, R_co]: ...
 
 
 class Command(Generic[P, R]):
@@ -412,6 +446,7 @@ class Command(Generic[P, R]):
         """Return the method that proposes the command. It also has the attributes `before` and `encode`."""
         name, what = self.name, self.functions[self.version].__qualname__
         has_own_timeout = _has_own_timeout(self.functions[self.version])
+        has_own_holding = "holding" in signature_of(self.functions[self.version]).parameters
 
         def call(
             target: Replicated, /, *args: Any, timeout: Timeout = DEFAULT_TIMEOUT, **kwargs: Any
@@ -421,6 +456,12 @@ class Command(Generic[P, R]):
                 return raise_paced(target._home.refusal(what))
             if has_own_timeout and timeout is not DEFAULT_TIMEOUT:
                 kwargs["timeout"], timeout = timeout, DEFAULT_TIMEOUT
+            if kwargs:
+                key, holding = kwargs.pop(GUARDS, (None, None))
+                if not has_own_holding and (given := kwargs.pop("holding", None)) is not None:
+                    holding = given
+                if key is not None or holding is not None:
+                    return target._home.call_guarded(target, name, args, kwargs, timeout, Guards(key, holding))
             return caller.command(target, name, args, kwargs, timeout)
 
         method: Any = functools.wraps(self.functions[self.version])(call)
@@ -537,7 +578,8 @@ def command(function: Callable[..., Any] | None = None, /, *, version: int = 1, 
 
     A call is proposed as by `Node.propose`, and raises the same errors. Each node applies it exactly once, and the call
     returns the method's result on this node. Arguments that do not fit the annotations raise TypeError, and nothing is
-    sent. Each call takes `timeout=` as `propose` does, unless the method has an argument of that name.
+    sent. Each call takes `timeout=` and `holding=` as `propose` does, unless the method has an argument of that name.
+    `aioraft.using` gives it an idempotency key.
 
     As for `StateMachine.apply`, the method is not async, and depends only on its arguments and the object. `self.now`
     is the time; draw random numbers before the call, and pass them. If the method raises an exception, the caller gets
@@ -652,7 +694,8 @@ class Signature:
         self.check = _checking(self.decode, arguments)
         """As `decode`, for arguments that are not in the log yet."""
         self._write = writer(arguments, ARGUMENT_LEVELS_MAX, keeps_unset=True)
-        self._write_result = writer(self.hint)
+        self.write = writer(self.hint)
+        """Encodes a result."""
         self.read: Callable[[bytes], Any] = decoder(self.hint)
         """Decodes a result; raises ValueError if it has another type."""
         self.plain = plain_types(self.hint)
@@ -686,7 +729,7 @@ class Signature:
     def copy(self, result: Any) -> Any:
         """Encode and decode a result: the copy has the declared type."""
         try:
-            return self.read(self._write_result(result))
+            return self.read(self.write(result))
         except (TypeError, ValueError, OverflowError) as error:
             raise TypeError(
                 f"{self.what} returned {describe_type(result)}, where {self.hint} is declared: {error}"
@@ -694,7 +737,7 @@ class Signature:
 
     def _encode_result(self, result: Any) -> Any:
         value = self.copy(result)
-        return Encoded(value, self._write_result(value))
+        return Encoded(value, self.write(value))
 
     def _bind_arguments(self, args: tuple[Any, ...], kwargs: dict[str, Any]) -> tuple[Any, ...]:
         """Return all arguments by position, including those given by name and the defaults."""
@@ -755,7 +798,7 @@ _RESERVED_NAMES: Final = frozenset({"entry", "load", "now", "on", "save", "wake"
 """Names that `Replicated` itself uses."""
 
 
-_INTERNAL: Final = frozenset({"__orig_class__", "_alarm", "_home", "_name", "_quiet_until"})
+_INTERNAL: Final = frozenset({"__orig_class__", "_alarm", "_home", "_known_schema", "_name", "_quiet_until"})
 """Attributes that are not part of the state."""
 
 

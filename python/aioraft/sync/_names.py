@@ -21,6 +21,7 @@ from typing import (
     Never,
     Self,
     TypeVar,
+    TypeVarTuple,
     Unpack,
     cast,
     overload,
@@ -32,12 +33,16 @@ from .._config import DEFAULT_TIMEOUT, Config, Timeout
 from .._core import Entry
 from .._entries import Data
 from .._errors import ConfigError, NodeClosedError, RaftError, safe_repr
+from .._fences import Holding
 from .._node import _ById, _ByName, _JoinSettings
 from .._state_machine import StateMachine
-from ..coordination import Grant, _lock, _timer
+from ..coordination import Grant, Shard, _lock, _presence, _timer
+from ..coordination._holders import DEFAULT_TTL, Claim
 from ..objects._hints import fill_in
 from ..objects._replicated import Replicated, find_on
 from ._blocking import Blocking
+from ._handlers import run_loop
+from ._transaction import Transaction, transact
 from ._wrapping import (
     WAIT_S,
     ContextManagerProxy,
@@ -56,6 +61,7 @@ from ._wrapping import (
 )
 
 __all__ = [
+    "Attendance",
     "Calls",
     "Client",
     "Commits",
@@ -69,6 +75,7 @@ __all__ = [
     "Lock",
     "Map",
     "Node",
+    "Presence",
     "Queue",
     "Set",
     "Term",
@@ -79,6 +86,7 @@ __all__ = [
 ]
 
 
+Args = TypeVarTuple("Args")
 B = TypeVar("B", bound="Blocking")
 G = TypeVar("G")
 K = TypeVar("K")
@@ -116,6 +124,10 @@ class Tick(ContextManagerProxy["Tick"], of=_timer.Tick):
     scheduled = value(_timer.Tick, lambda tick: tick.scheduled)
     token = value(_timer.Tick, lambda tick: tick.token)
     lost = value(_timer.Tick, lambda tick: tick.lost)
+
+    @property
+    def _claim(self) -> Claim:
+        return cast(Claim, self._target(self._per_process.runner())._claim)
 
     def __exit__(
         self, kind: type[BaseException] | None, error: BaseException | None, trace: TracebackType | None
@@ -196,6 +208,22 @@ class Election(ContextManagerProxy[Grant]):
         self._resign()
 
 
+class Attendance(ContextManagerProxy[object]):
+    """As `aioraft.coordination.Attendance`."""
+
+    def __exit__(
+        self, kind: type[BaseException] | None, error: BaseException | None, trace: TracebackType | None
+    ) -> None:
+        self._leave(kind, error, trace)
+
+
+class Presence(Proxy):
+    """As `aioraft.coordination.Presence`."""
+
+    all = blocking(_presence.Presence.all)
+    watch = iterating(_presence.Presence.watch)
+
+
 def _give_up(election: _lock.Election) -> None:
     for grant in election._lock._grants:
         grant._give_up()
@@ -253,6 +281,20 @@ class Calls(Proxy, Returning[R]):
         def propose_many(self, items: Any, *, timeout: Any = ..., return_exceptions: Any = ...) -> Any: ...
     else:
         propose_many = wrapped(_Calls.propose_many)
+
+    def transact(
+        self,
+        function: Callable[[Transaction, *Args], T],
+        /,
+        *args: *Args,
+        key: str | None = None,
+        timeout: Timeout = DEFAULT_TIMEOUT,
+        holding: Holding | None = None,
+    ) -> T:
+        """As `aioraft.Node.transact`, for a plain function, which runs on this thread."""
+        run = self._run(lambda calls: calls._begin_run(function, key, timeout, holding))
+        return cast(T, transact(self._per_process.runner(), run, function, args))
+
     query = blocking(_Calls.query)
     read_barrier = blocking(_Calls.read_barrier)
     commits = returning_proxy(Commits, _Calls.commits)
@@ -266,6 +308,17 @@ class Calls(Proxy, Returning[R]):
     election = returning_lock(Election, _Calls.election)
     every = returning_proxy(Timer, _Calls.every)
     cron = returning_proxy(Timer, _Calls.cron)
+    present = returning_lock(Attendance, _Calls.present)
+    presence = returning_lock(Presence, _Calls.presence)
+    owner = blocking(_Calls.owner)
+
+    def share(
+        self, name: str, *, shards: int, run: Callable[[Shard], Any], value: Any = None, ttl: float = DEFAULT_TTL
+    ) -> None:
+        """As `aioraft.Node.share`, with a thread for each shard. `run` must return soon after `shard.lost` has become
+        true: until then its shard cannot move.
+        """
+        run_loop(self, run, lambda calls, handler: calls.share(name, shards=shards, run=handler, value=value, ttl=ttl))
 
     @overload
     def object(self, kind: type[B], name: str) -> B: ...

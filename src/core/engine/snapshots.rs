@@ -22,7 +22,7 @@ pub struct SnapshotPolicy {
     /// A snapshot is taken after this many entries, if their commands together have at least as many bytes as the last
     /// snapshot. So no more bytes are written for snapshots than for the log (Raft thesis 5.1.3).
     pub entries: u64,
-    /// A snapshot is taken after this many bytes of commands in any case.
+    /// A snapshot is taken after this many bytes of commands, or after [`Snapshots::log_allowance`] if that is more.
     pub bytes: u64,
     /// Entries before the snapshot that stay in the log.
     pub trail: u64,
@@ -31,6 +31,11 @@ pub struct SnapshotPolicy {
 /// Ticks from a failed snapshot to the next attempt, unless a call asks for one. Each failure doubles the pause, up to
 /// 16 times this value.
 const RETRY_PAUSE_TICKS: u64 = 40;
+
+/// The pause after a failed snapshot that followed this many other failures.
+pub fn retry_pause_ticks(failures: u32) -> u64 {
+    RETRY_PAUSE_TICKS << failures.min(4)
+}
 
 /// A new member waits for a snapshot. If a wanted one is still missing after this many election timeouts, the member
 /// gets the log instead.
@@ -41,6 +46,10 @@ pub struct Snapshots {
     pub policy: SnapshotPolicy,
     /// The newest complete snapshot on this node's disk, with its voters and learners.
     pub newest: Option<(SnapshotName, ConfState)>,
+    /// This node's own snapshots are bookmarks (rule D5).
+    pub takes_bookmarks: bool,
+    /// `newest` is a bookmark.
+    pub is_bookmark: bool,
     /// The snapshot that the log names durably.
     pub recorded: Option<SnapshotName>,
     /// Snapshots that are newer than `recorded`, oldest first. The writes that name them are under way: after a crash,
@@ -71,6 +80,8 @@ pub struct Snapshots {
     pub shortened_through: u64,
     /// The log has no snapshot for that yet, or was not compacted since.
     pub is_shortening: bool,
+    /// The largest state that the disk has room to postpone a snapshot of.
+    pub spare_disk_bytes: u64,
     pub catch_up: SnapshotCatchUp,
     attempts: Attempts,
     /// A snapshot of another node that raft-rs is about to install.
@@ -206,7 +217,19 @@ impl Snapshots {
 
     pub fn is_possible(&self, applied: u64) -> bool {
         let newest = self.newest.as_ref().map_or(1, |(name, _)| name.index);
-        self.policy.is_supported && self.in_progress.is_none() && applied > newest
+        self.policy.is_supported
+            && !self.is_taking()
+            && (applied > newest || applied == newest && self.is_of_other_kind())
+    }
+
+    pub fn is_taking(&self) -> bool {
+        self.in_progress.is_some()
+    }
+
+    /// Whether the newest snapshot is whole although this node takes bookmarks, or the reverse. It is then replaced at
+    /// once, even at the same index: a whole one takes space, and a restart might restore it again.
+    fn is_of_other_kind(&self) -> bool {
+        self.newest.is_some() && self.is_bookmark != self.takes_bookmarks
     }
 
     /// Whether a snapshot is due at index `applied` without a call for it. `bytes` counts the commands applied so far.
@@ -216,7 +239,8 @@ impl Snapshots {
         }
         let has_log_grown = self.has_log_grown(applied, bytes);
         let is_too_old = self.is_shortening && self.newest_index() < self.shortened_through;
-        (has_log_grown || self.is_wanted || self.must_free_space || is_too_old) && self.may_attempt()
+        let is_wanted = self.is_wanted || self.is_of_other_kind();
+        (has_log_grown || is_wanted || self.must_free_space || is_too_old) && self.may_attempt()
     }
 
     /// Whether the log waits for a snapshot that is due, or was begun and has not succeeded.
@@ -230,7 +254,29 @@ impl Snapshots {
     fn has_log_grown(&self, applied: u64, bytes: u64) -> bool {
         let (entries, bytes) =
             (applied.saturating_sub(self.last_position.0), bytes.saturating_sub(self.last_position.1));
-        (entries >= self.policy.entries && bytes >= self.bytes()) || bytes >= self.policy.bytes
+        (entries >= self.policy.entries && bytes >= self.bytes())
+            || bytes >= self.policy.bytes.max(self.log_allowance())
+    }
+
+    /// How many bytes the log may grow by whatever its limits are: as many as the last snapshot has, if the disk has
+    /// room. With a snapshot at fixed intervals, the bytes written would grow with the square of the state's size.
+    pub fn log_allowance(&self) -> u64 {
+        Some(self.bytes()).filter(|bytes| *bytes <= self.spare_disk_bytes).unwrap_or(0)
+    }
+
+    /// Notes where a trail may begin while a snapshot is postponed. Otherwise it could be as large as the state.
+    pub fn note_position(&mut self, applied: u64, bytes: u64) {
+        let newest = self.earlier_positions.back().map_or(self.last_position, |it| self.last_position.max(*it));
+        if bytes.saturating_sub(newest.1) >= self.policy.bytes {
+            self.push_position(self.last_position);
+            self.push_position((applied, bytes));
+        }
+    }
+
+    fn push_position(&mut self, position: (u64, u64)) {
+        if self.earlier_positions.back().is_none_or(|last| *last < position) {
+            self.earlier_positions.push_back(position);
+        }
     }
 
     /// Whether the application supports snapshots, and none has just failed.
@@ -249,7 +295,8 @@ impl Snapshots {
 
     /// A snapshot begins at index `applied`.
     pub fn begin(&mut self, applied: u64, bytes: u64, conf_state: ConfState) {
-        self.earlier_positions.push_back(std::mem::replace(&mut self.last_position, (applied, bytes)));
+        self.push_position(self.last_position);
+        self.last_position = (applied, bytes);
         (self.is_wanted, self.is_checkpoint) = (false, false);
         self.in_progress = Some((applied, conf_state));
     }
@@ -266,8 +313,10 @@ impl Snapshots {
         // If a follower needs a still newer snapshot, raft-rs requests one again.
         (self.attempts.failures, self.is_wanted, self.attempts.outstanding_ticks) = (0, false, 0);
         self.attempts.retry_tick = 0;
-        let is_newer = self.newest.as_ref().is_none_or(|(newest, _)| newest.index < name.index);
+        let is_newer = self.newest.as_ref().is_none_or(|(newest, _)| newest.index < name.index)
+            || name.index == self.newest_index() && self.is_of_other_kind();
         if is_newer {
+            self.is_bookmark = self.takes_bookmarks;
             self.being_recorded.push_back(name);
             self.newest = Some((name, conf_state));
         }
@@ -279,7 +328,7 @@ impl Snapshots {
         if self.end(index).is_none() {
             return false;
         }
-        self.attempts.retry_tick = self.attempts.ticks + (RETRY_PAUSE_TICKS << self.attempts.failures.min(4));
+        self.attempts.retry_tick = self.attempts.ticks + retry_pause_ticks(self.attempts.failures);
         self.attempts.failures += 1;
         // The next attempt does not wait until the log has grown again. A checkpoint is not repeated.
         self.is_wanted |= !self.is_checkpoint;
@@ -305,7 +354,7 @@ impl Snapshots {
     pub fn handle_installed(&mut self, name: SnapshotName, conf_state: ConfState, bytes: u64) {
         self.being_recorded.push_back(name);
         self.newest = Some((name, conf_state));
-        (self.in_progress, self.is_discarded) = (None, false);
+        (self.in_progress, self.is_discarded, self.is_bookmark) = (None, false, false);
         self.last_position = (name.index, bytes);
         self.earlier_positions.clear();
         (self.is_wanted, self.attempts.retry_tick, self.attempts.failures) = (false, 0, 0);
@@ -400,7 +449,18 @@ mod tests {
         assert!(snapshots.is_due(15, 700));
         let snapshots = Snapshots::new(policy, 10, Some((long(50_000), ConfState::default())));
         assert!(!snapshots.is_due(1000, 8999));
-        assert!(snapshots.is_due(11, 9000), "`SnapshotPolicy::bytes` applies however large the last snapshot is");
+        assert!(snapshots.is_due(11, 9000), "`SnapshotPolicy::bytes` applies if the disk has no room");
+        let snapshots = Snapshots { spare_disk_bytes: 50_000, ..snapshots };
+        assert!(!snapshots.is_due(11, 49_999) && snapshots.is_due(11, 50_000));
+    }
+
+    #[test]
+    fn the_trail_of_a_postponed_snapshot_is_still_limited_by_bytes() {
+        let policy = SnapshotPolicy { is_supported: true, entries: u64::MAX, bytes: 1000, trail: 10_000 };
+        let mut snapshots = Snapshots::new(policy, 1, None);
+        (2..=200).for_each(|index| snapshots.note_position(index, 100 * index));
+        snapshots.begin(200, 20_000, ConfState::default());
+        assert_eq!(snapshots.trail_start(200), 190);
     }
 
     #[test]

@@ -180,6 +180,7 @@ impl Report {
         let mut snapshots = self.read_snapshots(&snapshots, &log)?;
         let snapshot = snapshots.remove(&FIRST_GROUP);
         self.snapshot_members = snapshot.as_ref().map(|(name, meta)| (name.index, meta.conf_state.clone()));
+        self.bookmark = snapshot.as_ref().and_then(|(_, meta)| Some(meta.bookmark?.index));
         let former_table = snapshot.as_ref().map(|(_, meta)| meta.groups.clone());
         // Applies the committed entries as a starting node does, unless the log is damaged.
         if self.damage.is_empty() {
@@ -315,7 +316,12 @@ impl EntryCounts {
             Some(EntryType::EntryNormal) if entry.data.is_empty() => &mut self.no_op,
             Some(EntryType::EntryNormal) => match command::decode(&entry.data) {
                 Ok(header) => match header.kind {
-                    CommandKind::Application | CommandKind::Keyed | CommandKind::Object => &mut self.application,
+                    CommandKind::Application
+                    | CommandKind::Keyed
+                    | CommandKind::Object
+                    | CommandKind::Fenced
+                    | CommandKind::FencedKeyed
+                    | CommandKind::FencedObject => &mut self.application,
                     CommandKind::Membership => &mut self.membership,
                     CommandKind::Coordination | CommandKind::Note | CommandKind::Client | CommandKind::Group => {
                         &mut self.coordination

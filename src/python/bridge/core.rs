@@ -67,6 +67,7 @@ use crate::system::clock::now_ns;
 /// node takes snapshots of the state machine. `durable_applied` is the result of the state machine's method with that
 /// name, and `durable` says that it has that method. With `checks_replays` the node takes snapshots when it closes, and
 /// calls the methods of `state_machine.replay`, an `aioraft._replay.ReplayCheck`.
+/// `bookmarks` says that the state machine has `make_durable`.
 #[pyclass(frozen, weakref, module = "aioraft._core")]
 pub struct Core {
     pub(super) owner: Owner,
@@ -125,7 +126,7 @@ impl Core {
         durable_applied: "tuple[int, int] | None" = None, faults: "Faults | None" = None,
         joins: "tuple[str, int | None] | None" = None, client_socket: "str | None" = None,
         metadata: "dict[str, str] | None" = None, own_socket: "bool" = false, durable: "bool" = false,
-        checks_replays: "bool" = false
+        checks_replays: "bool" = false, bookmarks: "bool" = false
     ))]
     #[allow(clippy::too_many_arguments)] // Python passes all of them by name
     fn new(
@@ -149,6 +150,7 @@ impl Core {
         own_socket: bool,
         durable: bool,
         checks_replays: bool,
+        bookmarks: bool,
     ) -> PyResult<Self> {
         let waker = Arc::new(LoopWaker::new()?);
         let mut core = Self::new_unstarted(
@@ -174,6 +176,7 @@ impl Core {
             has_objects: objects,
             durable_applied: durable_applied.map(|(index, term)| (epoch::plain(index), term)),
             has_durable_state: durable,
+            takes_bookmarks: bookmarks,
             checks_replays,
             logger: slog::Logger::root(RaftDrain(Arc::clone(&core.logs.queue)), slog::o!()),
             dispatch: tracing::Dispatch::new(Subscriber(Arc::clone(&core.logs.queue))),
@@ -303,22 +306,28 @@ impl Core {
     /// `ProposalTimeoutError` or `NotCommittedError` (not committed), `OutcomeUnknownError` (it may be applied),
     /// `ApplyError` or `AppliedWithoutResultError` (it is applied). `kind` becomes `Entry.kind`. Of all commands with
     /// the same `key`, which `aioraft._entries` encodes, only the first is applied; the others fail with
-    /// `AppliedWithoutResultError`.
-    #[pyo3(signature = (data, timeout: "float | None", kind: "int" = 1, key: "bytes | None" = None))]
+    /// `AppliedWithoutResultError`. `fence` has the owner, the number and the token of a claim: unless that holds at the
+    /// command's entry, the future fails with `LockLostError`.
+    #[pyo3(signature = (
+        data, timeout: "float | None", kind: "int" = 1, key: "bytes | None" = None,
+        fence: "tuple[int, int, int] | None" = None
+    ))]
     fn propose<'py>(
         slf: &Bound<'py, Self>,
         data: Data<'_, 'py>,
         timeout: Option<f64>,
         kind: u8,
         key: Option<&[u8]>,
+        fence: Option<payload::Fence>,
     ) -> PyResult<FutureOf<'py, Py<PyAny>>> {
-        Self::send_proposal(slf, &data, timeout, kind, key, false, Futures::create).map(Into::into)
+        Self::send_proposal(slf, &data, timeout, (kind, key, fence), false, Futures::create).map(Into::into)
     }
 
     /// Like `propose`, but cheaper. The calling task must await the returned object at once, and do nothing else with
     /// it. A client's `unchecked` command is checked by its host first, and may fail with `DeclinedError`.
     #[pyo3(signature = (
-        data, timeout: "float | None", kind: "int" = 1, key: "bytes | None" = None, unchecked: "bool" = false
+        data, timeout: "float | None", kind: "int" = 1, key: "bytes | None" = None, unchecked: "bool" = false,
+        fence: "tuple[int, int, int] | None" = None
     ))]
     fn propose_in_task<'py>(
         slf: &Bound<'py, Self>,
@@ -327,8 +336,10 @@ impl Core {
         kind: u8,
         key: Option<&[u8]>,
         unchecked: bool,
+        fence: Option<payload::Fence>,
     ) -> PyResult<AwaitableOf<'py, Py<PyAny>>> {
-        Self::send_proposal(slf, &data, timeout, kind, key, unchecked, Futures::create_for_task).map(Into::into)
+        Self::send_proposal(slf, &data, timeout, (kind, key, fence), unchecked, Futures::create_for_task)
+            .map(Into::into)
     }
 
     /// Propose a copy of `data` for a thread that waits. Instead of resolving a future, the node calls
@@ -932,8 +943,7 @@ impl Core {
         slf: &Bound<'py, Self>,
         data: &Data<'_, 'py>,
         timeout: Option<f64>,
-        kind: u8,
-        key: Option<&[u8]>,
+        (kind, key, fence): (u8, Option<&[u8]>, Option<payload::Fence>),
         is_unchecked: bool,
         create: impl FnOnce(&Futures, Python<'py>) -> PyResult<Bound<'py, PyAny>>,
     ) -> PyResult<Bound<'py, PyAny>> {
@@ -943,7 +953,10 @@ impl Core {
             None => Prefix::Kind(payload::parse_kind(kind)?),
             Some(key) => Prefix::Key(payload::parse_key(key)?),
         };
-        let command = this.copy_command(py, &data.0, prefix)?;
+        let mut command = this.copy_command(py, &data.0, prefix)?;
+        if let Some(fence) = fence {
+            command = payload::add_fence(&command, fence)?;
+        }
         let times = now_and_deadline(timeout)?;
         let port = this.running_port(py)?;
         this.check_timeout(timeout)?;
