@@ -3,6 +3,8 @@
 Arguments: a file, and the number of the log's part. It continues from the snapshot in the file, and replaces that.
 """
 
+# ruff: noqa: T201
+
 import pathlib
 import pickle
 import random

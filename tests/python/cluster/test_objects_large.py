@@ -52,7 +52,8 @@ async def leave_behind(cluster: Cluster[Any]) -> aioraft.Node[Any]:
 async def test_readers_see_the_former_state_until_a_restore_is_complete(
     lacks_memory: bool, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    monkeypatch.setattr(_staged_snapshot, "is_half_used", lambda: lacks_memory)
+    readings = iter([lacks_memory])  # dropping the former state makes room
+    monkeypatch.setattr(_staged_snapshot, "is_half_used", lambda: next(readings, False))
     async with Cluster(3, make, config=CONFIG) as cluster:
         follower, turns = await leave_behind(cluster), 0
         while (found := await read(follower)) == (1, 1, 1):
