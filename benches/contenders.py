@@ -129,7 +129,8 @@ def _kinds(keys: int) -> Sequence[str]:
 
 async def _start_filled_nodes(stack: AsyncExitStack, folder: pathlib.Path, keys: int) -> tuple[Nodes, int]:
     """Start three nodes, with `keys` keys in their `Dict`. Return the nodes and the leader's id."""
-    nodes = await aioraft_nodes(stack, folder, f"--keys={keys}")
+    # Like etcd, they compact their logs. Each entry that stays takes memory for its place in the files.
+    nodes = await aioraft_nodes(stack, folder, f"--keys={keys}", "--snapshots")
     leader = await agreed_leader(nodes.children.values())
     if keys:
         nodes.children[leader].send(fill=True)
