@@ -516,8 +516,9 @@ impl Plan {
         if let Some(mut rng) = rare(33, 0x50, 2) {
             plan.tuning.log_bytes = *pick(&mut rng, &[1000, 6000]);
         }
-        plan.has_spare_disks = rare(34, 0x60, 4).is_some() && !plan.has_install_faults;
-        plan.takes_bookmarks = plan.has_durable_state && edition >= 34 && !has_guest && stream(0x61).u32(0..4) > 0;
+        plan.has_spare_disks = rare(34, 0x70, 4).is_some() && !plan.has_install_faults;
+        plan.takes_bookmarks = rare(34, 0x71, 5).is_some();
+        plan.has_durable_state |= plan.takes_bookmarks;
         // These plans have nothing of the above, because any other fault or caller would change what is counted.
         let plain = |nodes| Self { edition, uses_files: false, ..Self::first_edition(seed, Some(nodes)) };
         if let Some(mut rng) = rare(31, 0x43, 20) {
