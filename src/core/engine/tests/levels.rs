@@ -11,6 +11,14 @@ fn set_levels(world: &mut TestCluster, two: Level, three: Level) {
     world.machine(1).engine.handle_levels(KnownLevels::from_words(&[2, 1, two, 3, 1, three]));
 }
 
+impl TestCluster {
+    /// Each of three nodes learns that all run this release.
+    pub(super) fn share_levels(&mut self) {
+        let words = [1, 2, 3].map(|id| [id, 1, level::OWN]);
+        (1..=3).for_each(|id| self.machine(id).engine.handle_levels(KnownLevels::from_words(words.as_flattened())));
+    }
+}
+
 /// Node 1 requests a change of the table. Returns why it is refused, if it is.
 fn refusal(world: &mut TestCluster, action: &TableAction) -> Option<String> {
     let before = world.machine(1).state.last_index;
