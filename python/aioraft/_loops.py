@@ -61,6 +61,7 @@ class Worker:
         self.group = group
         self.is_stopping = False
         self.is_working = False
+        self._is_cancelled = False
         self._pauses = 0
         self._resumed_at = 0.0
         self.task = asyncio.create_task(self._repeat(step), name=f"aioraft: {what}")
@@ -69,6 +70,11 @@ class Worker:
         while not self.is_stopping:
             try:
                 await step(self)
+            except asyncio.CancelledError:  # a lost lock lets its own pass if the task's count is too high
+                if self.is_stopping:
+                    raise
+                self._forget_cancellations()
+                await self.pause()
             except NodeClosedError:
                 return
             except RaftError as error:
@@ -89,10 +95,18 @@ class Worker:
                 raise
             self._loops.failures += 1
             _log.exception("the handler of %s has failed", self.what, extra={"aioraft": {"task": self.what}})
-            if task is not None and task.cancelling():  # the exception has replaced the cancellation
+            if self._is_cancelled:  # the exception has replaced the cancellation
                 raise asyncio.CancelledError from error
+            self._forget_cancellations()
             return False
+        self._forget_cancellations()
         return True
+
+    def _forget_cancellations(self) -> None:
+        """Before Python 3.13, a `TaskGroup` in which a task has failed can leave its own task `cancelling` for ever."""
+        task = asyncio.current_task()
+        while task is not None and task.cancelling() and not self._is_cancelled:
+            task.uncancel()
 
     @contextlib.contextmanager
     def working(self) -> Generator[None, None, None]:
@@ -112,8 +126,13 @@ class Worker:
 
     def stop(self) -> None:
         if not self.is_stopping and not self.is_working and self.task is not asyncio.current_task():
-            self.task.cancel(f"{self.what} is stopped")
+            self.cancel(f"{self.what} is stopped")
         self.is_stopping = True
+
+    def cancel(self, reason: str) -> None:
+        if not self._is_cancelled:  # a second cancellation would interrupt the handler's clean-up
+            self._is_cancelled = True
+            self.task.cancel(reason)
 
 
 class Loops:
@@ -168,19 +187,18 @@ class Loops:
 
     async def _stop(self, workers: Iterable[Worker]) -> None:
         """Let work under way finish, and cancel what takes too long. If this is cancelled, so is the work."""
-        tasks: list[asyncio.Task[None]] = []
+        tasks: dict[asyncio.Task[None], Worker] = {}
         for worker in workers:
             worker.stop()
             if not worker.task.done() and worker.task is not asyncio.current_task():  # a handler may close its node
-                tasks.append(worker.task)
+                tasks[worker.task] = worker
         if not tasks:
             return
         try:
             await asyncio.wait(tasks, timeout=self._close_timeout * _WORK_SHARE)
         finally:
-            for task in tasks:
-                if not task.cancelling():
-                    task.cancel("its time to finish is over")
+            for worker in tasks.values():
+                worker.cancel("its time to finish is over")
         await asyncio.wait(tasks, timeout=self._close_timeout * _CLEAN_UP_SHARE)
 
     def metrics(self) -> TaskMetrics:

@@ -448,12 +448,13 @@ class Claims:
         return claim
 
     async def list_after_change(self, name: str, seen: Tokens | None) -> tuple[Tokens, list[LockHolder]]:
-        """As `wait_holders`. Return the tokens for the next call, and the holders in full, which may be newer."""
+        """As `wait_holders`. Return the tokens for the next call, and the holders in full."""
         while True:
             holders = await self.wait_holders(name, seen)
             with contextlib.suppress(CopyMovedError):
-                rows = await self._current().core.locks(LISTED_MAX, name)
-                return tuple(token for _, token in holders), [*map(holder_from_core, rows)]
+                listed = [*map(holder_from_core, await self._current().core.locks(LISTED_MAX, name))]
+                # The list may have a newer holder. With the earlier tokens, its end would not count as a change.
+                return (*(it.token for it in listed), *(token for _, token in holders[LISTED_MAX:])), listed
 
     async def wait_holders(self, name: str, seen: Tokens | None) -> list[tuple[int, int]]:
         """Wait until the holders' tokens differ from `seen`, and return the holders of `name` with their tokens.

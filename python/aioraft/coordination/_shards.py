@@ -16,6 +16,7 @@ from typing import Any, Final, cast
 from .._core import plan_shards
 from .._errors import ConfigError, LockLostError, LockTimeoutError, RaftError, safe_repr
 from .._loops import Worker, check_handler, retry_delay_s
+from .._pacing import Body
 from ._holders import Claim, Claims, LockHolder, Tokens, check_name, check_ttl, holder_from_core
 from ._lock import Grant, Lock
 from ._presence import announce, note_of, value_of
@@ -62,6 +63,11 @@ class Shard(Grant):
     def number(self) -> int:
         """Which shard this is, from 0."""
         return parse_shard(self.name)[0]
+
+    @property
+    def lost(self) -> bool:
+        """As `Grant.lost`. It is also true once the shard is released, so that a thread which `run` has left ends."""
+        return super().lost or self._body.has_ended
 
     def __contains__(self, key: str) -> bool:
         """Whether a key belongs to this shard: the first eight bytes of its SHA-256, big-endian, modulo `shards`."""
@@ -128,6 +134,9 @@ class Share:
         self._ttl = check_ttl(ttl)
         self._tasks: dict[int, asyncio.Task[None]] = {}
         """The tasks that take, run or release a shard, the oldest first."""
+        self._running: dict[int, tuple[Shard, Body]] = {}
+        self._given_up: set[int] = set()
+        """`Task.cancelling` would not do: a timeout or a `TaskGroup` in the handler sets it too."""
         self._has_ended_task = asyncio.Event()
         self._other_count: int | None = None
 
@@ -171,7 +180,7 @@ class Share:
         me = next((member.holder for member in members if member.token == presence.token), 0)
         counts = [_terms(member).get("shards", self._count) for member in members]
         shards = {parse_shard(it.name): it.holder for it in held}
-        own = [number for number, task in self._tasks.items() if not task.cancelling()]
+        own = [number for number in self._tasks if not self._is_ending(number)]
         # With another count a key has another shard. The eldest member's count is used, once no other is in use.
         other = next((it for it in (*counts[:1], *(count for _, count in shards)) if it != self._count), None)
         if me and other is not None:
@@ -196,6 +205,7 @@ class Share:
     def _begin(self, worker: Worker, number: int) -> None:
         def end(_: object) -> None:
             del self._tasks[number]
+            self._given_up.discard(number)
             self._has_ended_task.set()
 
         self._tasks[number] = asyncio.create_task(self._hold(worker, number), name=f"{worker.what}, shard {number}")
@@ -203,8 +213,13 @@ class Share:
 
     def _give_up(self, numbers: list[int]) -> None:
         for number in numbers:
-            if not self._tasks[number].cancelling():  # a second cancellation would interrupt the handler's clean-up
-                self._tasks[number].cancel("the shard goes to another process")
+            if not self._is_ending(number):  # a second cancellation would interrupt the handler's clean-up
+                self._given_up.add(number)
+                work = self._running[number][1] if number in self._running else self._tasks[number]
+                work.cancel("the shard goes to another process")
+
+    def _is_ending(self, number: int) -> bool:
+        return number in self._given_up or (number in self._running and self._running[number][0].lost)
 
     async def _is_count_in_use(self) -> bool:
         """If this is true after a grant, a process with another count will find that shard held, and wait for it."""
@@ -212,21 +227,29 @@ class Share:
         return any(_terms(member).get("shards", self._count) == self._count for member in eldest)
 
     async def _hold(self, worker: Worker, number: int) -> None:
-        name, task, endings = f"{self._name}#{number}/{self._count}", self._tasks[number], 0
+        name = f"{self._name}#{number}/{self._count}"
         try:
             with contextlib.suppress(LockLostError):
                 async with _ShardLock(self._get_claims, "shard", name, permits=1, ttl=self._ttl, timeout=0) as shard:
-                    if not await self._is_count_in_use():
-                        return
-                    while not shard.lost:
-                        began = time.monotonic()
-                        await worker.call(self._handler, shard)
-                        if task.cancelling():  # the handler has caught its cancellation
-                            return
-                        endings = 1 if time.monotonic() > began + _STEADY_S else endings + 1
-                        await asyncio.sleep(retry_delay_s(endings))
+                    if await self._is_count_in_use():
+                        await self._run(worker, shard)
         except LockTimeoutError:  # another process has planned from an older table
             await asyncio.sleep(_COLLISION_PAUSE_S)
         except RaftError as error:
             _log.warning("the shard %r was not taken: %s", name, error)
             await asyncio.sleep(_STEADY_S)
+
+    async def _run(self, worker: Worker, shard: Shard) -> None:
+        # Unlike that of a task, the cancellation of a body cannot get lost in `asyncio.wait_for`.
+        number, body, endings = shard.number, Body("a shard"), 0
+        self._running[number] = shard, body
+        try:
+            while not self._is_ending(number):
+                began = time.monotonic()
+                await worker.call(self._handler, shard)
+                if not self._is_ending(number):  # the handler may have caught its cancellation
+                    endings = 1 if time.monotonic() > began + _STEADY_S else endings + 1
+                    await asyncio.sleep(retry_delay_s(endings))
+        finally:
+            del self._running[number]
+            body.leave(None)
