@@ -232,7 +232,7 @@ class Share:
             with contextlib.suppress(LockLostError):
                 async with _ShardLock(self._get_claims, "shard", name, permits=1, ttl=self._ttl, timeout=0) as shard:
                     if await self._is_count_in_use():
-                        await self._run(worker, shard)
+                        await self._run(worker, cast(Shard, shard))
         except LockTimeoutError:  # another process has planned from an older table
             await asyncio.sleep(_COLLISION_PAUSE_S)
         except RaftError as error:
