@@ -51,10 +51,10 @@ class Work:
 async def test_l6_only_the_part_of_a_process_that_comes_or_goes_moves() -> None:
     async with asyncio.TaskGroup() as tasks, Cluster(3, Adder) as cluster, cluster.connect() as client:
         work = Work(tasks)
-        first, *_ = [work.start(node, 25) for node in cluster.nodes]
+        first, *_others = [work.start(node, 25) for node in cluster.nodes]
         await work.until(8, 8, 9)
         work.begun.clear()
-        work.start(client, 25)
+        _ = work.start(client, 25)
         await work.until(6, 6, 6, 7)
         assert len(work.begun) == 6
         shard = work.begun[0]
@@ -76,8 +76,8 @@ async def test_a_node_that_was_cut_off_loses_its_shards_and_its_presence_and_ret
     async with asyncio.TaskGroup() as tasks, Cluster(3, Adder) as cluster:
         work, leader = Work(tasks), await cluster.leader()
         away = next(node for node in cluster.nodes if node is not leader)
-        work.start(leader, 6)
-        work.start(away, 6, ttl=1.5)
+        _ = work.start(leader, 6)
+        _ = work.start(away, 6, ttl=1.5)
         async with away.present("p", {"url": "ü"}, ttl=1.5):
             [before] = await leader.presence("p").all()
             await work.until(3, 3)
@@ -96,7 +96,7 @@ async def test_another_count_waits_for_the_processes_with_the_former_one() -> No
         work = Work(tasks)
         former = work.start(cluster.nodes[0], 4)
         await work.until(4)
-        work.start(cluster.nodes[1], 8)
+        _ = work.start(cluster.nodes[1], 8)
         await cluster.nodes[0]._claims().wait_holders("share:s", ((await cluster.nodes[0].locks())[4].token,))
         former.cancel()
         await work.until(8)
@@ -107,7 +107,7 @@ async def test_a_copy_can_leave_and_its_node_goes_on_taking_part() -> None:
         work, kinds = Work(tasks), [node.groups("g", Adder, replicas=3) for node in cluster.nodes]
         staying, leaving = await kinds[0].open("a"), await kinds[2].open("a")
         first = work.start(staying, 4)
-        work.start(leaving, 4)
+        _ = work.start(leaving, 4)
         async with leaving.present("p"):
             await work.until(2, 2)
             await cluster.nodes[0].demote(3)
@@ -161,7 +161,7 @@ async def test_threads_give_a_shard_up_when_they_see_it_lost() -> None:
         try:
             tasks.create_task(asyncio.to_thread(take_part))
             await work.until(4)
-            work.start(node, 4)
+            _ = work.start(node, 4)
             await work.until(2, 2)
         finally:
             await asyncio.to_thread(client.close)
