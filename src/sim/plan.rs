@@ -1283,7 +1283,7 @@ mod tests {
         assert_eq!(drawn(32), 0x68002ab2955bd25a);
         assert_eq!(drawn(33), 0x39a99a663288b9da);
         assert_eq!(drawn(34), drawn(33));
-        assert_eq!(drawn(36), 0x1);
+        assert_eq!(drawn(36), 0x8a9459d5fd366ecd);
         assert_eq!(EDITION, 36, "a new edition needs a line of its own here");
     }
 }

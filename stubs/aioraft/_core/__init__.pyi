@@ -3,11 +3,12 @@ The extension module behind the `aioraft` package. Private: use `aioraft` instea
 """
 
 from . import _raw as _raw
+from _typeshed import SupportsGetItem
 from asyncio import AbstractEventLoop, Future
 from collections.abc import Awaitable, Iterable
 from typing import Any, Final, SupportsFloat, SupportsIndex, final
 
-__all__ = ["AdminClient", "CallQueue", "Capture", "Chunks", "ClaimNumbers", "Claims", "Core", "Entry", "Faults", "GroupRoutes", "Groups", "ReadyItems", "RowParts", "Rows", "World", "check_backup", "cluster_of_backup", "inspect", "lease_check_pause", "lease_initial_margin", "lease_length", "lease_renewal_due", "listeners", "notice_fork", "order_replay", "read_backup", "read_kernel_file", "recorded", "recover", "restore", "weigh_json", "weigh_msgpack", "_raw"]
+__all__ = ["AdminClient", "CallQueue", "Capture", "Chunks", "ClaimNumbers", "Claims", "Core", "Entry", "Faults", "GroupRoutes", "Groups", "ReadyItems", "RowParts", "Rows", "World", "check_backup", "cluster_of_backup", "inspect", "lease_check_pause", "lease_initial_margin", "lease_length", "lease_renewal_due", "listeners", "notice_fork", "order_replay", "plan_shards", "read_backup", "read_kernel_file", "recorded", "recover", "restore", "weigh_json", "weigh_msgpack", "_raw"]
 
 @final
 class AdminClient:
@@ -965,6 +966,12 @@ def order_replay(data_dir: "str", groups: "list[int | None]", *, skip: "int | No
     of its replay. Private: use `aioraft replay`.
 
     Releases the GIL. Raises RaftError if it cannot be done; nothing has changed then.
+    """
+
+def plan_shards(me: SupportsIndex, members: SupportsGetItem[int, SupportsIndex], holders: SupportsGetItem[int, SupportsIndex | None], own: SupportsGetItem[int, SupportsIndex]) -> tuple[list[int], list[int], bool] | None:
+    """
+    Return the shards that the member `me` gives up, those that it takes, and whether it needs more. None if it is not
+    among the `members`.
     """
 
 def read_backup(file: "str", other: "bool" = False) -> tuple[Chunks, int]:
