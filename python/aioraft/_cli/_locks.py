@@ -51,8 +51,9 @@ def _listing_arguments(parser: argparse.ArgumentParser) -> None:
     parser.add_argument(
         "--kind",
         choices=_KINDS,
+        metavar="KIND",
         default="lock",
-        help="what is to be released (default: %(default)s)",
+        help="what is to be released: %(choices)s (default: %(default)s)",
     )
     parser.add_argument("--token", type=int, help="the fencing token of the holder, where there are several")
     parser.add_argument(
