@@ -79,8 +79,8 @@ async def test_a_lock_has_one_holder_at_a_time_while_processes_are_killed(tmp_pa
         for _ in range(rounds(2, nightly=5)):
             await asyncio.sleep(chance.uniform(0, 0.5))
             victim = chance.choice(processes.all)
+            killed_at[victim.incarnation] = boottime()  # the other nodes may see the exit before this process does
             await victim.kill()
-            killed_at[victim.incarnation] = boottime()
             if chance.random() < 0.5:  # either let the lease expire, or let the restart free the lock
                 await asyncio.sleep(TTL_S)
             await processes.start()
