@@ -32,7 +32,7 @@ async def test_accounts(raft_cluster: RaftCluster, capsys: pytest.CaptureFixture
         assert not await accounts.transfer("ann", "bob", 301)
         assert (await accounts.balance("ann"), await accounts.balance("bob")) == (300, 200)
         sent = asyncio.Queue[int]()
-        async with beside(shown["show_balance"](accounts, "eve", sent.put)):
+        async with beside(shown["show_balance"](accounts.balance, "eve", sent.put)):
             for cents in (5, 10):
                 await accounts.deposit("eve", 5)
                 assert await sent.get() == cents
