@@ -52,6 +52,7 @@ site_map = {
         "docs/patroni",
         "docs/testing",
         "docs/operations",
+        "docs/scaling",
         "docs/kubernetes",
         "docs/security",
         "docs/observability",

@@ -3,7 +3,7 @@
 #     docker compose -f examples/compose/compose.yaml up --build
 #
 # `podman-compose` takes the same arguments. http://127.0.0.1:8001/raft/ is the first dashboard; `docker compose ... kill
-# node-1` simulates a crash of that node.
+# node-1` simulates a crash of that node. `up --scale extra=6` adds six nodes, and `--scale extra=0` takes them away.
 name: aioraft
 
 x-node: &node
@@ -14,7 +14,7 @@ x-node: &node
   # Docker's init is process 1: it forwards signals, and reaps processes that have ended.
   init: true
   restart: on-failure
-  # The sum of pending requests (5 s) and the node's close_timeout (5 s), and a reserve.
+  # The sum of pending requests (5 s) and twice the node's close_timeout (5 s), and a reserve.
   stop_grace_period: 20s
   # Only the rights that the program needs: Kubernetes' level "restricted", and a read-only root file system.
   read_only: true
@@ -26,19 +26,28 @@ x-node: &node
 services:
   node-1:
     <<: *node
-    command: ["--id", "1"]
+    command: ["--name", "node-1"]
+    environment: {AIORAFT_SERVE_HTTP_URL: "http://127.0.0.1:8001"}
     ports: ["127.0.0.1:8001:8000"]
     volumes: ["./node.toml:/etc/aioraft/node.toml:ro", "data-1:/data"]
   node-2:
     <<: *node
-    command: ["--id", "2"]
+    command: ["--name", "node-2"]
+    environment: {AIORAFT_SERVE_HTTP_URL: "http://127.0.0.1:8002"}
     ports: ["127.0.0.1:8002:8000"]
     volumes: ["./node.toml:/etc/aioraft/node.toml:ro", "data-2:/data"]
   node-3:
     <<: *node
-    command: ["--id", "3"]
+    command: ["--name", "node-3"]
+    environment: {AIORAFT_SERVE_HTTP_URL: "http://127.0.0.1:8003"}
     ports: ["127.0.0.1:8003:8000"]
     volumes: ["./node.toml:/etc/aioraft/node.toml:ro", "data-3:/data"]
+  extra:
+    <<: *node
+    deploy: {replicas: 0}
+    # Each container has a host name of its own, under which the others reach it.
+    entrypoint: ["sh", "-c", "exec aioraft serve --config /etc/aioraft/node.toml --name $$(hostname)"]
+    volumes: ["./node.toml:/etc/aioraft/node.toml:ro", "/data"]
 
 volumes:
   data-1:

@@ -59,6 +59,9 @@ def make_node(state: Dictionary, environment: dict[str, str]) -> aioraft.Node[st
         data_dir=environment["DATA_DIR"],
         cluster=environment["CLUSTER"],
         state_machine=state,
+        voters=3,
+        zone=environment.get("ZONE") or None,
+        forget_after=3600,
         # Nothing is encrypted: networkpolicy.yaml lets only these pods connect.
         config=aioraft.Config(insecure=True),
     )
@@ -141,7 +144,7 @@ async def serve(environment: dict[str, str]) -> None:
         stopping.cancel()
         await runner.cleanup()  # accepts no new requests; pending ones can still use the node
         await admin_runner.cleanup()
-        await node.aclose()  # a leader transfers its leadership first
+        await node.aclose()  # hands its vote and its leadership over first
         with contextlib.suppress(aioraft.NodeClosedError):  # closed while it waited for the other pods
             await running
 

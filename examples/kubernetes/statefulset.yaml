@@ -56,7 +56,7 @@ spec:
       labels: {app: kv}
       annotations: {prometheus.io/scrape: "true", prometheus.io/port: "9400", prometheus.io/path: /metrics}
     spec:
-      # The sum of preStop (3 s), pending requests (5 s) and the node's close_timeout (5 s), and a reserve.
+      # The sum of preStop (3 s), pending requests (5 s) and twice the node's close_timeout (5 s), and a reserve.
       terminationGracePeriodSeconds: 30
       automountServiceAccountToken: false
       securityContext:
@@ -84,6 +84,9 @@ spec:
               valueFrom: {fieldRef: {fieldPath: metadata.name}}
             - name: POD_IP
               valueFrom: {fieldRef: {fieldPath: status.podIP}}
+            # Empty, unless your Kubernetes copies this label from machines to their pods.
+            - name: ZONE
+              valueFrom: {fieldRef: {fieldPath: "metadata.labels['topology.kubernetes.io/zone']"}}
             - {name: CLUSTER, value: kv}
             # The first BOOTSTRAP_EXPECT of the seeds form the cluster. Change neither when you scale the set.
             - {name: SEEDS, value: "kv-0.kv:7400,kv-1.kv:7400,kv-2.kv:7400"}

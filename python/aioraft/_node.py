@@ -9,7 +9,7 @@ import shutil
 import socket
 import time
 from collections.abc import Callable, Iterable, Mapping, Sequence
-from typing import Any, Never, Required, TypedDict, TypeVar, Unpack, overload
+from typing import Any, Never, Required, TypeVar, Unpack, overload
 
 from ._calls import ReplicaCalls, wait_uninterrupted
 from ._changes import ChangesMembers, check_metadata
@@ -21,6 +21,7 @@ from ._groups import Group, Groups, NodeGroups
 from ._memory import Budget, fit_to_memory
 from ._metrics import Metrics
 from ._pacing import paced_calls
+from ._policy import PolicySettings, check_policy, hand_over
 from ._replay import CheckSchedule, ReplayCheck
 from ._start import (
     Place,
@@ -28,6 +29,7 @@ from ._start import (
     bind,
     check_listen,
     check_seeds,
+    founder_count,
     log_listening,
     log_memory_storage,
     log_no_compaction,
@@ -52,7 +54,7 @@ R = TypeVar("R")
 S = TypeVar("S")
 
 
-class _Settings(TypedDict, total=False):
+class _Settings(PolicySettings, total=False):
     """Arguments of every `Node`, except its state machine and those that identify it."""
 
     data_dir: Required[str | os.PathLike[str] | None]
@@ -132,6 +134,10 @@ class Node(ReplicaCalls[R], ChangesMembers):
         advertise: str | None = None,
         client_socket: str | os.PathLike[str] | None = None,
         metadata: Mapping[str, str] | None = None,
+        voters: int | None = None,
+        zone: str | None = None,
+        priority: int | None = None,
+        forget_after: float | None = None,
         cluster: str = "default",
         config: Config | None = None,
     ) -> None:
@@ -160,6 +166,11 @@ class Node(ReplicaCalls[R], ChangesMembers):
         - `metadata`: facts about this node, such as `{"http": "http://10.0.0.1:8080"}`, which `status()` and
           `members()` return on all nodes. The node publishes these facts at its start, and again whenever another
           node has changed them. With None, only `update_member` changes them. 4 KiB at most.
+        - `voters`: the cluster keeps this many voters. Its other members follow, and replace a voter that closes or
+          stays away (docs/scaling.md). The same on all nodes.
+        - `zone`: where this node runs. Voters, and the copies of each group, are spread over zones.
+        - `priority`: the healthy voter with the highest one leads; 1 by default. With 0 a node only votes.
+        - `forget_after`: seconds after which an unreachable member is removed. The same on all nodes.
         - `cluster`: the name of the cluster. Nodes of another cluster are refused.
         """
         super().__init__(config)
@@ -182,7 +193,7 @@ class Node(ReplicaCalls[R], ChangesMembers):
             own_address = self._members[self._id]
         elif id is None and members is None:
             self._seeds = check_seeds(
-                name, seeds, bootstrap_expect, advertise=advertise, cluster=cluster, tls=self._config.tls
+                name, seeds, bootstrap_expect, advertise=advertise, listen=listen, cluster=cluster, tls=self._config.tls
             )
             self._id, self._members = 0, {}  # set by `_start_core`
             own_address = advertise = self._seeds.advertise
@@ -195,6 +206,11 @@ class Node(ReplicaCalls[R], ChangesMembers):
         self._advertise = advertise
         self._client_socket = None if client_socket is None else check_socket_path("client_socket", client_socket)
         self._metadata = check_metadata(metadata)
+        if policy := check_policy(metadata, voters=voters, zone=zone, priority=priority, forget_after=forget_after):
+            self._metadata = check_metadata({**(metadata or {}), **policy})
+        self._hands_over = voters is not None
+        self._leaves = False
+        self._joins_anew = voters is not None or forget_after is not None
         if self._metadata is not None and self._seeds is not None:
             if "name" in self._metadata:
                 raise ConfigError('the key "name" in metadata is reserved for the value of name=: leave it out')
@@ -220,7 +236,9 @@ class Node(ReplicaCalls[R], ChangesMembers):
     @classmethod
     def join(cls, *, state_machine: None = ..., **settings: Unpack[_JoinSettings]) -> Node[Never]: ...
     @classmethod
-    def join(cls, *, name: str, seeds: Sequence[str], bootstrap_expect: int = 3, **settings: Any) -> Node[Any]:
+    def join(
+        cls, *, name: str, seeds: Sequence[str], bootstrap_expect: int | None = None, **settings: Any
+    ) -> Node[Any]:
         """Return a node that gets its id from the cluster. All nodes can have the same arguments, except their names.
 
         ```python
@@ -234,13 +252,15 @@ class Node(ReplicaCalls[R], ChangesMembers):
           pods, not IP addresses that change.
         - `bootstrap_expect`: if there is no cluster yet, the first `bootstrap_expect` seeds form it once they are all
           connected. They may restart meanwhile. Use 1 only for trials: a node that has lost its disk and reaches no
-          other one would found a second cluster.
+          other one would found a second cluster. The default is 3. With a single seed and no `bootstrap_expect`, the
+          node only joins, and the seed may be a DNS name for all members.
         - `advertise`: the address under which other nodes reach this one. By default it is the seed whose host name, or
           the first label of it, is `name`.
 
         The other arguments are those of `Node`. Raises `ConfigError`.
         """
-        return cls(name=name, seeds=seeds, bootstrap_expect=bootstrap_expect, **settings)
+        settings["bootstrap_expect"] = founder_count(seeds, bootstrap_expect)
+        return cls(name=name, seeds=seeds, **settings)
 
     # Start and end
 
@@ -306,7 +326,9 @@ class Node(ReplicaCalls[R], ChangesMembers):
         """Run `Seeds.find` in a task that `aclose` can cancel."""
         if self._closing:
             raise self._closed_during_start_error()
-        self._discovery = asyncio.create_task(seeds.find(self._data_dir))
+        # A state machine that stores its own state cannot begin again with an empty log.
+        joins_anew = self._joins_anew and not is_durable(self._state_machine)
+        self._discovery = asyncio.create_task(seeds.find(self._data_dir, joins_anew=joins_anew))
         try:
             return await self._discovery
         except asyncio.CancelledError:
@@ -397,8 +419,12 @@ class Node(ReplicaCalls[R], ChangesMembers):
             self._checks.close(seconds / 10)
         return super()._close_core(max(0.0, seconds - (time.monotonic() - began)))
 
-    async def aclose(self) -> None:
+    async def aclose(self, *, leave: bool = False) -> None:
         """Close the node, after a transfer of its leadership and the end of pending calls.
+
+        A node with `voters` first waits until other members have taken its votes, for up to `Config.close_timeout` in
+        addition to the times below. With `leave`, any node does so, and the cluster removes it for good once it has
+        closed. If that is not possible, the node logs a warning and closes all the same.
 
         1. Loops such as `Queue.consume` stop: work under way has half of `Config.close_timeout` to finish. Then locks,
            elections and the ticks of timers are released: the code under them is cancelled, and has half of the
@@ -423,6 +449,13 @@ class Node(ReplicaCalls[R], ChangesMembers):
         discovery = self._discovery
         if discovery is not None and discovery.get_loop() is not asyncio.get_running_loop():
             raise WrongLoopError(f"{self._display_name} is starting in another event loop: close it from that loop")
+        self._leaves |= leave
+        if (self._leaves or self._hands_over) and self._running is not None and not self._is_starting:
+            try:
+                await hand_over(self._running, self._id, leave=self._leaves, timeout=self._config.close_timeout)
+            except asyncio.CancelledError:
+                self._close_core(self._config.close_timeout)
+                raise
         own_locks, began = self._release_own_locks(), time.monotonic()
         try:
             await self._loops.close()

@@ -24,6 +24,7 @@ from ._admin import AdminError, Kind
 from ._config import TLS, canonical_host, check_reachable, is_loopback, is_short_text, parse_address
 from ._core import AdminClient, Core, listeners, recorded
 from ._errors import ConfigError, RaftError, safe_repr
+from ._forgotten import finish_setting_aside, is_retired, set_aside
 from ._leadership import wait_until_leader_known
 
 __all__ = [
@@ -32,6 +33,7 @@ __all__ = [
     "bind",
     "check_listen",
     "check_seeds",
+    "founder_count",
     "log_listening",
     "log_memory_storage",
     "log_no_compaction",
@@ -246,8 +248,12 @@ class Seeds:
         self._last_errors: dict[str, str] = {}
         self._logged: set[tuple[str, str]] = set()
 
-    async def find(self, data_dir: str | None) -> Place:
-        """Return this node's place: from its data directory, from a cluster, or among the founders."""
+    async def find(self, data_dir: str | None, *, joins_anew: bool = False) -> Place:
+        """Return this node's place: from its data directory, from a cluster, or among the founders. With `joins_anew`,
+        a directory whose node was removed does not count.
+        """
+        if joins_anew and data_dir is not None:
+            await self._set_aside_if_removed(data_dir)
         stored = None if data_dir is None else await asyncio.to_thread(self._recorded_place, data_dir)
         if stored is not None and stored.is_final:
             return stored
@@ -280,6 +286,35 @@ class Seeds:
             return None
         finally:
             await _cancel_and_wait([leader_wait, joining])
+
+    async def _set_aside_if_removed(self, data_dir: str) -> None:
+        """Ask the seeds before the log is replayed: afterwards, the state machine could not begin again."""
+        self._cluster_exists |= await asyncio.to_thread(finish_setting_aside, data_dir)
+        found = await asyncio.to_thread(recorded, data_dir)
+        if found is None or found["cluster"] != self._cluster or not found["founders"]:
+            return
+        founder = int(found["founders"][0]["identity"], 16)
+        seeds = [AdminClient(seed, cluster=self._cluster, tls=self._tls) for seed in await self._addresses()]
+        if any(await asyncio.gather(*(is_retired(seed, self.name, found["id"], founder) for seed in seeds))):
+            self._cluster_exists = True
+            await asyncio.to_thread(set_aside, data_dir, f"forgotten-{found['id']}-{found['identity'][:8]}")
+
+    async def _addresses(self) -> list[str]:
+        """Return the addresses to ask. The name of a seed that is not a founder may stand for several nodes."""
+        resolved = await asyncio.gather(*map(self._resolve, self._other_seeds))
+        return [it for it in dict.fromkeys(itertools.chain(*resolved)) if not _is_same_address(it, self.advertise)]
+
+    async def _resolve(self, seed: str) -> list[str]:
+        if self._tls is not None or seed in self._founders.values():  # a certificate is checked against the name
+            return [seed]
+        try:
+            async with asyncio.timeout(_JOIN_TIMEOUT_S):
+                loop = asyncio.get_running_loop()
+                found = await loop.getaddrinfo(*parse_address("a seed", seed), type=socket.SOCK_STREAM)
+        except (OSError, UnicodeError):  # the request to this seed reports it
+            return [seed]
+        addresses = [f"[{at[0]}]:{at[1]}" if ":" in str(at[0]) else f"{at[0]}:{at[1]}" for *_, at in found]
+        return addresses if len(addresses) > 1 else [seed]
 
     def _founder_place(self, identity: int) -> Place | None:
         """Return this node's place among the founders, if it is one of them."""
@@ -324,7 +359,7 @@ class Seeds:
 
     async def _ask_all(self, identity: int) -> Place | None:
         """Ask all seeds once for a place for the data directory with this `identity`."""
-        requests = [asyncio.create_task(self._ask(seed, identity)) for seed in self._other_seeds]
+        requests = [asyncio.create_task(self._ask(seed, identity)) for seed in await self._addresses()]
         try:
             for answer in asyncio.as_completed(requests):
                 if (place := await answer) is not None:
@@ -366,13 +401,19 @@ async def _cancel_and_wait(tasks: Sequence[asyncio.Task[Any]]) -> None:
     await asyncio.gather(*tasks, return_exceptions=True)
 
 
+def founder_count(seeds: object, given: int | None) -> int | None:
+    """Return `bootstrap_expect` for `Node.join`; None for a node that only joins."""
+    return 3 if given is None and len(_as_list(seeds)) != 1 else given
+
+
 def check_seeds(
-    name: object, seeds: object, expect: object, *, advertise: str | None, cluster: str, tls: TLS | None
+    name: object, seeds: object, expect: object, *, advertise: str | None, listen: object, cluster: str, tls: TLS | None
 ) -> Seeds:
     missing = [
         what for what, given in (("name", name), ("seeds", seeds), ("bootstrap_expect", expect)) if given is None
     ]
-    if missing:
+    only_joins = missing == ["bootstrap_expect"] and len(_as_list(seeds)) == 1
+    if missing and not only_joins:
         raise ConfigError(
             f"{missing[0]}= is missing: a node without id= and members= needs name=, seeds= and bootstrap_expect="
         )
@@ -392,6 +433,8 @@ def check_seeds(
             raise ConfigError(
                 f"seeds[{position}] = {safe_repr(seed)} is listed twice: each node has an address of its own"
             )
+    if only_joins:
+        return Seeds(name, listed, 0, advertise or _address_of_this_host(listed[0], listen), cluster, tls)
     if not isinstance(expect, int) or isinstance(expect, bool) or not 1 <= expect <= len(listed):
         raise ConfigError(
             f"bootstrap_expect = {safe_repr(expect)}: it must say how many of the seeds form the cluster, from 1 to "
@@ -414,6 +457,19 @@ def _own_address(name: str, seeds: Sequence[str], advertise: str | None) -> str:
     raise ConfigError(
         f"advertise= is missing, and none of the seeds is {name!r}: give the address at which others reach this node"
     )
+
+
+def _address_of_this_host(seed: str, listen: object) -> str:
+    """Return `listen` if it names a host, or else this machine's address, by default with the seed's port."""
+    _, port = parse_address("listen", listen if isinstance(listen, str) else seed, least_port=0)
+    with contextlib.suppress(ConfigError):
+        check_reachable("listen", listen)
+        return str(listen)
+    with contextlib.suppress(OSError):
+        host = socket.gethostbyname(socket.gethostname())
+        if port and not is_loopback(host) and not isinstance(listen, socket.socket):
+            return f"{host}:{port}"
+    raise ConfigError("advertise= is missing: give the address at which others reach this node")
 
 
 def _is_same_address(one: str, other: str) -> bool:

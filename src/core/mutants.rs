@@ -171,6 +171,16 @@ pub enum Mutant {
     KeepStaleSuffix,
     /// A node that joins by name removes every disconnected member, not only the one with the same name.
     DisplaceAnybody,
+    /// A closing voter does not wait until another member has its vote (rule V2).
+    CloseWithoutHandOver,
+    /// A voter that stays away is not replaced (rule V1).
+    KeepLostVoters,
+    /// Voters are chosen without regard to their zones.
+    IgnoreZones,
+    /// A leader stays although a voter has a higher priority.
+    IgnorePriority,
+    /// A disconnected member is removed before `forget_after` has passed.
+    ForgetAtOnce,
     /// A recovery from a lost quorum does not increase `incarnation`, the count by which former members detect that
     /// they must stop (rule M3).
     RecoverKeepsIncarnation,
@@ -274,7 +284,7 @@ pub enum Mutant {
 #[cfg(feature = "mutants")]
 impl Mutant {
     /// All bugs.
-    pub const ALL: [Self; 122] = [
+    pub const ALL: [Self; 127] = [
         Self::AcknowledgeBeforeFsync,
         Self::AnswerEmptyReadyAtOnce,
         Self::PersistOutOfOrder,
@@ -343,6 +353,11 @@ impl Mutant {
         Self::BindAnyIdentity,
         Self::KeepStaleSuffix,
         Self::DisplaceAnybody,
+        Self::CloseWithoutHandOver,
+        Self::KeepLostVoters,
+        Self::IgnoreZones,
+        Self::IgnorePriority,
+        Self::ForgetAtOnce,
         Self::RecoverKeepsIncarnation,
         Self::RecoverDropsTail,
         Self::ApplySecondCopies,

@@ -250,6 +250,8 @@ pub struct FinalClusterState {
     pub removed_but_running: Vec<NodeId>,
     /// Members that joined by name, and have not been promoted to voters.
     pub without_a_vote: Vec<NodeId>,
+    /// In what a cluster that chooses its voters differs from its policy.
+    pub unmet_policy: Option<String>,
     /// The groups of each healthy machine: the applied index, and a hash of the state.
     pub groups: Vec<(MachineId, GroupFinalStates)>,
     /// How many replicas each group should have.

@@ -79,9 +79,11 @@ fn fault_name(fault: Fault) -> &'static str {
         Fault::Sleep { .. } | Fault::SetWallClock { .. } => "clock",
         Fault::Wipe { .. } | Fault::RollBack { .. } | Fault::Clone { .. } => "lost disk",
         Fault::Forge { .. } | Fault::WrongMembers { .. } => "wrong peer",
-        Fault::Change { .. } | Fault::Move { .. } | Fault::MoveAll { .. } | Fault::LoseQuorum { .. } => {
-            "changed members"
-        }
+        Fault::Change { .. }
+        | Fault::Move { .. }
+        | Fault::MoveAll { .. }
+        | Fault::LoseQuorum { .. }
+        | Fault::ScaleIn { .. } => "changed members",
     }
 }
 

@@ -28,6 +28,7 @@ impl World {
                     (process.planned_end.crash, process.planned_end.down) = (Some((after, kind)), down)
                 });
             }
+            Fault::ScaleIn { machine, departure } => self.scale_in(machine, departure),
             Fault::Burst { target, calls } => self.burst(target, calls),
             Fault::Load { .. } => self.continue_load(number),
             Fault::Transfer { target, to, timeout } => self.request_transfer(target, to, timeout),

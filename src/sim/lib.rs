@@ -22,6 +22,7 @@
 //! | `transfers` | calls for leadership transfers |
 //! | `members` | the members as the simulator knows them, and the faults that come with membership changes |
 //! | `operator` | calls for membership changes, and machines that join |
+//! | `autoscaler` | clusters that choose their voters, and machines that end for good |
 //! | `tools` | requests of operators' tools, such as backups and releases of locks by force |
 //! | `recover` | a quorum that is lost for good, and `aioraft recover` |
 //! | `guest` | a user's state machine in the simulator: `aioraft.testing.Simulation` |
@@ -40,6 +41,7 @@
 #![allow(clippy::unwrap_used, clippy::expect_used, clippy::panic)]
 
 mod application;
+mod autoscaler;
 mod checkers;
 #[cfg(feature = "mutants")]
 pub mod cli;

@@ -114,7 +114,7 @@ impl World {
             checks_replays: self.plan.checks_replays,
             logger: slog::Logger::root(slog::Discard, slog::o!()),
             dispatch: tracing::Dispatch::none(),
-            metadata: None,
+            metadata: self.plan.scaling.as_ref().map(|scaling| scaling.metadata(machine)),
             joins,
             faults: None,
         };

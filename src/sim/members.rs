@@ -136,7 +136,8 @@ impl World {
         let named = machines.filter_map(|machine| machine.process.as_ref()).filter(|process| process.name.is_some());
         let seeking = named.filter(|process| {
             let member = process.node.first().engine.membership().members.get(&process.id);
-            newest.membership.members.contains_key(&process.id) && member.is_some_and(|member| member.auto_promote)
+            newest.membership.members.contains_key(&process.id)
+                && member.is_some_and(|member| member.auto_promote && member.wanted_voters().is_none())
         });
         seeking.map(|process| process.id).collect()
     }

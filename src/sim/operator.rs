@@ -215,7 +215,7 @@ impl World {
     pub(super) fn end_change(&mut self, token: Token, how: &ChangeOutcome) {
         let Some(OperatorCall { machine: called_machine, retry, joins }) = self.callers.operator.pending.remove(&token)
         else {
-            return;
+            return self.close_after_hand_over(token);
         };
         self.trace.note(self.now, &[24, token], || format!("call {token} ends: {how:?}"));
         self.report(called_machine, &MachineEvent::ChangeCallEnded { call: token, how });

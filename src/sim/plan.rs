@@ -8,11 +8,13 @@ use std::time::Duration;
 
 use fastrand::Rng;
 
+use super::autoscaler::Scaling;
 use super::clock::{Time, MS, SECOND};
 use super::costs::Bandwidth;
 use super::groups::{BUSY_PAUSE, PAUSE};
 use super::network::MachineId;
 use super::objects;
+use crate::engine::policy::Departure;
 use crate::node::{AdminFrom, Tuning};
 
 /// When the last fault ends: from then on, every node that can run does so.
@@ -125,6 +127,8 @@ pub enum Fault {
     Load { target: Option<Target>, percent: u64, lasts: Time },
     /// The application closes its node, and starts it again.
     Close { target: Target, drain: Time, down: Time },
+    /// The machine ends for good: after a hand-over, or without `departure` at once.
+    ScaleIn { machine: usize, departure: Option<Departure> },
     /// The process is suspended (SIGSTOP).
     Pause { target: Target, lasts: Time },
     /// The application's event loop is blocked. The node's own threads continue.
@@ -316,6 +320,8 @@ pub struct Plan {
     pub replicas: u64,
     /// The time to live of locks in these groups; `None` if applications use none there.
     pub group_lock_ttl: Option<Time>,
+    /// Set if the cluster chooses its voters.
+    pub scaling: Option<Scaling>,
     /// The faults, sorted by time.
     pub faults: Vec<ScheduledFault>,
 }
@@ -531,6 +537,9 @@ impl Plan {
         } else if let Some(mut rng) = rare(33, 0x5a, 20) {
             plan = plain(*pick(&mut rng, &[4, 5]));
             plan.draw_moving_and_failing_copies(&mut rng);
+        } else if let Some(mut rng) = rare(35, 0x6a, 12) {
+            plan = plain(3);
+            plan.draw_scaling(&mut rng);
         } else if let Some(mut rng) = rare(36, 0x7e, 20) {
             plan = plain(*pick(&mut rng, &[3, 5]));
             plan.draw_shards(&mut rng);
@@ -1061,6 +1070,7 @@ impl Plan {
             uses_tools: false,
             releases_locks_of_clients: false,
             keeps_leader: false,
+            scaling: None,
             faults: draw_faults(&mut rng, nodes),
         }
     }

@@ -91,6 +91,8 @@ pub(super) enum ScheduledEvent {
     Recover(MachineId),
     /// A disk is copied for a later fault.
     Copy(usize),
+    /// A node has handed its votes over, and closes for good.
+    HandedOver(MachineId),
     /// All faults end.
     Heal,
 }
@@ -345,6 +347,7 @@ impl World {
             ScheduledEvent::RetryChange(again) => self.retry_change(*again),
             ScheduledEvent::Recover(machine) => self.recover(machine),
             ScheduledEvent::Copy(number) => self.copy_disk(number),
+            ScheduledEvent::HandedOver(machine) => self.shut_down(machine),
             ScheduledEvent::Heal => self.heal(),
         }
     }
@@ -509,6 +512,7 @@ impl World {
             must_recover,
             removed_but_running,
             without_a_vote,
+            unmet_policy: self.unmet_policy(),
             groups,
             replicas,
             lost_groups,

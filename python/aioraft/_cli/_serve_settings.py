@@ -103,6 +103,7 @@ SECTIONS: Final[Mapping[str, tuple[str, ...]]] = {
     "node": (
         *("members", "id", "name", "seeds", "bootstrap_expect"),
         *("data_dir", "cluster", "listen", "advertise", "client_socket"),
+        *("voters", "zone", "priority", "forget_after"),
     ),
     "http": _field_names(Http),
     "log": _field_names(Log),
@@ -234,7 +235,7 @@ def _read_variable(section: str, key: str, text: str) -> Any:
         return [part.strip() for part in text.split(",")]
     if key == "members":
         return {number.strip(): address.strip() for number, _, address in (it.partition("=") for it in text.split(","))}
-    if section == "config" or key in ("id", "bootstrap_expect", "insecure"):
+    if section == "config" or key in ("id", "bootstrap_expect", "insecure", "voters", "priority", "forget_after"):
         is_flag = text.lower() in ("true", "false")
         try:
             return tomllib.loads(f"value = {text.lower() if is_flag else text}")["value"]

@@ -35,6 +35,7 @@ from .._entries import Data
 from .._errors import ConfigError, NodeClosedError, RaftError, safe_repr
 from .._fences import Holding
 from .._node import _ById, _ByName, _JoinSettings
+from .._start import founder_count
 from .._state_machine import StateMachine
 from ..coordination import Grant, Shard, _lock, _presence, _timer
 from ..coordination._holders import DEFAULT_TTL, Claim
@@ -516,6 +517,7 @@ class Node(_ReplicaCalls[R]):
         """Check the arguments, which are those of `aioraft.Node`."""
         node: _node.Node[Any] = _node.Node(**settings)
         super().__init__(PerProcess(lambda: node, connects=False))
+        self._wrapped_node = node
 
     @overload
     @classmethod
@@ -524,9 +526,17 @@ class Node(_ReplicaCalls[R]):
     @classmethod
     def join(cls, *, state_machine: None = ..., **settings: Unpack[_JoinSettings]) -> Node[Never]: ...
     @classmethod
-    def join(cls, *, name: str, seeds: Sequence[str], bootstrap_expect: int = 3, **settings: Any) -> Node[Any]:
+    def join(
+        cls, *, name: str, seeds: Sequence[str], bootstrap_expect: int | None = None, **settings: Any
+    ) -> Node[Any]:
         """Return a node that joins a cluster under a name instead of an id: see `aioraft.Node.join`."""
-        return cls(name=name, seeds=seeds, bootstrap_expect=bootstrap_expect, **settings)
+        settings["bootstrap_expect"] = founder_count(seeds, bootstrap_expect)
+        return cls(name=name, seeds=seeds, **settings)
+
+    def close(self, *, leave: bool = False) -> None:
+        """Close the node, as `aioraft.Node.aclose` does. With `leave`, the cluster removes it for good."""
+        self._wrapped_node._leaves |= leave
+        super().close()
 
     id = value(_node.Node, lambda node: node.id)
     address = value(_node.Node, lambda node: node.address)

@@ -2,15 +2,13 @@
 //! application's state machine may lag behind: the entries that it has yet to apply are in its [`ApplicationQueue`]
 //! (rule C1).
 
-use std::collections::BTreeSet;
-
 use raft::eraftpb::{ConfState, Entry};
 
 use super::application_queue::{ApplicationQueue, SnapshotMarker};
 use super::clients::{self, ClientSessions};
 use super::command::{Command, CommandKind, Header};
 use super::coordination::{ClaimAnswer, Coordination, CoordinationAction, CoordinationEvent, LogPosition};
-use super::group_table::{Group, GroupStart, TableAction};
+use super::group_table::{Eligible, Group, GroupStart, TableAction};
 use super::keys::Keys;
 use super::membership::{ChangePlan, Membership, RECOVERY_SHIFT};
 use super::replicated::ReplicatedState;
@@ -417,9 +415,9 @@ impl Applier {
 }
 
 /// The members on which a group's replicas can be placed: the voters that are not leaving the cluster.
-fn eligible(membership: &Membership, voters: &[NodeId]) -> BTreeSet<NodeId> {
+fn eligible<'a>(membership: &'a Membership, voters: &[NodeId]) -> Eligible<'a> {
     let is_staying = |id: &&NodeId| membership.members.get(id).is_some_and(|member| member.leaving_since == 0);
-    voters.iter().filter(is_staying).copied().collect()
+    Eligible { ids: voters.iter().filter(is_staying).copied().collect(), zones: membership.zones() }
 }
 
 #[cfg(test)]

@@ -311,7 +311,7 @@ impl Engine {
             }
             let (truncated, snapshot) = (installed, name);
             let levels = entries.iter().map(|entry| level::needed_for(&entry.data));
-            let format = levels.fold(self.groups().level(), u64::max);
+            let format = levels.fold(self.level_in_use(), u64::max);
             let persist =
                 PersistRequest { number, entries, hard_state, truncated, snapshot, replay: None, sync: true, format };
             self.effects.push(Effect::Persist(persist));

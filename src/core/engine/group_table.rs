@@ -7,6 +7,7 @@
 mod action;
 mod removal;
 
+use std::cmp::Ordering;
 use std::collections::{BTreeMap, BTreeSet};
 
 use prost::Message;
@@ -15,6 +16,7 @@ use raft::eraftpb::ConfState;
 pub use self::action::TableAction;
 pub use self::removal::{FormerGroups, GroupStart, HeldLock, StoredFormerGroups};
 use super::level::{self, Level};
+use super::policy::Zones;
 use super::{epoch, GroupId, NodeId};
 use crate::mutants::{self, Mutant};
 
@@ -141,6 +143,27 @@ pub struct StoredGroup {
     is_being_removed: bool,
 }
 
+/// The members on which replicas can be placed.
+#[derive(Debug, Default)]
+pub struct Eligible<'a> {
+    /// Their ids.
+    pub ids: BTreeSet<NodeId>,
+    /// Their zones. A group's replicas are spread over as many as possible.
+    pub zones: Zones<'a>,
+}
+
+impl FromIterator<NodeId> for Eligible<'_> {
+    fn from_iter<I: IntoIterator<Item = NodeId>>(ids: I) -> Self {
+        Self { ids: ids.into_iter().collect(), zones: Zones::default() }
+    }
+}
+
+impl<const N: usize> From<[NodeId; N]> for Eligible<'_> {
+    fn from(ids: [NodeId; N]) -> Self {
+        ids.into_iter().collect()
+    }
+}
+
 /// All groups besides the first one.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct GroupTable {
@@ -200,8 +223,8 @@ impl GroupTable {
     /// Returns the id of the group of this kind and name. If there is none, creates it with the id `index`, which is
     /// the qualified index of the entry, so that no id is ever used again (rule G1). `None` if there are too many groups. If
     /// `replicas` is not 0, the group gets that many hosts: the `eligible` members with the fewest replicas.
-    pub fn create(&mut self, index: u64, group: Group, replicas: u64, eligible: &BTreeSet<NodeId>) -> Option<GroupId> {
-        self.create_on(index, group, replicas, &[eligible - &self.absent])
+    pub fn create(&mut self, index: u64, group: Group, replicas: u64, eligible: &Eligible) -> Option<GroupId> {
+        self.create_on(index, group, replicas, &[&eligible.ids - &self.absent], &eligible.zones)
     }
 
     /// As [`Self::create`], but `avoided` members, and then absent ones, become hosts if the others are too few.
@@ -210,13 +233,13 @@ impl GroupTable {
         index: u64,
         group: Group,
         replicas: u64,
-        eligible: &BTreeSet<NodeId>,
+        eligible: &Eligible,
         avoided: &[NodeId],
     ) -> Option<GroupId> {
         self.raise_level();
-        let present = eligible - &self.absent;
+        let present = &eligible.ids - &self.absent;
         let running = present.iter().copied().filter(|id| !avoided.contains(id)).collect();
-        self.create_on(index, group, replicas, &[running, present, eligible.clone()])
+        self.create_on(index, group, replicas, &[running, present, eligible.ids.clone()], &eligible.zones)
     }
 
     /// Takes the hosts from the first of `choices`, and those that are still missing from the next.
@@ -226,6 +249,7 @@ impl GroupTable {
         mut group: Group,
         replicas: u64,
         choices: &[BTreeSet<NodeId>],
+        zones: &Zones,
     ) -> Option<GroupId> {
         let key = (group.kind.clone(), group.name.clone());
         if let Some(id) = self.ids.get(&key).filter(|_| !mutants::on(Mutant::CreateGroupTwice)) {
@@ -236,12 +260,12 @@ impl GroupTable {
         }
         if replicas > 0 {
             let mut placement = Placement { replicas, version: epoch::plain(index), ..Placement::default() };
-            choices.iter().for_each(|members| add_missing_hosts(&mut placement, members, &mut self.loads));
+            choices.iter().for_each(|members| add_missing_hosts(&mut placement, members, zones, &mut self.loads));
             // If every voter is absent or about to leave, choose among all voters, which the caller has passed as
             // `founders`. Otherwise the group would have no initial voters: it could never start, and `from_stored`
             // would refuse a snapshot that contains it.
             if placement.hosts.is_empty() {
-                add_missing_hosts(&mut placement, &group.founders.iter().copied().collect(), &mut self.loads);
+                add_missing_hosts(&mut placement, &group.founders.iter().copied().collect(), zones, &mut self.loads);
             }
             *self.sizes.entry(replicas).or_default() += 1;
             group.founders.clone_from(&placement.hosts);
@@ -264,8 +288,8 @@ impl GroupTable {
     /// Moves replicas after the entry at `index` has changed the members, or which of them are absent. Replicas leave
     /// members that are absent or not `eligible`, each group gets its missing replicas, and members with many replicas
     /// pass some to members with few. Returns the changed groups.
-    pub fn rebalance(&mut self, eligible: &BTreeSet<NodeId>, index: u64) -> Vec<GroupId> {
-        let eligible = eligible.difference(&self.absent).copied().collect::<BTreeSet<_>>();
+    pub fn rebalance(&mut self, eligible: &Eligible, index: u64) -> Vec<GroupId> {
+        let (zones, eligible) = (&eligible.zones, &eligible.ids - &self.absent);
         // Every voter is absent or about to leave, so the replicas stay where they are.
         if eligible.is_empty() {
             return Vec::new();
@@ -276,14 +300,20 @@ impl GroupTable {
             let Some(placement) = &mut group.placement else { continue };
             let before = placement.hosts.clone();
             retain_hosts(placement, loads, |host| eligible.contains(&host));
-            add_missing_hosts(placement, &eligible, loads);
+            add_missing_hosts(placement, &eligible, zones, loads);
+            while let Some(crowded) = crowded_host(placement, &eligible, zones) {
+                retain_hosts(placement, loads, |host| host != crowded);
+                add_missing_hosts(placement, &eligible, zones, loads);
+            }
             let load = |id: &NodeId| loads.get(id).copied().unwrap_or(0);
             let most_loaded = placement.hosts.iter().copied().max_by_key(load);
-            let is_uneven =
-                |busiest| eligible.iter().any(|id| !placement.hosts.contains(id) && load(id) + 1 < load(&busiest));
+            let is_uneven = |busiest| {
+                let mut free = eligible.iter().filter(|id| !placement.hosts.contains(id));
+                free.any(|id| load(id) + 1 < load(&busiest) && crowding(placement, zones, busiest, *id).is_le())
+            };
             if let Some(busiest) = most_loaded.filter(|busiest| is_uneven(*busiest)) {
                 retain_hosts(placement, loads, |host| host != busiest);
-                add_missing_hosts(placement, &eligible, loads);
+                add_missing_hosts(placement, &eligible, zones, loads);
             }
             if placement.hosts != before {
                 placement.leaving.extend(before);
@@ -358,13 +388,32 @@ impl GroupTable {
     }
 }
 
-/// Gives a group its missing replicas, each on the eligible member with the fewest.
-fn add_missing_hosts(placement: &mut Placement, eligible: &BTreeSet<NodeId>, loads: &mut BTreeMap<NodeId, usize>) {
+/// Whether a replica that moves between these members shares its zone with more or fewer of the others afterwards.
+fn crowding(placement: &Placement, zones: &Zones, from: NodeId, to: NodeId) -> Ordering {
+    let after = zones.neighbours(to, &placement.hosts) - zones.neighbours(to, &[from]);
+    after.cmp(&zones.neighbours(from, &placement.hosts))
+}
+
+/// A host whose replica can move to a zone that has fewer of the group's replicas.
+fn crowded_host(placement: &Placement, eligible: &BTreeSet<NodeId>, zones: &Zones) -> Option<NodeId> {
+    let free = || eligible.iter().filter(|id| !placement.hosts.contains(id));
+    let mut sharing = placement.hosts.iter().copied().filter(|host| zones.neighbours(*host, &placement.hosts) > 0);
+    sharing.find(|host| free().any(|id| crowding(placement, zones, *host, *id).is_lt()))
+}
+
+/// Gives a group its missing replicas, each in the zone with the fewest of them, on the eligible member with the fewest.
+fn add_missing_hosts(
+    placement: &mut Placement,
+    eligible: &BTreeSet<NodeId>,
+    zones: &Zones,
+    loads: &mut BTreeMap<NodeId, usize>,
+) {
     while (placement.hosts.len() as u64) < placement.replicas {
         let allows_duplicates = mutants::on(Mutant::PlaceTwiceOnOneHost);
         let is_free = |id: &&NodeId| allows_duplicates || !placement.hosts.contains(id);
         let load = |id: &&NodeId| if allows_duplicates { 0 } else { loads.get(id).copied().unwrap_or(0) };
-        let Some(host) = eligible.iter().filter(is_free).min_by_key(load).copied() else { break };
+        let rank = |id: &&NodeId| (zones.neighbours(**id, &placement.hosts), load(id));
+        let Some(host) = eligible.iter().filter(is_free).min_by_key(rank).copied() else { break };
         *loads.entry(host).or_default() += 1;
         placement.hosts.push(host);
     }
@@ -401,7 +450,7 @@ mod tests {
 
     /// Creates a group with a replica on each member.
     fn create_everywhere(table: &mut GroupTable, index: u64, group: Group) -> Option<GroupId> {
-        table.create(index, group, 0, &BTreeSet::new())
+        table.create(index, group, 0, &Eligible::default())
     }
 
     /// Creates a group with three replicas.
@@ -440,7 +489,21 @@ mod tests {
         let most = loads(&table).into_iter().map(|(_, load)| load).max();
         assert!(most <= Some(6), "{:?}", loads(&table));
         assert!(table.iter().all(|(_, group)| group.placement.as_ref().unwrap().hosts.len() == 3));
-        assert!(table.rebalance(&BTreeSet::new(), 40).is_empty());
+        assert!(table.rebalance(&Eligible::default(), 40).is_empty());
+    }
+
+    #[test]
+    fn replicas_are_spread_over_zones_also_if_those_are_named_later() {
+        let mut table = GroupTable::default();
+        (1..=10).for_each(|index| create_placed(&mut table, index, &[1, 2, 3, 4, 5, 6]));
+        let zones = Zones((1..).zip(["a", "a", "a", "b", "b", "c"]).collect());
+        let eligible = Eligible { ids: (1..=6).collect(), zones };
+        table.rebalance(&eligible, 11);
+        table.create(12, room("new"), 3, &eligible);
+        for hosts in table.iter().map(|(_, group)| &group.placement.as_ref().unwrap().hosts) {
+            assert_eq!(hosts.iter().map(|id| eligible.zones.0[id]).collect::<String>(), "abc");
+        }
+        assert!(table.rebalance(&eligible, 13).is_empty(), "the load of the only member in c moves nothing");
     }
 
     #[test]

@@ -12,7 +12,7 @@
 //! | `applier`, `application_queue` | applies committed entries, and queues the commands for the application |
 //! | `replicated`, `session`, `time` | the replicated state, with the sessions of nodes and the timestamps of entries |
 //! | `carried_time` | how the time of these timestamps passes from one leader to the next |
-//! | [`membership`], [`coordination`], [`clients`], [`keys`], [`group_table`] | the rest of the replicated state |
+//! | [`membership`], [`policy`], [`coordination`], [`clients`], [`keys`], [`group_table`] | the rest of the replicated state |
 //! | [`command`], [`level`] | the header of every command in the log, and which releases can read a command |
 //! | [`epoch`] | indexes that are never used again, also after a recovery |
 //! | [`tokens`] | fencing tokens that only grow, also after a restore |
@@ -48,6 +48,7 @@ pub mod level;
 mod log_view;
 pub mod membership;
 mod persist;
+pub mod policy;
 mod proposals;
 mod quorum;
 mod reads;

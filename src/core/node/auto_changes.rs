@@ -2,14 +2,15 @@
 //!
 //! - The leader *binds* a new member's id to its data directory: it records the directory's random *identity* in the
 //!   log, so that no other directory can use the id (rule M1).
-//! - A node that joined by name (`Node.join`) requests its promotion to a voter.
+//! - A node that joined by name (`Node.join`) requests its promotion to a voter, unless it has `voters=`.
 //! - A node whose address or metadata have changed corrects them in the log, because the other nodes dial the address
 //!   in the log.
 
 use super::gate::Members;
 use crate::engine::formation::Identity;
 use crate::engine::membership::{Change, Member, Membership, Metadata};
-use crate::engine::{Engine, NodeId};
+use crate::engine::policy::{self, Departure, DEPARTURE_KEY};
+use crate::engine::{level, Engine, NodeId};
 use crate::mutants::{self, Mutant};
 
 /// The key of a member's name in its metadata.
@@ -25,6 +26,8 @@ pub struct AutoChanges<'a> {
     pub name: Option<&'a String>,
     /// The metadata that this node's application has set; `None` leaves those in the log as they are.
     pub metadata: Option<&'a Metadata>,
+    /// How this node ends its run, once it has begun to.
+    pub departure: Option<Departure>,
     /// Whether this node is connected to the given one.
     pub is_connected: &'a dyn Fn(NodeId) -> bool,
 }
@@ -64,7 +67,8 @@ impl AutoChanges<'_> {
     fn request_promotion(&self) -> Option<Vec<Change>> {
         let (me, name, advertised) = (self.id(), self.name?, &self.members.advertise);
         let membership = self.engine.membership();
-        if !membership.members.get(&me)?.auto_promote {
+        let own = membership.members.get(&me)?;
+        if !own.auto_promote || own.wanted_voters().is_some() || self.departure.is_some() {
             return None;
         }
         let predecessors = membership.members.iter().filter(|(id, member)| {
@@ -79,11 +83,26 @@ impl AutoChanges<'_> {
         Some(std::iter::once(Change::Promote(me)).chain(removals).collect())
     }
 
+    /// The application's metadata, or the `known` ones if it has set only a policy or nothing; and this run's policy, once
+    /// all members can follow it (rule R1).
+    fn own_metadata(&self, known: &Metadata) -> Metadata {
+        let given = self.metadata.filter(|it| it.is_empty() || !it.keys().all(|key| policy::is_key(key)));
+        let mut metadata = given.unwrap_or(known).clone();
+        metadata.retain(|key, _| !policy::is_key(key));
+        let departure = self.departure.map(|it| (DEPARTURE_KEY.to_owned(), it.as_str().to_owned()));
+        let mut own = self.metadata.into_iter().flat_map(policy::part_of).chain(departure).peekable();
+        let is_certain = || self.engine.knows_members() || self.engine.membership().has_policy();
+        if own.peek().is_some() && is_certain() && self.engine.members_below(level::FENCES).is_empty() {
+            metadata.extend(own);
+        }
+        metadata
+    }
+
     /// Returns the change that corrects this node's own address, metadata or identity in the log, if one is needed.
     fn update_own_member(&self) -> Option<Change> {
         let known = self.engine.membership().members.get(&self.id())?;
         let Members { record, advertise, .. } = self.members;
-        let metadata = metadata_update(self.name, self.metadata, &known.metadata);
+        let metadata = metadata_update(self.name, Some(&self.own_metadata(&known.metadata)), &known.metadata);
         member_update(record.id, record.identity, advertise, metadata, known)
     }
 }

@@ -181,7 +181,7 @@ impl Node {
 
     /// Disconnects removed members, and requests the next change that this node makes by itself ([`AutoChanges`]).
     pub(super) fn tick_members(&mut self, routes: &dyn Routes) {
-        self.members.borrow_mut().level_in_use = self.replica.engine.groups().level();
+        self.members.borrow_mut().level_in_use = self.replica.engine.level_in_use();
         let now = self.now.uptime;
         let expired = self.changes.disconnect_at.iter().filter(|(_, until)| **until <= now).map(|(id, _)| *id);
         for gone in expired.collect::<Vec<_>>() {
@@ -204,10 +204,10 @@ impl Node {
             let (members, Self { replica, settings, .. }) = (self.members.borrow(), &*self);
             let (name, metadata) = (settings.name.as_ref(), settings.metadata.as_ref());
             let is_connected = |id| routes.is_connected(id);
-            AutoChanges { engine: &replica.engine, members: &members, name, metadata, is_connected: &is_connected }
-                .next()
+            let (engine, departure) = (&replica.engine, self.roles.departure);
+            AutoChanges { engine, members: &members, name, metadata, departure, is_connected: &is_connected }.next()
         };
-        let Some(changes) = changes else { return };
+        let Some(changes) = changes else { return self.follow_policy() };
         self.request_internal_change(changes, false, self.internal_deadline_ns());
     }
 

@@ -26,6 +26,7 @@
 //! | `snapshot_files` | when the files of unused snapshots are removed |
 //! | `members` | changes of the members, and which peers to dial and to inform |
 //! | [`auto_changes`] | changes of the members that a node requests by itself |
+//! | `roles` | which members vote, lead and are forgotten, if the cluster chooses that; a closing node's hand-over |
 //! | `internal_calls` | when a node repeats a call of its own that has failed |
 //! | `ticks` | when the engine's clock ticks, and how long a node may sleep |
 //! | `tuning` | times and limits |
@@ -57,6 +58,7 @@ mod poll;
 mod records;
 pub mod replica;
 mod replies;
+mod roles;
 pub mod round;
 mod snapshot_files;
 mod ticks;
@@ -73,6 +75,7 @@ pub use self::output::{DurableReadies, DurableWrites, Output, Packet, Routes, Wr
 use self::records::Records;
 use self::replica::Application;
 pub use self::replica::Replica;
+use self::roles::Roles;
 use self::snapshot_files::SnapshotFiles;
 use self::ticks::Ticks;
 pub use self::tuning::{AdminFrom, Tuning};
@@ -146,6 +149,7 @@ pub struct Node {
     outputs: VecDeque<Output>,
     records: Records,
     changes: PendingChanges,
+    roles: Roles,
     ticks: Ticks,
     hosting: Hosting,
     admin_calls: AdminCalls,
@@ -230,6 +234,7 @@ impl Node {
             outputs: VecDeque::new(),
             records: Records::new(now.uptime),
             changes: PendingChanges::default(),
+            roles: Roles::default(),
             ticks: Ticks::new(now.uptime + settings.tuning.tick_interval()),
             settings,
             hosting: Hosting { swept_at: now.uptime, ..Hosting::default() },

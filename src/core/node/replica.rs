@@ -226,7 +226,7 @@ impl Replica {
                 deliver(Completion::Ended(token, CallEnd::Failed(Failure::Refused { reason })));
             }
             Request::Alarm { at_ns } => self.engine.handle_alarm(at_ns),
-            Request::Change { token, .. } => {
+            Request::Change { token, .. } | Request::HandOver { token, .. } => {
                 let reason = "a group's members follow the cluster's: change the cluster's members".to_owned();
                 deliver(Completion::Ended(token, CallEnd::Failed(Failure::Refused { reason })));
             }

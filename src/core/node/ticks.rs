@@ -67,6 +67,7 @@ impl Node {
                 self.groups.tick(self.ticks.count, self.settings.turns_at_once);
             }
         }
+        self.tick_roles(routes);
         if is_formed {
             self.tick_members(routes);
             self.tick_groups(routes);

@@ -13,6 +13,7 @@ use super::{Completions, Cursor};
 use crate::engine::command::{Command, CommandKind};
 use crate::engine::coordination::{ClaimId, HeldClaim};
 use crate::engine::membership::Change;
+use crate::engine::policy::Departure;
 use crate::engine::replay::{ReplayRecord, Stop};
 use crate::engine::{AppliedCommand, CallEnd, GroupId, Leadership, NodeId, Token, WatchUntil};
 use crate::ids::DRIVER_TOKEN;
@@ -182,6 +183,15 @@ pub enum Request {
     /// A client is about to close while work under its locks goes on. Its session must be left to expire, because
     /// closing the session would free the locks at once. Nodes have no such session.
     KeepSession,
+    /// The node is going to close. The call ends when other members have taken its votes, as far as they can.
+    HandOver {
+        /// The call.
+        token: Token,
+        /// Whether the node may come back.
+        departure: Departure,
+        /// When the call fails.
+        deadline_ns: Option<u64>,
+    },
     /// The application ends its work, and then closes. From now on, calls fail if the nodes that they need have closed.
     PrepareToClose,
     /// Run this client on the driver's thread.

@@ -39,6 +39,7 @@ use super::{drain, payload, status};
 use crate::driver::client::{self, Address, ClientDialer};
 use crate::engine::command::{Command, CommandKind};
 use crate::engine::epoch;
+use crate::engine::policy::Departure;
 use crate::exit::PythonCall;
 use crate::hints::{AnyDict, AwaitableOf, Data, EventLoop, FutureOf, Items, Nothing};
 use crate::ids::{GroupId, NodeId};
@@ -591,6 +592,15 @@ impl Core {
         self.call(py, Call::Change, |token| {
             port.inbox.request(Request::Change { token, changes, is_guarded: !force, deadline_ns });
         })
+    }
+
+    /// Announce that this node closes, or with `leave` that it leaves for good. The future resolves when other members
+    /// have taken its votes, as far as they can, or fails with `MembershipError`.
+    #[pyo3(signature = (leave: "bool", timeout: "float"))]
+    fn hand_over<'py>(&self, py: Python<'py>, leave: bool, timeout: f64) -> PyResult<FutureOf<'py, (u64, Vec<u64>)>> {
+        let (port, _, deadline_ns) = self.port_and_deadline(py, Some(timeout), errors::no_time_to_change)?;
+        let departure = if leave { Departure::Leaves } else { Departure::Closes };
+        self.call(py, Call::Change, |token| port.inbox.request(Request::HandOver { token, departure, deadline_ns }))
     }
 
     /// Make the leader append an entry when replicated time (the timestamps that leaders write into entries) reaches

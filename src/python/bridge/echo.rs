@@ -275,7 +275,9 @@ impl Echo {
                 | Request::ApplicationAnswers(_) => {}
                 // The echo has no groups.
                 Request::OpenGroup { .. } | Request::OfferGroups { .. } | Request::Client(_) => {}
-                Request::TransferLeader { token, deadline_ns, .. } | Request::Change { token, deadline_ns, .. } => {
+                Request::TransferLeader { token, deadline_ns, .. }
+                | Request::HandOver { token, deadline_ns, .. }
+                | Request::Change { token, deadline_ns, .. } => {
                     self.without_majority.push(PendingCall { token, deadline_ns });
                 }
                 Request::Unguarded(_) => {}

@@ -49,6 +49,7 @@ mod members;
 mod moves;
 mod outcomes;
 mod pace;
+mod policy;
 mod reads;
 mod recovery;
 mod safety;
@@ -208,6 +209,7 @@ impl Checkers {
             ("nothing acknowledged is lost", Box::<acknowledged::Acknowledged>::default()),
             ("time never runs back", Box::<time::TimeChecker>::default()),
             ("time keeps pace", Box::new(pace::Pace::new(plan))),
+            ("the cluster follows its policy", Box::new(policy::Policy)),
             ("the members are what the log says", Box::<members::MembersChecker>::default()),
             ("a recovered cluster supersedes the former one", Box::<incarnations::Incarnations>::default()),
             ("no needless election", Box::new(deposed::Deposed::new(plan))),

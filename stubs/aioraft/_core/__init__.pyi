@@ -377,6 +377,11 @@ class Core:
         Whether the pending proposals have reached `Config.max_pending_proposals` or `max_pending_bytes`. `propose` does
         not check this.
         """
+    def hand_over(self, /, leave: "bool", timeout: "float") -> Future[tuple[int, list[int]]]:
+        """
+        Announce that this node closes, or with `leave` that it leaves for good. The future resolves when other members
+        have taken its votes, as far as they can, or fails with `MembershipError`.
+        """
     @property
     def leadership(self, /) -> tuple[int, int, int | None, int | None]:
         """

@@ -98,14 +98,6 @@ class Pod:
         await self._process.wait()
         self._process = None
 
-    async def stopped(self) -> int:
-        """Wait until the pod's process exits by itself, and return its exit status."""
-        assert self._process is not None
-        self.is_ready = False
-        status = await asyncio.wait_for(self._process.wait(), DEADLINE_S)
-        self._process = None
-        return status
-
     def check(self) -> None:
         """Raise if the pod's process has exited by itself."""
         if self._process is not None and self._process.returncode is not None:
@@ -129,11 +121,6 @@ class Pod:
         client = AdminClient(f"{self.ip}:{self._pods.raft_port}", cluster="kv")
         found: Mapping[str, Any] = await asyncio.to_thread(client.members, 5.0)
         return {member["id"]: member for member in found["members"]}
-
-    async def remove(self, number: int) -> None:
-        """`aioraft remove`, called in this pod."""
-        client = AdminClient(f"{self.ip}:{self._pods.raft_port}", cluster="kv")
-        await asyncio.to_thread(client.change, [("remove", number, "", None)], 10.0)
 
     def _tail(self) -> str:
         return f"the end of {self.log}:\n{self.log.read_text(errors='replace')[-3000:]}"
@@ -188,6 +175,7 @@ class Pods:
     def environment(self, pod: Pod) -> dict[str, str]:
         """Return the environment that the manifest sets for this pod, with the ports of this test."""
         fields = {"metadata.name": pod.name, "status.podIP": pod.ip}
+        fields["metadata.labels['topology.kubernetes.io/zone']"] = "b" if pod.name == "kv-3" else "a"
         values: dict[str, str] = {}
         for variable in self.container["env"]:
             text = variable.get("value")

@@ -18,12 +18,15 @@ def test_each_compose_service_matches_a_member_in_node_toml() -> None:
         line for line in (FOLDER / "Dockerfile").read_text().splitlines() if line.startswith("ENTRYPOINT")
     )
     volumes = set()
-    for number, (name, service) in enumerate(services.items(), start=1):
+    same_command = " ".join(yaml.safe_load(entrypoint.removeprefix("ENTRYPOINT ")))
+    assert services.pop("extra")["entrypoint"][-1] == f"exec {same_command} --name $$(hostname)"
+    for number, (name, service) in enumerate(services.items()):
         program, *arguments = yaml.safe_load(entrypoint.removeprefix("ENTRYPOINT "))
         given = _cli._parser().parse_args([*arguments, *service["command"]])
-        assert (program, given.id) == ("aioraft", number)
-        settings = read_settings(text, id=given.id, name=None)
-        assert settings.node["members"][number] == f"{name}:{settings.node['listen'].rpartition(':')[2]}"
+        assert (program, given.name) == ("aioraft", name)
+        settings = read_settings(text, name=name, environment=service["environment"])
+        assert settings.node["seeds"][number] == settings.node["advertise"]
+        assert settings.node["advertise"] == f"{name}:{settings.node['listen'].rpartition(':')[2]}"
         (port,) = service["ports"]
         published, _, inner = port.rpartition(":")
         assert settings.http.url == f"http://{published}"
@@ -32,7 +35,7 @@ def test_each_compose_service_matches_a_member_in_node_toml() -> None:
         assert file == ["./node.toml", given.config, "ro"]
         assert settings.node["data_dir"].startswith(f"{volume[1]}/")
         volumes.add(volume[0])
-    assert len(volumes) == len(settings.node["members"]) == 3
+    assert len(volumes) == settings.node["voters"] == 3
 
 
 def test_the_containers_run_with_least_privilege() -> None:

@@ -197,11 +197,11 @@ async def settled(pod: Pod, done: Callable[[dict[int, dict[str, Any]]], bool]) -
 
 
 def votes(count: int) -> Callable[[dict[int, dict[str, Any]]], bool]:
-    """Return a condition: there are `count` members, and each is a voter with its own name."""
+    """Return a condition: there are `count` members, each with its own name, and three of them vote."""
 
     def are_there(members: dict[int, dict[str, Any]]) -> bool:
-        named = {member["metadata"].get("name") for member in members.values() if member["votes"]}
-        return len(members) == count and len(named - {None}) == count
+        named = {member["metadata"].get("name") for member in members.values()}
+        return len(members) == len(named - {None}) == count and sum(it["votes"] for it in members.values()) == 3
 
     return are_there
 
@@ -301,10 +301,9 @@ async def test_sigterm_ends_a_pod_that_waits_for_the_others(pods: Pods) -> None:
 
 
 @pytest.mark.asyncio
-async def test_a_pod_that_is_scaled_away_is_removed_first(pods: Pods) -> None:
+async def test_a_pod_that_is_scaled_away_hands_its_vote_over(pods: Pods) -> None:
     await pods.scale(4)
-    members = await settled(pods[0], votes(4))
-    await pods[0].remove(id_of("kv-3", members))
-    assert await pods[3].stopped() == 1
-    assert "removed from its cluster" in pods[3].log.read_text()
-    assert len(await settled(pods[0], votes(3))) == 3
+    last = id_of("kv-3", await settled(pods[0], votes(4)))
+    await settled(pods[0], lambda members: members[last]["votes"])  # it is alone in its zone
+    await pods[3].end()
+    await settled(pods[0], lambda members: votes(4)(members) and not members[last]["votes"])

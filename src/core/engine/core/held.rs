@@ -26,10 +26,15 @@ impl Engine {
         self.peers.levels = levels;
     }
 
+    /// The level that a node needs for the table of groups and for the members.
+    pub fn level_in_use(&self) -> Level {
+        self.groups().level().max(self.membership().level())
+    }
+
     /// The members that cannot read entries of this level, or are not known to. A member that has never connected is
     /// left out, like a node that joins later: its handshake is refused if its release is too old by then.
     pub fn members_below(&self, level: Level) -> Vec<NodeId> {
-        if level <= self.groups().level() {
+        if level <= self.level_in_use() {
             return Vec::new();
         }
         let others = self.membership().members.iter().filter(|(id, _)| **id != self.id);
@@ -41,7 +46,7 @@ impl Engine {
     }
 
     /// Whether the members at the applied index are probably the current ones.
-    pub(super) fn knows_members(&self) -> bool {
+    pub fn knows_members(&self) -> bool {
         self.leader().0.is_some() && !self.is_replaying() && self.raw.raft.commit_to_current_term()
     }
 

@@ -107,6 +107,11 @@ impl Engine {
         progress.has_quorum(&voters.iter().filter(|voter| !excluded.contains(voter)).collect())
     }
 
+    /// On the leader: whether a member has acknowledged the entry at `index`.
+    pub fn has_replicated(&self, id: NodeId, index: u64) -> bool {
+        self.raw.raft.prs().get(id).is_some_and(|progress| progress.matched >= index)
+    }
+
     /// Voters and learners at the engine's applied index.
     pub fn conf_state(&self) -> ConfState {
         self.raw.raft.prs().conf().to_conf_state()
@@ -191,6 +196,10 @@ impl Engine {
                 // Appended all the same: every replica refuses it when it is applied.
                 return self.append_change(leading, at, command, &ChangePlan::default(), now);
             };
+            if let Some(id) = self.promoted_although_closing(&conf, &changes) {
+                let reason = format!("node {id} has closed, or is about to: promote it when it runs again");
+                return self.refuse_change(&mut leading.changes, at, &reason);
+            }
             let lost_majority = self.lost_majority(&conf, &changes, command.payload());
             if let Some((reason, is_lasting)) = leading.changes.record_lost_majority(at, lost_majority) {
                 self.calls.wait_reasons.change = Some(reason.clone());
@@ -206,6 +215,12 @@ impl Engine {
                 Err(reason) => self.calls.wait_reasons.change = Some(reason),
             }
         }
+    }
+
+    /// A learner that `changes` promote although it has announced its end. It does not wait for a later vote (rule V2).
+    fn promoted_although_closing(&self, conf: &ConfState, changes: &[Change]) -> Option<NodeId> {
+        let closes = |id: &NodeId| self.membership().members.get(id).is_some_and(|it| it.departure().is_some());
+        conf.learners.iter().copied().find(|id| changes.contains(&Change::Promote(*id)) && closes(id))
     }
 
     /// Why guarded `changes` are refused: this leader does not reach a majority of the new voters.

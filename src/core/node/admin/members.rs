@@ -7,11 +7,17 @@ use super::{refused, Purpose, ToolRequest};
 use crate::engine::formation::Identity;
 use crate::engine::group_table::Group;
 use crate::engine::membership::{self, decode_changes, is_guarded, Change, Metadata};
-use crate::engine::{GroupId, NodeId};
+use crate::engine::{policy, GroupId, NodeId};
 use crate::messages::admin::clients::{ClientConnection, ClientList, ListedClient};
 use crate::messages::admin::{Join, Joined, Member, MemberList, Problem, ProblemKind};
 use crate::node::auto_changes::{running_member_named, NAME_KEY};
 use crate::node::{Node, Replica, Routes};
+
+/// A request to join with this key and no address only asks whether that id was removed. Its identity is a founder's,
+/// which tells clusters of one name apart. It needs no majority and no operator's rights, and older releases refuse it.
+const FORMER_ID_KEY: &str = "former_id";
+/// The answer if so. `python/aioraft/_forgotten.py` looks for these words.
+const WAS_REMOVED: &str = "this id is retired";
 
 impl Node {
     /// Requests the membership changes that an operator has sent.
@@ -62,6 +68,12 @@ impl Node {
             return Err(Problem::new(ProblemKind::Forming, self.why_not_formed(routes)));
         }
         let identity = <[u8; 16]>::try_from(join.identity.as_slice()).map_or(0, Identity::from_be_bytes);
+        if let Some(id) = join.metadata.get(FORMER_ID_KEY).filter(|_| join.address.is_empty()) {
+            let is_of_this_cluster =
+                members.record.stage.identities().into_iter().flatten().any(|(_, it)| *it == identity);
+            let is_removed = id.parse().is_ok_and(|id| self.replica.engine.membership().retired.contains(id));
+            return Err(refused(if is_of_this_cluster && is_removed { WAS_REMOVED } else { "this id is not retired" }));
+        }
         if identity == 0 || join.name.is_empty() || join.address.is_empty() {
             let reason = "a joining node must send its name, its address and the identity of its data directory";
             return Err(refused(reason));
@@ -76,6 +88,9 @@ impl Node {
         }
         let mut metadata: Metadata = join.metadata.clone();
         metadata.insert(NAME_KEY.into(), join.name.clone());
+        // A late copy of the request must not erase the policy that the node has stated since.
+        let known = self.replica.engine.membership().members.values().filter(|it| it.identity == identity);
+        metadata.extend(known.flat_map(|member| policy::part_of(&member.metadata)));
         let address = join.address.clone();
         let member = membership::Member { identity, address, metadata, auto_promote: true, ..Default::default() };
         Ok(Change::AddLearner { id: 0, member })

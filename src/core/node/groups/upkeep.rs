@@ -132,7 +132,10 @@ impl Node {
             }
             let engine = &mut local.replica.engine;
             let less_busy = chosen.filter(|(chosen, _)| chosen == group).map(|(_, to)| to);
-            let target = less_busy.or_else(|| preferred_leader(*group, &group_conf.voters));
+            let mut leaders = cluster.possible_leaders(&group_conf.voters, |id| id == me || engine.is_healthy_peer(id));
+            let is_outranked = group_conf.voters.contains(&me) && !leaders.contains(&me);
+            leaders.retain(|id| !is_outranked || engine.is_healthy_peer(*id));
+            let target = less_busy.or_else(|| preferred_leader(*group, &leaders));
             // A group must not rest while one of its replicas has to move, unless the move waits for a host to connect.
             let is_moving = |plan: &Placement| match plan.has_only_hosts(&group_conf) {
                 true => !plan.leaving.is_empty(),
@@ -150,7 +153,7 @@ impl Node {
             match target.filter(|target| routes.is_connected(*target) && engine.is_healthy_peer(*target)) {
                 Some(target)
                     if now >= local.next_transfer_at
-                        && (less_busy.is_some() || balance.allows_transfer(target, load())) =>
+                        && (is_outranked || less_busy.is_some() || balance.allows_transfer(target, load())) =>
                 {
                     balance.record_transfer(target, load());
                     local.next_transfer_at = now + LEADER_TRANSFER_INTERVAL;
@@ -195,7 +198,9 @@ impl Node {
             let local = replicas.get(&group).filter(|local| {
                 leads(local) && local.replica.internal_calls.may_begin(now) && now >= local.next_transfer_at
             })?;
-            let mut voters = local.replica.engine.conf_state().voters;
+            let is_healthy = |id| id == me || local.replica.engine.is_healthy_peer(id);
+            let voters = local.replica.engine.conf_state().voters;
+            let mut voters = self.replica.engine.membership().possible_leaders(&voters, is_healthy);
             voters.retain(|id| routes.is_connected(*id) && local.replica.engine.is_healthy_peer(*id));
             Some(TransferCandidate { group, load: local.load.per_s(now_ns), voters })
         });

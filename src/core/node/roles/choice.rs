@@ -1,0 +1,158 @@
+//! Which members should vote, lead, and be forgotten: pure functions of the members and their health.
+
+use std::cmp::Reverse;
+use std::collections::BTreeMap;
+use std::time::Duration;
+
+use crate::engine::membership::{Change, Member, Membership, CHANGES_MAX};
+use crate::engine::policy::Departure;
+use crate::engine::NodeId;
+use crate::mutants::{self, Mutant};
+use crate::node::auto_changes::NAME_KEY;
+
+/// A member, as one node sees it.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum Health {
+    /// It is connected, and keeps up with the log.
+    Ready,
+    /// It is connected, and lacks entries.
+    Behind,
+    /// It has been disconnected for this long.
+    Away(Duration),
+}
+
+/// What the leader does next.
+#[derive(Debug, PartialEq, Eq)]
+pub enum Step {
+    /// It changes the members.
+    Change(Vec<Change>),
+    /// It transfers its leadership.
+    Transfer(NodeId),
+}
+
+/// The cluster, as one node sees it.
+pub struct View<'a> {
+    pub membership: &'a Membership,
+    pub voters: Vec<NodeId>,
+    pub leader: NodeId,
+    pub health: BTreeMap<NodeId, Health>,
+    /// How long a voter may be away before it is replaced.
+    pub replace_after: Duration,
+}
+
+impl View<'_> {
+    /// The next step towards [`Self::chosen_voters`].
+    pub fn step_for_voters(&self) -> Option<Step> {
+        let mut chosen = self.chosen_voters();
+        if !chosen.contains(&self.leader) {
+            if let Some((successor, _)) = self.best_leader(&chosen) {
+                return Some(Step::Transfer(successor));
+            }
+            // Only a voter can take over, so the leader keeps its vote for one more step.
+            chosen.push(self.leader);
+        }
+        // Rule V1: one joint change has both, so a lost voter never counts against a larger quorum.
+        let promoted = chosen.iter().filter(|id| !self.voters.contains(id)).map(|id| Change::Promote(*id));
+        let demoted = self.voters.iter().filter(|id| !chosen.contains(id)).map(|id| Change::Demote(*id));
+        let changes = promoted.take(CHANGES_MAX / 2).chain(demoted.take(CHANGES_MAX / 2)).collect::<Vec<_>>();
+        (!changes.is_empty()).then_some(Step::Change(changes))
+    }
+
+    /// The transfer to a healthy voter with a higher priority than the leader's.
+    pub fn step_for_priority(&self) -> Option<Step> {
+        let (id, best) = self.best_leader(&self.voters).filter(|_| !mutants::on(Mutant::IgnorePriority))?;
+        (best.priority() > self.membership.members.get(&self.leader)?.priority()).then_some(Step::Transfer(id))
+    }
+
+    /// The change that begins the removal of a member that is gone. A connected member is never forgotten, however far
+    /// it is behind. Without `trusts_absence`, no member is forgotten for its absence alone.
+    pub fn step_for_removal(&self, trusts_absence: bool) -> Option<Step> {
+        let forget_after = self.agreed(Member::forget_after).filter(|_| trusts_absence);
+        let (id, _) = self.members().find(|(id, member)| {
+            let Some(away) = self.away(*id) else { return false };
+            let has_ended = member.departure() == Some(Departure::Leaves) || self.is_superseded(*id, member);
+            has_ended && !self.voters.contains(id)
+                || forget_after.is_some_and(|limit| away >= limit || mutants::on(Mutant::ForgetAtOnce))
+        })?;
+        Some(Step::Change(vec![Change::Leave(id)]))
+    }
+
+    /// The members that should vote. They are spread over as many zones as possible. Within that, voters stay.
+    pub fn chosen_voters(&self) -> Vec<NodeId> {
+        let wanted = self.agreed(Member::wanted_voters).unwrap_or(self.voters.len());
+        let zones = self.membership.zones();
+        let (mut fit, mut unfit) = self.members().partition::<Vec<_>, _>(|(id, member)| self.is_fit(*id, member));
+        if fit.iter().all(|(id, _)| self.away(*id).is_some()) {
+            return self.voters.clone();
+        }
+        // A voter without a replacement keeps its vote. Fewer voters would tolerate no more failures, and could not
+        // count on it when it returns.
+        unfit.retain(|(id, member)| self.voters.contains(id) && member.departure() != Some(Departure::Leaves));
+        let mut chosen = Vec::new();
+        while chosen.len() < wanted {
+            let candidates = if fit.is_empty() { &mut unfit } else { &mut fit };
+            let best = candidates.iter().enumerate().min_by_key(|(_, (id, member))| {
+                let leaves_no_leader = chosen.is_empty() && member.priority() == 0;
+                let neighbours = if mutants::on(Mutant::IgnoreZones) { 0 } else { zones.neighbours(*id, &chosen) };
+                let (is_new, is_away) = (!self.voters.contains(id), self.away(*id).is_some());
+                (leaves_no_leader, neighbours, is_new, is_away, Reverse(member.priority()), *id != self.leader, *id)
+            });
+            let Some((at, _)) = best else { break };
+            chosen.push(candidates.remove(at).0);
+        }
+        chosen
+    }
+
+    /// The members whose removal has not begun.
+    fn members(&self) -> impl Iterator<Item = (NodeId, &Member)> {
+        self.membership.members.iter().filter(|(_, it)| it.leaving_since == 0).map(|(id, member)| (*id, member))
+    }
+
+    /// The highest value of a setting, which is the cautious one while a rolling update changes it. Members that have
+    /// stayed away do not count.
+    fn agreed<T: Ord>(&self, setting: impl Fn(&Member) -> Option<T>) -> Option<T> {
+        self.members().filter(|(id, _)| !self.stays_away(*id)).filter_map(|(_, member)| setting(member)).max()
+    }
+
+    fn away(&self, id: NodeId) -> Option<Duration> {
+        match self.health.get(&id) {
+            Some(Health::Away(time)) => Some(*time),
+            _ => None,
+        }
+    }
+
+    fn stays_away(&self, id: NodeId) -> bool {
+        self.away(id).is_some_and(|time| time >= self.replace_after)
+    }
+
+    fn is_ready(&self, id: NodeId) -> bool {
+        self.health.get(&id) == Some(&Health::Ready)
+    }
+
+    /// Whether a voter may keep its vote, or a learner may get one. A learner without `voters=` is the operator's.
+    fn is_fit(&self, id: NodeId, member: &Member) -> bool {
+        let is_lost = || self.stays_away(id) && !mutants::on(Mutant::KeepLostVoters) || self.is_superseded(id, member);
+        member.departure().is_none()
+            && match self.voters.contains(&id) {
+                true => !is_lost(),
+                false => self.is_ready(id) && member.wanted_voters().is_some(),
+            }
+    }
+
+    /// Whether a later member runs under this one's name, so that its disk is lost. A founder may be lost before its
+    /// name is in the log, and is then recognised by its address.
+    fn is_superseded(&self, id: NodeId, member: &Member) -> bool {
+        let is_same = |later: &Member| match member.metadata.get(NAME_KEY) {
+            None => !member.address.is_empty() && member.address == later.address,
+            name => name == later.metadata.get(NAME_KEY),
+        };
+        let mut later = self.members().filter(|(other, it)| *other > id && it.wanted_voters().is_some());
+        self.away(id).is_some() && later.any(|(other, it)| self.is_ready(other) && is_same(it))
+    }
+
+    fn best_leader(&self, among: &[NodeId]) -> Option<(NodeId, &Member)> {
+        let voters = self.members().filter(|(id, _)| among.contains(id) && self.voters.contains(id));
+        let healthy = voters.filter(|(id, member)| self.is_ready(*id) && member.departure().is_none());
+        healthy.min_by_key(|(_, member)| Reverse(member.priority()))
+    }
+}

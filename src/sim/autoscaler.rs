@@ -1,0 +1,144 @@
+//! Runs in which the cluster chooses its voters. Machines join by name, and are later shut down or lost for good. No
+//! operator changes a role.
+
+use std::collections::BTreeSet;
+use std::time::Duration;
+
+use fastrand::Rng;
+
+use super::clock::{MS, SECOND};
+use super::network::MachineId;
+use super::operator::FIRST_TOKEN;
+use super::plan::{pick, Crash, Fault, Plan, PlannedChange, ScheduledFault, Since, Target};
+use super::world::World;
+use crate::engine::membership::Metadata;
+use crate::engine::policy::{Departure, FORGET_AFTER_KEY, PRIORITY_KEY, VOTERS_KEY, ZONE_KEY};
+use crate::engine::{NodeId, Token};
+use crate::port::Request;
+
+const VOTERS: usize = 3;
+const ZONES: usize = 3;
+/// The token of the hand-over on machine 0. The operator's calls stay below it.
+const HAND_OVER_TOKEN: Token = FIRST_TOKEN + (1 << 30);
+
+/// The settings of a cluster that chooses its voters.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub struct Scaling {
+    /// The zone and the priority of each machine.
+    machines: Vec<(usize, u64)>,
+    /// Whether absent members are forgotten before the run ends.
+    forgets: bool,
+}
+
+impl Scaling {
+    /// The policy of the node on a machine.
+    pub(super) fn metadata(&self, machine: MachineId) -> Metadata {
+        let (zone, priority) = self.machines[machine];
+        let forget_after_s = if self.forgets { 12 } else { 3600 };
+        let values = [VOTERS as u64, zone as u64, priority, forget_after_s];
+        let keys = [VOTERS_KEY, ZONE_KEY, PRIORITY_KEY, FORGET_AFTER_KEY];
+        keys.into_iter().zip(values).map(|(key, value)| (key.to_owned(), value.to_string())).collect()
+    }
+}
+
+impl Plan {
+    /// Three machines grow to seven, while processes crash. Then up to four are shut down together, or a zone is lost.
+    pub(super) fn draw_scaling(&mut self, rng: &mut Rng) {
+        (self.spares, self.has_names, self.detects_process_ends, self.padding) = (4, true, true, 0);
+        self.tuning.max_inflight_messages = self.tuning.max_inflight_messages.max(16);
+        (self.groups, self.replicas) = *pick(rng, &[(0, 0), (2, 0), (2, 3)]);
+        let mut order = (0..self.machines()).collect::<Vec<_>>();
+        rng.shuffle(&mut order);
+        let machines = order.iter().map(|place| (place % ZONES, rng.u64(0..3))).collect::<Vec<_>>();
+        let mut faults = Vec::new();
+        for machine in self.nodes..self.machines() {
+            let ask = PlannedChange::JoinByName { machine };
+            faults.push((
+                rng.u64(6000..8000),
+                Fault::Change { at: Target::LeaderOr(0), ask, timeout: None, twice: false },
+            ));
+        }
+        for _ in 0..rng.u32(0..4) {
+            let (machine, down) = (*pick(rng, &order), rng.u64(100..3000) * MS);
+            let target = if rng.bool() { Target::LeaderOr(machine) } else { Target::Machine(machine) };
+            let crash = Fault::Crash { target, kind: Crash::PowerLoss, after: rng.u32(0..60), down };
+            faults.push((rng.u64(9000..14_000), *pick(rng, &[crash, Fault::Isolate { target, lasts: down }])));
+        }
+        if rng.u32(0..3) == 0 {
+            let lost = (0..self.machines()).filter(|machine| machines[*machine].0 == 0);
+            faults.extend(lost.map(|machine| (30_000, Fault::ScaleIn { machine, departure: None })));
+        } else {
+            let within_ms = *pick(rng, &[1, 300, 2000]);
+            rng.shuffle(&mut order);
+            for machine in order.into_iter().take(rng.usize(3..=4)) {
+                let departure = Some(*pick(rng, &[Departure::Closes, Departure::Closes, Departure::Leaves]));
+                faults.push((30_000 + rng.u64(0..within_ms), Fault::ScaleIn { machine, departure }));
+            }
+        }
+        let scheduled = |(at_ms, fault)| ScheduledFault { since: Since::Beginning, at: at_ms * MS, fault };
+        self.faults = faults.into_iter().map(scheduled).collect();
+        self.scaling = Some(Scaling { machines, forgets: rng.bool() });
+    }
+}
+
+impl World {
+    /// Ends a machine for good: after a hand-over, or without `departure` at once.
+    pub(super) fn scale_in(&mut self, machine: MachineId, departure: Option<Departure>) {
+        // A shortened plan may lack the machines that should take over.
+        if self.figures.joined < self.plan.spares as u64 {
+            return;
+        }
+        let Some(departure) = departure else {
+            self.machines[machine].should_run = false;
+            return self.kill(machine, SECOND);
+        };
+        let (token, (deadline_ns, _)) = (HAND_OVER_TOKEN + machine as u64, self.deadline(machine, Some(10 * SECOND)));
+        self.send_request(machine, Request::HandOver { token, departure, deadline_ns });
+    }
+
+    /// Closes a node if the call that has ended was its hand-over.
+    pub(super) fn close_after_hand_over(&mut self, token: Token) {
+        if let Some(machine) = token.checked_sub(HAND_OVER_TOKEN) {
+            self.schedule(self.now, super::world::ScheduledEvent::HandedOver(machine as MachineId));
+        }
+    }
+
+    /// Closes a node, and does not start it again.
+    pub(super) fn shut_down(&mut self, machine: MachineId) {
+        self.machines[machine].should_run = false;
+        self.send_request(machine, Request::Close { drain: Duration::from_secs(1) });
+    }
+
+    /// In what the cluster differs from its policy at the end of a run.
+    pub(super) fn unmet_policy(&self) -> Option<String> {
+        let (scaling, newest) = (self.plan.scaling.as_ref()?, self.newest_members());
+        let (voters, members) = (&newest.conf.voters, &newest.membership.members);
+        let running = members.keys().copied().filter(|id| self.is_healthy(*id)).collect::<Vec<_>>();
+        let settings = |id: &NodeId| Some(scaling.machines[self.machines.iter().position(|it| it.node == *id)?]);
+        let zones = |ids: &[NodeId]| ids.iter().filter_map(settings).map(|it| it.0).collect::<BTreeSet<_>>();
+        let highest = voters.iter().filter_map(settings).map(|it| it.1).max();
+        let leader = self.resolve(Target::LeaderOr(0));
+        let may_be_gone = |machine| {
+            self.plan.faults.iter().any(|it| match it.fault {
+                Fault::ScaleIn { machine: ended, departure } if ended == machine => {
+                    scaling.forgets || departure == Some(Departure::Leaves)
+                }
+                _ => false,
+            })
+        };
+        let wrong = self.machines.iter().enumerate().find(|(machine, it)| {
+            it.node != 0 && members.contains_key(&it.node) == (may_be_gone(*machine) && !it.should_run)
+        });
+        if voters.len() != VOTERS || voters.iter().any(|id| !running.contains(id)) {
+            Some(format!("the voters are {voters:?}, while {running:?} run"))
+        } else if zones(voters) != zones(&running) {
+            Some(format!("the voters are in the zones {:?} of {:?}", zones(voters), zones(&running)))
+        } else if Some(scaling.machines[leader].1) != highest {
+            Some(format!("machine {leader} leads, although a voter has the priority {highest:?}"))
+        } else {
+            wrong.map(|(_, it)| {
+                format!("node {} is wrongly kept or forgotten: the members are {:?}", it.node, members.keys())
+            })
+        }
+    }
+}

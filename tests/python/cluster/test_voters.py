@@ -1,0 +1,156 @@
+"""`voters=`, `zone=`, `priority=`, `forget_after=` and `aclose(leave=True)`."""
+
+from __future__ import annotations
+
+import asyncio
+import pathlib
+import socket
+from collections.abc import AsyncIterator
+from typing import Any
+
+import pytest
+import pytest_asyncio
+
+import aioraft
+import aioraft.sync
+from aioraft._cli._serve_settings import read_settings
+from aioraft._core import AdminClient, recorded
+from aioraft._forgotten import finish_setting_aside, is_retired
+from aioraft.objects import Counter
+from machines import Adder
+from processes import reserved_addresses
+from waiting import until
+
+CONFIG = aioraft.Config(election_timeout=0.2, heartbeat_interval=0.02, propose_timeout=30, close_timeout=20)
+
+
+class Site:
+    """Starts nodes whose names are their numbers."""
+
+    def __init__(self, addresses: list[str], folder: pathlib.Path) -> None:
+        self.addresses, self.folder = addresses, folder
+        self.nodes: list[aioraft.Node[int]] = []
+
+    def settings(self, number: int) -> dict[str, Any]:
+        place = {"name": str(number), "seeds": self.addresses[:3], "advertise": self.addresses[number]}
+        return {**place, "data_dir": self.folder / str(number), "state_machine": Adder(), "config": CONFIG}
+
+    async def start(self, *numbers: int, **settings: Any) -> list[aioraft.Node[int]]:
+        nodes = [aioraft.Node.join(**self.settings(number) | settings) for number in numbers]
+        self.nodes += nodes
+        await asyncio.gather(*(node.start() for node in nodes))
+        return nodes
+
+
+@pytest_asyncio.fixture
+async def site(tmp_path: pathlib.Path) -> AsyncIterator[Site]:
+    with reserved_addresses(6) as addresses:
+        site = Site(list(addresses.values()), tmp_path)
+        yield site
+        await asyncio.gather(*(node.aclose() for node in site.nodes))
+
+
+def voters(node: aioraft.Node[int]) -> str:
+    return "".join(sorted(it.metadata.get("name", "?") for it in node.members().values() if it.votes))
+
+
+@pytest.mark.asyncio
+async def test_voters_that_close_together_hand_over_also_in_groups(site: Site) -> None:
+    old = await site.start(0, 1, 2, voters=3)
+    new = await site.start(3, 4, 5, voters=3)
+    kinds = [node.groups("counts", Counter, replicas=3) for node in site.nodes]
+    group = await kinds[-1].open("a")
+    assert (await group.state.add(), await new[0].propose(b"1"), voters(new[0])) == (1, 1, "012")
+    await asyncio.gather(*(node.aclose() for node in old))
+    assert (await group.state.add(), await new[0].propose(b"1"), voters(new[0])) == (2, 2, "345")
+    assert (site.folder / "3" / "FORMAT").read_text().split()[-1] == "5"
+    with pytest.raises(aioraft.MembershipError, match="closed"):
+        await new[0].promote(1)
+    await new[2].aclose()
+    assert (await new[0].propose(b"1"), voters(new[0])) == (3, "345"), "without a replacement, a voter stays"
+
+
+@pytest.mark.asyncio
+async def test_a_new_zone_gets_a_vote_and_the_highest_priority_leads(site: Site) -> None:
+    first, *_ = await site.start(0, 1, 2, voters=3, zone="a", priority=0)
+    kinds = [node.groups("counts", Counter) for node in site.nodes]
+    groups = [await kinds[0].open(name) for name in "abcd"]
+    (new,) = await site.start(3, voters=3, zone="b")
+    new.groups("counts", Counter)
+    await until(lambda: {first.status().leader, *(it.status().leader for it in groups)} == {new.id}, "it leads all")
+    assert len(voters(new)) == 3
+
+
+@pytest.mark.asyncio
+async def test_a_forgotten_node_joins_anew_and_keeps_its_files(site: Site, caplog: pytest.LogCaptureFixture) -> None:
+    first, _, last = await site.start(0, 1, 2, voters=3, forget_after=0.5)
+    await last.propose(b"5")
+    await last.aclose()
+    await until(lambda: 3 not in first.members(), "it is forgotten")
+    seed = AdminClient(site.addresses[0], cluster="default", tls=None)
+    assert not await is_retired(seed, "2", 3, founder=7), "another cluster of this name has no say"
+    (again,) = await site.start(2, voters=3)
+    assert (again.id, await again.propose(b"1")) == (4, 6)
+    await until(lambda: voters(first) == "012", "it votes again")
+    (kept,) = (site.folder / "2").glob("forgotten-3-*")
+    assert (recorded(str(kept)) or {})["id"] == 3
+    assert str(kept) in caplog.text
+
+
+def test_setting_aside_continues_after_a_crash(tmp_path: pathlib.Path) -> None:
+    (tmp_path / "forgotten-3-a.part" / "log").mkdir(parents=True)
+    for name in ("guard", "own.db"):
+        (tmp_path / name).touch()
+    assert finish_setting_aside(str(tmp_path))
+    assert sorted(it.name for it in (tmp_path / "forgotten-3-a").iterdir()) == ["guard", "log"]
+    assert (tmp_path / "own.db").exists()
+
+
+@pytest.mark.asyncio
+async def test_without_a_policy_nothing_is_stored_and_nodes_can_leave(site: Site) -> None:
+    nodes = await site.start(0, 1, 2)
+    blocking = aioraft.sync.Node.join(**site.settings(3))
+    await asyncio.to_thread(blocking.start)
+    await until(lambda: voters(nodes[0]) == "0123", "all vote")
+    assert {key for it in nodes[0].members().values() for key in it.metadata} == {"name"}
+    assert (site.folder / "0" / "FORMAT").read_text().split()[-1] == "1"
+    await asyncio.gather(asyncio.to_thread(blocking.close, leave=True), *(it.aclose(leave=True) for it in nodes[:2]))
+    await until(lambda: list(nodes[2].members()) == [3], "the others have left")
+    assert await nodes[2].propose(b"1") == 1
+
+
+@pytest.mark.asyncio
+async def test_one_name_stands_for_all_seeds(site: Site, monkeypatch: pytest.MonkeyPatch) -> None:
+    await site.start(0, bootstrap_expect=1, voters=1)
+    resolve = socket.getaddrinfo
+
+    def getaddrinfo(host: str, port: int, *rest: Any) -> list[Any]:
+        ports = [int(site.addresses[it].rpartition(":")[2]) for it in (5, 3, 0)] if host == "localhost" else [port]
+        return [found for it in ports for found in resolve("127.0.0.1", it, *rest)]
+
+    monkeypatch.setattr(socket, "getaddrinfo", getaddrinfo)
+    seed = site.addresses[5].replace("127.0.0.1", "localhost")
+    (node,) = await site.start(3, seeds=[seed], advertise=None, listen=site.addresses[3], voters=1)
+    assert (node.id, await node.propose(b"1")) == (2, 1)
+
+
+@pytest.mark.parametrize(
+    ("key", "value"),
+    [
+        *(("voters", it) for it in (0, True, "3")),
+        *(("forget_after", it) for it in (0, float("nan"), float("inf"))),
+        ("zone", ""),
+        ("priority", -1),
+        ("metadata", {"aioraft.zone": "a"}),
+    ],
+)
+def test_a_wrong_argument_is_named(key: str, value: Any) -> None:
+    with pytest.raises(aioraft.ConfigError, match=key):
+        aioraft.Node(id=1, members={1: "127.0.0.1:0"}, data_dir=None, **{key: value})
+
+
+def test_serve_has_the_same_settings() -> None:
+    given = {"voters": 3, "zone": "1", "priority": 0, "forget_after": 0.5}
+    environment = {f"AIORAFT_SERVE_NODE_{key.upper()}": str(value) for key, value in given.items()}
+    settings = read_settings('[node]\nseeds = ["a:1"]\ndata_dir = "x"', name="a", environment=environment)
+    assert given.items() <= settings.node.items()
