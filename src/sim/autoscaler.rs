@@ -10,7 +10,7 @@ use super::clock::{MS, SECOND};
 use super::network::MachineId;
 use super::operator::FIRST_TOKEN;
 use super::plan::{pick, Crash, Fault, Plan, PlannedChange, ScheduledFault, Since, Target};
-use super::world::World;
+use super::world::{ScheduledEvent, World};
 use crate::engine::membership::Metadata;
 use crate::engine::policy::{Departure, FORGET_AFTER_KEY, PRIORITY_KEY, VOTERS_KEY, ZONE_KEY};
 use crate::engine::{NodeId, Token};
@@ -45,6 +45,7 @@ impl Plan {
     /// Three machines grow to seven, while processes crash. Then up to four are shut down together, or a zone is lost.
     pub(super) fn draw_scaling(&mut self, rng: &mut Rng) {
         (self.spares, self.has_names, self.detects_process_ends, self.padding) = (4, true, true, 0);
+        (self.clients, self.think_time) = (1, 400 * MS);
         self.tuning.max_inflight_messages = self.tuning.max_inflight_messages.max(16);
         (self.groups, self.replicas) = *pick(rng, &[(0, 0), (2, 0), (2, 3)]);
         let mut order = (0..self.machines()).collect::<Vec<_>>();
@@ -99,7 +100,7 @@ impl World {
     /// Closes a node if the call that has ended was its hand-over.
     pub(super) fn close_after_hand_over(&mut self, token: Token) {
         if let Some(machine) = token.checked_sub(HAND_OVER_TOKEN) {
-            self.schedule(self.now, super::world::ScheduledEvent::HandedOver(machine as MachineId));
+            self.schedule(self.now, ScheduledEvent::HandedOver(machine as MachineId));
         }
     }
 

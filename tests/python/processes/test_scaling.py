@@ -79,7 +79,7 @@ async def checked_fleet(folder: pathlib.Path) -> AsyncIterator[Fleet]:
             await fleet.start(0, 1, 2)
             yield fleet
             await fleet.settle()
-            written, keys = list(fleet.acknowledged), Dict[str, int]()
+            written, keys = list(fleet.acknowledged), Dict[int]()
             async with aioraft.connect([fleet.addresses[it] for it in fleet.running], objects={"keys": keys}):
                 assert {it["key"] for it in written} <= set(await keys.keys())
             for counts in zip(*(it["counts"] for it in written), strict=True):

@@ -18,7 +18,7 @@ CONFIG = aioraft.Config(election_timeout=0.5, heartbeat_interval=0.05, propose_t
 async def main(settings: dict[str, Any]) -> None:
     stop = asyncio.Event()
     asyncio.get_running_loop().add_signal_handler(signal.SIGTERM, stop.set)
-    keys = Dict[str, int]()
+    keys = Dict[int]()
     node = aioraft.Node.join(**settings, objects={"keys": keys}, config=CONFIG)
     kinds = [node.groups("everywhere", Counter), node.groups("placed", Counter, replicas=3)]
     async with node:

@@ -47,7 +47,9 @@ impl Engine {
 
     /// Whether the members at the applied index are probably the current ones.
     pub fn knows_members(&self) -> bool {
-        self.leader().0.is_some() && !self.is_replaying() && self.raw.raft.commit_to_current_term()
+        // A new member that has not applied its own addition knows only former members.
+        let is_added = self.membership().members.contains_key(&self.id);
+        is_added && self.leader().0.is_some() && !self.is_replaying() && self.raw.raft.commit_to_current_term()
     }
 
     /// Records that work may go on under the locks of this node's runs up to the boot number `boot`. Call this before
