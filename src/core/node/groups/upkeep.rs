@@ -134,7 +134,10 @@ impl Node {
             let less_busy = chosen.filter(|(chosen, _)| chosen == group).map(|(_, to)| to);
             let mut leaders = cluster.possible_leaders(&group_conf.voters, |id| id == me || engine.is_healthy_peer(id));
             let is_outranked = group_conf.voters.contains(&me) && !leaders.contains(&me);
-            leaders.retain(|id| !is_outranked || engine.is_healthy_peer(*id));
+            if is_outranked {
+                leaders.retain(|id| engine.is_healthy_peer(*id));
+                local.next_transfer_at = local.next_transfer_at.min(now + 3 * self.settings.tuning.election_timeout);
+            }
             let target = less_busy.or_else(|| preferred_leader(*group, &leaders));
             // A group must not rest while one of its replicas has to move, unless the move waits for a host to connect.
             let is_moving = |plan: &Placement| match plan.has_only_hosts(&group_conf) {
