@@ -313,7 +313,7 @@ class Seeds:
                 found = await loop.getaddrinfo(*parse_address("a seed", seed), type=socket.SOCK_STREAM)
         except (OSError, UnicodeError):  # the request to this seed reports it
             return [seed]
-        addresses = [f"[{at[0]}]:{at[1]}" if ":" in str(at[0]) else f"{at[0]}:{at[1]}" for *_, at in found]
+        addresses = [f"[{at[0]}]:{at[1]!s}" if ":" in str(at[0]) else f"{at[0]}:{at[1]!s}" for *_, at in found]
         return addresses if len(addresses) > 1 else [seed]
 
     def _founder_place(self, identity: int) -> Place | None:

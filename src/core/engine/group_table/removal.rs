@@ -189,7 +189,6 @@ impl GroupTable {
 
 #[cfg(test)]
 mod tests {
-    use std::collections::BTreeSet;
 
     use super::*;
     use crate::engine::group_table::Group;
@@ -198,7 +197,7 @@ mod tests {
     fn g7_a_later_group_begins_beyond_the_removed_one_and_with_the_rest_of_its_leases() {
         let mut table = GroupTable::default();
         assert_eq!(table.former.start_of("rooms", "a", 2, 0), GroupStart::default(), "as in older releases");
-        table.create(5, Group::new("rooms", "a", vec![1]), 0, &BTreeSet::new());
+        table.create(5, Group::new("rooms", "a", vec![1]), 0, &[].into());
         let lock = |name: &str, left_ns| HeldLock { name: name.into(), left_ns };
         assert!(table.begin_removal(5) && !table.begin_removal(5));
         assert!(table.finish_removal(5, 200, vec![lock("short", 10), lock("long", 50)], 1000));
@@ -213,7 +212,7 @@ mod tests {
     fn the_locks_of_removed_groups_are_forgotten_once_they_have_expired() {
         let mut table = GroupTable::default();
         for id in 1..=100 {
-            table.create(id, Group::new("rooms", &id.to_string(), vec![1]), 0, &BTreeSet::new());
+            table.create(id, Group::new("rooms", &id.to_string(), vec![1]), 0, &[].into());
             table.finish_removal(id, 9, vec![HeldLock { name: "x".into(), left_ns: 3 }], id);
         }
         assert_eq!(table.former.locks.len(), 3);
