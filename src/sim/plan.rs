@@ -1293,6 +1293,7 @@ mod tests {
         assert_eq!(drawn(32), 0x68002ab2955bd25a);
         assert_eq!(drawn(33), 0x39a99a663288b9da);
         assert_eq!(drawn(34), drawn(33));
-        assert_eq!(EDITION, 34, "a new edition needs a line of its own here");
+        assert_eq!((drawn(35), drawn(36)), (0x531255cbf0c648a7, 0xcf0be1b8b1e0a306));
+        assert_eq!(EDITION, 36, "a new edition needs a line of its own here");
     }
 }
