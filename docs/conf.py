@@ -46,6 +46,7 @@ site_map = {
         "docs/changing-code",
         "docs/groups",
         "docs/web",
+        "docs/workers",
         "docs/clients",
         "docs/sync",
         "docs/patroni",

@@ -7,6 +7,7 @@
 | `aioraft.coordination` | locks, elections and timers, as `Node` returns them |
 | `aioraft.testing` | a cluster of real nodes in one process, a simulated one, and their pytest fixtures |
 | `aioraft.aiohttp`, `aioraft.asgi` | a node that starts and closes with a web application |
+| `aioraft.flask`, `aioraft.django` | errors of aioraft as HTTP responses |
 | `aioraft.sync` | blocking nodes and clients, for programs without an event loop |
 | `aioraft.prometheus` | the metrics of nodes and clients, for Prometheus |
 | `aioraft.raw` | raft-rs alone, for programs with their own loop, storage and network |
@@ -18,6 +19,7 @@ Start reading at `_node`. `Node` passes most of its work to the core: the class 
 | module | what |
 |---|---|
 | `_node`, `_client`, `_groups` | `Node`; `Client`; groups, which are further logs on the same nodes |
+| `_workers` | `Node.from_env`: one node for all processes of an application on a machine |
 | `_session` | how a client, or a process without a copy of a group, uses a node that has one |
 | `_calls`, `_changes` | the methods that `Node`, `Client` and `Group` share; those of `Node` that change the members |
 | `_config`, `_start` | settings, and checks of arguments; how a node binds its address and gets its id |

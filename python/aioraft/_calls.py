@@ -313,6 +313,10 @@ class Calls(CoordinationCalls, Generic[R]):
         elif not isinstance(config, Config):
             raise ConfigError(f"config = {safe_repr(config)}: it must be an aioraft.Config")
         self._config = config
+        self._begin_unstarted()
+
+    def _begin_unstarted(self) -> None:
+        config = self._config
         self._lock_totals = LockCounts()
         self._log_id = LogId(object(), 0)
         self._propose_timeout = config.propose_timeout
@@ -330,6 +334,15 @@ class Calls(CoordinationCalls, Generic[R]):
     @abc.abstractmethod
     async def aclose(self) -> None:
         """Close the node or client. `async with` does this."""
+
+    def _renew(self) -> None:
+        """Let a closed node or client start again, for an application that is started twice in one process."""
+        self._begin_unstarted()
+        self._held = None
+
+    def _nearest(self) -> Calls[Any]:
+        """Return the node that a `Worker` runs in this process; otherwise this object."""
+        return self
 
     async def __aenter__(self) -> Self:
         await self.start()

@@ -126,6 +126,14 @@ class Client(Calls[Any]):
             await self._session.abandon(core)
             raise
 
+    def _renew(self) -> None:
+        super()._renew()
+        former = self._session.remote
+        self._session = Session(self._config, self._cluster, self._session_ttl, {}, self._log_id)
+        self._session.remote.inherit(former)
+        for groups in self._groups:
+            vars(groups).update(vars(type(groups)(self, self._addresses, groups._kind, groups._make)))
+
     def _start_for_stale_queries(self) -> asyncio.Future[str]:
         """Begin to connect, and allow stale queries of objects at once: a node answers them without a majority.
 

@@ -35,6 +35,8 @@ from ._start import (
 )
 from ._state_machine import StateMachine, claim, has_batch, has_snapshot, is_durable, read_durable_applied
 from ._status import GroupInfo, GroupOrder
+from ._workers import Worker
+from .objects._blueprint import Blueprint
 from .objects._objects import Objects
 from .objects._replicated import Replicated
 
@@ -196,6 +198,7 @@ class Node(ReplicaCalls[R], ChangesMembers):
         self._members_check: asyncio.Task[None] | None = None
         self._is_memory_meant = False  # set by aioraft.testing
         self._faults: Faults | None = None  # set by aioraft.testing
+        self._blueprint = Blueprint(objects or {}) if state_machine is None else None
         if objects is None and state_machine is not None:
             self._state_machine: StateMachine[R] = state_machine
         else:
@@ -234,7 +237,39 @@ class Node(ReplicaCalls[R], ChangesMembers):
         """
         return cls(name=name, seeds=seeds, bootstrap_expect=bootstrap_expect, **settings)
 
+    @staticmethod
+    def from_env(
+        *,
+        objects: Mapping[str, Replicated] | None = None,
+        state_machine: Callable[[], StateMachine[Any]] | None = None,
+    ) -> Worker:
+        """Return this process's access to the machine's node, which environment variables describe (docs/workers.md).
+
+        ```python
+        node = aioraft.Node.from_env(objects={"flags": flags})
+        app = FastAPI(lifespan=aioraft.asgi.lifespan(node))
+        ```
+
+        Without variables the node is alone, on loopback, with its data in `aioraft-data/app`. The variables are those
+        of `aioraft serve`, such as AIORAFT_SERVE_NODE_SEEDS. Any number of processes may run this code: see `Worker`.
+
+        - `objects`: as for `Node`. The node gets its own instances, made with the same arguments.
+        - `state_machine`: a class, or a function that returns a new state machine.
+
+        Nothing is opened before `start`. Raises `ConfigError`, also for a misspelt variable.
+        """
+        return Worker(objects=objects, state_machine=state_machine)
+
     # Start and end
+
+    def _renew(self) -> None:
+        if self._blueprint is None:  # the application's state machine cannot be reset, as `start` will say
+            return
+        super()._renew()
+        self._state_machine = Objects(self._blueprint.reset())
+        former, self._groups = self._groups, NodeGroups(self)
+        self._groups.inherit(former)
+        self._budget = self._checks = self._replay = None
 
     async def start(self) -> None:
         """Open the log, replay it, and listen. Returns when the node listens; `ready` waits for a leader.

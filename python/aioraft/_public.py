@@ -55,6 +55,7 @@ from ._metrics import (
 from ._node import Node
 from ._state_machine import SnapshotData, StateMachine
 from ._status import GroupCounts, GroupHealth, GroupInfo, GroupOrder, MemoryStatus, PeerState, PeerStatus, Role, Status
+from ._workers import Worker
 from .objects import Replicated, command, migration, query
 from .objects._transactions._guarded import using
 from .objects._transactions._transaction import Transaction
@@ -138,6 +139,7 @@ __all__ = [
     "TransferError",
     "TransferTimeoutError",
     "UpdateMember",
+    "Worker",
     "WrongLoopError",
     "command",
     "connect",

@@ -10,6 +10,7 @@ has which command. These modules have none:
 | `_files`, `_content`, `_kinds` | for commands that read or write data: files; values as JSON; the ready-made classes |
 | `_locked_command` | runs the command of `aioraft lock` |
 | `_serve_settings`, `_serve_node` | the settings of `aioraft serve`; its process, imported only to run a node |
+| `_serve_imported` | imports an application's objects for it |
 | `_serve_app`, `_serve_requests` | its web application; how that reads parameters and bodies |
 | `_serve_keys`, `_serve_objects`, `_openapi` | its routes for keys and for other objects; their description |
 

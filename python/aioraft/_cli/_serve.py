@@ -18,6 +18,7 @@ def _add_arguments(parser: argparse.ArgumentParser) -> None:
     which = parser.add_mutually_exclusive_group()
     which.add_argument("--id", metavar="ID", type=node_id, help="which of the file's members this node is")
     which.add_argument("--name", metavar="NAME", help="this node's name, if nodes get their ids by name (seeds)")
+    parser.add_argument("--objects", metavar="MODULE:NAME", help="a dict of an application's objects, for its clients")
     parser.add_argument("--example", action="store_true", help="print an example file that explains all settings")
 
 
@@ -37,7 +38,7 @@ def _run(arguments: argparse.Namespace) -> ExitStatus:
     require_modules("aiohttp", "msgspec")
     from ._serve_node import run  # it imports aiohttp and msgspec
 
-    run(arguments.config, id=arguments.id, name=arguments.name)
+    run(arguments.config, id=arguments.id, name=arguments.name, imported=arguments.objects)
     return ExitStatus.OK
 
 

@@ -23,6 +23,7 @@ from ._command import CommandError, ExitStatus
 from ._files import decode_text
 from ._output import printable
 from ._serve_app import make_app
+from ._serve_imported import import_objects
 from ._serve_objects import make_objects
 from ._serve_settings import (
     VARIABLE_PREFIX,
@@ -58,22 +59,26 @@ class _PrintableFormatter(logging.Formatter):
         return "\n".join(map(printable, super().format(record).split("\n")))
 
 
-def run(path: str | None, *, id: int | None, name: str | None) -> None:
+def run(path: str | None, *, id: int | None, name: str | None, imported: str | None = None) -> None:
     """Run the node that the settings file at `path` and the environment describe, until a signal ends it.
 
     Without a file, the example settings are used, unless the environment lists members or seeds. Raises CommandError.
+    `imported` names further objects, which replace those of the example, and have no HTTP routes.
     """
     source = path or ("the environment" if lists_members_or_seeds(os.environ) else "the example")
     if not lists_members_or_seeds(os.environ) and any(variable.startswith(VARIABLE_PREFIX) for variable in os.environ):
         source += " and the environment"
     text = _read_file(path) if path else "" if lists_members_or_seeds(os.environ) else example()
+    if imported is not None and not path:
+        text = text.partition("\n[objects]")[0]  # the later sections of the example set nothing
     try:
         with warnings.catch_warnings(record=True) as caught:
             warnings.simplefilter("always")
             settings = read_settings(text, id=id, name=name, environment=os.environ)
             objects = make_objects(settings.objects)
+            hosted = objects if imported is None else objects | import_objects(imported, objects)
             metadata = None if settings.http.url is None else {"http": settings.http.url}
-            node = aioraft.Node[Never](**settings.node, objects=objects, metadata=metadata, config=settings.config)
+            node = aioraft.Node[Never](**settings.node, objects=hosted, metadata=metadata, config=settings.config)
     except aioraft.ConfigError as error:
         raise CommandError(f"{source}: {with_toml_names(error)}", ExitStatus.USAGE) from error
     signal.signal(signal.SIGPIPE, signal.SIG_IGN)  # SIGPIPE ends other `aioraft` commands, but must not end a server

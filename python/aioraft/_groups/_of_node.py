@@ -36,7 +36,7 @@ if TYPE_CHECKING:
     from .._core import Core
     from .._replay import ReplayCheck
 
-__all__ = ["Groups", "NodeGroups"]
+__all__ = ["Groups", "NodeGroups", "check_kind"]
 
 S = TypeVar("S")
 
@@ -277,16 +277,9 @@ class NodeGroups:
 
     def of_kind(self, kind: str, make: Callable[[], S], replicas: int | None) -> Groups[S]:
         """See `Node.groups`."""
-        check_text("kind", kind)
+        check_kind(kind, make, replicas)
         if kind in self._kinds:
             raise ConfigError(f"groups({kind!r}) was called before: reuse what that call returned")
-        if not callable(make):
-            raise ConfigError(f"make = {safe_repr(make)}: it must return the state of a new group, as a class does")
-        if replicas is not None and (type(replicas) is not int or not 1 <= replicas <= _REPLICAS_MAX):
-            raise ConfigError(
-                f"replicas = {safe_repr(replicas)}: it must be a whole number from 1 to {_REPLICAS_MAX}, or None for a "
-                "copy on every node"
-            )
         groups = self._kinds[kind] = Groups(self, kind, make, replicas or 0)
         if self._core is not None:
             with contextlib.suppress(NodeClosedError, FatalError):
@@ -294,6 +287,12 @@ class NodeGroups:
         known = self.routes.of_kind(kind)
         self._make_states([groups._add_copy(group_id, name) for group_id, name, has_copy in known if has_copy])
         return groups
+
+    def inherit(self, former: NodeGroups) -> None:
+        """Take over the `Groups` of a closed node, which the application still has, without their copies."""
+        self._kinds = dict(former._kinds)
+        for kind, groups in self._kinds.items():
+            vars(groups).update(vars(Groups(self, kind, groups._make, groups._replicas)))
 
     def start(self, group: LocalGroup[S], group_id: int) -> LocalGroup[S]:
         """Start this node's copy of `group`: its state applies the log."""
@@ -411,3 +410,15 @@ async def _wait_for_replay(replay: ReplayCheck) -> None:
     except FatalError:
         if replay.has_failed:
             raise
+
+
+def check_kind(kind: str, make: Callable[[], object], replicas: int | None) -> None:
+    """Raise `ConfigError` for wrong arguments of `Node.groups`."""
+    check_text("kind", kind)
+    if not callable(make):
+        raise ConfigError(f"make = {safe_repr(make)}: it must return the state of a new group, as a class does")
+    if replicas is not None and (type(replicas) is not int or not 1 <= replicas <= _REPLICAS_MAX):
+        raise ConfigError(
+            f"replicas = {safe_repr(replicas)}: it must be a whole number from 1 to {_REPLICAS_MAX}, or None for a "
+            "copy on every node"
+        )

@@ -31,9 +31,13 @@ class Admin:
         """`token` enables commands, and pages from `origins` may read the answers. Raises `ConfigError`."""
         if not isinstance(node, Calls):
             raise ConfigError(f"node = {safe_repr(node)}: it must be an aioraft.Node, or a client")
-        self._node = node
+        self._given = node
         self._token = check_token(token)
         self._origins = frozenset(_check_origin(one) for one in origins)
+
+    @property
+    def _node(self) -> Calls[Any]:
+        return self._given._nearest()
 
     async def answer(self, request: Request) -> Answer:
         if request.path in COMMANDS:
@@ -51,7 +55,7 @@ class Admin:
 
     def end(self) -> None:
         """End the streams of events. Called when the web server closes."""
-        Recorder.of(self._node).end()
+        Recorder.of(self._given).end()
 
     async def _read(self, request: Request) -> Answer:
         match request.path:
@@ -71,7 +75,7 @@ class Admin:
                 return await answer_groups(self._node, request.query)
             case "events":
                 headers = {"Content-Type": "text/event-stream", "Cache-Control": "no-store", "X-Accel-Buffering": "no"}
-                return Answer(200, b"" if request.method == "HEAD" else Recorder.of(self._node).events(), headers)
+                return Answer(200, b"" if request.method == "HEAD" else Recorder.of(self._given).events(), headers)
             case name if name in FILES:
                 return answer_file(name)
             case _:
@@ -79,7 +83,7 @@ class Admin:
                 return text_answer(404, f"the paths are {known}, and the dashboard is at {request.mount}")
 
     async def _readiness(self) -> Answer:
-        if Recorder.of(self._node).is_leaving:
+        if Recorder.of(self._given).is_leaving:
             return text_answer(503, "this process is about to end")
         reason = await why_not_ready(self._node)
         return text_answer(200, "ready") if reason is None else text_answer(503, reason)

@@ -72,6 +72,11 @@ class Recorder:
                 recorder._task = asyncio.get_running_loop().create_task(recorder._record_forever(node))
         return recorder
 
+    @classmethod
+    def forget(cls, node: Calls[Any]) -> None:
+        """Let `of` make a new `Recorder`, for a node that starts again."""
+        cls._all.pop(node, None)
+
     def end(self) -> None:
         """End all streams of events: a server waits for its connections before it closes."""
         self._has_ended = True
@@ -113,7 +118,7 @@ class Recorder:
                 if self._leaderships and self._leaderships[-1]["leader"] is not None:
                     self._record_leader(Leadership(self._leaderships[-1]["term"], None))
                 await asyncio.sleep(_INTERVAL_S)
-            await self._refresh_state(node)
+            await self._refresh_state(node._nearest())
 
     def _record_leader(self, leadership: Leadership) -> None:
         self._leaderships.append({"at": time.clock_gettime(_STEADY_CLOCK), **dataclasses.asdict(leadership)})

@@ -13,6 +13,7 @@ import functools
 import logging
 import signal
 import threading
+import weakref
 from collections.abc import AsyncGenerator, Callable
 from types import FrameType
 from typing import Any, Final
@@ -31,6 +32,7 @@ _PORT_PAUSE_S: Final = 0.25
 _START_GRACE_S: Final = 3.0
 """How long a start may continue after the first signal. If it completes, the server ends cleanly."""
 _log: Final = logging.getLogger("aioraft.node")
+_have_run: Final = weakref.WeakSet[Calls[Any]]()
 
 
 async def hand_over(node: Calls[Any], *, linger: float = 0.0) -> None:
@@ -44,6 +46,7 @@ async def hand_over(node: Calls[Any], *, linger: float = 0.0) -> None:
     recorder.is_leaving = True
     try:
         await asyncio.sleep(linger)
+        node = node._nearest()
         if isinstance(node, Node) and _can_transfer_leadership(node):
             await node.transfer_leader(timeout=node.config.close_timeout)
     except RaftError as error:
@@ -132,8 +135,12 @@ async def running(node: Calls[Any]) -> AsyncGenerator[None]:
 
     After such a failure only a new process, which a supervisor starts, can open the data directory again.
     """
+    if node in _have_run and node._closing:  # tests start an application again and again
+        node._renew()
+        Recorder.forget(node)
     async with contextlib.AsyncExitStack() as stack:
         await _start_node(node, stack)
+        _have_run.add(node)
         disk_watch_task = asyncio.create_task(_exit_if_disk_fails(node))
         try:
             yield

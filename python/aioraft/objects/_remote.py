@@ -131,6 +131,12 @@ class Remote:
             self._found[name, kind] = target
         return self._found[name, kind]
 
+    def inherit(self, former: Remote) -> None:
+        """Take over all objects of a client that has ended, or has never started."""
+        self.targets, self._given, self._found = former.targets, former._given, former._found
+        for target in (*self.targets.values(), *self._found.values()):
+            target._adopt_by(self, target._name)
+
     def _adopt(self, name: str, target: Replicated) -> None:
         former = getattr(target, "_home", None)
         if isinstance(former, Remote) and former.has_ended:

@@ -236,6 +236,7 @@ class Replicated:
         "_checked",
         "_home",
         "_known_schema",
+        "_made_with",
         "_name",
         "_quiet_until",
     )
@@ -246,6 +247,8 @@ class Replicated:
         _alarm: float | None
         _home: Home
         _known_schema: Schema | None
+        _made_with: tuple[Any, tuple[Any, ...], dict[str, Any]]
+        """The class, and the arguments of `__init__`, for a `Blueprint`."""
         _name: str
         _quiet_until: float
         """The node asks for no entry for `_alarm` before this time. Not replicated: any entry calls a due `wake`."""
@@ -275,6 +278,11 @@ class Replicated:
     def __new__(cls, *args: Any, **kwargs: Any) -> Self:
         """Create the tables and the default values that the class declares."""
         self = super().__new__(cls)
+        self._begin_unused((cls, args, kwargs))
+        return self
+
+    def _begin_unused(self, made_with: tuple[Any, tuple[Any, ...], dict[str, Any]]) -> None:
+        object.__setattr__(self, "_made_with", made_with)
         object.__setattr__(self, "_known_schema", None)
         object.__setattr__(self, "_checked", self._schema().checked)
         self._alarm = None
@@ -282,7 +290,6 @@ class Replicated:
         self._home = UNATTACHED
         self._name = ""
         self._schema().begin(self)
-        return self
 
     @classmethod
     def on(cls, node: Owner, name: str) -> Self:

@@ -44,6 +44,7 @@ from ._names import (
     Term,
     Tick,
     Timer,
+    Worker,
     connect,
 )
 from ._query_watch import wait_until, watch_query
@@ -73,6 +74,7 @@ __all__ = [
     "Tick",
     "Timer",
     "Transaction",
+    "Worker",
     "connect",
     "wait_until",
     "watch_query",

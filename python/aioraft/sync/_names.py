@@ -11,7 +11,7 @@ import contextlib
 import functools
 import inspect
 import typing
-from collections.abc import Callable, Iterable, Iterator, Sequence
+from collections.abc import Callable, Iterable, Iterator, Mapping, Sequence
 from types import TracebackType
 from typing import (
     TYPE_CHECKING,
@@ -27,7 +27,7 @@ from typing import (
     overload,
 )
 
-from .. import _calls, _client, _entries, _groups, _leadership, _node, objects
+from .. import _calls, _client, _entries, _groups, _leadership, _node, _workers, objects
 from .._changes import ChangesMembers
 from .._config import DEFAULT_TIMEOUT, Config, Timeout
 from .._core import Entry
@@ -38,8 +38,10 @@ from .._node import _ById, _ByName, _JoinSettings
 from .._state_machine import StateMachine
 from ..coordination import Grant, _lock, _timer
 from ..coordination._holders import Claim
+from ..objects._blueprint import Blueprint
 from ..objects._hints import fill_in
 from ..objects._replicated import Replicated, find_on
+from ._background_start import start_soon
 from ._blocking import Blocking
 from ._transaction import Transaction, transact
 from ._wrapping import (
@@ -78,6 +80,7 @@ __all__ = [
     "Term",
     "Tick",
     "Timer",
+    "Worker",
     "connect",
     "without_blocking",
 ]
@@ -381,6 +384,44 @@ def connect(
     return Client(addresses, session_ttl=session_ttl, cluster=cluster, config=config, timeout=timeout)
 
 
+class Worker(Client):
+    """As `aioraft.Worker`, for any number of threads. Made by `Node.from_env`."""
+
+    def __init__(
+        self,
+        *,
+        objects: Mapping[str, Replicated] | None = None,
+        state_machine: Callable[[], StateMachine[Any]] | None = None,
+    ) -> None:
+        """See `Node.from_env`."""
+        blueprint = None if objects is None else Blueprint(objects)
+        kinds: dict[str, tuple[Callable[[], Any], int | None]] = {}
+
+        def make() -> _workers.Worker:
+            worker = _workers.Worker(objects=blueprint.make() if blueprint else None, state_machine=state_machine)
+            worker._kinds = kinds  # a forked child's node needs all kinds, also those that the child has not used
+            return worker
+
+        super(Client, self).__init__(PerProcess(make, connects=True))
+        if self._target(self._per_process.runner())._environment.has_peers:
+            start_soon(self.start)
+
+    @overload
+    def groups(self, kind: str, make: type[B], *, replicas: int | None = None) -> ClientGroups[B]: ...
+    @overload
+    def groups(self, kind: str, make: Callable[[], M], *, replicas: int | None = None) -> ClientGroups[M]: ...
+    @overload
+    def groups(
+        self, kind: str, make: Callable[[], Replicated], *, replicas: int | None = None
+    ) -> ClientGroups[Any]: ...
+    def groups(self, kind: str, make: Any, *, replicas: int | None = None) -> ClientGroups[Any]:
+        """Return the groups of this kind: see `aioraft.Worker.groups`, and `Node.groups` for `make`."""
+        factory = without_blocking(make)
+        groups = ClientGroups[Any](self._per_process, lambda worker: worker.groups(kind, factory, replicas=replicas))
+        groups._target(self._per_process.runner())  # declares the kind
+        return groups
+
+
 class _ReplicaCalls(Calls[R]):
     """As `aioraft._calls.ReplicaCalls`."""
 
@@ -497,6 +538,19 @@ class Node(_ReplicaCalls[R]):
     def join(cls, *, name: str, seeds: Sequence[str], bootstrap_expect: int = 3, **settings: Any) -> Node[Any]:
         """Return a node that joins a cluster under a name instead of an id: see `aioraft.Node.join`."""
         return cls(name=name, seeds=seeds, bootstrap_expect=bootstrap_expect, **settings)
+
+    @staticmethod
+    def from_env(
+        *,
+        objects: Mapping[str, Replicated] | None = None,
+        state_machine: Callable[[], StateMachine[Any]] | None = None,
+    ) -> Worker:
+        """Return this process's access to the machine's node: see `aioraft.Node.from_env`. Call it at import time.
+
+        It starts at its first call, and again in each forked child. If the variables list seeds or members, it also
+        starts by itself, after a second. Use the objects through `Worker.object`.
+        """
+        return Worker(objects=objects, state_machine=state_machine)
 
     id = value(_node.Node, lambda node: node.id)
     address = value(_node.Node, lambda node: node.address)

@@ -22,7 +22,7 @@ import aioraft
 import http_kv
 from aioraft.testing import TEST_CONFIG
 from demo import read_lines
-from processes import DEADLINE_S, reserved_addresses, reserved_ports
+from processes import DEADLINE_S, reserved_ports
 from terminals import read, running_three
 from waiting import until
 
@@ -124,43 +124,6 @@ async def work_through_jobs(folder: pathlib.Path, port: int) -> None:
         for worker in workers[:2]:
             worker.send_signal(signal.SIGINT)
         assert [await asyncio.wait_for(worker.wait(), DEADLINE_S) for worker in workers] == [0, 0, -signal.SIGKILL]
-
-
-@pytest.mark.asyncio
-async def test_a_flag_that_is_switched_on_one_node_is_known_on_all(tmp_path: pathlib.Path) -> None:
-    async with contextlib.AsyncExitStack() as stack:
-        addresses = stack.enter_context(reserved_addresses(3))
-        port = stack.enter_context(reserved_ports(3)) - 1
-        services = [
-            await asyncio.create_subprocess_exec(
-                *(sys.executable, "-m", "uvicorn", "--app-dir", str(EXAMPLES), "fastapi_flags:app"),
-                *("--port", address.rpartition(":")[2]),
-                cwd=tmp_path,
-                env=os.environ | {"NODE": str(number), "PORT": str(port)},
-                stderr=subprocess.PIPE,
-            )
-            for number, address in addresses.items()
-        ]
-        try:
-            for service in services:
-                assert service.stderr is not None
-                async with asyncio.timeout(DEADLINE_S):
-                    while b"Uvicorn running on" not in (line := await service.stderr.readline()):
-                        assert line, "it ended"
-            async with ClientSession() as session:
-                async with session.get(f"http://{addresses[3]}/flags/new-checkout") as response:
-                    assert response.status == 404
-                async with session.put(f"http://{addresses[1]}/flags/new-checkout?on=true") as response:
-                    assert response.status == 200
-                async with session.get(f"http://{addresses[3]}/flags/new-checkout") as response:
-                    assert await response.json() is True
-                async with session.get(f"http://{addresses[2]}/raft/") as response:
-                    assert "<title>aioraft</title>" in await response.text()
-        finally:
-            for service in services:
-                service.send_signal(signal.SIGINT)
-            ends = await asyncio.gather(*(asyncio.wait_for(service.communicate(), DEADLINE_S) for service in services))
-        assert not any(b"Traceback" in errors for _, errors in ends)
 
 
 def run_demo(folder: pathlib.Path, *arguments: str, given: str = "") -> subprocess.CompletedProcess[str]:

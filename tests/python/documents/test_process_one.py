@@ -34,7 +34,7 @@ EXAMPLES = [
             (("jobs.py", "1", "wash"), "data/jobs-1"),
             (("http_kv.py", "1"), "data/http-kv-1"),
             (("workers.py", "1"), "data/workers-1"),
-            (("-m", "uvicorn", "fastapi_flags:app"), "data/flags-1"),
+            (("-m", "uvicorn", "fastapi_flags:app"), "aioraft-data/app"),
             (("demo.py",), ".demo/*/node-1"),
             (("global_timer.py", "--seconds", "60"), "tmp*/1"),
         )

@@ -1,0 +1,102 @@
+"""The settings of `Node.from_env`, from the environment variables of `aioraft serve`."""
+
+from __future__ import annotations
+
+import dataclasses
+import difflib
+import hashlib
+import os
+from collections.abc import Mapping
+from typing import Any, Final
+
+from .._config import _SOCKET_PATH_BYTES_MAX, Config, check_data_dir
+from .._errors import ConfigError
+
+__all__ = ["CONNECT", "Environment", "own_variables", "read_environment", "sockets_folder"]
+
+CONNECT: Final = "AIORAFT_CONNECT"
+"""The variable with the addresses of nodes that run apart from the application."""
+
+_PREFIX: Final = "AIORAFT_"
+_OF_COMMAND_LINE: Final = ("NODE", "CLUSTER", "TLS_CA", "TLS_CERT", "TLS_KEY", "LOCK", "TOKEN")
+"""Variables of the command `aioraft`, without the prefix. They resemble settings, but are no mistakes."""
+
+
+@dataclasses.dataclass(frozen=True, slots=True, kw_only=True)
+class Environment:
+    variables: Mapping[str, str] = dataclasses.field(repr=False)
+    node: dict[str, Any] | None
+    """The arguments of `Node`, except its state. None if the nodes run apart."""
+    has_peers: bool
+    """Whether the nodes of other machines rely on this machine's."""
+    addresses: list[str]
+    cluster: str
+    config: Config
+
+
+def own_variables() -> dict[str, str]:
+    return {name: text for name, text in os.environ.items() if name.startswith(_PREFIX)}
+
+
+def read_environment() -> Environment:
+    """Raises `ConfigError`."""
+    from .._cli._serve_settings import SECTIONS, VARIABLE_PREFIX, lists_members_or_seeds, read_settings
+
+    variables, of_node = own_variables(), f"{VARIABLE_PREFIX}NODE_"
+    _refuse_near_misses(variables, VARIABLE_PREFIX, SECTIONS)
+    is_apart = CONNECT in variables
+    has_peers = lists_members_or_seeds(variables) and not is_apart
+    identifying = [it for it in (f"{of_node}ID", f"{of_node}NAME") if it in variables]
+    if has_peers:
+        defaults = {"BOOTSTRAP_EXPECT": "3"} if f"{of_node}SEEDS" in variables else {}
+        if not identifying:
+            raise ConfigError(f"the environment does not say which node this is: set {of_node}NAME or {of_node}ID")
+        if f"{of_node}DATA_DIR" not in variables:
+            raise ConfigError(f"the environment has no {of_node}DATA_DIR: name a directory for this node only")
+    elif identifying and not is_apart:  # each machine would found a cluster of its own
+        raise ConfigError(f"the environment has {identifying[0]}: set {of_node}SEEDS or {of_node}MEMBERS as well")
+    else:
+        address = variables.get(f"{of_node}ADVERTISE") or variables.get(f"{of_node}LISTEN", "127.0.0.1:0")
+        defaults = {"ID": "1", "MEMBERS": f"1={address}", "DATA_DIR": "aioraft-data/app"}
+    settings = read_settings("", environment={of_node + key: text for key, text in defaults.items()} | variables)
+    node = settings.node | {"config": settings.config, "data_dir": check_data_dir(settings.node["data_dir"])}
+    node.setdefault("client_socket", _socket_path(node["data_dir"]))
+    if settings.http.url is not None:
+        node["metadata"] = {"http": settings.http.url}
+    addresses = variables[CONNECT].split(",") if is_apart else [f"unix:{node['client_socket']}"]
+    return Environment(
+        variables=variables,
+        node=None if is_apart else node,
+        has_peers=has_peers,
+        addresses=[it.strip() for it in addresses],
+        cluster=node.get("cluster", "default"),
+        config=settings.config,
+    )
+
+
+def _refuse_near_misses(variables: Mapping[str, str], prefix: str, sections: Mapping[str, tuple[str, ...]]) -> None:
+    """Refuse variables such as AIORAFT_SEEDS. `read_settings` checks only those that have the whole `prefix`."""
+    meant = {CONNECT.removeprefix(_PREFIX): CONNECT}
+    for section, keys in sections.items():
+        for key in keys:
+            name = f"{prefix}{section}_{key}".upper()
+            for form in (key.upper(), name.removeprefix(prefix), name.removeprefix(_PREFIX)):
+                meant.setdefault(form, name)
+    for variable in variables:
+        short = variable.removeprefix(_PREFIX)
+        if variable.startswith(prefix) or variable == CONNECT or short in _OF_COMMAND_LINE:
+            continue
+        if near := difflib.get_close_matches(short.upper(), meant, 1, 0.85):
+            raise ConfigError(f"the environment has {variable}: did you mean {meant[near[0]]}?")
+
+
+def sockets_folder() -> str:
+    """Return the folder for the sockets of data directories whose paths are too long. TMPDIR can be too long too."""
+    return f"/tmp/aioraft-{os.geteuid()}"  # noqa: S108 - `Keeper` checks its owner
+
+
+def _socket_path(data_dir: str) -> str:
+    path = os.path.join(os.path.realpath(data_dir), "workers.sock")
+    if len(os.fsencode(path)) <= _SOCKET_PATH_BYTES_MAX:
+        return path
+    return f"{sockets_folder()}/{hashlib.sha256(os.fsencode(path)).hexdigest()[:32]}.sock"

@@ -1,0 +1,35 @@
+"""Turns errors of aioraft into HTTP responses of Django: add `"aioraft.django.answer_errors"` to `MIDDLEWARE`."""
+
+from __future__ import annotations
+
+import importlib
+from collections.abc import Callable
+from typing import Any
+
+from ._errors import RaftError
+from ._web._refusals import refusal_for
+
+__all__ = ["answer_errors"]
+
+
+def answer_errors(get_response: Callable[[Any], Any]) -> Callable[[Any], Any]:
+    """A middleware that answers an error of aioraft that a view does not catch with one sentence, and logs it.
+
+    The status is 503 with Retry-After if there is no majority, 504 if it is unknown whether a change was made, and so
+    on (`docs/errors.md`). Mistakes of the application stay 500. It works under WSGI and ASGI.
+    """
+    base = importlib.import_module("django.utils.deprecation").MiddlewareMixin
+    middleware: Callable[[Any], Any] = type("AnswerErrors", (base,), {"process_exception": _answer})(get_response)
+    return middleware
+
+
+vars(answer_errors).update(sync_capable=True, async_capable=True)
+
+
+def _answer(_middleware: object, _request: object, error: Exception) -> Any:
+    refused = refusal_for(error) if isinstance(error, RaftError) else None
+    if refused is None:
+        return None
+    return importlib.import_module("django.http").HttpResponse(
+        refused.text, status=refused.status, content_type="text/plain; charset=utf-8", headers=refused.headers
+    )
