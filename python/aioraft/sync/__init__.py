@@ -12,7 +12,7 @@ docs/sync.md says which programs this is for, and how it behaves.
 
 Calls have these deadlines. If a call takes `timeout`, None removes its deadline.
 
-- `connect`, `lock`, `semaphore`, `ready`, `wait_for_leader`, `snapshot`, `wait_until`, `Queue.get` and
+- `connect`, `lock`, `semaphore`, `present`, `ready`, `wait_for_leader`, `snapshot`, `wait_until`, `Queue.get` and
   `Queue.wait_for_room` wait 10 seconds at most. Their asynchronous forms have no deadline.
 - Other calls have the deadlines in `Config`: 10 seconds for proposals and reads.
 - The first call also connects. Connecting has the deadline of `connect`, not that of the call.
@@ -25,6 +25,7 @@ a thread of its own.
 
 from ._blocking import Blocking
 from ._names import (
+    Attendance,
     Calls,
     Client,
     ClientGroups,
@@ -39,6 +40,7 @@ from ._names import (
     Lock,
     Map,
     Node,
+    Presence,
     Queue,
     Set,
     Term,
@@ -52,6 +54,7 @@ from ._transaction import Transaction
 from ._wrapping import Steps
 
 __all__ = [
+    "Attendance",
     "Blocking",
     "Calls",
     "Client",
@@ -67,6 +70,7 @@ __all__ = [
     "Lock",
     "Map",
     "Node",
+    "Presence",
     "Queue",
     "Set",
     "Steps",

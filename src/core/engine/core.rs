@@ -2,6 +2,7 @@
 
 mod claims;
 mod elections;
+mod exports;
 mod failures;
 mod held;
 #[cfg(feature = "sim")]
@@ -28,6 +29,7 @@ use raft::eraftpb::{Entry, EntryType, Message, MessageType};
 use raft::{RawNode, StateRole};
 
 use self::elections::Elections;
+use self::exports::Exports;
 use self::failures::Failures;
 use self::held::EarlierRuns;
 use self::repairs::{is_of_repair, Repairs};
@@ -125,6 +127,7 @@ pub struct Engine {
     leader_state: Option<Box<LeaderState>>,
     transfers: Transfers,
     snapshots: Snapshots,
+    exports: Option<Box<Exports>>,
     replay: ReplayRecord,
     repairs: Repairs,
     failures: Failures,
@@ -184,6 +187,7 @@ impl Engine {
                 break;
             }
         }
+        self.release_cached_entries();
         self.finish_replay();
         self.continue_repairs(now.boottime_ns);
         self.request_snapshot_if_due();
@@ -193,6 +197,17 @@ impl Engine {
         }
         self.share_time(now);
         Ok(std::mem::take(&mut self.effects))
+    }
+
+    /// Frees the entries that the application has got, and that a leader has to send to no follower.
+    fn release_cached_entries(&mut self) {
+        if !self.raw.store().cache.exceeds_tail() {
+            return;
+        }
+        let raft = &self.raw.raft;
+        let matched = raft.prs().iter().filter(|_| raft.state == StateRole::Leader).map(|(_, peer)| peer.matched);
+        let index = matched.fold(self.applier.queue.delivered().min(self.applied()), u64::min);
+        self.raw.mut_store().cache.release(index);
     }
 
     /// The id of this engine's group.
@@ -417,7 +432,11 @@ impl Engine {
         if self.writes.room == LogRoom::Full && message.msg_type == MessageType::MsgAppend as i32 {
             return Ok(());
         }
-        self.step_with_time(message);
+        if message.msg_type == MessageType::MsgReadIndex as i32 && self.is_confirmed_by_request(from) {
+            self.answer_read_request(message);
+        } else {
+            self.step_with_time(message);
+        }
         self.report_failure_to(from);
         Ok(())
     }

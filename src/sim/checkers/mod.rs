@@ -13,6 +13,7 @@
 //! | `pace` | those timestamps are neither early nor late |
 //! | `members`, `incarnations`, `sessions` | membership changes, `aioraft recover`, and clients' sessions after it |
 //! | `locks`, `fences`, `groups` | locks and timers, commands under them, and the Raft groups besides the cluster's own log |
+//! | `shards` | every process is present, and runs its part of the shards |
 //! | `backups` | a backup has everything that was applied before its request |
 //! | `entries`, `drain`, `idle`, `log_bytes`, `log_budget` | costs: of a command, of an overload, of idle groups, and of the log |
 //! | `stops`, `recovery`, `bounds` | no stop without a reason, progress after the last fault, and bounded memory |
@@ -48,9 +49,11 @@ mod members;
 mod moves;
 mod outcomes;
 mod pace;
+mod reads;
 mod recovery;
 mod safety;
 mod sessions;
+mod shards;
 mod stops;
 mod time;
 mod voters;
@@ -199,6 +202,7 @@ impl Checkers {
             ("state machine safety", Box::<safety::Safety>::default()),
             ("leader completeness", Box::<completeness::Completeness>::default()),
             ("exactly once", Box::<exactly_once::ExactlyOnce>::default()),
+            ("shards are shared evenly", Box::new(shards::Shards::new(plan))),
             ("fences hold", Box::<fences::Fences>::default()),
             ("reported outcomes are correct", Box::<outcomes::Outcomes>::default()),
             ("nothing acknowledged is lost", Box::<acknowledged::Acknowledged>::default()),
@@ -208,6 +212,7 @@ impl Checkers {
             ("a recovered cluster supersedes the former one", Box::<incarnations::Incarnations>::default()),
             ("no needless election", Box::new(deposed::Deposed::new(plan))),
             ("only voters count", Box::new(voters::Voters::new(&plan.tuning))),
+            ("a majority confirms a read", Box::<reads::Reads>::default()),
             ("replicas agree", Box::<digests::Digests>::default()),
             ("commits() is what was applied", Box::<commits::Commits>::default()),
             ("bounded memory", Box::new(bounds::Bounds::new(&plan.tuning, plan.takes_snapshots))),

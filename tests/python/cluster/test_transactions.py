@@ -48,7 +48,7 @@ def entries(monkeypatch: pytest.MonkeyPatch) -> set[int]:
     """The numbers of the transactions' entries."""
     numbers, apply = set[int](), Ledger.apply_commit
 
-    def counted(ledger: Ledger, commit: Commit) -> Decision:
+    def counted(ledger: Ledger, commit: Commit) -> Decision | bool:
         numbers.add(commit.number)
         return apply(ledger, commit)
 
@@ -81,6 +81,7 @@ async def change_and_undo(shop: Shop) -> None:
 
 
 async def expire(shop: Shop) -> None:
+    await shop.calls.read_barrier()  # this node may not have the key yet
     async for update in shop.stock.watch("soon"):
         if not update.items:
             return

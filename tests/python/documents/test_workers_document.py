@@ -79,7 +79,7 @@ def serving(folder: pathlib.Path, code: str, command: str, **variables: str) -> 
             with contextlib.suppress(ProcessLookupError):
                 os.killpg(process.pid, signal.SIGKILL)
             process.wait()
-            print(log.read_text())
+            sys.stderr.write(log.read_text())
     assert "Traceback" not in log.read_text()
 
 

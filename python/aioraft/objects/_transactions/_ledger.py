@@ -14,6 +14,7 @@ from .._ready_made import Dict
 from .._values import encoder
 from ._draft import Draft
 from ._history import History, Recent
+from ._keys import converter_of
 from ._receipts import Receipts
 from ._records import (
     KEY,
@@ -87,7 +88,7 @@ class SavedLedger:
         if part == "history":
             self.histories[content[0]] = content[1]
         elif part == "receipts":
-            self.receipts.tables[content[0]].extend(*content[1:])
+            self.receipts.tables[int(content[0])].extend(*content[1:])
         elif part == "rejected":
             self.rejected.restore(content[0])
         else:
@@ -112,15 +113,18 @@ class Ledger:
 
     # Entries
 
-    def apply_commit(self, commit: Commit) -> Decision:
-        """Apply all steps of a transaction, or none."""
+    def apply_commit(self, commit: Commit) -> Decision | bool:
+        """Apply all steps of a transaction and return True, or apply none and return why.
+
+        The check of a replay does not look into tuples. It notices another verdict only because True is a scalar.
+        """
         entry = self.host.entry
         decision = (self._check_reads(commit, entry) if commit.reads else None) or self._apply_steps(commit, entry)
         if decision is not _APPLIED:
             self.rejected.mark(commit.number, entry)
         if self._favoured is not None and self._favoured.age == commit.age and decision[0] != Verdict.CONFLICT:
             self._favoured = None
-        return decision
+        return True if decision is _APPLIED else decision
 
     def _check_reads(self, commit: Commit, entry: Entry) -> Decision | None:
         reads = self._tracked_reads(commit, entry)
@@ -240,7 +244,7 @@ class Ledger:
         """Return the history of an object. The first call begins it."""
         if target._name not in self._histories:
             host = self.host
-            history = self._histories[target._name] = History(host.entry)
+            history = self._histories[target._name] = History(host.entry, converter_of(target))
 
             def mark() -> None:
                 history.changed_at = host.entry.index
@@ -285,8 +289,12 @@ class Ledger:
 
 
 def _may_fail(method: Method, arguments: Sequence[Any]) -> bool:
-    """False for the most common step, `Dict.put` without a `ttl`."""
-    return not (method.command == "put" and arguments[-1] is None and ready_made_base(method.target.__class__) is Dict)
+    """False for the most common step, `Dict.put` without a `ttl`. Raises if its value cannot be stored."""
+    target: Any = method.target
+    if method.command != "put" or arguments[-1] is not None or ready_made_base(target.__class__) is not Dict:
+        return True
+    target._items._write(arguments[1])  # a validator may have changed it since the caller encoded it
+    return False
 
 
 def _if_small(data: bytes) -> bytes | None:
