@@ -298,6 +298,7 @@ class Node(ReplicaCalls[R], ChangesMembers):
         former, self._groups = self._groups, NodeGroups(self)
         self._groups.inherit(former)
         self._budget = self._checks = self._replay = None
+        self._leaves = False
 
     async def start(self) -> None:
         """Open the log, replay it, and listen. Returns when the node listens; `ready` waits for a leader.

@@ -11,6 +11,7 @@ from typing import Any, Final
 
 from .._config import _SOCKET_PATH_BYTES_MAX, Config, check_data_dir
 from .._errors import ConfigError
+from .._start import founder_count
 
 __all__ = ["CONNECT", "Environment", "own_variables", "read_environment", "sockets_folder"]
 
@@ -47,8 +48,8 @@ def read_environment() -> Environment:
     is_apart = CONNECT in variables
     has_peers = lists_members_or_seeds(variables) and not is_apart
     identifying = [it for it in (f"{of_node}ID", f"{of_node}NAME") if it in variables]
+    defaults: dict[str, str] = {}
     if has_peers:
-        defaults = {"BOOTSTRAP_EXPECT": "3"} if f"{of_node}SEEDS" in variables else {}
         if not identifying:
             raise ConfigError(f"the environment does not say which node this is: set {of_node}NAME or {of_node}ID")
         if f"{of_node}DATA_DIR" not in variables:
@@ -61,6 +62,8 @@ def read_environment() -> Environment:
     settings = read_settings("", environment={of_node + key: text for key, text in defaults.items()} | variables)
     node = settings.node | {"config": settings.config, "data_dir": check_data_dir(settings.node["data_dir"])}
     node.setdefault("client_socket", _socket_path(node["data_dir"]))
+    if "seeds" in node:
+        node["bootstrap_expect"] = founder_count(node["seeds"], node.get("bootstrap_expect"))
     if settings.http.url is not None:
         node["metadata"] = {"http": settings.http.url}
     addresses = variables[CONNECT].split(",") if is_apart else [f"unix:{node['client_socket']}"]

@@ -17,7 +17,8 @@ from collections.abc import Callable, Generator
 from typing import TYPE_CHECKING, Any, Final
 
 from .._calls import wait_uninterrupted
-from .._errors import ConfigError
+from .._errors import ConfigError, RemovedError
+from .._state_machine import is_durable
 from ._environment import sockets_folder
 
 if TYPE_CHECKING:
@@ -48,6 +49,8 @@ class Keeper:
             raise ConfigError(f"data_dir = {data_dir!r} cannot be used ({error}): name a writable directory") from error
         _open_files.add(self._file)
         self._make = make
+        self._is_closing = False
+        self._can_join_anew = False
         self.node: Node[Any] | None = None
         """The node, from before its start until its end."""
         self.has_started = False
@@ -60,12 +63,13 @@ class Keeper:
 
     async def aclose(self) -> None:
         """Close the node if it runs here, so that another process takes over."""
-        if not self.task.cancelling():
+        if not self._is_closing:
+            self._is_closing = True
             self.task.cancel()
         await asyncio.wait([self.task])
 
     async def _keep(self) -> None:
-        while True:
+        while not self._is_closing:
             while not self._try_lock():
                 # A reloader's parent imports the application too, and never again: it must not keep the node.
                 if any(os.environ.get(it) == "true" for it in _RELOADED):
@@ -79,7 +83,10 @@ class Keeper:
                 if not self.settled.done():
                     raise
                 _log.warning("process %d cannot take the node over, and tries again: %s", os.getpid(), error)
-                await asyncio.sleep(_RETRY_S)
+            except RemovedError:
+                if not self._can_join_anew:
+                    raise
+            await asyncio.sleep(_RETRY_S)
 
     def _try_lock(self) -> bool:
         try:
@@ -99,6 +106,7 @@ class Keeper:
 
     async def _run_node(self) -> None:
         node = self.node = self._make()
+        self._can_join_anew = node._joins_anew and node._seeds is not None and not is_durable(node._state_machine)
         try:
             await node.start()
             self.has_started = True

@@ -18,6 +18,7 @@ import aioraft.sync
 from aioraft._workers import _environment, _keeper
 from aioraft.objects import Counter, Dict, Queue
 from machines import Kept
+from processes import reserved_addresses
 from waiting import until
 
 
@@ -82,6 +83,36 @@ async def test_a_start_raises_the_error_of_its_node(monkeypatch: pytest.MonkeyPa
     monkeypatch.setenv("AIORAFT_SERVE_NODE_CLUSTER", "another")
     with pytest.raises(aioraft.ConfigError, match="another"):
         await worker.start()
+
+
+@pytest.mark.asyncio
+async def test_a_worker_closes_while_a_timeout_of_its_keeper_expires() -> None:
+    async with aioraft.Node.from_env() as worker:
+        keeper = worker._keeper
+        assert keeper is not None
+        while not keeper.task.cancelling():
+            await asyncio.sleep(0)
+        await keeper.aclose()
+        assert worker.node is None
+
+
+@pytest.mark.asyncio
+async def test_a_member_has_the_policy_of_its_variables_and_joins_anew(monkeypatch: pytest.MonkeyPatch) -> None:
+    with reserved_addresses(2) as addresses:
+        policy = {"VOTERS": "1", "ZONE": "eu-1a", "PRIORITY": "1", "FORGET_AFTER": "3600"}
+        own = {"NAME": "b", "SEEDS": addresses[1], "LISTEN": addresses[2], "DATA_DIR": "b"}
+        for key, text in (own | policy).items():
+            monkeypatch.setenv(f"AIORAFT_SERVE_NODE_{key}", text)
+        founder = aioraft.Node.join(
+            name="a", seeds=[addresses[1]], advertise=addresses[1], bootstrap_expect=1, data_dir="a", voters=1
+        )
+        async with founder, aioraft.Node.from_env() as worker:
+            await until(lambda: worker.node is not None, "the start")
+            (former,) = founder.members().keys() - {founder.id}
+            await until(lambda: "eu-1a" in founder.members()[former].metadata.values(), "the zone")
+            await founder.remove(former)
+            await until(lambda: worker.node is not None and worker.node.id != former, "a new id")
+            await worker.ready()
 
 
 class Fragile(aioraft.Replicated):

@@ -111,10 +111,8 @@ async def test_flags_in_one_process(tmp_path: pathlib.Path) -> None:
         assert "<title>aioraft</title>" in await server.call("GET", "/raft/")
 
 
-@pytest.mark.parametrize(
-    "command",
-    [UVICORN, pytest.param(f"{GUNICORN} --preload -k uvicorn_worker.UvicornWorker", marks=pytest.mark.nightly)],
-)
+@pytest.mark.nightly
+@pytest.mark.parametrize("command", [UVICORN, f"{GUNICORN} --preload -k uvicorn_worker.UvicornWorker"])
 async def test_flags_with_four_workers(command: str, tmp_path: pathlib.Path) -> None:
     written: list[str] = []
 
@@ -198,6 +196,15 @@ async def test_the_node_runs_the_code_that_flask_has_reloaded(at_import: str, tm
         (tmp_path / "app.py").write_text(edited + at_import)
         await until(lambda: server.log.read_text().count("Restarting with") == 2, "the reload")
         assert await server.call("POST") == "[2, 1]"
+
+
+@pytest.mark.nightly
+async def test_the_child_of_a_killed_worker_does_not_keep_the_node(tmp_path: pathlib.Path) -> None:
+    forking = "import os, signal\nhits.value()\nif not os.fork():\n    signal.pause()\n"
+    with serving(tmp_path, LOGGING + FLASK + forking, GUNICORN) as server:
+        assert await server.call("POST") == "1"
+        await server.end_host(signal.SIGKILL)
+        assert await server.call("POST") == "2"
 
 
 @pytest.mark.nightly
