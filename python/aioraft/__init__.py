@@ -20,6 +20,7 @@ Start reading at `_node`. `Node` passes most of its work to the core: the class 
 |---|---|
 | `_node`, `_client`, `_groups` | `Node`; `Client`; groups, which are further logs on the same nodes |
 | `_workers` | `Node.from_env`: one node for all processes of an application on a machine |
+| `_settings` | the environment variables of `Node.from_env` and `aioraft serve` |
 | `_session` | how a client, or a process without a copy of a group, uses a node that has one |
 | `_calls`, `_changes` | the methods that `Node`, `Client` and `Group` share; those of `Node` that change the members |
 | `_config`, `_start` | settings, and checks of arguments; how a node binds its address and gets its id |

@@ -421,7 +421,7 @@ class Calls(CoordinationCalls, Generic[R]):
         self._begin_unstarted()
         self._held = None
 
-    def _nearest(self) -> Calls[Any]:
+    def _node_or_self(self) -> Calls[Any]:
         """Return the node that a `Worker` runs in this process; otherwise this object."""
         return self
 

@@ -286,7 +286,7 @@ class Node(ReplicaCalls[R], ChangesMembers):
 
         Nothing is opened before `start`. Raises `ConfigError`, also for a misspelt variable.
         """
-        return Worker(objects=objects, state_machine=state_machine)
+        return Worker(Node, objects=objects, state_machine=state_machine)
 
     # Start and end
 

@@ -248,7 +248,7 @@ def on_leader(
 def _on_leader(handler: Handler, *, proxy: bool, key: web.AppKey[Any]) -> Handler:
     @functools.wraps(handler)
     async def wrapper(request: web.Request) -> web.StreamResponse:
-        node: Calls[Any] = request.config_dict[key]._nearest()
+        node: Calls[Any] = request.config_dict[key]._node_or_self()
         with _unavailable_on_error():
             status = node.status()
         if status.role == "leader":

@@ -72,7 +72,7 @@ class RaftCollector(Collector):
 
     def _read_nodes(self) -> Iterator[tuple[list[str], Status, Metrics]]:
         clients = 0
-        for node in dict.fromkeys(it for given in self._nodes for it in (given, given._nearest())):
+        for node in dict.fromkeys(it for given in self._nodes for it in (given, given._node_or_self())):
             name = ""
             if isinstance(node, Client):
                 clients += 1

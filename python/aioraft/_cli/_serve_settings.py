@@ -13,6 +13,16 @@ from typing import Any, Final, Literal, cast
 import aioraft
 from aioraft._config import is_loopback, parse_address
 from aioraft._errors import safe_repr
+from aioraft._settings import (
+    ALL_SECTIONS,
+    SECTIONS,
+    VARIABLE_PREFIX,
+    fill_placeholders,
+    lists_members_or_seeds,
+    make_config,
+    node_arguments,
+    parse_environment,
+)
 
 from ._kinds import KINDS
 
@@ -36,9 +46,6 @@ KEYS: Final = "keys"
 
 OBJECTS: Final = tuple(name for name, kind in KINDS.items() if kind.served_with is not None)
 """The classes of `aioraft.objects` that the section `objects` may name."""
-
-VARIABLE_PREFIX: Final = "AIORAFT_SERVE_"
-"""The prefix of environment variables, before the section and the key."""
 
 
 @dataclasses.dataclass(frozen=True, slots=True, kw_only=True)
@@ -95,35 +102,8 @@ class ServeSettings:
     """For the name of each object, one of `OBJECTS`."""
 
 
-def _field_names(kind: type[Any]) -> tuple[str, ...]:
-    return tuple(field.name for field in dataclasses.fields(kind))
-
-
-SECTIONS: Final[Mapping[str, tuple[str, ...]]] = {
-    "node": (
-        *("members", "id", "name", "seeds", "bootstrap_expect"),
-        *("data_dir", "cluster", "listen", "advertise", "client_socket"),
-        *("voters", "zone", "priority", "forget_after"),
-    ),
-    "http": _field_names(Http),
-    "log": _field_names(Log),
-    "tls": _field_names(aioraft.TLS),
-    "config": tuple(name for name in _field_names(aioraft.Config) if name != "tls"),
-}
-"""The keys that each section of the file may have. The section `objects` is left out: users choose its keys."""
-
-_ALL_SECTIONS: Final = (*SECTIONS, "objects")
-
-_KUBERNETES_VARIABLE: Final = re.compile(r".*_(SERVICE_(HOST|PORT(_.+)?)|PORT(_\d+_(TCP|UDP|SCTP)(_.+)?)?)")
-"""Kubernetes sets such variables in pods, for a Service whose name begins with "aioraft-serve". They are ignored."""
-
 _OBJECT_NAME: Final = re.compile(r"[A-Za-z0-9_-]+")
 """Names of objects, which are parts of URLs."""
-
-_OPTIONAL_CONFIG_KEYS: Final = frozenset(
-    field.name for field in dataclasses.fields(aioraft.Config) if "None" in str(field.type)
-)
-"""The keys of `Config` that may be None. TOML has no null, so `false` stands for None there."""
 
 
 def example() -> str:
@@ -131,17 +111,12 @@ def example() -> str:
     return pathlib.Path(__file__).with_name("_serve_example.toml").read_text(encoding="utf-8")
 
 
-def lists_members_or_seeds(environment: Mapping[str, str]) -> bool:
-    """Whether environment variables list the members or the seeds. Then no settings file is needed."""
-    return any(f"{VARIABLE_PREFIX}NODE_{key}" in environment for key in ("MEMBERS", "SEEDS"))
-
-
 def read_settings(
     text: str, *, id: int | None = None, name: str | None = None, environment: Mapping[str, str] | None = None
 ) -> ServeSettings:
     """Return the settings in the text of a file. The environment overrides them, and `id` and `name` override both."""
     sections = _parse(text)
-    for section, values in _parse_environment(environment or {}).items():
+    for section, values in parse_environment(environment or {}).items():
         sections[section] = sections[section] | values
     node = sections["node"]
     node |= {key: value for key, value in (("id", id), ("name", name)) if value is not None}
@@ -150,10 +125,10 @@ def read_settings(
     if "id" not in node and "name" not in node:
         raise aioraft.ConfigError("it does not say which node this is: add --id or --name, or set one in [node]")
     placeholders = {key: node.get(key) for key in ("id", "name")}
-    filled = {section: _fill_placeholders(values, placeholders) for section, values in sections.items()}
+    filled = {section: fill_placeholders(values, placeholders) for section, values in sections.items()}
     return ServeSettings(
-        node=_node_arguments(filled["node"]),
-        config=_make_config(filled["config"], filled["tls"]),
+        node=node_arguments(filled["node"]),
+        config=make_config(filled["config"], filled["tls"]),
         http=_make_http(filled["http"]),
         log=Log(**filled["log"]),
         objects=_check_objects(filled["objects"]),
@@ -186,8 +161,8 @@ def _parse(text: str) -> dict[str, dict[str, Any]]:
     except tomllib.TOMLDecodeError as error:
         raise aioraft.ConfigError(f"it is not TOML: {error}") from error
     for section, values in document.items():
-        if section not in _ALL_SECTIONS:
-            raise aioraft.ConfigError(f"there is no section [{section}]: {_suggestion(section, _ALL_SECTIONS)}")
+        if section not in ALL_SECTIONS:
+            raise aioraft.ConfigError(f"there is no section [{section}]: {_suggestion(section, ALL_SECTIONS)}")
         if not isinstance(values, dict):
             raise aioraft.ConfigError(f"{section} is a section: write [{section}], and its keys below")
         for key in cast("dict[str, Any]", values):
@@ -199,75 +174,12 @@ def _parse(text: str) -> dict[str, dict[str, Any]]:
                     else f"it belongs in [{correct_section}]"
                 )
                 raise aioraft.ConfigError(f"[{section}] has no key {key}: {hint}")
-    return {section: document.get(section, {}) for section in _ALL_SECTIONS}
-
-
-def _parse_environment(environment: Mapping[str, str]) -> dict[str, dict[str, Any]]:
-    """Return the settings from the environment, by section as in `_parse`. Raises `ConfigError` for unknown
-    variables.
-    """
-    sections: dict[str, dict[str, Any]] = {}
-    for variable, text in environment.items():
-        section, _, key = variable.removeprefix(VARIABLE_PREFIX).lower().partition("_")
-        if not variable.startswith(VARIABLE_PREFIX) or _KUBERNETES_VARIABLE.fullmatch(variable):
-            continue
-        if section not in _ALL_SECTIONS or not key or (section in SECTIONS and key not in SECTIONS[section]):
-            known = [
-                f"{VARIABLE_PREFIX}{section_name}_{key}".upper()
-                for section_name, keys in SECTIONS.items()
-                for key in keys
-            ]
-            near = difflib.get_close_matches(variable, known, 1, 0.85)
-            hint = (
-                f"did you mean {near[0]}?" if near else f"it must be {VARIABLE_PREFIX}, a section and a key of the file"
-            )
-            raise aioraft.ConfigError(f"the environment has {variable}: {hint}")
-        sections.setdefault(section, {})[key] = _read_variable(section, key, text)
-    return sections
-
-
-def _read_variable(section: str, key: str, text: str) -> Any:
-    """Parse the value of a variable, in which strings need no quotes."""
-    if key == "token":
-        return text
-    text = text.strip()
-    if key == "seeds":
-        return [part.strip() for part in text.split(",")]
-    if key == "members":
-        return {number.strip(): address.strip() for number, _, address in (it.partition("=") for it in text.split(","))}
-    if section == "config" or key in ("id", "bootstrap_expect", "insecure", "voters", "priority", "forget_after"):
-        is_flag = text.lower() in ("true", "false")
-        try:
-            return tomllib.loads(f"value = {text.lower() if is_flag else text}")["value"]
-        except tomllib.TOMLDecodeError:
-            pass  # keep it as a string: if the key needs another type, its own check reports that
-    return text
+    return {section: document.get(section, {}) for section in ALL_SECTIONS}
 
 
 def _suggestion(word: str, known: Iterable[str]) -> str:
     near = difflib.get_close_matches(word, known, 1)
     return f"did you mean {near[0]}?" if near else f"there are {', '.join(known)}"
-
-
-def _fill_placeholders(section: dict[str, Any], placeholders: Mapping[str, object]) -> dict[str, Any]:
-    """Replace `{id}` and `{name}` in the strings of a section by the node's id and name."""
-    filled = dict(section)
-    for key, value in section.items():
-        for name, replacement in placeholders.items():
-            if isinstance(value, str) and f"{{{name}}}" in value:
-                if replacement is None:
-                    text = f"{key} = {safe_repr(value)}" if key != "token" else key
-                    raise aioraft.ConfigError(f"{text} has a {{{name}}}, and this node has no {name}")
-                filled[key] = filled[key].replace(f"{{{name}}}", str(replacement))
-    return filled
-
-
-def _node_arguments(node: dict[str, Any]) -> dict[str, Any]:
-    members = node.get("members")
-    if isinstance(members, dict):  # TOML keys are strings, but ids are numbers
-        by_text = cast("dict[str, Any]", members)
-        node["members"] = {int(key) if key.isdecimal() else key: address for key, address in by_text.items()}
-    return node
 
 
 def _make_http(http: dict[str, Any]) -> Http:
@@ -289,12 +201,3 @@ def _check_objects(objects: dict[str, Any]) -> dict[str, str]:
         if kind not in OBJECTS:
             raise aioraft.ConfigError(f"objects.{name} = {safe_repr(kind)}: {_suggestion(str(kind), OBJECTS)}")
     return objects
-
-
-def _make_config(config: dict[str, Any], tls: dict[str, Any]) -> aioraft.Config:
-    if tls and "ca" not in tls:
-        raise aioraft.ConfigError("[tls] has no ca: name the file with the certificates of the CA")
-    given: dict[str, Any] = {
-        key: None if value is False and key in _OPTIONAL_CONFIG_KEYS else value for key, value in config.items()
-    }
-    return aioraft.Config(**given, tls=aioraft.TLS(**tls) if tls else None)

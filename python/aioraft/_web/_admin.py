@@ -37,7 +37,7 @@ class Admin:
 
     @property
     def _node(self) -> Calls[Any]:
-        return self._given._nearest()
+        return self._given._node_or_self()
 
     async def answer(self, request: Request) -> Answer:
         if request.path in COMMANDS:

@@ -118,7 +118,7 @@ class Recorder:
                 if self._leaderships and self._leaderships[-1]["leader"] is not None:
                     self._record_leader(Leadership(self._leaderships[-1]["term"], None))
                 await asyncio.sleep(_INTERVAL_S)
-            await self._refresh_state(node._nearest())
+            await self._refresh_state(node._node_or_self())
 
     def _record_leader(self, leadership: Leadership) -> None:
         self._leaderships.append({"at": time.clock_gettime(_STEADY_CLOCK), **dataclasses.asdict(leadership)})

@@ -46,7 +46,7 @@ async def hand_over(node: Calls[Any], *, linger: float = 0.0) -> None:
     recorder.is_leaving = True
     try:
         await asyncio.sleep(linger)
-        node = node._nearest()
+        node = node._node_or_self()
         if isinstance(node, Node) and _can_transfer_leadership(node):
             await node.transfer_leader(timeout=node.config.close_timeout)
     except RaftError as error:

@@ -11,6 +11,15 @@ from typing import Any, Final
 
 from .._config import _SOCKET_PATH_BYTES_MAX, Config, check_data_dir
 from .._errors import ConfigError
+from .._settings import (
+    SECTIONS,
+    VARIABLE_PREFIX,
+    fill_placeholders,
+    lists_members_or_seeds,
+    make_config,
+    node_arguments,
+    parse_environment,
+)
 from .._start import founder_count
 
 __all__ = ["CONNECT", "Environment", "own_variables", "read_environment", "sockets_folder"]
@@ -41,10 +50,8 @@ def own_variables() -> dict[str, str]:
 
 def read_environment() -> Environment:
     """Raises `ConfigError`."""
-    from .._cli._serve_settings import SECTIONS, VARIABLE_PREFIX, lists_members_or_seeds, read_settings
-
     variables, of_node = own_variables(), f"{VARIABLE_PREFIX}NODE_"
-    _refuse_near_misses(variables, VARIABLE_PREFIX, SECTIONS)
+    _refuse_near_misses(variables)
     is_apart = CONNECT in variables
     has_peers = lists_members_or_seeds(variables) and not is_apart
     identifying = [it for it in (f"{of_node}ID", f"{of_node}NAME") if it in variables]
@@ -59,13 +66,17 @@ def read_environment() -> Environment:
     else:
         address = variables.get(f"{of_node}ADVERTISE") or variables.get(f"{of_node}LISTEN", "127.0.0.1:0")
         defaults = {"ID": "1", "MEMBERS": f"1={address}", "DATA_DIR": "aioraft-data/app"}
-    settings = read_settings("", environment={of_node + key: text for key, text in defaults.items()} | variables)
-    node = settings.node | {"config": settings.config, "data_dir": check_data_dir(settings.node["data_dir"])}
+    given = parse_environment({of_node + key: text for key, text in defaults.items()} | variables)
+    placeholders = {key: given["node"].get(key) for key in ("id", "name")}
+    sections = {section: fill_placeholders(given.get(section, {}), placeholders) for section in SECTIONS}
+    node = node_arguments(sections["node"])
+    node["config"] = make_config(sections["config"], sections["tls"])
+    node["data_dir"] = check_data_dir(node["data_dir"])
     node.setdefault("client_socket", _socket_path(node["data_dir"]))
     if "seeds" in node:
         node["bootstrap_expect"] = founder_count(node["seeds"], node.get("bootstrap_expect"))
-    if settings.http.url is not None:
-        node["metadata"] = {"http": settings.http.url}
+    if "url" in sections["http"]:
+        node["metadata"] = {"http": sections["http"]["url"]}
     addresses = variables[CONNECT].split(",") if is_apart else [f"unix:{node['client_socket']}"]
     return Environment(
         variables=variables,
@@ -73,21 +84,21 @@ def read_environment() -> Environment:
         has_peers=has_peers,
         addresses=[it.strip() for it in addresses],
         cluster=node.get("cluster", "default"),
-        config=settings.config,
+        config=node["config"],
     )
 
 
-def _refuse_near_misses(variables: Mapping[str, str], prefix: str, sections: Mapping[str, tuple[str, ...]]) -> None:
-    """Refuse variables such as AIORAFT_SEEDS. `read_settings` checks only those that have the whole `prefix`."""
+def _refuse_near_misses(variables: Mapping[str, str]) -> None:
+    """Refuse variables such as AIORAFT_SEEDS. `parse_environment` checks only those that have the whole prefix."""
     meant = {CONNECT.removeprefix(_PREFIX): CONNECT}
-    for section, keys in sections.items():
+    for section, keys in SECTIONS.items():
         for key in keys:
-            name = f"{prefix}{section}_{key}".upper()
-            for form in (key.upper(), name.removeprefix(prefix), name.removeprefix(_PREFIX)):
+            name = f"{VARIABLE_PREFIX}{section}_{key}".upper()
+            for form in (key.upper(), name.removeprefix(VARIABLE_PREFIX), name.removeprefix(_PREFIX)):
                 meant.setdefault(form, name)
     for variable in variables:
         short = variable.removeprefix(_PREFIX)
-        if variable.startswith(prefix) or variable == CONNECT or short in _OF_COMMAND_LINE:
+        if variable.startswith(VARIABLE_PREFIX) or variable == CONNECT or short in _OF_COMMAND_LINE:
             continue
         if near := difflib.get_close_matches(short.upper(), meant, 1, 0.85):
             raise ConfigError(f"the environment has {variable}: did you mean {meant[near[0]]}?")

@@ -14,17 +14,16 @@ import os
 import pathlib
 import stat
 from collections.abc import Callable, Generator
-from typing import TYPE_CHECKING, Any, Final
+from typing import Any, Final, Protocol
 
 from .._calls import wait_uninterrupted
 from .._errors import ConfigError, RemovedError
-from .._state_machine import is_durable
+from .._groups import NodeGroups
+from .._start import Seeds
+from .._state_machine import StateMachine, is_durable
 from ._environment import sockets_folder
 
-if TYPE_CHECKING:
-    from .._node import Node
-
-__all__ = ["Keeper"]
+__all__ = ["Keeper", "KeptNode"]
 
 _FILE_NAME: Final = "WORKERS"
 _POLL_S: Final = 0.05
@@ -37,8 +36,25 @@ _log: Final = logging.getLogger("aioraft.node")
 _open_files: Final[set[int]] = set()
 
 
+class KeptNode(Protocol):
+    """A `Node`, whose module imports this one."""
+
+    _groups: NodeGroups
+    _joins_anew: bool
+    _seeds: Seeds | None
+    _state_machine: StateMachine[Any]
+
+    @property
+    def id(self) -> int: ...
+    @property
+    def address(self) -> str: ...
+    async def start(self) -> None: ...
+    async def wait_stopped(self) -> None: ...
+    async def aclose(self) -> None: ...
+
+
 class Keeper:
-    def __init__(self, data_dir: str, client_socket: str, make: Callable[[], Node[Any]]) -> None:
+    def __init__(self, data_dir: str, client_socket: str, make: Callable[[], KeptNode]) -> None:
         """Begin in the running loop. Raises `ConfigError`."""
         try:
             _create_durably(pathlib.Path(data_dir))
@@ -51,7 +67,7 @@ class Keeper:
         self._make = make
         self._is_closing = False
         self._can_join_anew = False
-        self.node: Node[Any] | None = None
+        self.node: KeptNode | None = None
         """The node, from before its start until its end."""
         self.has_started = False
         """Whether `node` has started."""

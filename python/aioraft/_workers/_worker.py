@@ -4,7 +4,7 @@ from __future__ import annotations
 
 import asyncio
 from collections.abc import Callable, Mapping
-from typing import TYPE_CHECKING, Any, Final, TypeVar
+from typing import Any, Final, TypeVar, cast
 
 from .._calls import Calls
 from .._client import Client, _check_addresses
@@ -17,10 +17,7 @@ from .._state_machine import StateMachine
 from ..objects._blueprint import Blueprint
 from ..objects._replicated import Replicated
 from ._environment import own_variables, read_environment
-from ._keeper import Keeper
-
-if TYPE_CHECKING:
-    from .._node import Node
+from ._keeper import Keeper, KeptNode
 
 __all__ = ["Worker"]
 
@@ -40,11 +37,12 @@ class Worker(Client):
 
     def __init__(
         self,
+        make_node: Callable[..., KeptNode],
         *,
         objects: Mapping[str, Replicated] | None = None,
         state_machine: Callable[[], StateMachine[Any]] | None = None,
     ) -> None:
-        """See `Node.from_env`."""
+        """Private: use `Node.from_env`."""
         if state_machine is not None and not callable(state_machine):
             raise ConfigError(
                 f"state_machine = {safe_repr(state_machine)}: each start of the node needs a new one: give its class, "
@@ -52,11 +50,12 @@ class Worker(Client):
             )
         found = self._environment = read_environment()
         self._blueprint = None if objects is None else Blueprint(objects)
+        self._make_node = make_node
         self._make_machine = state_machine
         self._kinds: dict[str, tuple[Callable[[], Any], int | None]] = {}
         self._keeper: Keeper | None = None
         if found.node is not None:
-            _new_node(**found.node)  # checks the settings in every process, not only at a takeover
+            make_node(**found.node)  # checks the settings in every process, not only at a takeover
         super().__init__(found.addresses, objects=objects, cluster=found.cluster, config=found.config)
 
     async def start(self) -> None:
@@ -97,14 +96,14 @@ class Worker(Client):
         super()._renew()
         self._keeper = None
 
-    def _make(self, settings: dict[str, Any]) -> Node[Any]:
-        node = _new_node(
+    def _make(self, settings: dict[str, Any]) -> KeptNode:
+        node = self._make_node(
             **settings,
             objects=None if self._blueprint is None else self._blueprint.make(),
             state_machine=None if self._make_machine is None else self._make_machine(),
         )
         for kind, (make, replicas) in list(self._kinds.items()):
-            node.groups(kind, make, replicas=replicas)
+            node._groups.of_kind(kind, make, replicas)
         return node
 
     async def aclose(self) -> None:
@@ -142,25 +141,18 @@ class Worker(Client):
 
         def offer() -> None:
             if keeper is not None and keeper.node is not None and kind not in keeper.node._groups._kinds:
-                keeper.node.groups(kind, make, replicas=replicas)
+                keeper.node._groups.of_kind(kind, make, replicas)
 
         if keeper is not None and not keeper.task.done():
             keeper.task.get_loop().call_soon_threadsafe(offer)
 
     @property
-    def node(self) -> Node[Any] | None:
+    def _node(self) -> KeptNode | None:
         """The machine's node while it runs in this process, otherwise None."""
         return self._keeper.node if self._keeper is not None and self._keeper.has_started else None
 
-    def _nearest(self) -> Calls[Any]:
-        return self.node or self
+    def _node_or_self(self) -> Calls[Any]:
+        return cast("Calls[Any]", self._node or self)
 
     def __repr__(self) -> str:
         return f"<aioraft.Worker of {self._cluster!r}: {self._repr_state()}>"
-
-
-def _new_node(**settings: Any) -> Node[Any]:
-    from .._node import Node  # that module imports this one
-
-    node: Node[Any] = Node(**settings)
-    return node

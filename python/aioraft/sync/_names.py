@@ -429,7 +429,7 @@ class Worker(Client):
         kinds: dict[str, tuple[Callable[[], Any], int | None]] = {}
 
         def make() -> _workers.Worker:
-            worker = _workers.Worker(objects=blueprint.make() if blueprint else None, state_machine=state_machine)
+            worker = _node.Node.from_env(objects=blueprint.make() if blueprint else None, state_machine=state_machine)
             worker._kinds = kinds  # a forked child's node needs all kinds, also those that the child has not used
             return worker
 

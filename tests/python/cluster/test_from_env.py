@@ -56,13 +56,13 @@ async def test_each_start_follows_the_variables(monkeypatch: pytest.MonkeyPatch)
     for total in (1, 2):
         async with worker:
             assert await hits.add() == total
-            assert worker.node is not None
-            assert worker.node.address.startswith("127.0.0.1:")
+            assert worker._node is not None
+            assert worker._node.address.startswith("127.0.0.1:")
     monkeypatch.setenv("AIORAFT_SERVE_NODE_DATA_DIR", "too long for a socket" * 6)
     monkeypatch.setenv("AIORAFT_SERVE_CONFIG_READ_TIMEOUT", "17")
     async with worker:
         assert await hits.add() == 1
-        assert worker.config.read_timeout == worker.node.config.read_timeout == 17
+        assert worker.config.read_timeout == worker._node_or_self().config.read_timeout == 17
 
 
 @pytest.mark.asyncio
@@ -93,7 +93,7 @@ async def test_a_worker_closes_while_a_timeout_of_its_keeper_expires() -> None:
         while not keeper.task.cancelling():
             await asyncio.sleep(0)
         await keeper.aclose()
-        assert worker.node is None
+        assert worker._node is None
 
 
 @pytest.mark.asyncio
@@ -107,11 +107,11 @@ async def test_a_member_has_the_policy_of_its_variables_and_joins_anew(monkeypat
             name="a", seeds=[addresses[1]], advertise=addresses[1], bootstrap_expect=1, data_dir="a", voters=1
         )
         async with founder, aioraft.Node.from_env() as worker:
-            await until(lambda: worker.node is not None, "the start")
+            await until(lambda: worker._node is not None, "the start")
             (former,) = founder.members().keys() - {founder.id}
             await until(lambda: "eu-1a" in founder.members()[former].metadata.values(), "the zone")
             await founder.remove(former)
-            await until(lambda: worker.node is not None and worker.node.id != former, "a new id")
+            await until(lambda: worker._node is not None and worker._node.id != former, "a new id")
             await worker.ready()
 
 
@@ -175,8 +175,8 @@ async def test_calls_locks_groups_watches_and_transactions_continue_across_takeo
                 tasks.create_task(repeat("group", room.state.add))
             tasks.create_task(repeat("transaction", lambda: user.transact(increase, holding=grant)))
             await progress()
-            while user.node is None:
-                (host,) = [it for it in workers if it.node is not None]
+            while user._node is None:
+                (host,) = [it for it in workers if it._node is not None]
                 with pytest.raises(aioraft.LockTimeoutError):
                     await stack.enter_async_context(host.lock("one", timeout=0))
                 await host.aclose()
