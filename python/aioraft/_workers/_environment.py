@@ -72,7 +72,7 @@ def read_environment() -> Environment:
     node = node_arguments(sections["node"])
     node["config"] = make_config(sections["config"], sections["tls"])
     node["data_dir"] = check_data_dir(node["data_dir"])
-    node.setdefault("client_socket", _socket_path(node["data_dir"]))
+    node.setdefault("client_socket", _socket_path(str(node["data_dir"])))
     if "seeds" in node:
         node["bootstrap_expect"] = founder_count(node["seeds"], node.get("bootstrap_expect"))
     if "url" in sections["http"]:

@@ -220,3 +220,15 @@ async def test_the_node_apart(tmp_path: pathlib.Path) -> None:
             await server.call("PUT", "/flags/new?on=true")
             assert await server.call("GET", "/flags/new") == "true"
             assert not server.hosts()
+
+
+@pytest.mark.nightly
+@pytest.mark.parametrize(
+    ("reference", "word"),
+    [("app", "MODULE:NAME"), ("ap:X", "'ap'"), ("app:X", "'X'"), ("app:app", "a dict"), ("app:TAKEN", "'keys'")],
+)
+async def test_wrong_objects_are_refused(reference: str, word: str, tmp_path: pathlib.Path) -> None:
+    code = FLASK + "TAKEN = {'hits': Counter(), 'keys': Counter()}\n"
+    with serving(tmp_path, code, f"aioraft serve --id 1 --objects {reference}") as server:
+        assert server.process.wait(DEADLINE_S) == 2
+        assert word in server.log.read_text()
