@@ -105,7 +105,7 @@ async def bind(listen: str | socket.socket, *, insecure: bool) -> socket.socket:
         holders = await asyncio.to_thread(listeners, port)
         raise ConfigError(
             f"{what}: cannot be bound, because {holders or 'another process'} listens there. Where several processes "
-            "serve one application, as the workers of a web server do, use Node.from_env, or run one node and connect "
+            "serve one application, as the workers of a web server do, one process is the node, and the others connect "
             "to it with aioraft.connect (docs/clients.md). Otherwise end that process, or name a free address"
         ) from bind_error
     raise ConfigError(
