@@ -47,6 +47,7 @@ site_map = {
         "docs/changing-code",
         "docs/groups",
         "docs/web",
+        "docs/workers",
         "docs/clients",
         "docs/sync",
         "docs/patroni",

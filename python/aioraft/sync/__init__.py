@@ -46,6 +46,7 @@ from ._names import (
     Term,
     Tick,
     Timer,
+    Worker,
     connect,
 )
 from ._query_watch import wait_until, watch_query
@@ -77,6 +78,7 @@ __all__ = [
     "Tick",
     "Timer",
     "Transaction",
+    "Worker",
     "connect",
     "wait_until",
     "watch_query",
