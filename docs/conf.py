@@ -38,6 +38,7 @@ site_map = {
     "Tutorial": ["docs/tutorial", "docs/serve", "examples/README"],
     "How to": [
         "docs/coordination",
+        "docs/background",
         "docs/recipes",
         "docs/objects",
         "docs/transactions",

@@ -5,9 +5,7 @@ celery -A your_app beat --scheduler celery_beat.ElectedScheduler
 """
 
 import contextlib
-import logging
 import threading
-import time
 from typing import Any
 
 from celery import schedules
@@ -49,15 +47,11 @@ class ElectedScheduler(Scheduler):  # type: ignore[misc]  # Celery has no types
         super().close()
 
     def _follow_timer(self, entry: Any) -> None:
-        while True:
-            try:
-                for tick in self._cluster.every(entry.schedule.seconds, name=f"celery beat: {entry.name}"):
-                    with tick, self._sending:
-                        self.apply_entry(entry, producer=self.producer)
-                return  # the process ends
-            except Exception:  # such as a broker that is away
-                logging.exception("%s was not sent", entry.name)
-                time.sleep(1)
+        def send(_: object) -> None:
+            with self._sending:
+                self.apply_entry(entry, producer=self.producer)
+
+        self._cluster.every(entry.schedule.seconds, name=f"celery beat: {entry.name}").run(send)
 
     def _resign(self) -> None:
         with contextlib.suppress(aioraft.LockLostError):

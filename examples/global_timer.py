@@ -20,6 +20,7 @@ import tempfile
 import time
 
 import aioraft
+from aioraft.coordination import Tick
 from demo import reserved_addresses
 
 INTERVAL_S = 0.1
@@ -39,11 +40,13 @@ async def replica(number: int, members: dict[int, str], data_dir: str) -> None:
     async with node:
         await node.ready()
         send("ready")
-        async for tick in node.every(INTERVAL_S, name="beat", missed="run", ttl=1.0):
-            async with tick:
-                send(["begun", tick.token, tick.scheduled])
-                await asyncio.sleep(WORK_S)
-                send(["done", tick.token, tick.scheduled])
+        await node.every(INTERVAL_S, name="beat", missed="run", ttl=1.0).run(work)
+
+
+async def work(tick: Tick) -> None:
+    send(["begun", tick.token, tick.scheduled])
+    await asyncio.sleep(WORK_S)
+    send(["done", tick.token, tick.scheduled])
 
 
 def send(message: object) -> None:

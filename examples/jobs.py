@@ -31,15 +31,16 @@ class Results(aioraft.Replicated):
 async def main(number: int, new_jobs: list[str]) -> None:
     jobs, results = Queue[str](), Results()
     objects = {"jobs": jobs, "results": results}
+
+    async def work(job: str) -> None:
+        print(f"begins to {job}", flush=True)
+        await asyncio.sleep(WORK_S)
+        print(f"has done {job}: {await results.note(job, number)} in all", flush=True)
+
     async with aioraft.Node(id=number, members=MEMBERS, data_dir=f"data/jobs-{number}", objects=objects):
         for name in new_jobs:
             await jobs.put(name)
-        while True:
-            job = await jobs.get(lease=2 * WORK_S)
-            print(f"begins to {job.item}", flush=True)
-            await asyncio.sleep(WORK_S)
-            if await jobs.done(job.lease):  # otherwise its lease has expired, and another worker has it
-                print(f"has done {job.item}: {await results.note(job.item, number)} in all", flush=True)
+        await jobs.consume(work, lease=2 * WORK_S)  # the job of a killed worker comes back when its lease ends
 
 
 # SIGTERM ends the program like Ctrl-C. Without a handler, a container's first process (PID 1) would ignore SIGTERM.

@@ -13,6 +13,7 @@ from typing import Any
 from apscheduler.schedulers.asyncio import AsyncIOScheduler
 
 import aioraft
+from aioraft.coordination import Grant
 
 MEMBERS = {1: "127.0.0.1:7401", 2: "127.0.0.1:7402", 3: "127.0.0.1:7403"}
 
@@ -21,17 +22,18 @@ async def clean_up() -> None:
     print("cleaning up", flush=True)
 
 
+async def run_scheduler(_: Grant) -> None:
+    scheduler = AsyncIOScheduler()
+    scheduler.add_job(clean_up, "interval", seconds=1)
+    scheduler.start()
+    try:
+        await asyncio.Event().wait()  # until this node is no longer elected
+    finally:
+        scheduler.shutdown()
+
+
 async def schedule(node: aioraft.Node[Any]) -> None:
-    while True:
-        with contextlib.suppress(aioraft.LockLostError):  # then this node stands for election again
-            async with node.election("scheduler"):
-                scheduler = AsyncIOScheduler()
-                scheduler.add_job(clean_up, "interval", seconds=1)
-                scheduler.start()
-                try:
-                    await asyncio.Event().wait()  # until this node is no longer elected
-                finally:
-                    scheduler.shutdown()
+    await node.election("scheduler").run(run_scheduler)  # stands again after a loss
 
 
 async def main(number: int) -> None:

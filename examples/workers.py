@@ -64,9 +64,11 @@ async def lifespan(
 
 async def report(client: aioraft.Client, hits: Counter) -> None:
     """Print a report each second, in only one of all workers."""
-    async for tick in client.every(1, name="report", ttl=5):
-        async with tick:
-            print(f"worker {os.getpid()} reports {await hits.value()} hits", flush=True)
+
+    async def write(_: object) -> None:
+        print(f"worker {os.getpid()} reports {await hits.value()} hits", flush=True)
+
+    await client.every(1, name="report", ttl=5).run(write)
 
 
 # The node

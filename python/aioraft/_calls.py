@@ -153,8 +153,10 @@ class CoordinationCalls(abc.ABC):
 
         ```python
         election = node.election("scheduler")
-        async with election as grant:  # returns when this node leads
-            await schedule(grant.token)
+        await election.run(schedule)  # whenever this node leads
+
+        async with election as grant:  # or once: returns when this node leads
+            await schedule(grant)
 
         async for leader in election.leaders():  # on any node, even one that takes no part
             print("no leader" if leader is None else leader.id)
@@ -172,9 +174,11 @@ class CoordinationCalls(abc.ABC):
         """Tick every `interval` seconds, on one node of the cluster.
 
         ```python
-        async for tick in node.every(60, name="cleanup"):  # the same on all nodes
+        await node.every(60, name="cleanup").run(clean_up)  # the same on all nodes
+
+        async for tick in node.every(60, name="cleanup"):  # or a loop of your own, which an exception ends
             async with tick:
-                await clean_up()
+                await clean_up(tick)
         ```
 
         The first tick comes at once, the others at multiples of `interval` after it. They follow replicated time, the

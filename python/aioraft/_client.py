@@ -97,7 +97,7 @@ class Client(Calls[Any]):
         """See `connect`."""
         _outcomes.msgpack()  # raises now, not at the first result, if msgspec is missing
         super().__init__(config)
-        self._addresses = _check_addresses(addresses)
+        self._addresses = self._loops.addresses = _check_addresses(addresses)
         self._session_ttl = check_seconds("session_ttl", session_ttl, least=5, most=86_400)
         self._cluster = check_cluster(cluster)
         self._timeout = check_timeout(timeout)

@@ -18,7 +18,7 @@ from ._errors import ConfigError, FatalError, NodeClosedError, RaftError, WrongL
 from ._metrics import TaskMetrics
 from ._moved import CopyMovedError
 
-__all__ = ["Loops", "Worker", "check_handler", "is_passing", "retry_delay_s"]
+__all__ = ["Loops", "Worker", "check_handler", "is_passing", "retry_delay_s", "takes_arguments"]
 
 _DELAY_FIRST_S: Final = 0.1
 _DELAY_MAX_S: Final = 5.0
@@ -41,15 +41,20 @@ def is_passing(error: RaftError) -> bool:
     return isinstance(error, CopyMovedError) or not isinstance(error, lasting)
 
 
-def check_handler(handler: Any, argument: str) -> None:
-    """Raise `ConfigError` unless `handler` takes one argument. Its loop would otherwise fail for ever."""
+def takes_arguments(function: Any, count: int) -> bool:
+    """Whether `function` can be called with this many arguments."""
     try:
         with contextlib.suppress(ValueError):  # some builtin functions have no signature
-            inspect.signature(handler, follow_wrapped=False).bind(None)
-    except TypeError as error:
-        raise ConfigError(
-            f"the handler is {describe_type(handler)}: it must be a function that takes {argument} ({error})"
-        ) from None
+            inspect.signature(function, follow_wrapped=False).bind(*range(count))
+    except TypeError:
+        return False
+    return True
+
+
+def check_handler(handler: Any, argument: str) -> None:
+    """Raise `ConfigError` unless `handler` takes one argument. Its loop would otherwise fail for ever."""
+    if not takes_arguments(handler, 1):
+        raise ConfigError(f"handler = {describe_type(handler)}: it must be a function that takes {argument}")
 
 
 class Worker:
@@ -75,6 +80,10 @@ class Worker:
                 if not is_passing(error):
                     raise
                 _log.warning("%s tries again: %s", self.what, error, extra={"aioraft": {"task": self.what}})
+                await self.pause()
+            except Exception:  # such as an item that this build cannot decode
+                self._loops.failures += 1
+                _log.exception("%s has failed, and goes on", self.what, extra={"aioraft": {"task": self.what}})
                 await self.pause()
 
     async def call(self, handler: Callable[..., object], *args: object) -> bool:
@@ -128,6 +137,9 @@ class Loops:
         self.failures = 0
         self.ended: list[str] = []
         """The names of the application's `tasks=` that have ended before their node."""
+        self.addresses: list[str] = []
+        """Those that a client was given. `aioraft.testing` finds the clients of a cluster by them."""
+        self.test_time: Any = None  # a node's `ClusterTime`, set by aioraft.testing
 
     async def run(
         self, what: str, group: int, step: Callable[[Worker], Awaitable[object]], concurrency: int = 1

@@ -194,6 +194,7 @@ class Node(ReplicaCalls[R], ChangesMembers):
         self._is_starting = False
         self._checks: CheckSchedule | None = None
         self._members_check: asyncio.Task[None] | None = None
+        self._event_loop: asyncio.AbstractEventLoop | None = None  # for aioraft.testing
         self._is_memory_meant = False  # set by aioraft.testing
         self._faults: Faults | None = None  # set by aioraft.testing
         if objects is None and state_machine is not None:
@@ -355,7 +356,7 @@ class Node(ReplicaCalls[R], ChangesMembers):
             durable=is_durable(self._state_machine),
             checks_replays=self._checks is not None,
         )
-        self._running = core
+        self._running, self._event_loop = core, asyncio.get_running_loop()
         if self._replay is not None:
             self._replay.attach(core)
         try:

@@ -51,6 +51,7 @@ from ._metrics import (
     ReadMetrics,
     SnapshotMetrics,
     SnapshotProgress,
+    TaskMetrics,
 )
 from ._node import Node
 from ._state_machine import SnapshotData, StateMachine
@@ -132,6 +133,7 @@ __all__ = [
     "StateMachine",
     "Status",
     "SupersededError",
+    "TaskMetrics",
     "Term",
     "Timeout",
     "Transaction",

@@ -39,6 +39,7 @@ from ._web._origins import member_urls
 from ._web._recorder import Recorder
 from ._web._refusals import RETRY_AFTER_S, refusal_for
 from ._web._shutdown import SIGNALS, GracefulShutdown, hand_over, interruptible, running
+from ._web._tasks import Task, check_tasks, running_tasks
 
 try:
     from aiohttp import (
@@ -71,6 +72,7 @@ def setup(
     node: C,
     *,
     key: web.AppKey[C] | None = None,
+    tasks: Iterable[Task] = (),
     linger: float = 0.0,
     answers_errors: bool = True,
 ) -> web.AppKey[C]:
@@ -79,6 +81,10 @@ def setup(
     `node` may be a client as well. The application accepts requests once the node listens. There may be no leader yet:
     the calls in a handler then wait for one, until their own deadlines. If an application has several nodes, each needs
     its own `key`. Raises ValueError if the key is taken.
+
+    `tasks`: functions without arguments for background work, such as `lambda: jobs.consume(send_mail)`. Each runs in a
+    task that starts after the node, and is cancelled before the node closes. If one returns or raises earlier, that is
+    logged, and `/readyz` answers 503.
 
     If the node's disk fails or is full, the process ends with status 1. A supervisor should then start it again,
     because only a new process can open the data directory. If the node stops for another reason, the application
@@ -94,6 +100,7 @@ def setup(
     `answers_errors=False`, aiohttp answers 500 or 504 without a reason.
     """
     warn_if_milliseconds("linger", linger)
+    background = check_tasks(tasks)
     node_key: web.AppKey[C] = cast("web.AppKey[C]", NODE) if key is None else key
     if node_key in app:
         raise ValueError(f"the application has a node under {node_key!r} already: give this one a key of its own")
@@ -110,6 +117,7 @@ def setup(
             # `web.run_app` cancels the start by itself. Other servers, such as gunicorn's worker, do not.
             async with contextlib.nullcontext() if _is_run_by_aiohttp() else interruptible():
                 await stack.enter_async_context(running(node))
+            await stack.enter_async_context(running_tasks(node, background))
             if _is_run_by_aiohttp():
                 _shutdown_handler(app).add(node, linger)
             yield

@@ -26,6 +26,7 @@ from ._web._messages import SLOW_READER_S, Answer, Request
 from ._web._recorder import Recorder
 from ._web._refusals import refusal_for
 from ._web._shutdown import hand_over, handle_signals_first, interruptible, running
+from ._web._tasks import Task, check_tasks, running_tasks
 
 __all__ = ["admin", "hand_over", "lifespan"]
 
@@ -42,6 +43,7 @@ def lifespan(
     node: Calls[Any],
     own: Callable[[A], contextlib.AbstractAsyncContextManager[Any]] | None = None,
     *,
+    tasks: Iterable[Task] = (),
     linger: float = 0.0,
     answers_errors: bool = True,
 ) -> Callable[[A], contextlib.AbstractAsyncContextManager[Any]]:
@@ -49,7 +51,7 @@ def lifespan(
 
     `own` is the application's own lifespan. It begins when the node listens, and ends before the node closes; its state
     is passed on. Without a framework, enter the result yourself: `async with lifespan(node)(app)`. `node` may be a
-    client as well.
+    client as well. `tasks` are as for `aioraft.aiohttp.setup`: they start after `own`, and end before it.
 
     Under uvicorn, SIGTERM and Ctrl-C end the service in three steps, and a failed or full disk of the node ends the
     process. `aioraft.aiohttp.setup` describes the steps and `linger`. If the server handles the signals with
@@ -62,6 +64,7 @@ def lifespan(
     `Exception`.
     """
     warn_if_milliseconds("linger", linger)
+    background = check_tasks(tasks)
 
     @contextlib.asynccontextmanager
     async def run_node(app: A) -> AsyncGenerator[Any, None]:
@@ -74,6 +77,7 @@ def lifespan(
                 handlers = stack.enter_context(contextlib.ExitStack())  # they stay until `own` has ended
                 state = None if own is None else await stack.enter_async_context(own(app))
             handlers.callback(handle_signals_first(node, linger))
+            await stack.enter_async_context(running_tasks(node, background))
             yield state
 
     return run_node

@@ -336,6 +336,13 @@ _FAMILIES: Final[list[_ScalarFamily | _HistogramFamily]] = [
     ),
     _counter("aioraft_locks_lost", "Locks lost while the body under them ran.", lambda metrics: metrics.locks.lost),
     _gauges(
+        "aioraft_tasks",
+        "Background loops that run, and tasks of the application that have ended before their node.",
+        "state",
+        lambda _, metrics: [("running", metrics.tasks.running), ("ended", metrics.tasks.ended)],
+    ),
+    _counter("aioraft_task_failures", "Exceptions in background loops.", lambda metrics: metrics.tasks.failures),
+    _gauges(
         "aioraft_groups",
         "Groups that this node knows, also those without a copy here.",
         "kind",

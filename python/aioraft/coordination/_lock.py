@@ -3,12 +3,16 @@
 from __future__ import annotations
 
 import asyncio
+import contextlib
 import dataclasses
-from collections.abc import AsyncIterator, Callable
+from collections.abc import AsyncIterator, Awaitable, Callable
 from types import TracebackType
+from typing import cast
 
 from .._config import check_timeout
 from .._errors import LockLostError, NodeClosedError
+from .._fences import LogId
+from .._loops import Worker, check_handler
 from .._pacing import Body, paced_calls, paced_iterator
 from ._holders import Claim, Claims, check_name, check_note, check_permits, check_ttl
 
@@ -245,6 +249,25 @@ class Election:
             return await self._lock._leave(kind, error)
         finally:
             self._has_left.set()
+
+    async def run(self, handler: Callable[[Grant], Awaitable[object]]) -> None:
+        """Call `handler(grant)` whenever this process is elected, until cancelled or the node or client closes.
+
+        The handler is cancelled when the leadership is lost or given up, and when the loop ends. If it raises, the
+        exception is logged. However it has ended, the next process leads, and this one stands again after a pause.
+
+        Raises `ConfigError`, `FatalError`, and `NodeClosedError` if the node is not running at first.
+        """
+        check_handler(handler, "the grant")
+
+        async def step(worker: Worker) -> None:
+            with contextlib.suppress(LockLostError):  # the loss is logged already
+                async with self as grant:
+                    await worker.call(handler, grant)
+            await worker.pause()
+
+        loops, group = cast(LogId, self._get_claims().log)
+        await loops.run(f"the election {self.name!r}", group, step)
 
     async def resign(self) -> None:
         """Give up the leadership: cancel the body of the `async with`, wait until it has ended, and let the next node

@@ -13,9 +13,9 @@ import hashlib
 import itertools
 import time
 import weakref
-from collections.abc import AsyncIterator, Callable
+from collections.abc import AsyncIterator, Awaitable, Callable
 from types import TracebackType
-from typing import Final, Literal, Protocol, TypeAlias
+from typing import Final, Literal, Protocol, TypeAlias, cast
 
 from .._errors import (
     AppliedWithoutResultError,
@@ -26,8 +26,11 @@ from .._errors import (
     ReentrantCallError,
     safe_repr,
 )
+from .._fences import LogId
+from .._loops import Worker, check_handler
 from .._moved import CopyMovedError
 from .._pacing import Body, paced_calls
+from .._skipped_time import calendars, followers, skipped_ns
 from ._clock import steady_ns
 from ._holders import Claim, Claims, default_note
 
@@ -232,6 +235,10 @@ class Timer(AsyncIterator[Tick]):
         self._now = (0, 0)  # replicated time, and this machine's clock at that moment
         # Set by `_record_run`: the tick since which this node has run all ticks, and wall-clock time minus `steady_ns`.
         self._unbroken_run: tuple[int, int] | None = None
+        # For `aioraft.testing.advance`:
+        self._sleep: asyncio.Timeout | None = None
+        self._is_time_stale = self._is_finishing = False
+        followers[self] = None
 
     @property
     def name(self) -> str:
@@ -240,6 +247,32 @@ class Timer(AsyncIterator[Tick]):
 
     def __repr__(self) -> str:
         return f"<aioraft.Timer {self._name!r}>"
+
+    async def run(self, handler: Callable[[Tick], Awaitable[object]]) -> None:
+        """Call `handler(tick)` for each tick of this process, until cancelled or the node or client closes.
+
+        If the handler raises, the exception is logged, and the tick counts as done. Outages only delay the loop. The
+        handler is cancelled if another node takes over. At the end it has half of `Config.close_timeout` to finish.
+
+        Raises `ConfigError`, `FatalError`, and `NodeClosedError` if the node is not running at first.
+        """
+        check_handler(handler, "the tick")
+        if self._has_waiter or self._body is not None:
+            raise ReentrantCallError(f"another task uses the timer {self._name!r}: make one for each task")
+
+        async def step(worker: Worker) -> None:
+            if (tick := await anext(self, None)) is None:
+                return worker.stop()
+            with worker.working():
+                async with tick:
+                    await worker.call(handler, tick)
+
+        loops, group = cast(LogId, self._claims.log)
+        try:
+            await loops.run(f"the timer {self._name!r}", group, step)
+        finally:
+            if self._body is None:
+                self._release_idle()
 
     def __aiter__(self) -> Timer:
         return self
@@ -279,6 +312,9 @@ class Timer(AsyncIterator[Tick]):
         while True:
             if self._records and self._records[0].claim.claims.is_diverted:
                 raise self._lost_error()  # between two ticks, so that the copy can move and no tick is lost
+            if self._is_time_stale:
+                self._is_time_stale = False
+                await self._claim_tick(self._records[0], 0)
             unfinished = await self._follow_wall_clock()
             if unfinished is not None:
                 return unfinished
@@ -343,7 +379,8 @@ class Timer(AsyncIterator[Tick]):
     def _time(self) -> int:
         """Return the current time of the schedule, as far as it is known here."""
         if not self._schedule.is_replicated:
-            return time.time_ns() - self._claims.clock_ahead_ns()
+            skipped = skipped_ns(log.home) if calendars and isinstance(log := self._claims.log, LogId) else 0
+            return time.time_ns() - self._claims.clock_ahead_ns() + skipped
         now, received_at = self._now
         return now + steady_ns() - received_at
 
@@ -356,11 +393,14 @@ class Timer(AsyncIterator[Tick]):
         seconds = (due - self._time()) / 1e9
         if seconds <= 0:
             return True
-        with contextlib.suppress(TimeoutError):
-            async with asyncio.timeout(min(seconds, _LOOK_INTERVAL_S)):
+        try:
+            async with asyncio.timeout(0 if self._is_time_stale else min(seconds, _LOOK_INTERVAL_S)) as self._sleep:
                 await self._is_lost.wait()
-                raise self._lost_error()
-        return False
+        except TimeoutError:
+            return False
+        finally:
+            self._sleep = None
+        raise self._lost_error()
 
     # Corrections of the wall clock
 
@@ -413,7 +453,7 @@ class Timer(AsyncIterator[Tick]):
         was_cancelled = body is not None and body.leave(kind)
         if not claim.is_lost:
             claim.is_idle = True
-        continues = False
+        continues, self._is_finishing = False, True
         try:
             # If the lock is lost, the tick belongs to the next node, which may be working on it by now.
             if not claim.is_lost and (kind is None or issubclass(kind, Exception)):
@@ -422,6 +462,7 @@ class Timer(AsyncIterator[Tick]):
                         await claim.claims.table.finish_tick(claim.number, at)
                 continues = kind is None
         finally:
+            self._is_finishing = False
             if continues:
                 self._set_idle_timeout(self._ttl)
             else:

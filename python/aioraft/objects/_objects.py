@@ -74,11 +74,10 @@ class ObjectsMismatch(BaseException):
 class Objects(StateMachine[Any]):
     """Named replicated objects as one state machine. `Node(objects=...)` creates it by itself.
 
-    The clusters and simulations of `aioraft.testing` need it, since they take a function that returns a state machine:
+    Use it where a function must return a state machine, as for a group with several objects:
 
     ```python
-    async with Cluster(3, lambda: Objects({"hits": Counter()})) as cluster:
-        await Counter.on(cluster.nodes[1], "hits").add(5)
+    shops = node.groups("shops", lambda: Objects({"hits": Counter(), "jobs": Queue[str]()}))
     ```
 
     A `state_machine` beside the objects applies the commands of `Node.propose`, one entry at a time.

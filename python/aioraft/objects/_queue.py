@@ -5,16 +5,17 @@ from __future__ import annotations
 import asyncio
 import contextlib
 import math
-from collections.abc import Iterator, Mapping
+from collections.abc import Awaitable, Callable, Iterator, Mapping
 from typing import Any, Final, Generic, NamedTuple, TypeVar
 
-from .._config import check_timeout
+from .._config import DEFAULT_TIMEOUT, Timeout, check_timeout
 from .._core import ReadyItems
 from .._errors import RaftError, ReadTimeoutError
 from .._memory import ROW_BYTES
 from .._outcomes import DeclinedError
 from .._pacing import Deadline
 from .._status import NO_LEADER
+from ._consumer import Consumer
 from ._deadlines import Deadlines
 from ._growth import decoded_bytes, grows, handles
 from ._levels import since_level
@@ -48,9 +49,7 @@ class Queue(Replicated, Generic[T]):
 
     ```python
     await jobs.put("resize 1.jpg")
-    job = await jobs.get(lease=60)  # waits until there is one
-    work(job.item)
-    await jobs.done(job.lease)  # else it comes back after 60 seconds, for another consumer
+    await jobs.consume(resize)  # in each worker; `get` and `done` are its single steps
     ```
 
     - `maxsize`: the largest number of items; 0 means no limit.
@@ -148,16 +147,38 @@ class Queue(Replicated, Generic[T]):
 
         `timeout`: how many seconds to wait for an item; None waits for ever. Raises `ReadTimeoutError`.
         """
-        deadline = Deadline(check_timeout(timeout))
+        return await self._get(lease, check_timeout(timeout), DEFAULT_TIMEOUT)
+
+    async def consume(
+        self,
+        handler: Callable[[T], Awaitable[object]],
+        *,
+        concurrency: int = 1,
+        lease: float = 30.0,
+        retry_after: float = 1.0,
+    ) -> None:
+        """Call `handler(item)` for each item, `concurrency` at a time, until cancelled or the node or client closes.
+
+        The item is done when the handler returns. If the handler raises, the exception is logged, and the item comes
+        back after `retry_after` seconds, doubled with each attempt up to ten minutes. Outages only delay the loop.
+
+        The lease is renewed while the handler runs: another consumer gets the item `lease` seconds after this process
+        has died or lost contact. So an item can be handled twice. A handler whose lease has ended is cancelled.
+
+        At the end, running handlers have half of `Config.close_timeout` to finish. Then they are cancelled, and their
+        items given back. Raises `ConfigError`, `FatalError`, and `NodeClosedError` if the node is not running at first.
+        """
+        await Consumer(self, handler, concurrency, lease, retry_after).run()
+
+    async def _get(self, lease: float, seconds: float | None, take_timeout: Timeout) -> Job[T]:
+        deadline = Deadline(seconds)
         while True:
             await self._until("_has_ready", deadline.seconds(), "there was no item")
-            taking = asyncio.ensure_future(self._take(lease))
+            taking = asyncio.ensure_future(self._take(lease, take_timeout))
             try:
                 job = await asyncio.shield(taking)
             except asyncio.CancelledError:
-                returning = asyncio.ensure_future(self._return(taking))
-                self._home.unfinished.add(returning)
-                returning.add_done_callback(self._home.unfinished.discard)
+                self._return_later(taking)
                 raise
             if job is not None:
                 return job
@@ -338,12 +359,17 @@ class Queue(Replicated, Generic[T]):
             hint = f", as far as is known here: {NO_LEADER}" if lacks_leader else ""
             raise ReadTimeoutError(f"{otherwise} for {seconds:.3g} s{hint}") from error
 
-    async def _take(self, lease: float) -> Job[T] | None:
+    async def _take(self, lease: float, timeout: Timeout) -> Job[T] | None:
         try:
-            return await self.take(lease)
+            return await self.take(lease, timeout=timeout)
         except Exception:
             self._home.current(self)._consumers.pass_on()  # the item is still there: wake another consumer for it
             raise
+
+    def _return_later(self, taking: asyncio.Future[Job[T] | None]) -> None:
+        returning = asyncio.ensure_future(self._return(taking))
+        self._home.unfinished.add(returning)
+        returning.add_done_callback(self._home.unfinished.discard)
 
     async def _return(self, taking: asyncio.Future[Job[T] | None]) -> None:
         with contextlib.suppress(RaftError, TypeError):  # if this fails, the lease ends by itself

@@ -236,6 +236,7 @@ class Replicated:
         "_checked",
         "_home",
         "_known_schema",
+        "_made_with",
         "_name",
         "_quiet_until",
     )
@@ -246,6 +247,8 @@ class Replicated:
         _alarm: float | None
         _home: Home
         _known_schema: Schema | None
+        _made_with: tuple[tuple[Any, ...], dict[str, Any]]
+        """The arguments of `__init__`, with which `aioraft.testing` makes such an object for each node."""
         _name: str
         _quiet_until: float
         """The node asks for no entry for `_alarm` before this time. Not replicated: any entry calls a due `wake`."""
@@ -276,6 +279,7 @@ class Replicated:
         """Create the tables and the default values that the class declares."""
         self = super().__new__(cls)
         object.__setattr__(self, "_known_schema", None)
+        object.__setattr__(self, "_made_with", (args, kwargs))
         object.__setattr__(self, "_checked", self._schema().checked)
         self._alarm = None
         self._quiet_until = 0.0

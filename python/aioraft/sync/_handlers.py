@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import asyncio
+import contextlib
 import contextvars
 import inspect
 import queue
@@ -10,7 +11,7 @@ import threading
 from collections.abc import Awaitable, Callable
 from typing import Any, TypeAlias
 
-from .._errors import ConfigError, NodeClosedError
+from .._errors import ConfigError, NodeClosedError, ReadTimeoutError
 from .._loops import check_handler
 from ._wrapping import Proxy
 
@@ -38,7 +39,10 @@ def run_loop(
             threads.close()
 
     try:
-        proxy._run(run)
+        while True:
+            with contextlib.suppress(ReadTimeoutError):  # the client has not connected yet, and has logged why
+                proxy._run(run)
+                return
     except NodeClosedError:
         if was_closed or not thread.is_over:  # otherwise only a handler has outlasted the closing
             raise

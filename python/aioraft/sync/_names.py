@@ -41,6 +41,7 @@ from ..coordination._holders import Claim
 from ..objects._hints import fill_in
 from ..objects._replicated import Replicated, find_on
 from ._blocking import Blocking
+from ._handlers import run_loop
 from ._transaction import Transaction, transact
 from ._wrapping import (
     WAIT_S,
@@ -138,6 +139,10 @@ class Timer(Steps[Tick], of=_timer.Timer):
 
     name = value(_timer.Timer, lambda timer: timer.name)
 
+    def run(self, handler: Callable[[Tick], object]) -> None:
+        """As `aioraft.coordination.Timer.run`, for a plain function, which runs on another thread."""
+        run_loop(self, handler, lambda timer, call: timer.run(call))
+
 
 class Term(ContextManagerProxy["Term"], of=_leadership.Term):
     """As `aioraft.Term`. Its body is not cancelled when the node no longer leads: look at `ended`."""
@@ -192,6 +197,12 @@ class Election(ContextManagerProxy[Grant]):
     ) -> bool:
         """Let another process lead. Raises `LockLostError` if the leadership was lost, but not after `resign`."""
         return self._leave(kind, error, trace)
+
+    def run(self, handler: Callable[[Grant], object]) -> None:
+        """As `aioraft.coordination.Election.run`, for a plain function, which runs on another thread. It must return
+        when `Grant.lost` becomes true, which also happens when the loop ends.
+        """
+        run_loop(self, handler, lambda election, call: election.run(call))
 
     def resign(self) -> None:
         """Give up the leadership, and wait until the body of the `with` has ended, so that the next process can lead.
@@ -563,6 +574,16 @@ class Queue(Blocking, objects.Queue[T], Generic[T]):
         """See `aioraft.objects.Queue.get`."""
         raise NotImplementedError
 
+    def consume(  # type: ignore[override]  # pyright: ignore[reportIncompatibleMethodOverride]
+        self, handler: Callable[[T], object], *, concurrency: int = 1, lease: float = 30.0, retry_after: float = 1.0
+    ) -> None:
+        """As `aioraft.objects.Queue.consume`, for a plain function, which runs on up to `concurrency` other threads."""
+        run_loop(
+            cast(Proxy, self),
+            handler,
+            lambda queue, call: queue.consume(call, concurrency=concurrency, lease=lease, retry_after=retry_after),
+        )
+
     def wait_for_room(  # type: ignore[override]  # pyright: ignore[reportIncompatibleMethodOverride]
         self, *, timeout: float | None = WAIT_S
     ) -> None:
@@ -632,4 +653,6 @@ def _proxies(kind: Any) -> Callable[[PerProcess, Callable[[Any], Any]], Proxy]:
         for name, method in inspect.getmembers(kind, inspect.isfunction)
         if not name.startswith("_") and not hasattr(Replicated, name)
     }
+    if getattr(kind, "consume", None) is vars(objects.Queue)["consume"]:
+        methods["consume"] = vars(Queue)["consume"]
     return type(kind.__name__, (_ObjectProxy,), methods)

@@ -4,15 +4,17 @@ The pytest fixtures `raft_cluster` and `raft_simulation` make them: see `aioraft
 
 Inside, `_cluster` and `_simulation` have these classes, and `_replicas` checks that the simulated replicas agree, by
 `_texts`. `_clocks` and `_sets` let them differ as on several machines, and `_round_trips` checks their snapshots.
+`_states` makes the state of each node. `_time` moves the time, and waits for timers and consumers by `_followers`.
 """
 
 TYPE_CHECKING = False  # type checkers treat it as True
 if TYPE_CHECKING:
     from ._cluster import TEST_CONFIG, Cluster
     from ._simulation import Simulation, SimulationError, SimulationReport
+    from ._time import advance, advance_sync
 
-    __all__ = ["TEST_CONFIG", "Cluster", "Simulation", "SimulationError", "SimulationReport"]
+    __all__ = ["TEST_CONFIG", "Cluster", "Simulation", "SimulationError", "SimulationReport", "advance", "advance_sync"]
 else:  # import lazily: pytest imports `plugin` in every test run, and that must not load the code of a node
     from .._importing import lazy_exports as _lazy_exports
 
-    __getattr__, __dir__ = _lazy_exports(__name__, "._cluster", "._simulation")
+    __getattr__, __dir__ = _lazy_exports(__name__, "._cluster", "._simulation", "._time")

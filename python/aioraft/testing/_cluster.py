@@ -10,20 +10,28 @@ import random
 import socket
 from collections.abc import Awaitable, Callable, Generator, Iterable, Mapping
 from types import TracebackType
-from typing import Final, Generic, TypeVar
+from typing import TYPE_CHECKING, Any, Final, Generic, TypeVar
 
 from .._client import Client
 from .._config import Config
 from .._core import Faults
 from .._errors import FatalError, LockLostError, NodeClosedError, RaftError
+from .._groups import Groups, RemoteGroup
 from .._node import Node
-from .._state_machine import StateMachine, check_factory
+from .._state_machine import StateMachine
 from ..objects._replicated import Replicated
 from ._lost_changes import find_lost_changes
+from ._states import GivenGroups, GivenObjects, state_factory
+from ._time import ClusterTime
 
 __all__ = ["TEST_CONFIG", "Cluster"]
 
-R = TypeVar("R")
+if TYPE_CHECKING:
+    import typing_extensions
+
+    R = typing_extensions.TypeVar("R", default=Any)  # for nodes without a state machine
+else:
+    R = TypeVar("R")
 
 _CLUSTER_NAME: Final = "aioraft.testing"
 
@@ -49,14 +57,20 @@ class Cluster(Generic[R]):
     one, the logs are in memory, and a node that has stopped cannot be restarted. `seed` decides which messages `drop`
     loses; None chooses a seed at random (see `Cluster.seed`).
 
+    `objects` are as for `Node`, but serve as models: each node gets new ones, made with the same arguments, which
+    `Counter.on(node, "hits")` returns. A function that returns new objects works too. `groups` has the `make` of
+    `Node.groups` for each kind, or `(make, replicas)`: see `Cluster.groups`. Restarted and added nodes get both.
+
     Network faults drop packets silently: connections stay up. `heal` ends all network faults.
     """
 
     def __init__(
         self,
         n: int,
-        factory: Callable[[], StateMachine[R]],
+        factory: Callable[[], StateMachine[R]] | None = None,
         *,
+        objects: GivenObjects | None = None,
+        groups: GivenGroups | None = None,
         config: Config | None = None,
         data_dir: str | os.PathLike[str] | None = None,
         seed: int | None = None,
@@ -64,9 +78,12 @@ class Cluster(Generic[R]):
         """Nothing is opened before `async with`."""
         if n < 1:
             raise ValueError(f"a cluster of {n} nodes: it needs at least one")
-        check_factory(factory)
         self._n = n
-        self._factory = factory
+        self._factory = state_factory(factory, objects)
+        self._groups = dict(groups or {})
+        self._cuts: set[tuple[int, int]] = set()
+        self._paused: list[int] = []
+        self._time = ClusterTime(lambda: self.nodes, self._are_in_touch)
         self._config = TEST_CONFIG if config is None else config
         self._data_dir = None if data_dir is None else pathlib.Path(data_dir)
         self._seed = random.getrandbits(32) if seed is None else seed
@@ -102,6 +119,13 @@ class Cluster(Generic[R]):
     def nodes(self) -> tuple[Node[R], ...]:
         """The nodes in the order of their ids, which begin with 1; also those that are closed, crashed or removed."""
         return tuple(self._nodes.values())
+
+    def groups(self, number: int, kind: str) -> Groups[Any]:
+        """Return the groups of this kind on node `number`: `await cluster.groups(1, "rooms").open("lobby")`."""
+        kinds = self._nodes[self._check_id(number)]._groups._kinds
+        if kind not in kinds:
+            raise ValueError(f"node {number} has no groups of the kind {kind!r}: name it in the cluster's groups=")
+        return kinds[kind]
 
     @property
     def seed(self) -> int:
@@ -180,7 +204,32 @@ class Cluster(Generic[R]):
         node._is_memory_meant = True
         find_lost_changes(node._state_machine)
         node._groups.before_start = find_lost_changes
+        node._loops.test_time = self._time
+        for kind, given in self._groups.items():
+            make, replicas = (given, None) if callable(given) else given
+            node.groups(kind, make, replicas=replicas)
         return node
+
+    # Time
+
+    async def advance(self, seconds: float, *, timeout: float = 10.0) -> None:
+        """Move the time of the cluster and of its groups forward by `seconds`, in one step.
+
+        When this returns, each `ttl`, lease, delay and idempotency key that has run out has ended. The timers and
+        `Queue.consume` loops in this process have handled what is due, unless a handler takes more than a second. Ticks
+        within the step are missed ticks: see `missed` of `Node.every`.
+
+        Running nodes and clients keep their locks, their sessions and the jobs that `consume` works on. The locks of
+        nodes that have crashed, are paused, or are cut off from the leader expire. `time.time`, `asyncio.sleep` and the
+        timeouts of calls are not affected.
+
+        Raises TimeoutError after `timeout` real seconds, as without a majority. The time may still move then.
+        """
+        self._check_opened()
+        await self._time.advance(seconds, timeout)
+
+    def _are_in_touch(self, one: int, other: int) -> bool:
+        return self._cuts.isdisjoint([(one, other), (other, one)]) and {one, other}.isdisjoint(self._paused)
 
     # Fault injection
 
@@ -196,17 +245,21 @@ class Cluster(Generic[R]):
         for source in self._nodes:
             for target in self._nodes:
                 if source != target:
-                    self._faults.cut(source, target, not any({source, target} <= side for side in sides))
+                    self._cut(source, target, is_cut=not any({source, target} <= side for side in sides))
 
     def isolate(self, number: int) -> None:
         """Drop all messages to and from node `number`."""
         for other in self._others(number):
-            self._faults.cut(number, other)
-            self._faults.cut(other, number)
+            self._cut(number, other)
+            self._cut(other, number)
 
     def cut(self, source: int, target: int) -> None:
         """Drop all messages from node `source` to node `target`; the other direction stays as it is."""
-        self._faults.cut(self._check_id(source), self._check_id(target))
+        self._cut(self._check_id(source), self._check_id(target))
+
+    def _cut(self, source: int, target: int, *, is_cut: bool = True) -> None:
+        self._faults.cut(source, target, is_cut)
+        (self._cuts.add if is_cut else self._cuts.discard)((source, target))
 
     def delay(self, seconds: float, *, source: int | None = None, target: int | None = None) -> None:
         """Delay all messages, or those from `source`, or those to `target`. Their order stays the same."""
@@ -223,6 +276,7 @@ class Cluster(Generic[R]):
     def heal(self) -> None:
         """End `partition`, `isolate`, `cut`, `delay` and `drop`. This does not affect paused or crashed nodes."""
         self._faults.heal()
+        self._cuts.clear()
 
     @contextlib.contextmanager
     def pause_loop(self, number: int) -> Generator[None, None, None]:
@@ -232,9 +286,11 @@ class Cluster(Generic[R]):
         leader, and `Cluster.leader` waits until the `with` ends.
         """
         self._faults.hang(self._check_id(number), True)
+        self._paused.append(number)
         try:
             yield
         finally:
+            self._paused.remove(number)
             self._faults.hang(number, False)
 
     async def crash(self, number: int) -> None:
@@ -246,10 +302,15 @@ class Cluster(Generic[R]):
         node = self._nodes[self._check_id(number)]
         core = node._running
         if core is not None and core.stopped is None:
+            for group in node._groups:
+                if isinstance(group, RemoteGroup):
+                    self._time.dead_sessions.setdefault(group.group_id, []).append(group.id)
             self._faults.crash(number)
             with contextlib.suppress(FatalError, NodeClosedError):
                 while True:
                     await core.wait_leadership(core.leadership[0])
+            for worker in node._loops.workers:
+                worker.is_working = False  # a killed process finishes nothing
         await node.aclose()
 
     async def restart(self, number: int) -> Node[R]:

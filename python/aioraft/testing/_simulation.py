@@ -14,11 +14,12 @@ from typing import Any, Final, Generic, TypeVar
 
 from .._core import Entry, World
 from .._errors import RaftError, safe_repr
-from .._state_machine import StateMachine, already_claimed_error, check_factory, check_state_machine, has_snapshot
+from .._state_machine import StateMachine, already_claimed_error, check_state_machine, has_snapshot
 from ..objects._objects import Objects
 from ._clocks import Clock, Clocks
 from ._replicas import AgreementChecker, Disagreement, Record, Replica, as_command
 from ._round_trips import check_snapshots
+from ._states import GivenObjects, state_factory
 from ._texts import digest
 
 __all__ = ["Simulation", "SimulationError", "SimulationReport"]
@@ -164,7 +165,7 @@ class Simulation(Generic[R]):
     each start of a node. `command` returns the next command, and may choose it only with the `random.Random` that it
     gets; or it is a sequence of commands to choose from. docs/testing.md says what is checked.
 
-    Replicated objects are simulated as `aioraft.objects.Objects`, with commands like `Counter.add.encode("hits", 5)`.
+    `objects` are replicated objects as for `Cluster`, with commands like `Counter.add.encode("hits", 5)`.
 
     Exceptions in `apply` have the same effect as in a `Node`: an Exception is a result; OSError, MemoryError,
     RecursionError and exception groups with one of them stop that node, which is started again. Others, such as
@@ -172,18 +173,25 @@ class Simulation(Generic[R]):
     """
 
     def __init__(
-        self, seed: int, n: int, factory: Callable[[], StateMachine[R]], *, command: Command | Sequence[bytes]
+        self,
+        seed: int,
+        n: int,
+        factory: Callable[[], StateMachine[R]] | None = None,
+        *,
+        objects: GivenObjects | None = None,
+        command: Command | Sequence[bytes],
     ) -> None:
         """Nothing runs before `run`."""
         if not 0 <= seed < 1 << 64:
             raise ValueError(f"a seed of {seed}: it must be between 0 and 2**64 - 1")
         if not callable(command) and not command:
             raise ValueError("an empty sequence of commands: give at least one")
-        check_factory(factory)
+        if factory is None and objects is None:
+            raise ValueError("there is nothing to simulate: give a factory of state machines, or objects=")
         World(seed, n)
         self._seed = seed
         self._n = n
-        self._factory = factory
+        self._factory = state_factory(factory, objects)
         self._command: Command = command if callable(command) else _random_choice_of(command)
         self._logs: list[ClusterLog] | None = None  # kept only if the pytest plugin sets a list
         self._repeat_template = f"Simulation(SEED, {n}, ...).run()"

@@ -47,10 +47,16 @@ if TYPE_CHECKING:
     from .._state_machine import StateMachine
     from ._cluster import Cluster
     from ._simulation import ClusterLog, Command, Simulation, SimulationError
+    from ._states import GivenGroups, GivenObjects
 
 __all__ = ["RaftCluster", "RaftSimulation", "raft_cluster", "raft_seed", "raft_simulation"]
 
-R = TypeVar("R")
+if TYPE_CHECKING:
+    import typing_extensions
+
+    R = typing_extensions.TypeVar("R", default=Any)  # for nodes without a state machine
+else:
+    R = TypeVar("R")
 
 LOG_RECORDS_MAX: Final = 2000
 
@@ -61,8 +67,10 @@ class RaftCluster(Protocol):
     def __call__(
         self,
         n: int,
-        factory: Callable[[], StateMachine[R]],
+        factory: Callable[[], StateMachine[R]] | None = None,
         *,
+        objects: GivenObjects | None = None,
+        groups: GivenGroups | None = None,
         config: Config | None = None,
         data_dir: str | os.PathLike[str] | None = None,
         seed: int | None = None,
@@ -75,7 +83,12 @@ class RaftSimulation(Protocol):
     """The type of the fixture `raft_simulation`: called as `Simulation` is, without a seed."""
 
     def __call__(
-        self, n: int, factory: Callable[[], StateMachine[R]], *, command: Command | Sequence[bytes]
+        self,
+        n: int,
+        factory: Callable[[], StateMachine[R]] | None = None,
+        *,
+        objects: GivenObjects | None = None,
+        command: Command | Sequence[bytes],
     ) -> Simulation[R]:
         """Make a simulation with the test's seed, to be `run`."""
         ...
@@ -238,13 +251,15 @@ def raft_cluster(request: pytest.FixtureRequest) -> Iterator[RaftCluster]:
 
     def make(
         n: int,
-        factory: Callable[[], StateMachine[R]],
+        factory: Callable[[], StateMachine[R]] | None = None,
         *,
+        objects: GivenObjects | None = None,
+        groups: GivenGroups | None = None,
         config: Config | None = None,
         data_dir: str | os.PathLike[str] | None = None,
         seed: int | None = None,
     ) -> Cluster[R]:
-        cluster = Cluster(n, factory, config=config, data_dir=data_dir, seed=seed)
+        cluster = Cluster(n, factory, objects=objects, groups=groups, config=config, data_dir=data_dir, seed=seed)
         usage.clusters.append(cluster)
         return cluster
 
@@ -273,8 +288,14 @@ def raft_simulation(request: pytest.FixtureRequest, raft_seed: int) -> RaftSimul
     usage = _usage_of(request)
     usage.seed = raft_seed
 
-    def make(n: int, factory: Callable[[], StateMachine[R]], *, command: Command | Sequence[bytes]) -> Simulation[R]:
-        simulation = Simulation(raft_seed, n, factory, command=command)
+    def make(
+        n: int,
+        factory: Callable[[], StateMachine[R]] | None = None,
+        *,
+        objects: GivenObjects | None = None,
+        command: Command | Sequence[bytes],
+    ) -> Simulation[R]:
+        simulation = Simulation(raft_seed, n, factory, objects=objects, command=command)
         simulation._repeat_template = repeat_command(request.node, "SEED")
         simulation._logs = []
         usage.simulations.append(simulation)

@@ -181,6 +181,14 @@ impl Applier {
                 self.state.clients.close(client);
                 (0, self.state.coordination.release_all(position, client))
             }
+            clients::SessionAction::SkipTime { by_ns, live_nodes: mut live, dead_clients } => {
+                let ReplicatedState { clients, coordination, timestamp_ns, .. } = &mut self.state;
+                *timestamp_ns = timestamp_ns.saturating_add(by_ns);
+                live.extend(clients.renewal_times().map(|(id, _)| id).filter(|id| !dead_clients.contains(id)));
+                clients.renew(&live, *timestamp_ns);
+                live.into_iter().for_each(|owner| coordination.renew(owner, *timestamp_ns));
+                (0, Vec::new())
+            }
         })
     }
 

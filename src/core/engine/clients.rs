@@ -13,7 +13,7 @@ use std::collections::BTreeMap;
 
 use prost::Message;
 
-use super::command::ClientHeader;
+use super::command::{self, ClientHeader, CommandKind};
 use super::session::{Session, Verdict};
 use super::NodeId;
 use crate::mutants::{self, Mutant};
@@ -44,6 +44,15 @@ pub enum SessionAction {
         /// so only its claims end.
         client: NodeId,
     },
+    /// Move replicated time forward, for `aioraft.testing`. Only the leader's own application can propose this.
+    SkipTime {
+        /// How far.
+        by_ns: u64,
+        /// The nodes whose claims are renewed at the new time.
+        live_nodes: Vec<NodeId>,
+        /// All sessions but these are renewed at the new time, with their claims.
+        dead_clients: Vec<NodeId>,
+    },
 }
 
 #[derive(Clone, PartialEq, Message)]
@@ -63,6 +72,7 @@ impl SessionAction {
             Self::Open { ttl_ns } => (1, *ttl_ns, Vec::new()),
             Self::Renew { clients } => (2, 0, clients.clone()),
             Self::Close { client } => (3, 0, vec![*client]),
+            Self::SkipTime { by_ns, live_nodes, dead_clients } => (4, *by_ns, [&live_nodes[..], dead_clients].concat()),
         };
         WireSessionAction { verb, ttl_ns, clients }.encode_to_vec()
     }
@@ -74,8 +84,19 @@ impl SessionAction {
             (1, []) if ttl_ns > 0 => Some(Self::Open { ttl_ns }),
             (2, _) => Some(Self::Renew { clients }),
             (3, [client]) => Some(Self::Close { client: *client }),
+            (4, ids) => {
+                let (live_nodes, dead_clients) = ids.iter().partition(|id| *id & CLIENT_BIT == 0);
+                Some(Self::SkipTime { by_ns: ttl_ns, live_nodes, dead_clients })
+            }
             _ => None,
         }
+    }
+
+    /// Whether this encoded command is a [`Self::SkipTime`].
+    #[inline]
+    pub fn is_skip(bytes: &[u8]) -> bool {
+        CommandKind::Client.is_kind_of(bytes)
+            && matches!(Self::decode(command::body_of(bytes)), Some(Self::SkipTime { .. }))
     }
 }
 

@@ -306,6 +306,11 @@ impl Coordination {
         changes.events
     }
 
+    /// Renews all claims of `owner`.
+    pub fn renew(&mut self, owner: NodeId, now_ns: u64) {
+        self.update_owner(owner, |owner| owner.renewed_ns = now_ns);
+    }
+
     /// Ends all claims of `owner`: a client whose session has ended, or a node whose process has exited.
     pub fn release_all(&mut self, position: LogPosition, owner: NodeId) -> Vec<CoordinationEvent> {
         let mut changes = EntryChanges::default();
@@ -446,7 +451,7 @@ impl Coordination {
             }
             CoordinationAction::Disown => ClaimAnswer::Done,
             CoordinationAction::Renew => {
-                self.update_owner(owner, |owner| owner.renewed_ns = now_ns);
+                self.renew(owner, now_ns);
                 ClaimAnswer::Done
             }
             CoordinationAction::Tick { claim, at_ns, is_replicated, is_done, keep_ns } => {

@@ -4,6 +4,7 @@
 
 use std::collections::BTreeMap;
 
+use super::clients::SessionAction;
 use super::command::{self, CommandKind};
 use super::coordination::CoordinationAction;
 use super::group_table::TableAction;
@@ -33,6 +34,7 @@ pub fn needed_for(command: &[u8]) -> Level {
     match CommandKind::of(command) {
         Some(CommandKind::Group) => TableAction::decode(payload()).map_or(OWN, |action| action.level()),
         Some(CommandKind::Coordination) if CoordinationAction::is_disown(payload()) => EPOCHS,
+        Some(CommandKind::Client) if SessionAction::is_skip(command) => FENCES,
         Some(CommandKind::Fenced | CommandKind::FencedKeyed | CommandKind::FencedObject) => FENCES,
         Some(
             CommandKind::Application

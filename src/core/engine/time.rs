@@ -66,6 +66,14 @@ impl Timestamper {
         last.map_or(u64::MAX, |last| last.since_ns.saturating_add(stamp_ns.saturating_sub(last.base_ns)))
     }
 
+    /// Continues from `stamp_ns`, if that is later than the newest stamp.
+    pub fn raise_to(&mut self, stamp_ns: u64) {
+        if let Some(last) = self.0.as_mut().filter(|last| last.newest_ns < stamp_ns) {
+            last.base_ns = last.base_ns.saturating_add(stamp_ns - last.newest_ns);
+            last.newest_ns = stamp_ns;
+        }
+    }
+
     /// The stamp for an entry that this node appends now, in the term of the last [`Self::begin_term`].
     pub fn stamp(&mut self, now: Now) -> u64 {
         let Some(last) = &mut self.0 else { return 0 };

@@ -11,6 +11,7 @@ use super::calls::Call;
 use super::core::Core;
 use super::errors::LockLostError;
 use super::settings::duration;
+use crate::engine::clients::SessionAction;
 use crate::engine::command::{Command, CommandKind};
 use crate::hints::{FutureOf, Nothing};
 use crate::port::{
@@ -160,6 +161,20 @@ impl Claims {
     #[pyo3(signature = (claim: "int", at: "int"))]
     fn finish_tick<'py>(&self, py: Python<'py>, claim: ClaimId, at: u64) -> PyResult<FutureOf<'py, Nothing>> {
         self.propose(py, &CoordinationAction::FinishTick { claim, at_ns: at })
+    }
+
+    /// For `aioraft.testing`: move replicated time forward by `by` nanoseconds. The claims of `live_nodes` are renewed,
+    /// and all sessions but `dead_clients`. The future fails with `NotCommittedError` unless this node leads.
+    #[pyo3(signature = (by: "int", live_nodes: "list[int]", dead_clients: "list[int]"))]
+    fn skip_time<'py>(
+        &self,
+        py: Python<'py>,
+        by: u64,
+        live_nodes: Vec<u64>,
+        dead_clients: Vec<u64>,
+    ) -> PyResult<FutureOf<'py, u64>> {
+        let action = SessionAction::SkipTime { by_ns: by, live_nodes, dead_clients };
+        self.core.get().propose_coordination(py, Command::of(CommandKind::Client, &action.encode()), 0)
     }
 
     fn __traverse__(&self, visit: pyo3::PyVisit<'_>) -> Result<(), PyTraverseError> {

@@ -248,6 +248,11 @@ class Claims:
         Renew all claims of this node. The future resolves before all others that are ready, and does not wait for the
         state machine. So locks are renewed even if many entries wait to be applied.
         """
+    def skip_time(self, /, by: "int", live_nodes: "list[int]", dead_clients: "list[int]") -> Future[int]:
+        """
+        For `aioraft.testing`: move replicated time forward by `by` nanoseconds. The claims of `live_nodes` are renewed,
+        and all sessions but `dead_clients`. The future fails with `NotCommittedError` unless this node leads.
+        """
     def tick(self, /, claim: "int", at: "int", replicated: "bool", done: "bool" = False, keep: "int" = 0) -> Future[tuple[int, int, bool, int, bool]]:
         """
         Claim a tick, one run of a timer, which is due at `at` (nanoseconds). `claim` must hold the timer's name. This

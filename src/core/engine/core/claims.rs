@@ -81,6 +81,7 @@ impl Engine {
         let outcome = match (verdict, header.kind) {
             (Verdict::Apply, CommandKind::Client) => {
                 let (session, events) = self.applier.apply_session(index, &command)?;
+                self.follow_skipped_time(header.timestamp_ns);
                 Some((ClaimAnswer::Session(session), events))
             }
             (Verdict::Apply, CommandKind::Group) => {

@@ -7,6 +7,7 @@ use raft::{Progress, ProgressState, StateRole};
 
 use super::{members, Engine, LogRoom};
 use crate::engine::calls::Waiter;
+use crate::engine::clients::SessionAction;
 use crate::engine::command::{self, Command, CommandKind, Header};
 use crate::engine::leader_state::LeaderState;
 use crate::engine::log_view::LogView;
@@ -57,6 +58,8 @@ impl Engine {
         } else if command.exceeds(self.settings.max_entry_bytes) {
             let reason = too_long_reason(self.id, self.settings.max_entry_bytes, &command);
             self.reject([command.header()], &reason, RetryAdvice::Never);
+        } else if SessionAction::is_skip(command.as_bytes()) {
+            self.reject([command.header()], "only the leader's own process can skip time", RetryAdvice::Never);
         } else {
             self.peers.forwarded.push(command);
         }

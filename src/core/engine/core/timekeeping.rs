@@ -71,6 +71,16 @@ impl Engine {
         since_ns.saturating_add(self.settings.election_timeout_ns)
     }
 
+    /// If the entry with this stamp has skipped time, the leader continues from there. Applications learn the new time
+    /// from a time entry.
+    pub(super) fn follow_skipped_time(&mut self, stamp_ns: u64) {
+        let applied_ns = self.applier.state.timestamp_ns;
+        if let Some(leading) = self.leader_state.as_mut().filter(|_| applied_ns > stamp_ns) {
+            leading.stamper.raise_to(applied_ns);
+            leading.is_time_requested = true;
+        }
+    }
+
     pub(super) fn reaches_majority(&self) -> bool {
         self.raw.raft.prs().has_quorum(&self.peers.connected.iter().copied().chain([self.id]).collect())
     }

@@ -1,0 +1,64 @@
+"""The `tasks=` of a web application: started after its node, and ended before it."""
+
+from __future__ import annotations
+
+import asyncio
+import contextlib
+import inspect
+import logging
+from collections.abc import AsyncGenerator, Awaitable, Callable, Iterable
+from typing import Any, Final, TypeAlias
+
+from .._calls import Calls
+from .._errors import ConfigError, describe_type
+from .._loops import takes_arguments
+
+__all__ = ["Task", "check_tasks", "running_tasks"]
+
+Task: TypeAlias = Callable[[], Awaitable[object]]
+
+_log: Final = logging.getLogger("aioraft.tasks")
+
+
+def check_tasks(tasks: Iterable[Task]) -> list[Task]:
+    if not isinstance(tasks, Iterable):
+        raise ConfigError(f"tasks = {describe_type(tasks)}: it must be a list of functions")
+    checked = list(tasks)
+    for task in checked:
+        if not takes_arguments(task, 0):
+            for coroutine in filter(inspect.iscoroutine, checked):
+                coroutine.close()
+            raise ConfigError(
+                f"tasks has {describe_type(task)}: each must be a function without arguments, such as "
+                "`lambda: jobs.consume(send_mail)`, which is called once the node runs"
+            )
+    return checked
+
+
+@contextlib.asynccontextmanager
+async def running_tasks(node: Calls[Any], tasks: list[Task]) -> AsyncGenerator[None]:
+    """Run `tasks` during the body. Then cancel them, and wait for `Config.close_timeout` at most."""
+    loops, is_ending = node._loops, False
+
+    async def run(task: Task, name: str) -> None:
+        error: BaseException | None = None
+        try:
+            await task()
+        except (Exception, asyncio.CancelledError) as raised:
+            error = raised
+        if not is_ending and not loops.is_closing:
+            loops.ended.append(name)
+        elif not isinstance(error, Exception):
+            return
+        _log.error("the task %s has ended", name, exc_info=error, extra={"aioraft": {"task": name}})
+
+    names = (f"{getattr(task, '__name__', type(task).__name__)!r} (tasks[{at}])" for at, task in enumerate(tasks))
+    running = [asyncio.create_task(run(task, name), name=name) for task, name in zip(tasks, names, strict=True)]
+    try:
+        yield
+    finally:
+        is_ending = True
+        for task in running:
+            task.cancel()
+        if running:
+            await asyncio.wait(running, timeout=node.config.close_timeout)

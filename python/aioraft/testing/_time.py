@@ -1,0 +1,185 @@
+"""`advance` moves the time of a cluster under test.
+
+The leader of each log proposes one entry that moves replicated time and renews the claims and sessions of the live
+processes. No clock of the machine changes, so deadlines of calls and Raft's timeouts are not affected. `cron` follows
+the wall clock, and adds the skipped time to it (`aioraft._skipped_time`).
+"""
+
+from __future__ import annotations
+
+import asyncio
+import contextlib
+import os
+from collections.abc import Callable, Iterable
+from typing import TYPE_CHECKING, Any
+
+from .. import _core
+from .._errors import ConfigError, NotCommittedError, ReentrantCallError, describe_type
+from .._groups._copy import LocalGroup
+from .._loops import Loops
+from .._node import Node
+from .._skipped_time import calendars
+from ..coordination._holders import check_seconds
+from ._followers import POLL_S, Followers, on_loop
+
+if TYPE_CHECKING:
+    from .. import sync
+
+__all__ = ["advance", "advance_sync"]
+
+
+async def advance(node: Node[Any] | sync.Node[Any], seconds: float, *, timeout: float = 10.0) -> None:
+    """Move the time of a node that is the only member of its cluster: see `Cluster.advance`.
+
+    The node may run on the event loop of another thread. Raises `ConfigError` if it has other members.
+    """
+    target, loop = _running(node)
+    await on_loop(loop, _advance(target, seconds, timeout))
+
+
+def advance_sync(node: Node[Any] | sync.Node[Any], seconds: float, *, timeout: float = 10.0) -> None:
+    """As `advance`, for a test that is a plain function: with Starlette's `TestClient`, or with `aioraft.sync`."""
+    target, loop = _running(node)
+    if loop is asyncio._get_running_loop():
+        raise ReentrantCallError("this call would block the node's event loop: use `await advance(node, seconds)`")
+    if loop.is_running():
+        asyncio.run_coroutine_threadsafe(_advance(target, seconds, timeout), loop).result()
+    else:
+        loop.run_until_complete(_advance(target, seconds, timeout))
+
+
+def _running(given: Any) -> tuple[Node[Any], asyncio.AbstractEventLoop]:
+    node: Node[Any] = given._target(given._per_process.runner()) if hasattr(given, "_per_process") else given
+    if not isinstance(node, Node):
+        raise ConfigError(f"advance({describe_type(given)}): it takes a node that runs in this process")
+    if node._closing or node._event_loop is None:
+        raise node._not_running_error()
+    return node, node._event_loop
+
+
+async def _advance(node: Node[Any], seconds: float, timeout: float) -> None:
+    home = node._loops
+    if home.test_time is None:
+        if len(node.members()) > 1:
+            raise ConfigError(f"node {node.id} has other members: use aioraft.testing.Cluster, and its advance()")
+        home.test_time = ClusterTime(lambda: [node] if node._loops is home else [], lambda _, __: True)
+    await home.test_time.advance(seconds, timeout)
+
+
+class ClusterTime:
+    """The time of one cluster, whose nodes all run on one event loop."""
+
+    def __init__(self, nodes: Callable[[], Iterable[Node[Any]]], are_in_touch: Callable[[int, int], bool]) -> None:
+        self._nodes = nodes
+        self._are_in_touch = are_in_touch
+        self._one_at_a_time = asyncio.Lock()
+        self.skipped_ns = 0
+        self.dead_sessions: dict[int, list[int]] = {}
+        """The sessions that crashed nodes had in groups of which they had no copy, by the ids of the groups."""
+
+    def covers(self, home: Loops) -> bool:
+        """Whether `home` is a node or a client of this cluster. May be called from any thread."""
+        nodes = list(self._nodes())
+        if all(node._closing for node in nodes):  # a later test may have the same ports
+            return False
+        own = {_endpoint(address) for node in nodes for address in (node._address or "", f"unix:{node._client_socket}")}
+        return home.test_time is self or not own.isdisjoint(map(_endpoint, home.addresses))
+
+    async def advance(self, seconds: float, timeout: float) -> None:
+        seconds = check_seconds("seconds", seconds, least=0, most=1e9)
+        calendars[self] = None
+        limit = asyncio.timeout(timeout)
+        try:
+            async with self._one_at_a_time, limit:
+                await self._advance(seconds)
+        except TimeoutError:
+            if not limit.expired():
+                raise
+            raise TimeoutError(
+                f"advance({seconds:g}) has not ended within {timeout:g} s: the cluster and each group need a majority, "
+                "and all ticks and jobs that become due must have run"
+            ) from None
+
+    async def _advance(self, seconds: float) -> None:
+        await self._catch_up(0)
+        followers = Followers(self.covers, self._is_absent)
+        await followers.settle()  # a task that the test has just created begins at the former time
+        try:
+            await followers.lengthen_leases(seconds)
+            for group in self._logs():
+                await self._skip(group, seconds)
+            self.skipped_ns += round(seconds * 1e9)
+        finally:
+            followers.restore_leases()
+        await followers.renew_leases()
+        await followers.wake()
+        await followers.settle()
+
+    def _live_nodes(self) -> list[Node[Any]]:
+        return [node for node in self._nodes() if node._running is not None and node._running.stopped is None]
+
+    def _logs(self) -> list[int]:
+        found = {0}
+        for node in self._live_nodes():
+            for kind, groups in node._groups._kinds.items():
+                for group, name, _ in node._groups.routes.of_kind(kind):
+                    groups._make_state(name)
+                    found.add(group)
+        return sorted(found)
+
+    def _copies(self, group: int) -> list[Node[Any] | LocalGroup[Any]]:
+        copies = (node._groups._copy_of(group) if group else node for node in self._live_nodes())
+        return [copy for copy in copies if copy is not None and copy._core.stopped is None]
+
+    def _leader(self, group: int) -> Node[Any] | LocalGroup[Any] | None:
+        """Return the leader of a log, if it is in touch with a majority."""
+        copies = self._copies(group)
+        for copy in sorted(copies, key=lambda copy: -copy._core.leadership[1]):
+            if copy._core.leadership[2] == copy.id:
+                voters = {number for number, member in copy.members().items() if member.votes}
+                if 2 * sum(it.id in voters and self._are_in_touch(copy.id, it.id) for it in copies) > len(voters):
+                    return copy
+        return None
+
+    def _is_absent(self, home: Loops, group: int) -> bool:
+        if home.test_time is not self:
+            return False  # a client
+        node = next((node for node in self._live_nodes() if node._loops is home), None)
+        leader = self._leader(group)
+        return node is None or (leader is not None and not self._are_in_touch(leader.id, node.id))
+
+    async def _catch_up(self, group: int) -> Node[Any] | LocalGroup[Any]:
+        """Wait until a log has a leader, and the copies in touch with it have applied all entries; return it."""
+        while (leader := self._leader(group)) is None:
+            # A resting group elects a leader only when it has a call.
+            await asyncio.gather(*(it._core.read_barrier(0.02) for it in self._copies(group)), return_exceptions=True)
+            await asyncio.sleep(POLL_S)
+        reached = [copy for copy in self._copies(group) if self._are_in_touch(leader.id, copy.id)]
+        await asyncio.gather(*(copy._core.read_barrier(None) for copy in reached), return_exceptions=True)
+        return leader
+
+    async def _skip(self, group: int, seconds: float) -> None:
+        # Objects learn the time from the time entry that follows the skip. It precedes the second entry after the skip.
+        for by_s in (seconds, 0, 0):
+            while True:
+                with contextlib.suppress(NotCommittedError):  # it no longer leads
+                    await self._propose_skip(self._leader(group) or await self._catch_up(group), group, by_s)
+                    break
+        await self._catch_up(group)
+
+    async def _propose_skip(self, leader: Node[Any] | LocalGroup[Any], group: int, seconds: float) -> None:
+        live: list[int] = []
+        for copy in self._copies(group):
+            if self._are_in_touch(leader.id, copy.id):
+                live.append(copy.id)
+            elif copy._held is not None:  # rule L1: it must give up its locks before others get them
+                copy._held._leases.renewed_at -= seconds
+                copy._held._check()
+        await _core.Claims(leader._core).skip_time(round(seconds * 1e9), live, self.dead_sessions.get(group, []))
+
+
+def _endpoint(address: str) -> str:
+    """Return the port or the path: a client may know this machine under any name."""
+    if address.startswith("unix:"):
+        return os.path.abspath(address.removeprefix("unix:"))
+    return address.rpartition(":")[2]
