@@ -39,6 +39,7 @@ site_map = {
     "How to": [
         "docs/coordination",
         "docs/background",
+        "docs/sharing",
         "docs/recipes",
         "docs/objects",
         "docs/transactions",

@@ -105,6 +105,12 @@ pub enum MachineEvent<'a> {
     Voted { term: u64, from: NodeId, to: NodeId },
     /// A node confirms to another one that its disk holds the leader's log up to `index`.
     Acknowledged { term: u64, from: NodeId, to: NodeId, index: u64 },
+    /// A node asks its leader for a read index. `round` identifies the request.
+    AskedForRead { round: &'a [u8] },
+    /// A node answers a heartbeat of the leader of this term.
+    AnsweredHeartbeat { term: u64, from: NodeId },
+    /// A leader gives another node a read index.
+    AnsweredRead { round: &'a [u8], term: u64, to: NodeId, index: u64 },
     /// The node has a replica of this Raft group. Not reported for the first group, which is the cluster's own log.
     GroupAdded { group: GroupId, name: &'a str },
     /// The node's copy of a group has moved away, perhaps while work under a lock in it went on.
@@ -152,6 +158,10 @@ pub enum MachineEvent<'a> {
     /// The application did not get a lock at once, although no other application requested that lock
     /// (`lockers::FIRST_SINGLE_USE_LOCK`).
     RefusedLock { name: u64 },
+    /// The application keeps only this many shards, because it sees so many members.
+    GivesUpShards { kept: usize, members: usize },
+    /// Long after the last fault, the application runs this many shards, and sees so many members.
+    EndsSharing { running: usize, members: usize },
     /// A call may take effect only while the grant with this token holds the lock.
     Fences { call: u64, name: u64, token: u64 },
     /// The application has claimed the tick of a timer that was due at this time.
@@ -262,6 +272,8 @@ pub struct FinalLog {
     /// The bytes of its applied entries, without the first `snapshot_trail` entries.
     pub bytes: u64,
     pub bytes_with_trail: u64,
+    /// The size of its snapshot, if the disk has room for a log of that size; otherwise 0.
+    pub allowance: u64,
     pub is_taking_snapshot: bool,
 }
 

@@ -253,6 +253,10 @@ pub struct Plan {
     pub takes_snapshots: bool,
     /// Whether state machines are durable: they save their own state (rule D2).
     pub has_durable_state: bool,
+    /// Whether they take bookmarks. A power loss may then undo what they have saved since the last one.
+    pub takes_bookmarks: bool,
+    /// Whether disks have room, so that a log may grow as large as its snapshot.
+    pub has_spare_disks: bool,
     /// Whether processes crash and disks are slow when a snapshot is installed.
     pub has_install_faults: bool,
     /// Whether processes crash when a membership change is appended or takes effect.
@@ -277,6 +281,8 @@ pub struct Plan {
     pub keyed_percent: u32,
     /// The percentage of commands that have a fence, if applications use locks.
     pub fenced_percent: u32,
+    /// If not 0, the applications share this many shards, and use no other locks.
+    pub shards: usize,
     /// A lower `max_entry_bytes` for some machines: as leaders, they refuse commands that the other nodes accept.
     pub entry_limits: BTreeMap<MachineId, u64>,
     /// Whether nodes detect that a peer's process has ended, and not only that its connections are lost.
@@ -317,7 +323,7 @@ pub struct Plan {
 /// The edition of the rules by which plans are drawn now. A change that draws something new must increase it, and draw
 /// from a random generator of its own: then a seed in the corpus (`tests/corpus.txt`, seeds that once failed) still
 /// stands for the plan with which it failed.
-pub const EDITION: u32 = 34;
+pub const EDITION: u32 = 36;
 
 impl Plan {
     /// The plan of `seed`.
@@ -512,6 +518,8 @@ impl Plan {
         if let Some(mut rng) = rare(33, 0x50, 2) {
             plan.tuning.log_bytes = *pick(&mut rng, &[1000, 6000]);
         }
+        plan.has_spare_disks = rare(34, 0x60, 4).is_some() && !plan.has_install_faults;
+        plan.takes_bookmarks = plan.has_durable_state && edition >= 34 && !has_guest && stream(0x61).u32(0..4) > 0;
         // These plans have nothing of the above, because any other fault or caller would change what is counted.
         let plain = |nodes| Self { edition, uses_files: false, ..Self::first_edition(seed, Some(nodes)) };
         if let Some(mut rng) = rare(31, 0x43, 20) {
@@ -523,6 +531,9 @@ impl Plan {
         } else if let Some(mut rng) = rare(33, 0x5a, 20) {
             plan = plain(*pick(&mut rng, &[4, 5]));
             plan.draw_moving_and_failing_copies(&mut rng);
+        } else if let Some(mut rng) = rare(36, 0x7e, 20) {
+            plan = plain(*pick(&mut rng, &[3, 5]));
+            plan.draw_shards(&mut rng);
         }
         // Editions before 4 keep the faults during the cluster's formation in the order in which they were drawn.
         if edition >= 4 {
@@ -849,6 +860,13 @@ impl Plan {
         self.faults = (6 * SECOND..HEALED_AT - 5 * SECOND).step_by(9 * SECOND as usize).map(crash).collect();
     }
 
+    /// Lets the applications share shards, and write under them.
+    fn draw_shards(&mut self, rng: &mut Rng) {
+        self.draw_snapshots(rng);
+        self.draw_locks(rng);
+        (self.shards, self.fenced_percent) = (*pick(rng, &[2, 7, 16]), 30);
+    }
+
     /// Gives only some nodes a high `max_entry_bytes`, as if an operator had raised it on only a part of the cluster.
     /// So the next leader may permanently refuse a command that one leader accepted.
     fn draw_entry_limits(&mut self, rng: &mut Rng) {
@@ -1017,6 +1035,7 @@ impl Plan {
             loses_answers: false,
             keyed_percent: 0,
             fenced_percent: 0,
+            shards: 0,
             entry_limits: BTreeMap::new(),
             cannot_dial: BTreeSet::new(),
             groups: 0,
@@ -1026,6 +1045,8 @@ impl Plan {
             session_ttl: 0,
             takes_snapshots: false,
             has_durable_state: false,
+            takes_bookmarks: false,
+            has_spare_disks: false,
             has_install_faults: false,
             has_change_faults: false,
             has_names: false,
@@ -1260,6 +1281,7 @@ mod tests {
         assert_eq!(drawn(31), 0xa776f269c6405152);
         assert_eq!(drawn(32), 0x68002ab2955bd25a);
         assert_eq!(drawn(33), 0x39a99a663288b9da);
-        assert_eq!(EDITION, 33, "a new edition needs a line of its own here");
+        assert_eq!(drawn(34), drawn(33));
+        assert_eq!(EDITION, 34, "a new edition needs a line of its own here");
     }
 }

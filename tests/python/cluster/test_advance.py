@@ -40,7 +40,7 @@ async def hold(calls: aioraft.Calls[Any], name: str, grants: asyncio.Queue[Grant
 async def test_objects_groups_and_time_outlast_restarts(raft_cluster: RaftCluster, tmp_path: pathlib.Path) -> None:
     objects = {"jobs": Queue[tuple[int, int]](maxsize=1)}
     async with raft_cluster(3, objects=objects, groups={"carts": Dict[int]}, data_dir=tmp_path) as cluster:
-        await Queue.on(cluster.nodes[0], "jobs").put((1, 2), delay=1000)
+        await Queue[Any].on(cluster.nodes[0], "jobs").put((1, 2), delay=1000)
         await (await cluster.groups(1, "carts").open("ada")).state.put("bolt", 1, ttl=1000)
         await cluster.advance(600)
         for number in (1, 2, 3):
