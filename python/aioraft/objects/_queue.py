@@ -359,7 +359,7 @@ class Queue(Replicated, Generic[T]):
             hint = f", as far as is known here: {NO_LEADER}" if lacks_leader else ""
             raise ReadTimeoutError(f"{otherwise} for {seconds:.3g} s{hint}") from error
 
-    async def _take(self, lease: float, timeout: Timeout = DEFAULT_TIMEOUT) -> Job[T] | None:
+    async def _take(self, lease: float, timeout: Timeout) -> Job[T] | None:
         try:
             return await self.take(lease, timeout=timeout)
         except Exception:

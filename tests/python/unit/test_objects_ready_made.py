@@ -544,8 +544,8 @@ async def test_a_client_that_closes_while_a_cancelled_get_takes_an_item_gives_it
 ) -> None:
     take, has_taken, is_closing = Queue._take, asyncio.Event(), asyncio.Event()
 
-    async def take_slowly(queue: Queue[str], lease: float) -> Any:
-        job = await take(queue, lease)
+    async def take_slowly(queue: Queue[str], *arguments: Any) -> Any:
+        job = await take(queue, *arguments)
         has_taken.set()
         await is_closing.wait()
         return job
