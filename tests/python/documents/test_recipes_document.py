@@ -77,7 +77,7 @@ def test_the_calls_in_the_tables_are_valid() -> None:
     expressions = [expression for cell in cells for expression in re.findall(r"`([^`]+)`", cell)]
     assert len(expressions) > 30
     names = {**vars(aioraft), **vars(aioraft.objects), "aioraft": aioraft}
-    names |= {"members": {1: "127.0.0.1:7401"}, "objects": {"prices": Dict[float]()}}
+    names |= {"function": print, "members": {1: "127.0.0.1:7401"}, "objects": {"prices": Dict[float]()}}
     for name, kind in (("node", aioraft.Node), ("grant", Grant), ("prices", Dict)):
         names[name] = create_autospec(kind, instance=True)
     for expression in expressions:
