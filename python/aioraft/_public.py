@@ -56,6 +56,7 @@ from ._metrics import (
 from ._node import Node
 from ._state_machine import SnapshotData, StateMachine
 from ._status import GroupCounts, GroupHealth, GroupInfo, GroupOrder, MemoryStatus, PeerState, PeerStatus, Role, Status
+from ._workers import Worker
 from .coordination import Shard
 from .objects import Replicated, command, migration, query
 from .objects._transactions._guarded import using
@@ -142,6 +143,7 @@ __all__ = [
     "TransferError",
     "TransferTimeoutError",
     "UpdateMember",
+    "Worker",
     "WrongLoopError",
     "command",
     "connect",

@@ -6,16 +6,13 @@ import asyncio
 import itertools
 import logging
 from collections.abc import Awaitable, Callable
-from typing import TYPE_CHECKING, Any, Final
+from typing import Any, Final
 
 from .._errors import ConfigError, RaftError, safe_repr
 from .._loops import Worker, check_handler, is_passing, retry_delay_s
 from .._pacing import Body
 from .._skipped_time import followers
 from ..coordination._holders import check_seconds
-
-if TYPE_CHECKING:
-    from ._queue import Job, Queue
 
 __all__ = ["Consumer"]
 
@@ -32,7 +29,7 @@ class Consumer:
 
     def __init__(
         self,
-        queue: Queue[Any],
+        queue: Any,  # a `Queue`, whose module imports this one
         handler: Callable[[Any], Awaitable[object]],
         concurrency: int,
         lease: float,
@@ -77,7 +74,7 @@ class Consumer:
             finally:
                 del self.leases[job.lease]
 
-    async def _handle(self, worker: Worker, job: Job[Any]) -> bool:
+    async def _handle(self, worker: Worker, job: Any) -> bool:
         """Run the handler while the lease lasts; return whether it has succeeded."""
         body = Body("a job")
         renewing = asyncio.create_task(self._renew(worker.what, job.lease, body))
@@ -87,7 +84,7 @@ class Consumer:
         except asyncio.CancelledError:
             if body.leave(asyncio.CancelledError):
                 return False
-            taken: asyncio.Future[Job[Any] | None] = self.loop.create_future()
+            taken: asyncio.Future[Any] = self.loop.create_future()
             taken.set_result(job)
             self.queue._return_later(taken)
             raise

@@ -247,8 +247,8 @@ class Replicated:
         _alarm: float | None
         _home: Home
         _known_schema: Schema | None
-        _made_with: tuple[tuple[Any, ...], dict[str, Any]]
-        """The arguments of `__init__`, with which `aioraft.testing` makes such an object for each node."""
+        _made_with: tuple[Any, tuple[Any, ...], dict[str, Any]]
+        """The class, and the arguments of `__init__`, for a `Blueprint`."""
         _name: str
         _quiet_until: float
         """The node asks for no entry for `_alarm` before this time. Not replicated: any entry calls a due `wake`."""
@@ -278,15 +278,18 @@ class Replicated:
     def __new__(cls, *args: Any, **kwargs: Any) -> Self:
         """Create the tables and the default values that the class declares."""
         self = super().__new__(cls)
+        self._begin_unused((cls, args, kwargs))
+        return self
+
+    def _begin_unused(self, made_with: tuple[Any, tuple[Any, ...], dict[str, Any]]) -> None:
+        object.__setattr__(self, "_made_with", made_with)
         object.__setattr__(self, "_known_schema", None)
-        object.__setattr__(self, "_made_with", (args, kwargs))
         object.__setattr__(self, "_checked", self._schema().checked)
         self._alarm = None
         self._quiet_until = 0.0
         self._home = UNATTACHED
         self._name = ""
         self._schema().begin(self)
-        return self
 
     @classmethod
     def on(cls, node: Owner, name: str) -> Self:

@@ -14,6 +14,7 @@ from collections.abc import Callable, Iterable
 from typing import TYPE_CHECKING, Any
 
 from .. import _core
+from .._calls import Calls
 from .._errors import ConfigError, NotCommittedError, ReentrantCallError, describe_type
 from .._groups._copy import LocalGroup
 from .._loops import Loops
@@ -28,16 +29,16 @@ if TYPE_CHECKING:
 __all__ = ["advance", "advance_sync"]
 
 
-async def advance(node: Node[Any] | sync.Node[Any], seconds: float, *, timeout: float = 10.0) -> None:
+async def advance(node: Calls[Any] | sync.Calls[Any], seconds: float, *, timeout: float = 10.0) -> None:
     """Move the time of a node that is the only member of its cluster: see `Cluster.advance`.
 
-    The node may run on the event loop of another thread. Raises `ConfigError` if it has other members.
+    The node may come from `Node.from_env`, and run on another thread. Raises `ConfigError` if it has other members.
     """
     target, loop = _running(node)
     await on_loop(loop, _advance(target, seconds, timeout))
 
 
-def advance_sync(node: Node[Any] | sync.Node[Any], seconds: float, *, timeout: float = 10.0) -> None:
+def advance_sync(node: Calls[Any] | sync.Calls[Any], seconds: float, *, timeout: float = 10.0) -> None:
     """As `advance`, for a test that is a plain function: with Starlette's `TestClient`, or with `aioraft.sync`."""
     target, loop = _running(node)
     if loop is asyncio._get_running_loop():
@@ -49,7 +50,8 @@ def advance_sync(node: Node[Any] | sync.Node[Any], seconds: float, *, timeout: f
 
 
 def _running(given: Any) -> tuple[Node[Any], asyncio.AbstractEventLoop]:
-    node: Node[Any] = given._target(given._per_process.runner()) if hasattr(given, "_per_process") else given
+    calls: Calls[Any] = given._target(given._per_process.runner()) if hasattr(given, "_per_process") else given
+    node = calls._node_or_self() if isinstance(calls, Calls) else None
     if not isinstance(node, Node):
         raise ConfigError(f"advance({describe_type(given)}): it takes a node that runs in this process")
     if node._closing or node._event_loop is None:

@@ -6,6 +6,7 @@ import asyncio
 import concurrent.futures
 import contextlib
 import pathlib
+import shutil
 import threading
 from typing import Any
 
@@ -144,7 +145,7 @@ async def test_time_stays_after_a_peers_request_and_after_wrong_calls(raft_clust
         with pytest.raises(aioraft.NotCommittedError, match="own process"):
             await _core.Claims(cluster.nodes[2 - leader.id]._core).skip_time(10**12, [], [])
         with pytest.raises(aioraft.ConfigError, match="node"):
-            await advance(client, 1000)  # type: ignore[arg-type]
+            await advance(client, 1000)
         with pytest.raises(aioraft.ConfigError, match="seconds"):
             await cluster.advance(-1)
         with pytest.raises(aioraft.ReentrantCallError):
@@ -157,13 +158,20 @@ async def test_time_stays_after_a_peers_request_and_after_wrong_calls(raft_clust
         assert await Dict[int].on(leader, "keys").get("key") == 1
 
 
-def test_a_plain_test_moves_the_time_of_an_application() -> None:
-    node, ticks = aioraft.Node(**ALONE), asyncio.Queue[Tick]()
+@pytest.mark.parametrize("from_env", [False, True])
+def test_a_plain_test_moves_the_time_of_an_application(
+    tmp_path: pathlib.Path, monkeypatch: pytest.MonkeyPatch, *, from_env: bool
+) -> None:
+    monkeypatch.chdir(tmp_path)
+    node: aioraft.Calls[Any] = aioraft.Node.from_env() if from_env else aioraft.Node(**ALONE)
+    ticks = asyncio.Queue[Tick]()
     lifespan: Any = aioraft.asgi.lifespan(node, tasks=[lambda: node.cron(YEARLY, name="report").run(ticks.put)])
-    with TestClient(FastAPI(lifespan=lifespan)):
-        advance_sync(node, YEAR_S)
-        assert ticks.qsize() == 1
-    with pytest.raises(aioraft.NodeClosedError):
+    for run in (1, 2):
+        with TestClient(FastAPI(lifespan=lifespan)):
+            advance_sync(node, YEAR_S)
+            assert ticks.qsize() == run
+        shutil.rmtree("aioraft-data", ignore_errors=True)
+    with pytest.raises(aioraft.RaftError):
         advance_sync(node, 1)
 
 

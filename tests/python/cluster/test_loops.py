@@ -175,9 +175,14 @@ async def test_a_loop_raises_what_no_retry_can_mend() -> None:
 
 
 @pytest.mark.asyncio
-async def test_tasks_run_within_their_node_and_an_ended_one_shows() -> None:
+@pytest.mark.parametrize("from_env", [False, True])
+async def test_tasks_run_within_their_node_and_an_ended_one_shows(
+    tmp_path: pathlib.Path, monkeypatch: pytest.MonkeyPatch, *, from_env: bool
+) -> None:
+    monkeypatch.chdir(tmp_path)
     jobs, fails, sizes = Queue[int](), asyncio.Event(), list[int]()
-    node, app = aioraft.Node(objects={"jobs": jobs}, **ALONE), web.Application()
+    objects, app = {"jobs": jobs}, web.Application()
+    node: Any = aioraft.Node.from_env(objects=objects) if from_env else aioraft.Node(objects=objects, **ALONE)
 
     async def lasting() -> None:
         try:
