@@ -108,8 +108,7 @@ class ClusterTime:
         await followers.settle()  # a task that the test has just created begins at the former time
         try:
             await followers.lengthen_leases(seconds)
-            for group in self._logs():
-                await self._skip(group, seconds)
+            await asyncio.gather(*(self._skip(group, seconds) for group in self._logs()))
             self.skipped_ns += round(seconds * 1e9)
         finally:
             followers.restore_leases()
