@@ -68,7 +68,7 @@ class Admin:
             case "status":
                 return self._status()
             case "metrics":
-                return answer_metrics(self._node, request.headers.get("accept", ""))
+                return answer_metrics(self._given, request.headers.get("accept", ""))
             case "locks":
                 return await answer_locks(self._node, request.query.get("search", ""))
             case "groups":
@@ -86,6 +86,8 @@ class Admin:
         if Recorder.of(self._given).is_leaving:
             return text_answer(503, "this process is about to end")
         reason = await why_not_ready(self._node)
+        if reason is None and (ended := self._given._loops.ended):
+            reason = f"the task {ended[0]} has ended: see the log of aioraft.tasks, and start this process again"
         return text_answer(200, "ready") if reason is None else text_answer(503, reason)
 
     def _status(self) -> Answer:

@@ -1,0 +1,36 @@
+"""Turns the `factory` and `objects` of a test into a function that makes the state of each node."""
+
+from __future__ import annotations
+
+from collections.abc import Callable, Mapping
+from typing import TypeAlias, TypeVar
+
+from .._state_machine import StateMachine, check_factory, claim
+from ..objects._blueprint import Blueprint
+from ..objects._objects import Objects
+from ..objects._replicated import Replicated
+
+__all__ = ["GivenGroups", "GivenObjects", "state_factory"]
+
+R = TypeVar("R")
+
+GivenObjects: TypeAlias = Mapping[str, Replicated] | Callable[[], Mapping[str, Replicated]]
+GivenGroups: TypeAlias = Mapping[str, Callable[[], object] | tuple[Callable[[], object], int]]
+
+
+def state_factory(
+    factory: Callable[[], StateMachine[R]] | None, objects: GivenObjects | None
+) -> Callable[[], StateMachine[R]]:
+    if factory is not None:
+        check_factory(factory)
+        if objects is None:
+            return factory
+    make_objects = objects if callable(objects) else Blueprint(objects or {}).make
+
+    def make() -> StateMachine[R]:
+        own = None if factory is None else factory()
+        if own is not None:
+            claim(own)
+        return Objects(make_objects(), own)
+
+    return make
