@@ -290,6 +290,13 @@ impl StorageError {
         )
     }
 
+    /// Whether a file vanished or became shorter while it was read. A running node causes both: it deletes old files,
+    /// and cuts the preallocated end off a full one. So a reader beside that node tries again.
+    pub fn may_be_a_race(&self) -> bool {
+        use std::io::ErrorKind::{NotFound, UnexpectedEof};
+        matches!(self, Self::Io { source, .. } if matches!(source.kind(), NotFound | UnexpectedEof))
+    }
+
     /// Creates a [`Self::NewerFormat`].
     pub fn newer_format(path: &Path, found: impl Into<u64>, supported: impl Into<u64>) -> Self {
         Self::NewerFormat { path: path.to_path_buf(), found: found.into(), supported: supported.into() }

@@ -86,8 +86,7 @@ pub fn inspect(dir: &Path, selected: Option<&GroupName>) -> Result<Report, Inspe
                 return Ok(report);
             }
             Ok(_) => {}
-            Err(StorageError::Io { source, .. })
-                if source.kind() == std::io::ErrorKind::NotFound && attempt < ATTEMPTS => {}
+            Err(error) if error.may_be_a_race() && attempt < ATTEMPTS => {}
             Err(error) => return Err(error.into()),
         }
     }
@@ -106,12 +105,7 @@ pub fn stored_node_record(dir: &Path) -> Result<Option<NodeRecord>, StartError> 
         attempts_left -= 1;
         let view = match disk::view_before_start(dir) {
             Err(StorageError::NotADataDirectory { .. }) => return Ok(None),
-            // A node that still runs there has removed the file.
-            Err(StorageError::Io { source, .. })
-                if source.kind() == std::io::ErrorKind::NotFound && attempts_left > 0 =>
-            {
-                continue
-            }
+            Err(error) if error.may_be_a_race() && attempts_left > 0 => continue,
             view => view?,
         };
         let stored = view.log.as_ref().and_then(|log| log.node_records.get(identity::KEY));

@@ -147,6 +147,15 @@ fn a_view_becomes_invalid_when_the_list_of_files_changes() {
 }
 
 #[test]
+fn a_file_that_becomes_shorter_while_it_is_read_is_read_again() {
+    let shortened = std::io::Cursor::new([0; 8]);
+    let cause = super::torn_batch::find_first_torn_in(shortened, 4096, 0).unwrap_err();
+    let error = |cause| crate::storage::file_error::io(std::path::Path::new("log"), "read", cause);
+    assert!(error(cause).may_be_a_race());
+    assert!(!error(std::io::ErrorKind::PermissionDenied.into()).may_be_a_race());
+}
+
+#[test]
 fn a_busy_log_is_never_reported_as_damaged() {
     let dir = tempfile::tempdir().unwrap();
     let (mut writer, reader, _) = open_small(dir.path());
@@ -158,8 +167,7 @@ fn a_busy_log_is_never_reported_as_damaged() {
         while !is_stopped.load(std::sync::atomic::Ordering::Acquire) || valid_views == 0 {
             let view = match view(&data_dir) {
                 Ok(view) => view,
-                // The file was purged after it was listed.
-                Err(StorageError::Io { source, .. }) if source.kind() == std::io::ErrorKind::NotFound => continue,
+                Err(error) if error.may_be_a_race() => continue,
                 Err(error) => panic!("{error}"),
             };
             if !view.is_still_valid(&data_dir).unwrap() {
