@@ -121,6 +121,7 @@ class Dict(Replicated, Generic[V]):
         self, key: str, n: int = 1, ttl: float | None = None, *, renew: bool = False, create: bool = True
     ) -> int:
         """Add `n` to a whole number, and return the sum. The value is an `int`, or its digits as `str` or `bytes`.
+        Where only `float` is declared, it may be a whole one.
 
         A key keeps its expiry, so `await hits.increment(user, ttl=60)` counts per minute: `ttl` is for a new key, which
         begins at 0. With `renew`, an existing key gets this `ttl` too.
@@ -132,6 +133,9 @@ class Dict(Replicated, Generic[V]):
         if is_new and not create:
             raise KeyError(key)
         former = self._zero() if is_new else self._items[key]
+        # A `Dict[int]` may have become a `Dict[float]`, whose log still has increments.
+        if type(former) is float and former.is_integer() and self._reads_as_float(int(former)):
+            former = int(former)
         total = _whole_number(key, former) + n
         if not -(2**63) <= total < 2**63:
             raise OverflowError(f"{total} needs over 64 bits")
@@ -237,7 +241,10 @@ class Dict(Replicated, Generic[V]):
     def _zero(self) -> object:
         """Return 0 in the first form that the declared type of the values allows."""
         allowed = plain_types(self._schema().tables["_items"])
-        return next((zero for zero in (0, "0", b"0") if type(zero) in allowed), None if allowed else 0)
+        return next((zero for zero in (0, "0", b"0", 0.0) if type(zero) in allowed), None if allowed else 0)
+
+    def _reads_as_float(self, number: int) -> bool:
+        return type(self._items._read(encoder()(number))) is float
 
     def _store(self, key: str, value: V) -> None:
         self._items[key] = value

@@ -78,13 +78,28 @@ async def test_a_lease_survives_json_and_is_not_granted_twice(
         assert await jobs.done(int(float(job.lease)))
 
 
-async def test_a_replay_that_reaches_another_verdict_is_refused(tmp_path: pathlib.Path) -> None:
+async def test_a_replay_that_reaches_another_verdict_is_refused(
+    tmp_path: pathlib.Path, monkeypatch: pytest.MonkeyPatch
+) -> None:
     numbers = Dict[int]()
     async with node_with(tmp_path, numbers=numbers) as node:
         await node.transact(lambda t: t.write(numbers.increment, "a"))
         assert node._replay is not None
         node._replay.store()
         await numbers.put("after the check", 1)
+    monkeypatch.setattr(Dict, "_zero", lambda _: None)  # in this build, the increment fails
     with pytest.raises(aioraft.FatalError, match="another result"):
-        async with node_with(tmp_path, numbers=Dict[float]()) as node:  # a float cannot be incremented
+        async with node_with(tmp_path, numbers=Dict[int]()) as node:
             await node.read_barrier()
+
+
+@pytest.mark.parametrize("wider", [float, float | None, Annotated[float, "wider"], int | float])
+async def test_increments_in_the_log_stay_when_their_type_is_widened(wider: Any, tmp_path: pathlib.Path) -> None:
+    numbers = Dict[int]()
+    async with node_with(tmp_path, numbers=numbers) as node:
+        await numbers.increment("a", 2)
+        await node.transact(lambda t: t.write(numbers.increment, "a", 3))
+    widened = Dict[wider]()
+    async with node_with(tmp_path, numbers=widened):
+        assert await widened.get("a") == 5
+        assert await widened.increment("a") == 6

@@ -42,7 +42,7 @@ def test_the_sum_has_the_declared_type(kind: Any, stored: object) -> None:
         (int, 1, {"ttl": 0, "renew": True}, ValueError),
         (int, None, {"ttl": -1}, ValueError),
         (int, None, {"create": False}, KeyError),
-        (float, None, {}, ValueError),
+        (float, 1.5, {}, ValueError),
         (list[int], None, {}, ValueError),
         (Literal[0], 0, {}, ValueError),
     ],
