@@ -27,7 +27,7 @@ from ._process import UNCHECKED_BYTES, Gauge
 
 if TYPE_CHECKING:
     from .._config import Config
-    from .._core import Core, Entry
+    from .._core import Core
 
 __all__ = ["ROW_BYTES", "Budget", "Need", "Size", "Verdict"]
 
@@ -197,11 +197,11 @@ class Budget:
             if size_bytes:
                 promises.setdefault(key, []).append((size_bytes, expiry))
 
-    def settle(self, entries: Iterable[Entry]) -> None:
-        """End the promises for these applied entries."""
+    def settle(self, commands: Iterable[bytes]) -> None:
+        """End the promises for these commands, which are applied or given up."""
         promises = self.promises
-        for entry in entries:
-            if (same := promises.get(key := hash(entry.data))) is not None:
+        for key in map(hash, commands):
+            if (same := promises.get(key)) is not None:
                 self.ended_bytes += same.pop()[0]
                 if not same:
                     del promises[key]

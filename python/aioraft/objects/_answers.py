@@ -7,6 +7,7 @@ a node has no memory.
 
 from __future__ import annotations
 
+from collections import defaultdict
 from collections.abc import Callable, Mapping
 from typing import Any
 
@@ -14,9 +15,9 @@ from .._errors import ConfigError, MemoryLimitError, safe_repr
 from ._caller import Caller
 from ._gate import to_client
 from ._growth import check_decodable
-from ._headers import command_header, split_header
+from ._headers import command_header
 from ._lookup import check_generation, find_target, unknown_method_error
-from ._methods import Method, Methods
+from ._methods import Methods
 from ._remote import Admission
 from ._replicated import Replicated, Signature
 from ._stored_types import GENERATION
@@ -67,32 +68,42 @@ class Answers:
 
     def admits_all(self, entries: list[bytes], caller: Caller, *, is_trial: bool = False) -> bool:
         """Return whether every voter can apply all these commands of a client. After a trial they are not proposed."""
-        methods = list[Method]()
+        by_head = defaultdict[bytes, list[bytes]](list)
         for data in entries:
-            method = self._methods.by_head.get(split_header(data)[0])
-            if method is None or method.is_former:
-                return data.startswith((COMMIT, GUARDED)) and not is_trial and self._admits_mixed(entries, caller)
-            methods.append(method)
-        # This comes first, because decoding takes memory.
-        sizes = caller.gate.check_all(zip(methods, entries, strict=True), is_trial=is_trial)
+            by_head[data and data[: data[0] + 1]].append(data)
+        promised = list[bytes]()
+        try:
+            for head, commands in by_head.items():
+                if head in (COMMIT, GUARDED):
+                    for data in commands:
+                        if is_trial or self._channel().admission.admit(data) is not None:
+                            return False
+                        promised.append(data)
+                elif not self._admits_calls(head, commands, caller, is_trial=is_trial):
+                    return False
+                elif not is_trial:
+                    promised += commands
+            promised.clear()
+            return True
+        finally:
+            caller.gate.budget.settle(promised)  # none is proposed, and the client asks again for each
+
+    def _admits_calls(self, head: bytes, commands: list[bytes], caller: Caller, *, is_trial: bool) -> bool:
+        """As `admits_all`, for calls of one method."""
+        method = self._methods.by_head.get(head)
+        if method is None or method.is_former or caller.lacking(method):
+            return False
+        sizes = caller.gate.check_all(method, commands, is_trial=is_trial)  # first, because decoding takes memory
         if sizes is None:
             return False
+        check, start = method.signature.check, len(head)
         try:
-            for method, data in zip(methods, entries, strict=True):
-                method.signature.check(data[len(method.head) :])
+            for data in commands:
+                check(data[start:])
         except ValueError:
             return False
-        if any(caller.lacking(method) for method in set(methods)):
-            return False
-        caller.gate.budget.promise(entries, sizes)
+        caller.gate.budget.promise(commands, sizes)
         return True
-
-    def _admits_mixed(self, entries: list[bytes], caller: Caller) -> bool:
-        """As `admits_all`, if there are transactions or guarded commands among them."""
-        plain = [data for data in entries if not data.startswith((COMMIT, GUARDED))]
-        admit = self._channel().admission.admit
-        others = (data for data in entries if data.startswith((COMMIT, GUARDED)))
-        return all(admit(data) is None for data in others) and self.admits_all(plain, caller)
 
     def _admit(
         self, target: Replicated, command: str, calls: list[tuple[int, bytes]], caller: Caller | None

@@ -44,7 +44,7 @@ class Gate:
         if not self._has_ended:
             self.budget.changed.add(self)
             if self.budget.promises:
-                self.budget.settle(entries)
+                self.budget.settle([entry.data for entry in entries])
 
     def end(self) -> None:
         self._has_ended = True
@@ -81,17 +81,17 @@ class Gate:
             self.budget.count_refusal(error)
             raise
 
-    def check_all(self, commands: Iterable[tuple[Method, bytes]], *, is_trial: bool) -> list[int] | None:
+    def check_all(self, method: Method, commands: list[bytes], *, is_trial: bool) -> list[int] | None:
         """Return what `check` returns for each command, if all of them may be proposed now. In a trial they count for
         nothing, and it is enough that none is refused.
         """
         budget, sizes = self.budget, list[int]()
-        size_bytes: int | None
+        has_room = budget.taken_bytes + len(commands) * method.short_growth_bytes <= budget.allowance_bytes
+        if has_room and max(map(len, commands)) <= method.short_bytes:
+            return [0 if is_trial else method.short_growth_bytes] * len(commands)
         try:
-            for method, data in commands:
-                size_bytes = method.short_growth_bytes
-                if len(data) > method.short_bytes or budget.taken_bytes + size_bytes > budget.allowance_bytes:
-                    size_bytes = self._check(method, data)
+            for data in commands:
+                size_bytes = self._check(method, data)
                 if is_trial:
                     size_bytes = 0
                 elif size_bytes is None:
@@ -114,41 +114,36 @@ class Gate:
         else:
             if not size_bytes or budget.taken_bytes + size_bytes <= budget.allowance_bytes:
                 return size_bytes
-        calls = [(method, data[len(method.head) :]) for method, data in commands]
-        growth, transient, values, _ = zip(*(it.growth.need(it.target, data) for it, data in calls), strict=True)
-        need = Need(sum(growth) + extra_bytes, sum(transient), max(values), can_wait=True)
         try:
-            try:
-                verdict = budget.judge(what, need, self._voters)
-            except MemoryLimitError:
-                need = need._replace(growth_bytes=extra_bytes)
-                verdict = budget.judge(what, need, self._voters)
-                if not all(_adds_nothing(method, arguments) for method, arguments in calls):
-                    raise
+            return self._judge(what, commands, extra_bytes)
         except MemoryLimitError as error:
             budget.count_refusal(error)
             raise
-        return None if verdict is Verdict.WAIT else need.growth_bytes + ENTRY_COPIES * sum(len(it) for _, it in calls)
 
     def _check(self, method: Method, data: bytes) -> int | None:
         if len(data) <= SMALL_BYTES and method.growth.has_fixed_rows:
             size_bytes = method.growth.most_bytes(len(data))
             if not size_bytes or self.budget.taken_bytes + size_bytes <= self.budget.allowance_bytes:
                 return size_bytes
-        what, arguments = method.signature.what, data[len(method.head) :]
-        need = method.growth.need(method.target, arguments)
+        return self._judge(method.signature.what, [(method, data)], 0)
+
+    def _judge(self, what: str, commands: list[tuple[Method, bytes]], extra_bytes: int) -> int | None:
+        calls = [(method, data[len(method.head) :]) for method, data in commands]
+        entry_bytes = sum(len(arguments) for _, arguments in calls)
+        growth, transient, values, waits = zip(*(it.growth.need(it.target, data) for it, data in calls), strict=True)
+        need = Need(sum(growth) + extra_bytes, sum(transient), max(values), can_wait=any(waits) or extra_bytes > 0)
         try:
             verdict = self.budget.judge(what, need, self._voters)
         except MemoryLimitError:
-            if method.growth.unless is None:
+            if all(method.growth.unless is None for method, _ in calls):
                 raise
-            need = need._replace(growth_bytes=0, can_wait=len(data) > SMALL_BYTES)
-            verdict = self.budget.judge(what, need, self._voters)  # this also shows that it can be decoded
-            if not _adds_nothing(method, arguments):
+            need = need._replace(growth_bytes=extra_bytes, can_wait=entry_bytes > SMALL_BYTES or extra_bytes > 0)
+            verdict = self.budget.judge(what, need, self._voters)  # this also shows that they can be decoded
+            if not all(_adds_nothing(method, arguments) for method, arguments in calls):
                 raise
         if verdict is Verdict.WAIT:
             return None
-        return need.growth_bytes + ENTRY_COPIES * len(arguments) if need.can_wait else 0
+        return need.growth_bytes + ENTRY_COPIES * entry_bytes if need.can_wait else 0
 
     def _voters(self) -> list[int]:
         return [node_id for node_id, member in self._node.members().items() if member.votes]

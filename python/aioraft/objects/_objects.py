@@ -301,8 +301,6 @@ class Objects(StateMachine[Any]):
             return self.targets
         heads = {(data := entry.data)[: data[0] + 1] for entry in entries if entry.kind == OBJECT}
         heads -= {COMMIT, GUARDED}  # see `decode_step`
-        if not heads <= self._methods.by_head.keys():  # not the command of one object
-            return self.targets
         return {self._methods.by_head[head].target._name for head in heads}
 
     def _update_decoders(self) -> None:

@@ -25,6 +25,8 @@ from aioraft._memory import _budget, _system
 from aioraft._web._refusals import refusal_for
 from aioraft._web._report import report
 from aioraft.objects import Counter, Dict, List, Map, Objects, Queue, Set, Table
+from aioraft.objects._transactions._channels import _entry_of
+from aioraft.objects._transactions._records import Guarded
 from aioraft.prometheus import RaftCollector
 from aioraft.testing import TEST_CONFIG, Cluster
 from typed import Typed
@@ -406,3 +408,24 @@ async def test_a_value_that_is_too_large_does_not_wait_for_deleted_memory(monkey
         await keys.clear()
         with pytest.raises(MemoryLimitError, match="split the value"):
             await keys.put("large", "v" * (5 * MIB))
+
+
+async def test_a_declined_batch_keeps_no_memory_reserved(monkeypatch: pytest.MonkeyPatch) -> None:
+    async with alone_with(monkeypatch, 512) as cluster:
+        objects: Any = Counter.on(cluster.nodes[0], "hits")._home
+        budget, _ = cluster.nodes[0]._budget_for_log()
+        put = bytes(Dict[Any].put.encode("dict", "a", 1))
+        valid = [put, _entry_of(Guarded(put, None))]
+        assert not objects.admits_commands([*valid, b""])
+        assert budget.taken_bytes == budget.ended_bytes
+        assert objects.admits_commands(valid)
+        assert budget.taken_bytes > budget.ended_bytes
+
+
+async def test_a_transaction_that_only_deletes_waits_for_no_memory(monkeypatch: pytest.MonkeyPatch) -> None:
+    async with alone_with(monkeypatch, 512) as cluster:
+        node = cluster.nodes[0]
+        keys = Dict[Any].on(node, "dict")
+        await keys.put(VALUE, 1)
+        node._budget_for_log()[0].promise([b"in flight"], [512 * MIB])
+        assert await node.transact(lambda t: t.on(keys).delete(VALUE), timeout=5)
