@@ -48,11 +48,27 @@ WORKERS ?= 3
 .DEFAULT_GOAL := help
 .PHONY: help demo test test-rust test-bridge test-python test-browser test-chaos test-upgrade test-large sim sim-mutants nightly verify verify-rust verify-python verify-features fix bench bench-peers bench-calls bench-raw bench-growth bench-long instructions fuzz soak raw-calls chaos judge exits constraints stubs audit build optimised docs venv wheel wheel-manylinux test-pythons wheels sdist check-macos test-alerts test-frameworks test-patroni bench-failover test-lowest clean
 
+##@ Start
+
 help: ## Show this list
-	@sed -n 's/^\([a-z-]*\):.*## \(.*\)/  \1\t\2/p' $(MAKEFILE_LIST) | expand -t 16
+	@sed -n -e 's/^##@ \(.*\)/\1:/p' -e 's/^\([a-z-]*\):.*## \(.*\)/  \1\t\2/p' $(MAKEFILE_LIST) | expand -t 20
 
 demo: build ## Run three processes, and kill their leader half-way (ARGS="--input FILE --out DIR")
 	@$(BIN)/python examples/demo.py $(ARGS)
+
+# With the same checks and features as the Rust tests, so both share the compiled core and io. It compiles in half the time of a wheel, and runs an eighth slower.
+build: $(BUILD_TOOLS) ## Build the extension module into .venv, for tests and trials
+	@test -d target/release || echo "Building aioraft and what it depends on; the first time this takes some minutes." >&2
+	@$(DEVELOP) --features aioraft-io/mutants --config .ci/checked.toml </dev/null >&2
+
+docs: $(DOCS_TOOLS) build ## Build README and docs/ as HTML in target/docs; fails on warnings, and on public names missing from the reference
+	@$(BIN)/python -m sphinx --fail-on-warning --keep-going --quiet -c docs . target/docs
+	@echo "target/docs/README.html"
+
+clean: ## Remove what was built
+	rm -rf target dist $(VENV) .tools .demo
+
+##@ Before a commit
 
 test: test-rust test-python ## Run the Rust and Python tests: the whole API, every rule and every fault once
 
@@ -65,17 +81,41 @@ test-bridge: $(BUILD_TOOLS)
 	if [ -n "$$libdir" ] && ls "$$libdir"/libpython3.*.so >/dev/null 2>&1; then LD_LIBRARY_PATH="$$libdir" cargo test $(CHECKED) --package aioraft --lib bridge; \
 	else echo "this Python has no libpython to link with: the bridge is tested by pytest alone"; fi
 
-# SEED=x replays one seed (EDITION=n: with version n of the generator; TELL=1: printing every event).
-# FROM=x starts at that seed instead of a random one.
-sim: $(BUILD_TOOLS) ## Run the simulator with all faults and checkers (SEEDS=n FROM=seed, or SEED=x to replay one)
-	@cargo run --quiet $(SIM) --example sim -- \
-		$(if $(SEED),$(if $(TELL),tell,seed) $(SEED) $(EDITION),seeds $(SEEDS) $(or $(FROM),new) $(SECONDS))
-
-sim-mutants: $(BUILD_TOOLS) ## Inject deliberate bugs, and show which of the simulator's checkers finds each, and how soon
-	@cargo run --quiet $(SIM) --example sim -- mutants
-
 test-python: venv build
 	$(BIN)/python -m pytest -n $(WORKERS) --dist worksteal $(ARGS)
+
+# The Python checkers use one core each, and so does the last, long crate of a Rust build: in parallel they use two.
+verify: venv build ## Check formatting, lints, types, links in comments and stubs; changes nothing
+	@$(MAKE) --no-print-directory --jobs 2 --output-sync=target verify-rust verify-python
+
+verify-rust:
+	cargo fmt --check --all
+	cargo fmt --check --manifest-path fuzz/Cargo.toml
+	cargo clippy --release --workspace --all-targets --features aioraft-sim/mutants,aioraft/echo,aioraft-benches/times -- -D warnings
+	RUSTDOCFLAGS='-D warnings' cargo doc --release --no-deps --document-private-items --features aioraft-sim/mutants,echo
+	rm -rf target/stubs
+	$(STUBS) --out target/stubs
+	diff -ru target/stubs stubs
+
+verify-python:
+	$(BIN)/ruff check .
+	$(BIN)/ruff format --check .
+	$(BIN)/zizmor --quiet --offline --pedantic .github
+	$(BIN)/mypy
+	$(BIN)/python -m pytest -q $(SHOWN_TYPES)
+	$(BIN)/pyright --pythonpath $(BIN)/python
+	$(BIN)/python -m mypy.stubtest --mypy-config-file pyproject.toml --allowlist .ci/stubtest-allowlist aioraft
+
+fix: venv ## Format, and apply the linters' automatic fixes
+	cargo fmt --all
+	cargo fmt --manifest-path fuzz/Cargo.toml
+	$(BIN)/ruff check --fix .
+	$(BIN)/ruff format .
+
+stubs: $(BUILD_TOOLS) ## Regenerate the stubs of the extension module from the Rust sources
+	$(STUBS) --out stubs
+
+##@ Test with other software and releases
 
 # Uses the options of `make build`, so that both share the compiled code.
 test-pythons: $(BUILD_TOOLS) ## Run quick tests with every installed Python from 3.11 on (ARGS=tests/python/unit)
@@ -114,54 +154,54 @@ test-upgrade: venv build ## Build the former release from git, and test a rollin
 		python -m zipfile -e dist/*.whl package; }
 	AIORAFT_FORMER=$(CURDIR)/target/former/$(FORMER)/package $(BIN)/python -m pytest $(or $(ARGS),tests/upgrade)
 
-test-large: venv build ## Take, send and restore a snapshot of 1 GiB, and a database of 3 GiB (needs 20 GiB of disk); prints stalls, memory and the latency of proposals
-	AIORAFT_NIGHTLY=1 AIORAFT_STATE_MIB=1024 $(BIN)/python -m pytest -rP tests/python/processes/test_snapshot_size.py tests/python/processes/test_snapshot_transfer.py
-	AIORAFT_DATABASE_MIB=3072 $(BIN)/python -m pytest -rP tests/python/processes/test_large_database.py
-
 test-lowest: venv build ## Test with the oldest allowed versions of pytest and of the extras' dependencies
 	$(BIN)/python .ci/lowest.py
 
-test-chaos: venv build judge ## Test that `make chaos` detects violations
-	$(BIN)/python -m pytest tests/chaos
+##@ Search for rare failures
 
 nightly: venv ## Run the long checks, for hours; continues after a failure and ends with a table (STAGES="sim chaos" SECONDS=60)
 	@$(BIN)/python .ci/nightly.py $(STAGES) $(if $(SECONDS),--seconds $(SECONDS))
 
-# The Python checkers use one core each, and so does the last, long crate of a Rust build: in parallel they use two.
-verify: venv build ## Check formatting, lints, types, links in comments and stubs; changes nothing
-	@$(MAKE) --no-print-directory --jobs 2 --output-sync=target verify-rust verify-python
+# SEED=x replays one seed (EDITION=n: with version n of the generator; TELL=1: printing every event).
+# FROM=x starts at that seed instead of a random one.
+sim: $(BUILD_TOOLS) ## Run the simulator with all faults and checkers (SEEDS=n FROM=seed, or SEED=x to replay one)
+	@cargo run --quiet $(SIM) --example sim -- \
+		$(if $(SEED),$(if $(TELL),tell,seed) $(SEED) $(EDITION),seeds $(SEEDS) $(or $(FROM),new) $(SECONDS))
 
-verify-rust:
-	cargo fmt --check --all
-	cargo fmt --check --manifest-path fuzz/Cargo.toml
-	cargo clippy --release --workspace --all-targets --features aioraft-sim/mutants,aioraft/echo,aioraft-benches/times -- -D warnings
-	RUSTDOCFLAGS='-D warnings' cargo doc --release --no-deps --document-private-items --features aioraft-sim/mutants,echo
-	rm -rf target/stubs
-	$(STUBS) --out target/stubs
-	diff -ru target/stubs stubs
+sim-mutants: $(BUILD_TOOLS) ## Inject deliberate bugs, and show which of the simulator's checkers finds each, and how soon
+	@cargo run --quiet $(SIM) --example sim -- mutants
 
-verify-python:
-	$(BIN)/ruff check .
-	$(BIN)/ruff format --check .
-	$(BIN)/zizmor --quiet --offline --pedantic .github
-	$(BIN)/mypy
-	$(BIN)/python -m pytest -q $(SHOWN_TYPES)
-	$(BIN)/pyright --pythonpath $(BIN)/python
-	$(BIN)/python -m mypy.stubtest --mypy-config-file pyproject.toml --allowlist .ci/stubtest-allowlist aioraft
+test-large: venv build ## Take, send and restore a snapshot of 1 GiB, and a database of 3 GiB (needs 20 GiB of disk); prints stalls, memory and the latency of proposals
+	AIORAFT_NIGHTLY=1 AIORAFT_STATE_MIB=1024 $(BIN)/python -m pytest -rP tests/python/processes/test_snapshot_size.py tests/python/processes/test_snapshot_transfer.py
+	AIORAFT_DATABASE_MIB=3072 $(BIN)/python -m pytest -rP tests/python/processes/test_large_database.py
 
-verify-features: $(BUILD_TOOLS) ## Lint each set of features by itself
-	for package in aioraft-core aioraft-io aioraft-sim aioraft; do cargo clippy --release --package $$package -- -D warnings || exit 1; done
+test-chaos: venv build judge ## Test that `make chaos` detects violations
+	$(BIN)/python -m pytest tests/chaos
 
-# On Linux, the macOS code can only be type-checked.
-check-macos: venv $(WHEEL_TOOLS) ## Type-check Rust and Python for macOS, on arm64 and x86_64
-	$(BIN)/python .ci/cross.py check macos-arm64 macos-x86_64
-	$(BIN)/mypy --platform darwin python
+fuzz: $(BUILD_TOOLS) .tools/bin/cargo-fuzz ## Fuzz frames, the handshake, log records, snapshots and the engine (SECONDS=1200 for each; needs a nightly Rust)
+	@for target in frames handshake log_records snapshots peers; do \
+		RUSTUP_TOOLCHAIN=$${RUSTUP_TOOLCHAIN:-nightly} .tools/bin/cargo-fuzz run --fuzz-dir fuzz --sanitizer none $$target -- -max_total_time=$(or $(SECONDS),1200) -print_final_stats=1 || exit 1; \
+	done
 
-fix: venv ## Format, and apply the linters' automatic fixes
-	cargo fmt --all
-	cargo fmt --manifest-path fuzz/Cargo.toml
-	$(BIN)/ruff check --fix .
-	$(BIN)/ruff format .
+soak: build ## Run three processes under faults; check for leaks and for lost or repeated commands (SECONDS=3600)
+	@$(BIN)/python tests/soak/soak.py --seconds $(or $(SECONDS),3600)
+
+raw-calls: venv build ## Call aioraft.raw at random; no call may crash the process or hang (SECONDS=3600)
+	@$(BIN)/python tests/soak/raw_calls_soak.py --seconds $(or $(SECONDS),3600)
+
+chaos: build judge ## Make processes, disks and links fail, and check linearizability (SECONDS=600 NODES=5 SEED=x)
+	@$(BIN)/python tests/chaos/chaos.py --seconds $(or $(SECONDS),600) --nodes $(or $(NODES),5) $(if $(SEED),--seed $(SEED))
+
+judge: $(BUILD_TOOLS)
+	@cargo build --quiet $(WORLD) --example sim
+
+exits: venv build ## Repeat the tests that interrupt a node or end its process (RUNS=200)
+	AIORAFT_EXIT_RUNS=$(or $(RUNS),200) $(BIN)/python -m pytest -n $(WORKERS) --dist worksteal --timeout 3600 -rP tests/python/processes/test_node_exit.py tests/python/processes/test_core_exit.py
+
+##@ Measure
+
+optimised: $(BUILD_TOOLS) ## Like `make build`, but optimised like a wheel, for measurements
+	@$(DEVELOP) </dev/null >&2
 
 bench: $(BUILD_TOOLS) optimised ## Measure hot paths, the bridge alone, one node, three processes and failover (ARGS="--rounds 3 --seconds 3")
 	@rm -rf target/criterion
@@ -192,25 +232,15 @@ bench-raw: optimised ## Compare aioraft.raw with raft-rs without Python, in alte
 	cargo build --quiet --release --package aioraft-benches --bin raw_pump
 	@$(BIN)/python benches/raw_pump.py $(ARGS)
 
-fuzz: $(BUILD_TOOLS) .tools/bin/cargo-fuzz ## Fuzz frames, the handshake, log records, snapshots and the engine (SECONDS=1200 for each; needs a nightly Rust)
-	@for target in frames handshake log_records snapshots peers; do \
-		RUSTUP_TOOLCHAIN=$${RUSTUP_TOOLCHAIN:-nightly} .tools/bin/cargo-fuzz run --fuzz-dir fuzz --sanitizer none $$target -- -max_total_time=$(or $(SECONDS),1200) -print_final_stats=1 || exit 1; \
-	done
+##@ Release
 
-soak: build ## Run three processes under faults; check for leaks and for lost or repeated commands (SECONDS=3600)
-	@$(BIN)/python tests/soak/soak.py --seconds $(or $(SECONDS),3600)
+verify-features: $(BUILD_TOOLS) ## Lint each set of features by itself
+	for package in aioraft-core aioraft-io aioraft-sim aioraft; do cargo clippy --release --package $$package -- -D warnings || exit 1; done
 
-raw-calls: venv build ## Call aioraft.raw at random; no call may crash the process or hang (SECONDS=3600)
-	@$(BIN)/python tests/soak/raw_calls_soak.py --seconds $(or $(SECONDS),3600)
-
-chaos: build judge ## Make processes, disks and links fail, and check linearizability (SECONDS=600 NODES=5 SEED=x)
-	@$(BIN)/python tests/chaos/chaos.py --seconds $(or $(SECONDS),600) --nodes $(or $(NODES),5) $(if $(SEED),--seed $(SEED))
-
-judge: $(BUILD_TOOLS)
-	@cargo build --quiet $(WORLD) --example sim
-
-exits: venv build ## Repeat the tests that interrupt a node or end its process (RUNS=200)
-	AIORAFT_EXIT_RUNS=$(or $(RUNS),200) $(BIN)/python -m pytest -n $(WORKERS) --dist worksteal --timeout 3600 -rP tests/python/processes/test_node_exit.py tests/python/processes/test_core_exit.py
+# On Linux, the macOS code can only be type-checked.
+check-macos: venv $(WHEEL_TOOLS) ## Type-check Rust and Python for macOS, on arm64 and x86_64
+	$(BIN)/python .ci/cross.py check macos-arm64 macos-x86_64
+	$(BIN)/mypy --platform darwin python
 
 # Later versions of cryptography have no wheels for Intel Macs, on which the release job runs tests.
 constraints: ## Update .ci/constraints.txt to the newest version of every tool
@@ -221,23 +251,8 @@ constraints: ## Update .ci/constraints.txt to the newest version of every tool
 	@target/newest/bin/python -m pip freeze --all --exclude setuptools | sed '/^cryptography==/s/$$/; sys_platform != "darwin" or platform_machine != "x86_64"/' >.ci/constraints.txt
 	@echo 'cryptography==48.0.1; sys_platform == "darwin" and platform_machine == "x86_64"' >>.ci/constraints.txt
 
-stubs: $(BUILD_TOOLS) ## Regenerate the stubs of the extension module from the Rust sources
-	$(STUBS) --out stubs
-
 audit: venv .tools/bin/cargo-deny ## Check the known vulnerabilities, licenses and sources of the dependencies
 	@PATH="$(CURDIR)/.tools/bin:$$PATH" BIN=$(BIN) .ci/audit
-
-# With the same checks and features as the Rust tests, so both share the compiled core and io. It compiles in half the time of a wheel, and runs an eighth slower.
-build: $(BUILD_TOOLS) ## Build the extension module into .venv, for tests and trials
-	@test -d target/release || echo "Building aioraft and what it depends on; the first time this takes some minutes." >&2
-	@$(DEVELOP) --features aioraft-io/mutants --config .ci/checked.toml </dev/null >&2
-
-optimised: $(BUILD_TOOLS) ## Like `make build`, but optimised like a wheel, for measurements
-	@$(DEVELOP) </dev/null >&2
-
-docs: $(DOCS_TOOLS) build ## Build README and docs/ as HTML in target/docs; fails on warnings, and on public names missing from the reference
-	@$(BIN)/python -m sphinx --fail-on-warning --keep-going --quiet -c docs . target/docs
-	@echo "target/docs/README.html"
 
 # Without the virtual environment on PATH, as pip is used elsewhere.
 wheel: $(BUILD_TOOLS) ## Build a wheel into dist/ as `pip install .` does, and check it
@@ -307,6 +322,3 @@ $(WHEEL_TOOLS): $(BUILD_TOOLS)
 
 .tools/bin/cargo-deny:
 	cargo install --locked --root .tools cargo-deny
-
-clean: ## Remove what was built
-	rm -rf target dist $(VENV) .tools .demo
