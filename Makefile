@@ -36,8 +36,7 @@ STUBS = $(BIN)/maturin generate-stubs --features stubs --profile release $(forea
 DEVELOP = PIP_QUIET=1 VIRTUAL_ENV=$(CURDIR)/$(VENV) $(BIN)/maturin develop --release --features echo --group build --extras cli,objects
 
 # Type checks of the programs in README and docs. They are marked as nightly, but a test that is named always runs.
-SHOWN_TYPES := tests/python/documents/test_documents.py::test_the_programs_in_the_documents_pass_mypy \
-	tests/python/documents/test_tutorial.py::test_the_programs_in_the_tutorial_pass_mypy
+SHOWN_TYPES := tests/python/documents/test_documents.py::test_the_programs_in_the_documents_pass_mypy
 
 # The number of seeds that `make sim` runs.
 SEEDS ?= 1000
@@ -106,11 +105,12 @@ verify-python:
 	$(BIN)/pyright --pythonpath $(BIN)/python
 	$(BIN)/python -m mypy.stubtest --mypy-config-file pyproject.toml --allowlist .ci/stubtest-allowlist aioraft
 
-fix: venv ## Format, and apply the linters' automatic fixes
+fix: venv build ## Format, apply the linters' automatic fixes, and regenerate the pages of settings and metrics
 	cargo fmt --all
 	cargo fmt --manifest-path fuzz/Cargo.toml
 	$(BIN)/ruff check --fix .
 	$(BIN)/ruff format .
+	$(BIN)/python .ci/reference.py
 
 stubs: $(BUILD_TOOLS) ## Regenerate the stubs of the extension module from the Rust sources
 	$(STUBS) --out stubs

@@ -35,7 +35,7 @@ exclude_patterns = [
 ]
 
 site_map = {
-    "Tutorial": ["docs/tutorial", "docs/serve", "examples/README"],
+    "Tutorial": ["docs/tutorial", "docs/developing", "docs/serve", "examples/README"],
     "How to": [
         "docs/coordination",
         "docs/background",
@@ -43,11 +43,14 @@ site_map = {
         "docs/recipes",
         "docs/objects",
         "docs/transactions",
+        "docs/own-objects",
         "docs/changing-types",
         "docs/state-machines",
         "docs/changing-code",
         "docs/groups",
         "docs/web",
+        "docs/fastapi",
+        "docs/django",
         "docs/workers",
         "docs/clients",
         "docs/sync",
@@ -65,6 +68,9 @@ site_map = {
         "docs/errors",
         "docs/platforms",
         "docs/raw",
+        "docs/reference/settings",
+        "docs/reference/metrics",
+        "docs/reference/admin",
         "docs/reference/node",
         "docs/reference/objects",
         "docs/reference/coordination",

@@ -22,6 +22,8 @@ def setup(app: Sphinx) -> dict[str, bool]:
 def translate(_app: Sphinx, what: str, _name: str, _object: object, _options: object, lines: list[str]) -> None:
     if what == "module":  # drop the text from "Inside, " on, which describes private modules
         lines[:] = lines[: next((position for position, line in enumerate(lines) if line.startswith("Inside, ")), None)]
+    if what == "class" and "Fields:" in lines:  # the list for `help`; autodoc shows the fields itself
+        del lines[lines.index("Fields:") :]
     lines[:] = to_rst(lines)
 
 

@@ -26,6 +26,7 @@ Start reading at `_node`. `Node` passes most of its work to the core: the class 
 | `_config`, `_start` | settings, and checks of arguments; how a node binds its address and gets its id |
 | `_entries`, `_leadership`, `_status`, `_metrics` | turn the core's futures and raw data into the results of methods |
 | `_memory` | the process's memory limit; admits commands by the memory of the voters |
+| `_field_docs` | shows the docstrings of fields in `help` |
 | `_fences` | checks `holding=`, and turns it into the fence of a command |
 | `_pacing` | keeps calls from blocking the event loop; cancels the body of an `async with` |
 | `_state_machine` | the base class of an application's state |

@@ -37,6 +37,7 @@ from ._errors import (
     WrongLoopError,
 )
 from ._fences import Holding
+from ._field_docs import explain_fields
 from ._groups import ClientGroups, Group, Groups
 from ._leadership import Leadership, LeadershipChanges, Leading, Term
 from ._metrics import (
@@ -151,3 +152,5 @@ __all__ = [
     "query",
     "using",
 ]
+
+explain_fields(globals()[name] for name in __all__)

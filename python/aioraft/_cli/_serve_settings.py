@@ -53,9 +53,13 @@ class Http:
     """The section `http`. Raises `ConfigError`."""
 
     listen: str = "127.0.0.1:8000"
+    """The address for keys, health checks, metrics and the dashboard."""
     url: str | None = None
+    """This node's URL for browsers. The dashboard reads from every node that has one."""
     token: str | None = dataclasses.field(default=None, repr=False)
+    """The bearer token that requests for keys and objects need. Without one, every request is accepted."""
     insecure: bool = False
+    """Accepts other machines without a token, for example behind a proxy."""
 
     def __post_init__(self) -> None:
         from aioraft._web._origins import origin  # `aioraft --help` does not need it
@@ -85,6 +89,7 @@ class Log:
     """The section `log`. Raises `ConfigError`."""
 
     level: Literal["debug", "info", "warning", "error"] = "info"
+    """The lowest level that is logged: debug, info, warning or error."""
 
     def __post_init__(self) -> None:
         if self.level not in ("debug", "info", "warning", "error"):

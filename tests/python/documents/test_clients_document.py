@@ -26,6 +26,7 @@ async def test_a_client_of_the_shop(capsys: pytest.CaptureFixture[str]) -> None:
             objects = {"prices": Dict[float]()}
             node = aioraft.Node(id=number, members=members, data_dir=None, objects=objects, config=TEST_CONFIG)
             await nodes.enter_async_context(node)
+        await objects["prices"].put("bolt", 0.25)
         shown["nodes"] = list(members.values())
         await shown["main"]()
-    assert capsys.readouterr().out == "{'bolt': 0.5}\n"
+    assert capsys.readouterr().out == "{'bolt': 0.125}\n"

@@ -17,10 +17,7 @@ import yaml
 from markdown_it import MarkdownIt
 
 from aioraft import _cli
-from documents import ROOT, blocks, check_programs
-
-PAGES = (*ROOT.glob("*.md"), *ROOT.glob("docs/**/*.md"), *ROOT.glob("examples/**/*.md"))
-DOCUMENTS = sorted(str(path.relative_to(ROOT)) for path in PAGES)
+from documents import DOCUMENTS, ROOT, blocks, check_programs, files
 
 
 def run_elsewhere() -> set[tuple[str, str]]:
@@ -81,6 +78,8 @@ ONLY_CHECKED: tuple[tuple[str, Callable[[str], None], str], ...] = (
     ("rm -r data", nothing, "the same"),
     ("Ctrl-C node ", nothing, "the same"),
     ("pytest", nothing, "run by test_simulation_fixture.py"),
+    (". .venv/bin/activate", nothing, "test_lessons.py puts that environment on PATH"),
+    ("mkdir ../seats ", nothing, "test_lessons.py uses a temporary folder"),
     ("kubectl ", inner_command, "there is no Kubernetes in the tests"),
     ("ssh ", nothing, "there is no second machine in the tests"),
     ("cargo run ", cargo_example, "what it prints is for people"),
@@ -105,6 +104,8 @@ def test_every_block_is_run_or_checked(document: str, monkeypatch: pytest.Monkey
     for language, block in shown(document):
         if (document, language) in RUN_ELSEWHERE or language in OUTPUT_LANGUAGES or language == "{eval-rst}":
             continue
+        if files(document) and block in (*files(document).values(), *blocks(document, "console")):
+            continue  # test_lessons.py runs it
         if language == "yaml":
             assert list(yaml.safe_load_all(block)), block
             continue
@@ -131,13 +132,13 @@ def commands_in(block: str) -> list[str]:
 
 @pytest.mark.nightly  # `make verify` runs it too, with the other mypy checks
 def test_the_programs_in_the_documents_pass_mypy(tmp_path: pathlib.Path) -> None:
-    """One mypy run checks all programs, to save time.
-
-    The tutorial's programs import each other, so they have their own test.
-    """
+    """One mypy run checks all programs, to save time. So each file needs a name of its own."""
     programs: dict[str, str] = {}
+    for document in DOCUMENTS:
+        assert not programs.keys() & files(document).keys(), document
+        programs |= files(document)
     for document, language in RUN_ELSEWHERE:
-        if language == "python" and document not in ("docs/tutorial.md", "docs/kubernetes.md"):
+        if language == "python" and document != "docs/kubernetes.md":
             name = re.sub(r"\W", "_", document)
             programs |= {f"{name}_{place}.py": block for place, block in enumerate(blocks(document, language))}
     check_programs(programs, tmp_path)
@@ -160,7 +161,8 @@ def test_every_page_installs_in_the_same_way() -> None:
     ]
     for document in DOCUMENTS:
         for command in re.findall(r"pip install [^`\n]+", (ROOT / document).read_text()):
-            assert re.match(f"pip install ({'|'.join(ways)})", command), f"{document}: {command}"
+            is_ours = "aioraft" in command or "[" in command
+            assert not is_ours or re.match(f"pip install ({'|'.join(ways)})", command), f"{document}: {command}"
 
 
 def test_the_tests_that_the_rules_name_exist() -> None:

@@ -1,19 +1,20 @@
-"""docs/objects.md: its programs do what it says."""
+"""docs/objects.md and docs/own-objects.md: the functions that they show do what they say."""
 
 from __future__ import annotations
 
 import asyncio
-import re
 from typing import Any
 
 import pytest
 
-from aioraft.objects import Dict, Objects, Queue
-from aioraft.testing.plugin import RaftCluster, RaftSimulation
+from aioraft.objects import Objects, Queue
+from aioraft.testing.plugin import RaftCluster
 from beside import beside
-from documents import ROOT, blocks
+from documents import blocks, files
 
-ACCOUNTS, WAITING, MODELS, EXCEPTIONS = blocks("docs/objects.md", "python")
+WAITING, MODELS = blocks("docs/objects.md", "python")
+(EXCEPTIONS,) = blocks("docs/own-objects.md", "python")
+ACCOUNTS = files("docs/own-objects.md")["accounts.py"]
 
 
 def run(program: str) -> dict[str, Any]:
@@ -23,14 +24,10 @@ def run(program: str) -> dict[str, Any]:
 
 
 @pytest.mark.asyncio
-async def test_accounts(raft_cluster: RaftCluster, capsys: pytest.CaptureFixture[str]) -> None:
+async def test_waiting(raft_cluster: RaftCluster) -> None:
     shown = run(ACCOUNTS + WAITING)
     async with raft_cluster(3, lambda: Objects({"accounts": shown["Accounts"]()})) as cluster:
         accounts = shown["Accounts"].on(cluster.nodes[0], "accounts")
-        await shown["pay"](accounts)
-        assert capsys.readouterr().out == "200 of which this node knew 200\n"
-        assert not await accounts.transfer("ann", "bob", 301)
-        assert (await accounts.balance("ann"), await accounts.balance("bob")) == (300, 200)
         sent = asyncio.Queue[int]()
         async with beside(shown["show_balance"](accounts.balance, "eve", sent.put)):
             for cents in (5, 10):
@@ -49,11 +46,3 @@ async def test_models_and_exceptions(raft_cluster: RaftCluster, capsys: pytest.C
         await shown["work"](client)
         await shown["buy"](shown["Tickets"].on(client, "tickets"))
     assert capsys.readouterr().out == "Report(month=3)\nonly 2\n"
-
-
-def test_the_simulation(raft_simulation: RaftSimulation) -> None:
-    """Uses the state machine and the command from the page's text."""
-    text = (ROOT / "docs/objects.md").read_text(encoding="utf-8")
-    machine, command = re.findall(r"`(lambda: Objects[^`]+|Dict\S+\.encode[^`]+)`", text)
-    names = {"Dict": Dict, "Objects": Objects}
-    raft_simulation(3, eval(machine, names), command=lambda _: eval(command, names)).run(seconds=60)

@@ -15,20 +15,20 @@ from documents import ROOT, blocks, commands
 from processes import DEADLINE_S, reserved_addresses
 from terminals import interrupt, read, running
 
-REPORT, SHOP = blocks("README.md", "python")
+SHOP, REPORT = blocks("README.md", "python")
 COMMANDS = commands("README.md")
+PUT, GET = (command for command in COMMANDS if command.startswith("curl "))
 
 
 def test_every_command_is_known_and_tested() -> None:
-    demo, from_clone, from_git = COMMANDS[:3]
+    demo, test, from_clone, from_git = COMMANDS[:4]
+    assert test == "make test"
     assert demo == "make demo"  # test_examples.py tests the program that this command starts
     assert from_clone == "pip install '.[aiohttp,objects]'"  # as `make wheel` does
     assert from_git == from_clone.replace(".[", "aioraft[").replace("]", "] @ git+https://ADDRESS-OF-THIS-REPOSITORY")
-    *processes, put, get = COMMANDS[3:]
-    examples = ("one_of_three", "shop")
+    processes = [command for command in COMMANDS[4:] if command not in (PUT, GET)]
+    examples = ("shop", "one_of_three")
     assert processes == [f".venv/bin/python examples/{name}.py {number}" for name in examples for number in (1, 2, 3)]
-    assert put.startswith("curl ")
-    assert get.startswith("curl ")
 
 
 @pytest.mark.parametrize(("name", "shown"), [("one_of_three", REPORT), ("shop", SHOP)])
@@ -80,8 +80,8 @@ async def test_the_shop_example_serves_a_price_and_the_dashboard(tmp_path: pathl
         async with running("README.md", program, "examples/shop.py", tmp_path) as processes:
             for [said] in await asyncio.gather(*(read(process, 1) for process in processes)):
                 assert "Running on" in said
-            assert await run(here(COMMANDS[-2])) == "done\n"
-            assert await run(here(COMMANDS[-1])) == '{"bolt": 0.25}'
+            assert await run(here(PUT)) == "done\n"
+            assert await run(here(GET)) == '{"bolt": 0.25}'
             (page,) = re.findall(r"<(http://127\.\S+)>", (ROOT / "README.md").read_text())
             async with ClientSession() as session, session.get(here(page)) as response:
                 assert response.status == 200

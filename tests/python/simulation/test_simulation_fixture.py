@@ -331,7 +331,7 @@ def test_a_failure_that_is_expected_needs_no_second_process(pytester: pytest.Pyt
     run(pytester, "    import aioraft.testing\n" + test).assert_outcomes(passed=1)
 
 
-@pytest.mark.parametrize("place", range(6))
+@pytest.mark.parametrize("place", range(len(blocks("docs/testing.md", "python"))))
 def test_the_document_shows_tests_that_pass(pytester: pytest.Pytester, place: int) -> None:
     shown = blocks("docs/testing.md", "python")[place].replace("seconds=600", "seconds=60")
     pytester.makepyfile(shown)

@@ -8,10 +8,22 @@ import subprocess
 import sys
 
 ROOT = pathlib.Path(__file__).parents[3]
+_PAGES = (*ROOT.glob("*.md"), *ROOT.glob("docs/**/*.md"), *ROOT.glob("examples/**/*.md"))
+DOCUMENTS = sorted(path.relative_to(ROOT).as_posix() for path in _PAGES)
+_FILE_NAME = re.compile(r"# (\w+\.py)\n")
 
 
 def blocks(document: str, language: str) -> list[str]:
-    """Return the blocks of `language` in a document, in order."""
+    """Return the blocks of `language` in a document, in order, except its `files`."""
+    return [block for block in _fenced(document, language) if not _FILE_NAME.match(block)]
+
+
+def files(document: str) -> dict[str, str]:
+    """Return the programs whose first line names their file, by that name. test_lessons.py runs them."""
+    return {found[1]: block for block in _fenced(document, "python") if (found := _FILE_NAME.match(block))}
+
+
+def _fenced(document: str, language: str) -> list[str]:
     text = (ROOT / document).read_text(encoding="utf-8")
     return re.findall(rf"^```{language}\n(.*?)^```$", text, re.MULTILINE | re.DOTALL)
 
