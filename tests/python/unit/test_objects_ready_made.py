@@ -617,7 +617,7 @@ async def test_a_cancelled_get_that_fails_leaves_the_item_to_the_next_consumer(
     queue = queues(cluster)[0]
     taking, failing = asyncio.Event(), asyncio.Event()
 
-    async def fail(self: Queue[str], lease: float) -> None:
+    async def fail(self: Queue[str], lease: float, timeout: object) -> None:
         taking.set()
         await failing.wait()
         raise aioraft.ProposalTimeoutError("not in time")
