@@ -2,9 +2,7 @@
 //! submodule.
 
 /// The extension module behind the `aioraft` package. Private: use `aioraft` instead.
-// It has not been tested without a GIL: a free-threaded interpreter that imports it enables its GIL
-// (docs/platforms.md).
-#[pyo3::pymodule(gil_used = true)]
+#[pyo3::pymodule(gil_used = false)]
 pub mod _core {
     use pyo3::prelude::*;
 

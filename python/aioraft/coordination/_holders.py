@@ -198,10 +198,11 @@ class Claim:
         """Whether the claim was lost before its release. May be read from any thread, and is correct even while the
         event loop is blocked.
         """
-        return self._is_lost or (self.is_active and self.token != 0 and self.seconds_left() <= 0)
+        # In this order, because the loop's thread sets `_is_lost` before it clears `is_active`.
+        return (self.is_active and self.token != 0 and self.seconds_left() <= 0) or self._is_lost
 
     def seconds_left(self) -> float:
-        return 0.0 if self.lease is None else self.lease.seconds_left()
+        return 0.0 if (lease := self.lease) is None else lease.seconds_left()
 
     def mark_lost(self) -> None:
         """Mark the claim as lost, and call `on_lost`. Does nothing if it is already lost or released."""

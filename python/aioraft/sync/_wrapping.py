@@ -16,6 +16,7 @@ from __future__ import annotations
 
 import asyncio
 import contextlib
+import contextvars
 import functools
 import inspect
 import re
@@ -538,9 +539,10 @@ class LoopThread:
         """Start a loop and wait until it runs. After Ctrl-C, the next call uses this loop or starts another one."""
         check_threads()  # they may have been patched since the client was made
         started = threading.Event()
-        thread_args = asyncio.new_event_loop(), started
+        thread_args = self._run, asyncio.new_event_loop(), started
+        context = contextvars.Context()  # free-threaded CPython would pass on the first caller's, such as its request
         # A daemon, so that it still runs when `_close_all_loops` is called.
-        threading.Thread(target=self._run, args=thread_args, name="aioraft-sync", daemon=True).start()
+        threading.Thread(target=context.run, args=thread_args, name="aioraft-sync", daemon=True).start()
         started.wait()
         if self._loop is None:
             raise _closed_error()
@@ -670,9 +672,12 @@ class _Call:
         if not self.is_over:
             self._result, self._error, self.is_over = result, error, True
             self._calls.discard(self)
-            self.over.release()
-            if self.stopped is not None:
-                self.stopped.set()
+            try:  # noqa: SIM105 - every call gets here, and `suppress` is slow
+                self.over.release()
+            except RuntimeError:  # the closing loop and the calling thread have both failed the call
+                pass
+        if self.stopped is not None:
+            self.stopped.set()
 
     def interrupt(self) -> None:
         if self._task is None:

@@ -363,7 +363,8 @@ impl Core {
         let port = self.running_port(py)?;
         self.check_timeout(timeout)?;
         let mut state = self.state.lock();
-        if self.room_left(&state) == 0 {
+        // The loop's thread may have failed all calls since the check above, and would never end this one.
+        if self.room_left(&state) == 0 || state.lifecycle.check_running().is_err() {
             return Ok(false);
         }
         let proposal = state.calls.propose(call, command, times);
@@ -1010,8 +1011,8 @@ impl Core {
         }
     }
 
-    /// The driver's last status. Any thread may call this: no Python code runs while the state is locked, so a thread
-    /// with the GIL never waits for the lock.
+    /// The driver's last status. Any thread may call this: no Python code runs while the state is locked, so no
+    /// thread waits long for the lock.
     fn last_status(&self) -> Status {
         let mut last_status = match self.port.get() {
             Some(port) => port.status.lock().clone(),

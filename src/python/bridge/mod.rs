@@ -38,6 +38,11 @@
 //! only exception is large `bytes` of a snapshot: the driver's threads read them, and PyO3 releases them on the next
 //! thread that takes the GIL. Second, no Python code runs while the [`state`] of a `Core` is locked, because it could
 //! call the same `Core`. Even the release of an object can run Python code, though not that of `bytes`.
+//!
+//! Free-threaded CPython has no GIL; there, "holds the GIL" means "is attached to the interpreter". A garbage
+//! collection or a fork stops each attached thread at its next Python code, and waits for that. By the second rule,
+//! which holds for every lock here, no thread is stopped with a lock that another one waits for. Nothing may rely on
+//! the GIL to make two steps one: a check and the change that it allows share one lock.
 
 pub mod admin;
 pub mod call_queue;

@@ -13,6 +13,7 @@ mod packed;
 mod parts;
 mod ready_items;
 
+use parking_lot::Mutex;
 use pyo3::exceptions::{PyTypeError, PyValueError};
 use pyo3::prelude::*;
 use pyo3::types::{PyBytes, PyDict, PyList, PyString};
@@ -34,25 +35,28 @@ enum Store {
 }
 
 /// The rows of a `Table`. With `is_list`, their keys are consecutive numbers. Private.
-#[pyclass(module = "aioraft._core")]
-pub struct Rows(Store);
+// Other threads may read while a command writes. PyO3's own borrow check would then make the command raise on this
+// replica alone. Converting a key can run Python code, so that happens outside of the lock.
+#[pyclass(frozen, module = "aioraft._core")]
+pub struct Rows(Mutex<Store>);
 
 #[pymethods]
 impl Rows {
     #[new]
     #[pyo3(signature = (*, is_list = false))]
     fn new(is_list: bool) -> Self {
-        Self(if is_list { Store::Listed(Listed::default()) } else { Store::Keyed(Keyed::default()) })
+        Self(Mutex::new(if is_list { Store::Listed(Listed::default()) } else { Store::Keyed(Keyed::default()) }))
     }
 
     /// Return empty rows of the same kind.
     fn emptied(&self) -> Self {
-        Self(self.empty_store())
+        Self(Mutex::new(self.0.lock().emptied()))
     }
 
     /// Remove all rows, and free their memory before returning.
-    fn free(&mut self) {
-        self.0 = self.empty_store();
+    fn free(&self) {
+        let mut store = self.0.lock();
+        *store = store.emptied();
     }
 
     fn __len__(&self) -> usize {
@@ -61,7 +65,7 @@ impl Rows {
 
     /// Return whether the key has a value.
     fn has(&self, key: &Bound<'_, PyAny>) -> PyResult<bool> {
-        Ok(Key::of(key)?.is_some_and(|key| match &self.0 {
+        Ok(Key::of(key)?.is_some_and(|key| match &*self.0.lock() {
             Store::Keyed(keyed) => keyed.contains(&key),
             Store::Listed(listed) => key.as_i64().is_some_and(|position| listed.positions.contains(&position)),
         }))
@@ -69,7 +73,8 @@ impl Rows {
 
     /// Return the value, or None.
     fn get<'py>(&self, key: &Bound<'py, PyAny>) -> PyResult<Option<Bound<'py, PyBytes>>> {
-        let value = Key::of(key)?.and_then(|key| match &self.0 {
+        let (wanted, store) = (Key::of(key)?, self.0.lock());
+        let value = wanted.and_then(|key| match &*store {
             Store::Keyed(keyed) => keyed.get(&key),
             Store::Listed(listed) => listed.get(key.as_i64()?),
         });
@@ -77,20 +82,20 @@ impl Rows {
     }
 
     /// Store a value; return whether the key is new.
-    fn put(&mut self, key: &Bound<'_, PyAny>, value: &Bound<'_, PyBytes>) -> PyResult<bool> {
+    fn put(&self, key: &Bound<'_, PyAny>, value: &Bound<'_, PyBytes>) -> PyResult<bool> {
         let key = Key::of(key)?.ok_or_else(|| PyTypeError::new_err("a key of a Table is a str or an int"))?;
         let value = value.as_bytes();
         check_room(key.size_bytes() + value.len())?;
-        match &mut self.0 {
+        match &mut *self.0.lock() {
             Store::Keyed(keyed) => Ok(keyed.set(key, value.into())),
             Store::Listed(listed) => key.as_i64().and_then(|position| listed.set(position, value)).ok_or_else(gap),
         }
     }
 
     /// Remove a row; return whether it was there.
-    fn remove(&mut self, key: &Bound<'_, PyAny>) -> PyResult<bool> {
+    fn remove(&self, key: &Bound<'_, PyAny>) -> PyResult<bool> {
         let Some(key) = Key::of(key)? else { return Ok(false) };
-        match &mut self.0 {
+        match &mut *self.0.lock() {
             Store::Keyed(keyed) => Ok(keyed.remove(&key)),
             Store::Listed(listed) => match key.as_i64().filter(|position| listed.positions.contains(position)) {
                 Some(inner) if listed.positions.start < inner && inner < listed.positions.end - 1 => Err(gap()),
@@ -102,19 +107,23 @@ impl Rows {
 
     /// Store a part of a snapshot.
     #[pyo3(signature = (keys: "list[Any]", values: "list[bytes]"))]
-    fn extend(&mut self, keys: &Bound<'_, PyList>, values: &Bound<'_, PyList>) -> PyResult<()> {
+    fn extend(&self, keys: &Bound<'_, PyList>, values: &Bound<'_, PyList>) -> PyResult<()> {
         if keys.len() != values.len() {
             return Err(PyValueError::new_err("the snapshot of a Table does not have one value for each key"));
         }
         let mut rows: Vec<_> = keys.iter().zip(values).collect();
-        if let Store::Listed(listed) = &self.0 {
+        let positions = match &*self.0.lock() {
+            Store::Keyed(_) => None,
+            Store::Listed(listed) => Some(listed.positions.clone()),
+        };
+        if let Some(positions) = positions {
             // Former releases write a list's rows in the order in which it has grown at its two ends, and a migration
             // returns them in any order. Each row must be next to those before it.
-            let origin = if listed.positions.is_empty() { i64::MIN } else { listed.positions.start };
+            let origin = if positions.is_empty() { i64::MIN } else { positions.start };
             rows.sort_by_cached_key(|(key, _)| key.extract::<i64>().ok().map(|position| position.abs_diff(origin)));
         }
         rows.iter().try_for_each(|(key, value)| self.put(key, value.cast()?).map(drop))?;
-        if let Store::Listed(listed) = &mut self.0 {
+        if let Store::Listed(listed) = &mut *self.0.lock() {
             listed.digest_ends();
         }
         Ok(())
@@ -123,37 +132,38 @@ impl Rows {
     /// Return up to `limit` keys in the table's order, and the cursor for the next ones. The first cursor is 0.
     fn page<'py>(&self, py: Python<'py>, cursor: i64, limit: usize) -> PyResult<(Vec<Bound<'py, PyAny>>, i64)> {
         let (mut keys, mut next) = (Vec::new(), cursor);
-        match &self.0 {
+        match &*self.0.lock() {
             Store::Keyed(keyed) => {
                 for row in keyed.rows_from(cursor).take(limit) {
-                    keys.push(row.key.to_python(py)?);
+                    keys.push(row.key.clone());
                     next = row.place + 1;
                 }
             }
             Store::Listed(listed) => {
                 for position in listed.positions.clone().skip(cursor as usize).take(limit) {
-                    keys.push(Key::of_i64(position).to_python(py)?);
+                    keys.push(Key::of_i64(position));
                     next += 1;
                 }
             }
         }
-        Ok((keys, next))
+        Ok((to_python(py, keys)?, next))
     }
 
     /// Return the present rows, which later changes do not affect.
     fn snapshot(&self) -> RowParts {
+        let store = self.0.lock();
         RowParts {
-            rows: match &self.0 {
+            rows: match &*store {
                 Store::Keyed(keyed) => Box::new(keyed.blocks.snapshot().map(|(_, row)| (row.key, row.value))),
                 Store::Listed(listed) => Box::new(listed.blocks.snapshot().map(|(at, it)| (Key::of_i64(at), it.value))),
             },
-            rows_left: self.size().0,
+            rows_left: store.size().0,
         }
     }
 
     /// Return the sum of the rows' checksums, and the sum of each checksum times its row's number.
-    fn digest(&mut self) -> (i128, i128) {
-        let digest = match &mut self.0 {
+    fn digest(&self) -> (i128, i128) {
+        let digest = match &mut *self.0.lock() {
             Store::Keyed(keyed) => keyed.digest,
             Store::Listed(listed) => listed.digest(),
         };
@@ -162,22 +172,20 @@ impl Rows {
 
     /// Return the number of rows, and the bytes of their keys and encoded values.
     fn size(&self) -> (usize, usize) {
-        match &self.0 {
-            Store::Keyed(keyed) => (keyed.len(), keyed.bytes),
-            Store::Listed(listed) => (listed.len(), listed.bytes),
-        }
+        self.0.lock().size()
     }
 
     #[pyo3(signature = (_memo: "dict[int, Any]"))]
     fn __deepcopy__(&self, _memo: &Bound<'_, PyDict>) -> Self {
-        Self(self.0.clone())
+        Self(Mutex::new(self.0.lock().clone()))
     }
 
     // Not for lists
 
     /// Return the `count` keys that were added last, the newest first.
     fn newest<'py>(&self, py: Python<'py>, count: usize) -> PyResult<Vec<Bound<'py, PyAny>>> {
-        self.keyed()?.newest_first().take(count).map(|row| row.key.to_python(py)).collect()
+        let keys = self.0.lock().keyed()?.newest_first().take(count).map(|row| row.key.clone()).collect();
+        to_python(py, keys)
     }
 
     /// Return the first `limit` keys after `after` that begin with `prefix`, sorted.
@@ -189,8 +197,9 @@ impl Rows {
         limit: usize,
     ) -> PyResult<Vec<Bound<'py, PyAny>>> {
         let (py, prefix, after) = (prefix.py(), Key::of_text(prefix)?, after.map(Key::of_text).transpose()?);
-        let keys = self.keyed()?.sorted(&prefix, after.as_ref());
-        keys.take(limit).map(|(key, _)| key.to_python(py)).collect()
+        let keys =
+            self.0.lock().keyed()?.sorted(&prefix, after.as_ref()).take(limit).map(|(key, _)| key.clone()).collect();
+        to_python(py, keys)
     }
 
     /// Return the rows whose keys begin with `prefix`, in the table's order. Later changes do not affect them.
@@ -199,31 +208,33 @@ impl Rows {
         if prefix.size_bytes() == 0 {
             return Ok(self.snapshot());
         }
-        let rows: Vec<_> = self.keyed()?.under(&prefix).map(|row| (row.key.clone(), row.value.clone())).collect();
+        let rows: Vec<_> =
+            self.0.lock().keyed()?.under(&prefix).map(|row| (row.key.clone(), row.value.clone())).collect();
         Ok(RowParts { rows_left: rows.len(), rows: Box::new(rows.into_iter()) })
     }
 
     /// From now on, keep the rows sorted by their values too, which are times.
-    fn index_times(&mut self) {
-        if let Store::Keyed(keyed) = &mut self.0 {
+    fn index_times(&self) {
+        if let Store::Keyed(keyed) = &mut *self.0.lock() {
             keyed.index_times();
         }
     }
 
     /// Return the earliest time, or None.
     fn first_time(&self) -> PyResult<Option<f64>> {
-        Ok(self.keyed()?.times.as_ref().and_then(|times| times.first()).map(|(time, _)| time.seconds()))
+        Ok(self.0.lock().keyed()?.times.as_ref().and_then(|times| times.first()).map(|(time, _)| time.seconds()))
     }
 
     /// Return the last of the `count` earliest times that is not after `until`, or None.
     fn last_time(&self, until: f64, count: usize) -> PyResult<Option<f64>> {
-        let times = self.keyed()?.times.iter().flatten().map(|(time, _)| time.seconds());
+        let store = self.0.lock();
+        let times = store.keyed()?.times.iter().flatten().map(|(time, _)| time.seconds());
         Ok(times.take(count).take_while(|time| *time <= until).last())
     }
 
     /// Return the lowest key with the earliest time, or None if that is after `now`.
     fn first_due<'py>(&self, py: Python<'py>, now: f64) -> PyResult<Option<Bound<'py, PyAny>>> {
-        let first = self.keyed()?.times.as_ref().and_then(|times| times.first());
+        let first = self.0.lock().keyed()?.times.as_ref().and_then(|times| times.first().cloned());
         first.filter(|(time, _)| time.seconds() <= now).map(|(_, key)| key.to_python(py)).transpose()
     }
 
@@ -231,49 +242,61 @@ impl Rows {
 
     /// Add a row. To make room, the keys up to `position` fall by one, or those from there on rise.
     #[pyo3(signature = (position, value, *, moves_earlier))]
-    fn insert(&mut self, position: i64, value: &Bound<'_, PyBytes>, moves_earlier: bool) -> PyResult<()> {
+    fn insert(&self, position: i64, value: &Bound<'_, PyBytes>, moves_earlier: bool) -> PyResult<()> {
         check_room(value.as_bytes().len())?;
-        self.listed()?.insert(position, value.as_bytes(), moves_earlier).ok_or_else(gap)
+        self.0.lock().listed()?.insert(position, value.as_bytes(), moves_earlier).ok_or_else(gap)
     }
 
     /// Remove a row. To close the gap, the earlier keys rise by one, or the later ones fall.
     #[pyo3(signature = (position, *, moves_earlier))]
-    fn cut(&mut self, position: i64, moves_earlier: bool) -> PyResult<()> {
-        self.listed()?.remove(position, moves_earlier).ok_or_else(gap)
+    fn cut(&self, position: i64, moves_earlier: bool) -> PyResult<()> {
+        self.0.lock().listed()?.remove(position, moves_earlier).ok_or_else(gap)
     }
 
     /// Return the first key that has this value, or None.
-    fn find(&mut self, value: &Bound<'_, PyBytes>) -> PyResult<Option<i64>> {
-        Ok(self.listed()?.find(value.as_bytes()))
+    fn find(&self, value: &Bound<'_, PyBytes>) -> PyResult<Option<i64>> {
+        Ok(self.0.lock().listed()?.find(value.as_bytes()))
     }
 }
 
-impl Rows {
-    fn empty_store(&self) -> Store {
-        let Store::Keyed(keyed) = &self.0 else { return Store::Listed(Listed::default()) };
+impl Store {
+    fn size(&self) -> (usize, usize) {
+        match self {
+            Self::Keyed(keyed) => (keyed.len(), keyed.bytes),
+            Self::Listed(listed) => (listed.len(), listed.bytes),
+        }
+    }
+
+    fn emptied(&self) -> Self {
+        let Self::Keyed(keyed) = self else { return Self::Listed(Listed::default()) };
         let mut empty = Keyed::default();
         if keyed.times.is_some() {
             empty.index_times();
         }
-        Store::Keyed(empty)
+        Self::Keyed(empty)
     }
 
     fn keyed(&self) -> PyResult<&Keyed> {
-        let Store::Keyed(keyed) = &self.0 else { return Err(PyTypeError::new_err("these are the rows of a List")) };
+        let Self::Keyed(keyed) = self else { return Err(PyTypeError::new_err("these are the rows of a List")) };
         Ok(keyed)
     }
 
     fn listed(&mut self) -> PyResult<&mut Listed> {
-        let Store::Listed(listed) = &mut self.0 else { return Err(PyTypeError::new_err("these rows are no List's")) };
+        let Self::Listed(listed) = self else { return Err(PyTypeError::new_err("these rows are no List's")) };
         Ok(listed)
     }
 }
 
 impl Drop for Rows {
     fn drop(&mut self) {
-        let ((rows, bytes), empty) = (self.size(), self.empty_store());
-        discard(std::mem::replace(&mut self.0, empty), rows, bytes);
+        let store = self.0.get_mut();
+        let ((rows, bytes), empty) = (store.size(), store.emptied());
+        discard(std::mem::replace(store, empty), rows, bytes);
     }
+}
+
+fn to_python(py: Python<'_>, keys: Vec<Key>) -> PyResult<Vec<Bound<'_, PyAny>>> {
+    keys.into_iter().map(|key| key.to_python(py)).collect()
 }
 
 fn gap() -> PyErr {

@@ -30,7 +30,7 @@ pub mod storage;
 pub mod view;
 
 /// The implementation of `aioraft.raw`. Private: use `aioraft.raw` instead.
-#[pyo3::pymodule(gil_used = true)]
+#[pyo3::pymodule(gil_used = false)]
 pub mod _raw {
     #[pymodule_export]
     use super::{

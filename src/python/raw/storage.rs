@@ -14,12 +14,15 @@ use super::progress::check_has_successor;
 use crate::exit::PythonCall;
 use crate::hints::Many;
 
+/// `Memory` has a lock of its own, but panics at an invalid argument. This lock spans the check and the call.
+type SharedMemory = Arc<Mutex<Memory>>;
+
 /// The adapter through which raft-rs uses a storage.
 pub struct StorageAdapter {
     /// The Python object.
     pub object: Py<PyAny>,
     /// The object's content if it is a `MemStorage`, so that raft-rs can read it without calls into Python.
-    memory: Option<Memory>,
+    memory: Option<SharedMemory>,
     /// The storage's exceptions. Shared, so that `RawNode::new` can read them even if raft-rs has dropped this adapter.
     pub exceptions: Arc<Mutex<StorageExceptions>>,
 }
@@ -70,7 +73,7 @@ impl StorageAdapter {
 impl raft::Storage for StorageAdapter {
     fn initial_state(&self) -> raft::Result<RaftState> {
         if let Some(memory) = &self.memory {
-            return memory.initial_state();
+            return memory.lock().initial_state();
         }
         self.call(|object| {
             let (hard_state, conf_state) = object.call_method0("initial_state")?.extract::<(HardState, ConfState)>()?;
@@ -87,7 +90,7 @@ impl raft::Storage for StorageAdapter {
     ) -> raft::Result<Vec<eraftpb::Entry>> {
         let max_size = max_size.into().filter(|size| *size != NO_LIMIT);
         if let Some(memory) = &self.memory {
-            return read_memory_entries(memory, low, high, max_size, context);
+            return read_memory_entries(&memory.lock(), low, high, max_size, context);
         }
         self.call(|object| {
             let context = EntriesContext(Mutex::new(Some(context)));
@@ -108,28 +111,28 @@ impl raft::Storage for StorageAdapter {
 
     fn term(&self, index: u64) -> raft::Result<u64> {
         match &self.memory {
-            Some(memory) => memory.term(index),
+            Some(memory) => memory.lock().term(index),
             None => self.call(|object| object.call_method1("term", (index,))?.extract()),
         }
     }
 
     fn first_index(&self) -> raft::Result<u64> {
         match &self.memory {
-            Some(memory) => memory.first_index(),
+            Some(memory) => memory.lock().first_index(),
             None => self.call(|object| object.call_method0("first_index")?.extract()),
         }
     }
 
     fn last_index(&self) -> raft::Result<u64> {
         match &self.memory {
-            Some(memory) => memory.last_index(),
+            Some(memory) => memory.lock().last_index(),
             None => self.call(|object| object.call_method0("last_index")?.extract()),
         }
     }
 
     fn snapshot(&self, request_index: u64, to: u64) -> raft::Result<eraftpb::Snapshot> {
         match &self.memory {
-            Some(memory) => read_memory_snapshot(memory, request_index, to),
+            Some(memory) => read_memory_snapshot(&memory.lock(), request_index, to),
             None => {
                 self.call(|object| Ok(object.call_method1("snapshot", (request_index, to))?.extract::<Snapshot>()?.0))
             }
@@ -196,7 +199,7 @@ impl EntriesContext {
 /// The log begins empty, with the members in `conf_state`. Without members, the node must receive a snapshot first: see
 /// docs/raw.md.
 #[pyclass(frozen, module = "aioraft.raw")]
-pub struct MemStorage(Memory);
+pub struct MemStorage(SharedMemory);
 
 #[pymethods]
 impl MemStorage {
@@ -207,12 +210,12 @@ impl MemStorage {
         if let Some(state) = conf_state {
             memory.wl().set_conf_state(state.0);
         }
-        Self(memory)
+        Self(Arc::new(Mutex::new(memory)))
     }
 
     /// Return the stored hard state and members.
     fn initial_state(&self) -> PyResult<(HardState, ConfState)> {
-        let state = self.0.initial_state().map_err(errors::to_py)?;
+        let state = self.0.lock().initial_state().map_err(errors::to_py)?;
         Ok((HardState(state.hard_state), ConfState(state.conf_state)))
     }
 
@@ -227,31 +230,31 @@ impl MemStorage {
         context: Option<&Bound<'_, EntriesContext>>,
     ) -> PyResult<Vec<Entry>> {
         let can_async = context.is_some_and(|context| context.get().can_async());
-        let found = read_memory_entries(&self.0, low, high, max_size, GetEntriesContext::empty(can_async));
+        let found = read_memory_entries(&self.0.lock(), low, high, max_size, GetEntriesContext::empty(can_async));
         Ok(found.map_err(errors::to_py)?.into_iter().map(Entry).collect())
     }
 
     /// Return the term of the entry at `index`. Raises `CompactedError` and `UnavailableError`.
     #[pyo3(signature = (index: "int"))]
     fn term(&self, index: u64) -> PyResult<u64> {
-        self.0.term(index).map_err(errors::to_py)
+        self.0.lock().term(index).map_err(errors::to_py)
     }
 
     /// Return the index of the first entry.
     fn first_index(&self) -> PyResult<u64> {
-        self.0.first_index().map_err(errors::to_py)
+        self.0.lock().first_index().map_err(errors::to_py)
     }
 
     /// Return the index of the last entry. In an empty log this is `first_index() - 1`.
     fn last_index(&self) -> PyResult<u64> {
-        self.0.last_index().map_err(errors::to_py)
+        self.0.lock().last_index().map_err(errors::to_py)
     }
 
     /// Return a snapshot without data at the commit index, or at `request_index` if that is higher. Raises
     /// `SnapshotTemporarilyUnavailableError` once after `trigger_snapshot_unavailable`.
     #[pyo3(signature = (request_index: "int" = 0, to: "int" = 0))]
     fn snapshot(&self, request_index: u64, to: u64) -> PyResult<Snapshot> {
-        read_memory_snapshot(&self.0, request_index, to).map(Snapshot).map_err(errors::to_py)
+        read_memory_snapshot(&self.0.lock(), request_index, to).map(Snapshot).map_err(errors::to_py)
     }
 
     /// Append entries, which replace all entries from the first one's index on. Raises ValueError for a gap and for
@@ -260,66 +263,70 @@ impl MemStorage {
         let entries = messages::unwrap_entries(entries);
         let Some(first) = entries.first().map(|entry| entry.index) else { return Ok(()) };
         check_has_successor(&[entries.last().map_or(0, |entry| entry.index)])?;
-        let (begin, end) = (self.first_index()?, self.last_index()?);
+        let memory = self.0.lock();
+        let (begin, end) = (memory.first_index().map_err(errors::to_py)?, memory.last_index().map_err(errors::to_py)?);
         if first < begin || first > end + 1 || !messages::are_contiguous(&entries, first) {
             return Err(PyValueError::new_err(format!(
                 "entries from {first} on do not fit a log from {begin} to {end}: they must begin in it or directly \
                  after it, and have consecutive indexes"
             )));
         }
-        self.0.wl().append(&entries).map_err(errors::to_py)
+        memory.wl().append(&entries).map_err(errors::to_py)?;
+        Ok(())
     }
 
     /// Remove the entries before `index`. Raises ValueError if `index` is after the last entry. The last entry must
     /// stay, because its term is needed.
     #[pyo3(signature = (index: "int"))]
     fn compact(&self, index: u64) -> PyResult<()> {
-        let end = self.last_index()?;
+        let memory = self.0.lock();
+        let end = memory.last_index().map_err(errors::to_py)?;
         if index > end {
             return Err(PyValueError::new_err(format!(
                 "compact({index}): the log ends at {end}, and its last entry must stay"
             )));
         }
-        self.0.wl().compact(index).map_err(errors::to_py)
+        memory.wl().compact(index).map_err(errors::to_py)?;
+        Ok(())
     }
 
     /// Replace the log with a snapshot. Raises `SnapshotOutOfDateError`.
     fn apply_snapshot(&self, snapshot: Snapshot) -> PyResult<()> {
         check_has_successor(&[snapshot.0.get_metadata().index])?;
-        self.0.wl().apply_snapshot(snapshot.0).map_err(errors::to_py)
+        self.0.lock().wl().apply_snapshot(snapshot.0).map_err(errors::to_py)
     }
 
     /// Store the hard state.
     fn set_hard_state(&self, hard_state: HardState) {
-        self.0.wl().set_hardstate(hard_state.0);
+        self.0.lock().wl().set_hardstate(hard_state.0);
     }
 
     /// Store a new commit index from `LightReady.commit_index`.
     #[pyo3(signature = (index: "int"))]
     fn set_commit(&self, index: u64) {
-        self.0.wl().mut_hard_state().commit = index;
+        self.0.lock().wl().mut_hard_state().commit = index;
     }
 
     /// Store the members.
     fn set_conf_state(&self, conf_state: ConfState) {
-        self.0.wl().set_conf_state(conf_state.0);
+        self.0.lock().wl().set_conf_state(conf_state.0);
     }
 
     /// Make the next call of `snapshot` fail, to test how a leader waits for a snapshot.
     fn trigger_snapshot_unavailable(&self) {
-        self.0.wl().trigger_snap_unavailable();
+        self.0.lock().wl().trigger_snap_unavailable();
     }
 
     /// Set whether `entries` fails for calls that can wait (`EntriesContext.can_async`).
     #[pyo3(signature = (unavailable: "bool"))]
     fn trigger_log_unavailable(&self, unavailable: bool) {
-        self.0.wl().trigger_log_unavailable(unavailable);
+        self.0.lock().wl().trigger_log_unavailable(unavailable);
     }
 
     /// Return the context of the last call of `entries` that `trigger_log_unavailable` made fail, for
     /// `RawNode.on_entries_fetched`.
     fn take_entries_context(&self) -> Option<EntriesContext> {
-        self.0.wl().take_get_entries_context().map(|context| EntriesContext(Mutex::new(Some(context))))
+        self.0.lock().wl().take_get_entries_context().map(|context| EntriesContext(Mutex::new(Some(context))))
     }
 
     /// The first and the last index.

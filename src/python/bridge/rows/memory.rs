@@ -16,7 +16,7 @@ const FREED_IN_PLACE_BYTES_MAX: usize = 4 << 20;
 /// Raises MemoryError if the process is about to run out of memory. Call it before storing a row with `content_bytes`:
 /// Rust's collections abort the process when an allocation fails, whereas a MemoryError stops only the node.
 pub fn check_room(content_bytes: usize) -> PyResult<()> {
-    // The GIL orders the accesses.
+    // Without a GIL, two threads can lose an addition. That only delays a probe, whose margin is eight intervals.
     static UNPROBED_BYTES: AtomicUsize = AtomicUsize::new(0);
     let mut unprobed_bytes = UNPROBED_BYTES.load(Ordering::Relaxed) + content_bytes + ROW_BYTES;
     if unprobed_bytes > PROBE_INTERVAL_BYTES {
