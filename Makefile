@@ -118,9 +118,11 @@ stubs: $(BUILD_TOOLS) ## Regenerate the stubs of the extension module from the R
 ##@ Test with other software and releases
 
 # Uses the options of `make build`, so that both share the compiled code.
+test-pythons: TEST_WHEEL = $(BIN)/maturin build --release --features echo,aioraft-io/mutants --config .ci/checked.toml --compatibility linux --out target/pythons/dist
 test-pythons: $(BUILD_TOOLS) ## Run quick tests with every installed Python from 3.11 on (ARGS=tests/python/unit)
-	$(BIN)/maturin build --release --features echo,aioraft-io/mutants --config .ci/checked.toml --compatibility linux --out target/pythons/dist
-	$(BIN)/python .ci/pythons.py target/pythons/dist $(or $(ARGS),tests/python/unit tests/python/cluster/test_propose.py)
+	$(TEST_WHEEL)
+	for python in $$($(BIN)/python .ci/pythons.py --free-threaded); do $(TEST_WHEEL) --interpreter $$python --target-dir target/pythons/free-threaded; done
+	$(BIN)/python .ci/pythons.py target/pythons/dist $(or $(ARGS),tests/python/unit $(addprefix tests/python/cluster/test_,propose.py sync.py threads.py))
 
 # CHROMIUM=/path/to/it if it has another name, or is not on PATH.
 test-browser: $(BROWSER_TOOLS) build ## Test the dashboard in headless Chromium, which is installed if it is missing; takes the pictures in docs/
@@ -267,7 +269,7 @@ wheel-manylinux: $(WHEEL_TOOLS) ## Build a wheel into dist/ that runs on any Lin
 	$(BIN)/python .ci/check_wheel.py dist
 
 wheels: $(WHEEL_TOOLS) ## Build wheels into dist/ for Linux, Alpine and macOS, and check each (PLATFORMS="linux-arm64 musl-arm64")
-	$(BIN)/python .ci/cross.py wheels dist $(or $(PLATFORMS),linux-x86_64 linux-arm64 musl-x86_64 macos-arm64 macos-x86_64)
+	$(BIN)/python .ci/cross.py wheels $(ARGS) dist $(or $(PLATFORMS),linux-x86_64 linux-arm64 musl-x86_64 macos-arm64 macos-x86_64)
 
 venv: $(DEV_TOOLS)
 

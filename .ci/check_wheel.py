@@ -13,9 +13,10 @@ import venv
 import zipfile
 
 ROOT = pathlib.Path(__file__).parents[1]
+FREE_THREADED = "3.14t"
+"""The Python without a GIL that has wheels. It needs its own, because it lacks the stable ABI."""
 EXPECTED = (
     "aioraft/__init__.py",
-    "aioraft/_core.abi3.so",
     "aioraft/_core/__init__.pyi",
     "aioraft/_core/_raw.pyi",
     "aioraft/_cli/__init__.py",
@@ -56,10 +57,10 @@ def main() -> None:
     print(f"{wheel} runs where no cargo is on PATH")
 
 
-def newest_wheel(folder: str) -> pathlib.Path:
-    wheels = sorted(pathlib.Path(folder).glob("aioraft-*.whl"), key=lambda path: path.stat().st_mtime)
+def newest_wheel(folder: str, abi: str = "*") -> pathlib.Path:
+    wheels = sorted(pathlib.Path(folder).glob(f"aioraft-*-{abi}-*.whl"), key=lambda path: path.stat().st_mtime)
     if not wheels:
-        sys.exit(f"there is no wheel in {folder}")
+        sys.exit(f"there is no wheel aioraft-*-{abi}-*.whl in {folder}")
     return wheels[-1]
 
 
@@ -85,7 +86,10 @@ def check_contents(path: pathlib.Path) -> None:
         if not licenses:
             sys.exit(f"{path} has no LICENSE")
         *_, platform = path.stem.split("-")
-        if problem := what_is_wrong(platform, wheel.read("aioraft/_core.abi3.so")):
+        modules = [name for name in wheel.namelist() if name.startswith("aioraft/_core.")]
+        if len(modules) != 1:
+            sys.exit(f"{path} has {len(modules)} extension modules instead of one")
+        if problem := what_is_wrong(platform, wheel.read(modules[0])):
             sys.exit(f"{path}: its extension module {problem}")
     print(f"{path} has the expected files")
 

@@ -26,6 +26,9 @@ TARGETS: Final = {
 }
 """Maps a platform's name to its Rust target and to the compatibility tag of its wheel."""
 
+OLDEST_PYTHON: Final = "3.11"
+"""Its wheel has the stable ABI, and works with every later version that has a GIL."""
+
 DEBIAN_RUST: Final = pathlib.Path("/usr/bin/rustc")
 DEBIAN_SOURCES: Final = pathlib.Path("/usr/lib/rustlib/src/rust/library/std")
 
@@ -59,10 +62,10 @@ def cargo_settings(target: str) -> tuple[dict[str, str], list[str]]:
     return {"PATH": path, "RUSTC_BOOTSTRAP": "1"}, ["-Z", "build-std=std,panic_unwind"]
 
 
-def run(target: str, *command: str) -> None:
-    """Run a command that compiles for `target`, without a Python for that system: the stable ABI needs none."""
+def run(target: str, *command: str, python: str = OLDEST_PYTHON) -> None:
+    """Run a command that compiles for `target` and this version of Python, which need not be installed."""
     variables, options = cargo_settings(target)
-    environment = os.environ | variables | {"PYO3_CROSS_PYTHON_VERSION": "3.11"}
+    environment = os.environ | variables | {"PYO3_CROSS_PYTHON_VERSION": python}
     environment["CARGO_TARGET_DIR"] = str(ROOT / "target" / "cross")  # or `make test` would wait for cargo's lock
     environment.pop("PYO3_PYTHON", None)
     result = subprocess.run([*command, "--target", target, *options], cwd=ROOT, env=environment, check=False)
@@ -77,6 +80,8 @@ def main() -> None:
     wheels = commands.add_parser("wheels")
     wheels.add_argument("folder")
     wheels.add_argument("--profile", default="release", help="'dev' compiles in half the time")
+    wheels.add_argument("--python", choices=(OLDEST_PYTHON, check_wheel.FREE_THREADED), help="by default both")
+    wheels.add_argument("--pgo", action="store_true", help="optimise by a profile; only for this machine's platform")
     for command in (check, wheels):
         command.add_argument("names", nargs="+", choices=TARGETS, metavar="NAME", help=" ".join(TARGETS))
     options = parser.parse_args()
@@ -90,8 +95,13 @@ def main() -> None:
         is_native_macos = sys.platform == "darwin" and tag is None  # on macOS, use Apple's linker
         linker = [] if is_native_macos else ["--zig"]
         build = ("maturin", "build", "--locked", "--profile", options.profile, *linker, *compatibility)
-        run(target, *build, "--out", options.folder)
-        check_wheel.check_contents(check_wheel.newest_wheel(options.folder))
+        for python in [options.python] if options.python else [OLDEST_PYTHON, check_wheel.FREE_THREADED]:
+            if python == OLDEST_PYTHON:
+                variant = ["--pgo", "--config", ".ci/whole-program.toml"] if options.pgo else []
+            else:
+                variant = ["--interpreter", f"python{python}"]
+            run(target, *build, *variant, "--out", options.folder, python=python)
+            check_wheel.check_contents(check_wheel.newest_wheel(options.folder))
 
 
 if __name__ == "__main__":

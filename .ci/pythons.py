@@ -1,6 +1,7 @@
-"""Runs quick tests with every Python on this machine. The same wheel works for all of them.
+"""Runs quick tests with every Python on this machine. One wheel works for all that have a GIL.
 
 .ci/pythons.py dist tests/python/unit
+.ci/pythons.py --free-threaded          # prints the path of the free-threaded Python that has wheels, if there is one
 """
 
 from __future__ import annotations
@@ -72,13 +73,17 @@ def run(python: Python, wheel: pathlib.Path, tests: list[str]) -> bool:
 
 def main() -> int:
     """Return 1 if a test failed."""
-    wheel = check_wheel.newest_wheel(sys.argv[1]).resolve()
     newest = {python.name: python for python in sorted(find_pythons())}
+    if sys.argv[1] == "--free-threaded":
+        print(*(python.path for name, python in newest.items() if name == check_wheel.FREE_THREADED))
+        return 0
     results = {}
     for name, python in newest.items():
-        if python.is_free_threaded:
-            results[name] = "left out: it loads no extension module of the stable ABI, which the wheels have"
+        if python.is_free_threaded and name != check_wheel.FREE_THREADED:
+            results[name] = "left out: there are no wheels for it"
             continue
+        abi = f"cp{name.replace('.', '')}" if python.is_free_threaded else "abi3"
+        wheel = check_wheel.newest_wheel(sys.argv[1], abi).resolve()
         print(f"== Python {name}: {python.path}", flush=True)
         results[name] = "passed" if run(python, wheel, sys.argv[2:]) else "FAILED"
     for name, result in results.items():

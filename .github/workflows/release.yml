@@ -57,8 +57,8 @@ jobs:
       matrix:
         # Each wheel is built on a runner of its own platform, so that it can be tested there.
         include:
-          - {platform: linux-x86_64, runner: ubuntu-24.04, target: x86_64-unknown-linux-gnu}
-          - {platform: linux-arm64, runner: ubuntu-24.04-arm, target: aarch64-unknown-linux-gnu}
+          - {platform: linux-x86_64, runner: ubuntu-24.04, target: x86_64-unknown-linux-gnu, options: --pgo}
+          - {platform: linux-arm64, runner: ubuntu-24.04-arm, target: aarch64-unknown-linux-gnu, options: --pgo}
           - {platform: musl-x86_64, runner: ubuntu-24.04, target: x86_64-unknown-linux-musl}
           - {platform: musl-arm64, runner: ubuntu-24.04-arm, target: aarch64-unknown-linux-musl}
           - {platform: macos-arm64, runner: macos-15, target: aarch64-apple-darwin}
@@ -66,6 +66,7 @@ jobs:
     env:
       PLATFORM: ${{ matrix.platform }}
       TARGET: ${{ matrix.target }}
+      OPTIONS: ${{ matrix.options }}
     steps:
       - uses: actions/checkout@3d3c42e5aac5ba805825da76410c181273ba90b1 # v7.0.1
         with:
@@ -75,19 +76,21 @@ jobs:
           # The last one is `python3`.
           python-version: |
             3.11
-            3.14
+            3.14t
+            3.15
             3.13
       - name: Name this repository's address, for the page on the package index
         run: python .ci/public_address.py "$GITHUB_SERVER_URL/$GITHUB_REPOSITORY" "$GITHUB_REF_NAME"
       - name: Build the wheel
         run: |
           rustup target add "$TARGET"
-          make wheels PLATFORMS="$PLATFORM"
+          rustup component add llvm-tools
+          make wheels PLATFORMS="$PLATFORM" ARGS="$OPTIONS"
       # test_core*.py need the echo driver, which no wheel has.
-      - name: Test it with the oldest and the newest Python
+      - name: Test it with the oldest, the newest and the free-threaded Python
         if: ${{ !startsWith(matrix.platform, 'musl-') }}
         run: >-
-          python .ci/pythons.py dist tests/python/unit tests/python/cluster/test_propose.py
+          python .ci/pythons.py dist tests/python/unit tests/python/cluster/test_propose.py tests/python/cluster/test_threads.py
           --ignore-glob='*/test_core*.py'
       - name: Test it on Alpine
         if: startsWith(matrix.platform, 'musl-')
