@@ -9,6 +9,8 @@
     python tests/formats/make_archive.py objects-3
     python tests/formats/make_archive.py placed-4
     python tests/formats/make_archive.py transactions-5
+    python tests/formats/make_archive.py bookmark-5
+    python tests/formats/make_archive.py voters-5
 
 Run it before a release whose files differ in any way from the last archive's, with a name that identifies the format.
 Existing archives are never rewritten: `test_formats.py` and `test_cli_round_trip.py` open each of them.
@@ -54,7 +56,7 @@ class Stock(aioraft.StateMachine[int]):
         self.items = json.loads(data)
 
 
-def node(data_dir: pathlib.Path, stock: Stock) -> aioraft.Node[int]:
+def node(data_dir: pathlib.Path, stock: Stock, **policy: Any) -> aioraft.Node[int]:
     """Return the archives' node: the only one of its cluster."""
     return aioraft.Node(
         id=1,
@@ -65,6 +67,7 @@ def node(data_dir: pathlib.Path, stock: Stock) -> aioraft.Node[int]:
         state_machine=stock,
         # It closes without a snapshot, so that the archive also has entries to replay.
         config=aioraft.Config(snapshot_trail=2, election_timeout=0.3, heartbeat_interval=0.03, close_timeout=0),
+        **policy,
     )
 
 
@@ -260,6 +263,47 @@ async def fill_transactions(data_dir: pathlib.Path) -> dict[str, object]:
     return {"aioraft": aioraft.__version__, "snapshot": snapshot_index}
 
 
+class DurableStock(Stock):
+    """Its own storage is the archive's expected.json, which has the last result of `make_durable`."""
+
+    def __init__(self, saved: Any = ({}, None)) -> None:
+        self.saved = items, position = saved
+        self.items, self.position = dict(items), position
+
+    def apply(self, entry: aioraft.Entry) -> int:
+        self.position = entry.index, entry.term
+        return super().apply(entry)
+
+    def durable_applied(self) -> tuple[int, int] | None:
+        return None if self.position is None else tuple(self.position)
+
+    def make_durable(self) -> None:
+        self.saved = dict(self.items), self.position
+
+
+async def fill_bookmark(data_dir: pathlib.Path) -> dict[str, object]:
+    """The log begins with a bookmark, and has an entry that the state has not saved."""
+    stock = DurableStock()
+    async with node(data_dir, stock) as running:
+        await running.propose_many([b'["bolt", 1]'] * 10)
+        await running.snapshot()
+        await running.propose(b'["nut", 7]')
+    return {"aioraft": aioraft.__version__, "saved": stock.saved, "items": stock.items}
+
+
+async def fill_voters(data_dir: pathlib.Path) -> dict[str, object]:
+    """The snapshot has one policy of the node, and the log after it another."""
+    for zone in ("north", "south"):
+        async with node(data_dir, Stock(), voters=3, zone=zone, priority=2, forget_after=3600) as running:
+            while running.members()[1].metadata.get("aioraft.zone") != zone:
+                await running.read_barrier()
+            await running.propose(b'["bolt", 1]')
+            metadata = dict(running.members()[1].metadata)
+            if zone == "north":
+                await running.snapshot()
+    return {"aioraft": aioraft.__version__, "metadata": metadata}
+
+
 def main() -> None:
     archive = HERE / f"{sys.argv[1]}.tar.gz"
     if archive.exists():
@@ -274,6 +318,10 @@ def main() -> None:
             content, expected = "data", asyncio.run(filled)
         elif sys.argv[1].startswith("transactions"):
             content, expected = "data", asyncio.run(fill_transactions(pathlib.Path(home) / "data"))
+        elif sys.argv[1].startswith("bookmark"):
+            content, expected = "data", asyncio.run(fill_bookmark(pathlib.Path(home) / "data"))
+        elif sys.argv[1].startswith("voters"):
+            content, expected = "data", asyncio.run(fill_voters(pathlib.Path(home) / "data"))
         elif sys.argv[1].startswith("placed"):
             content, expected = "data", asyncio.run(place(pathlib.Path(home)))
         else:

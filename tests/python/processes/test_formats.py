@@ -208,6 +208,27 @@ async def test_stored_transactions_keys_and_fences_keep_their_verdicts(tmp_path:
 
 
 @pytest.mark.asyncio
+async def test_d5_a_stored_bookmark_opens_with_its_state_and_not_without(tmp_path: pathlib.Path) -> None:
+    data_dir, expected = unpacked(make_archive.HERE / "bookmark-5.tar.gz", tmp_path)
+    with pytest.raises(aioraft.RaftError, match="durable"):
+        await make_archive.node(data_dir, make_archive.DurableStock()).start()
+    stock = make_archive.DurableStock(expected["saved"])
+    assert stock.items != expected["items"]
+    async with make_archive.node(data_dir, stock) as node:
+        await node.read_barrier()
+        assert stock.items == expected["items"]
+
+
+@pytest.mark.asyncio
+async def test_a_stored_policy_of_voters_is_read(tmp_path: pathlib.Path) -> None:
+    data_dir, expected = unpacked(make_archive.HERE / "voters-5.tar.gz", tmp_path)
+    report = _core.inspect(str(data_dir))
+    assert (report["format"], [it["metadata"] for it in report["membership"]["members"]]) == (5, [expected["metadata"]])
+    async with make_archive.node(data_dir, make_archive.Stock()) as node:
+        assert await node.propose(b'["bolt", 1]') == 3
+
+
+@pytest.mark.asyncio
 async def test_a_group_that_is_placed_around_a_lost_node_needs_only_format_4(tmp_path: pathlib.Path) -> None:
     await make_archive.place(tmp_path)
     assert _core.inspect(str(tmp_path / "data"))["format"] == 4
