@@ -293,6 +293,17 @@ async def test_a_transaction_that_always_conflicts_ends_at_its_deadline() -> Non
         assert not await it.own.stock.get("hot")
 
 
+async def test_a_function_that_outlasts_its_deadline_gets_that_as_the_reason() -> None:
+    async def slow(t: Transaction, method: str, *args: object) -> None:
+        await asyncio.sleep(0.02)
+        await getattr(t.on(it.own.stock), method)("a", *args)
+
+    async with shops("client's group") as it:
+        for call in (("get",), ("setdefault", 1)):
+            with pytest.raises(aioraft.ProposalTimeoutError, match=r"0\.01 s"):
+                await it.own.calls.transact(slow, *call, timeout=0.01)
+
+
 @pytest.mark.parametrize("place", ["node", "client's group"])
 async def test_mistakes_and_limits_are_refused_before_the_log(place: str, entries: set[int]) -> None:
     async def many(t: Transaction, count: int, method: str, *args: object) -> None:

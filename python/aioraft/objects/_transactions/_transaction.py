@@ -8,7 +8,14 @@ import secrets
 from collections.abc import Callable, Coroutine
 from typing import TYPE_CHECKING, Any, Final, ParamSpec, TypeVar, cast
 
-from ..._errors import ConfigError, NotCommittedError, ProposalTooLargeError, ReadTimeoutError, describe_type
+from ..._errors import (
+    ConfigError,
+    NotCommittedError,
+    ProposalTimeoutError,
+    ProposalTooLargeError,
+    ReadTimeoutError,
+    describe_type,
+)
 from ..._moved import CopyMovedError
 from .._caller import not_sent_error
 from .._queue import Queue
@@ -127,9 +134,13 @@ class Transaction:
             # A lease is usually numbered by its entry, whose index is not known yet. No log is 2^47 entries
             # long, and JavaScript would round a number above 2^53.
             command, args = "_take_as", (1 << 52 | 1 << 47 | secrets.randbits(52), *args)
-        method = self._channel.agreed(target, command) or await self._channel.negotiate(
-            target, command, args, kwargs, self._deadline
-        )
+        if (method := self._channel.agreed(target, command)) is None:
+            left_s = self._deadline.seconds()
+            try:
+                method = await self._channel.negotiate(target, command, args, kwargs, self._deadline)
+            except ProposalTimeoutError:
+                self._raise_if_late(left_s)
+                raise
         data = method.head + method.signature.encode(args, kwargs)
         if len(self._steps) == STEPS_MAX:
             raise _too_large_error(f"more than {STEPS_MAX} commands", "use update() or extend()")
@@ -194,9 +205,11 @@ class Transaction:
 
     async def _read(self, asks: list[Ask]) -> list[Answer]:
         """Without `asks`, this only advances the index to the present. Raises `Conflict`."""
+        left_s = self._deadline.seconds()
         try:
             reading = await self._channel.read(self._index, self._reads, asks, self._deadline)
         except ReadTimeoutError as error:
+            self._raise_if_late(left_s)
             raise not_sent_error("the transaction", str(error)) from error
         if reading is None:
             self._has_conflict = True
@@ -205,6 +218,14 @@ class Transaction:
             self._index = reading[0]
             self._fetched.clear()
         return reading[1]
+
+    def _raise_if_late(self, left_s: float | None) -> None:
+        """The error of a call that had no time left would name a timeout of 0, which the user has not given."""
+        if left_s == 0 and self._deadline.timeout:
+            raise ProposalTimeoutError(
+                f"the transaction has not ended within {self._deadline.timeout:g} s; nothing was written: let its "
+                "function end sooner, or raise the timeout"
+            ) from None
 
     def _asks_to_repeat(self) -> list[Ask]:
         """Return what the next attempt will probably read, as far as it fits into one question."""
