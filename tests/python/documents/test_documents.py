@@ -182,5 +182,6 @@ def test_every_example_is_listed() -> None:
 
 def test_links_lead_to_files() -> None:
     for document in DOCUMENTS:
-        for link in re.findall(r"\]\(([^)#:]+)(?:#[^)]*)?\)", (ROOT / document).read_text()):
+        prose = re.sub(r"(`+).+?\1", "", (ROOT / document).read_text(), flags=re.DOTALL)  # `Queue[str](...)` is no link
+        for link in re.findall(r"\]\(([^)#:]+)(?:#[^)]*)?\)", prose):
             assert (ROOT / document).parent.joinpath(link).exists(), f"{document}: {link}"
