@@ -17,6 +17,7 @@ from typing import Any, Final
 from ._errors import ConfigError, FatalError, NodeClosedError, RaftError, WrongLoopError, describe_type
 from ._metrics import TaskMetrics
 from ._moved import CopyMovedError
+from ._rejoining import Rejoining
 
 __all__ = ["Loops", "Worker", "check_handler", "is_passing", "retry_delay_s", "takes_arguments"]
 
@@ -74,7 +75,7 @@ class Worker:
     async def _repeat(self, step: Callable[[Worker], Awaitable[object]]) -> None:
         while not self.is_stopping:
             try:
-                await step(self)
+                await self._step_through_removal(step)
             except asyncio.CancelledError:  # a lost lock lets its own pass if the task's count is too high
                 if self.is_stopping:
                     raise
@@ -91,6 +92,15 @@ class Worker:
                 self._loops.failures += 1
                 _log.exception("%s has failed, and goes on", self.what, extra={"aioraft": {"task": self.what}})
                 await self.pause()
+
+    async def _step_through_removal(self, step: Callable[[Worker], Awaitable[object]]) -> None:
+        rejoining = self._loops.rejoining
+        count = rejoining.count
+        try:
+            await step(self)
+        except (FatalError, NodeClosedError):
+            if self.is_stopping or not await rejoining.mends(count):
+                raise
 
     async def call(self, handler: Callable[..., object], *args: object) -> bool:
         """Run the handler; return whether it has succeeded. Its exception is logged and counted."""
@@ -154,6 +164,7 @@ class Loops:
         self.closing_s = 0.0
         """How much of `Config.close_timeout` the loops have used."""
         self.failures = 0
+        self.rejoining = Rejoining()
         self.ended: list[str] = []
         """The names of the application's `tasks=` that have ended before their node."""
         self.addresses: list[str] = []

@@ -3,7 +3,9 @@
 from __future__ import annotations
 
 import asyncio
+import contextlib
 import dataclasses
+import functools
 import os
 import shutil
 import socket
@@ -16,7 +18,7 @@ from ._changes import ChangesMembers, check_metadata
 from ._compared_machine import ComparedMachine
 from ._config import Config, check_cluster, check_data_dir, check_id, check_members, check_reachable, check_socket_path
 from ._core import Core, Faults
-from ._errors import ConfigError, NodeClosedError, RaftError, WrongLoopError
+from ._errors import ConfigError, NodeClosedError, RaftError, RemovedError, WrongLoopError
 from ._groups import Group, Groups, NodeGroups
 from ._memory import Budget, fit_to_memory
 from ._metrics import Metrics
@@ -295,11 +297,15 @@ class Node(ReplicaCalls[R], ChangesMembers):
         if self._blueprint is None:  # the application's state machine cannot be reset, as `start` will say
             return
         super()._renew()
-        self._state_machine = Objects(self._blueprint.reset())
+        self._leaves = False
+        self._reset_state(self._blueprint)
+
+    def _reset_state(self, blueprint: Blueprint) -> None:
+        self._state_machine = objects = Objects(blueprint.reset())
+        objects.log = self._log_id
         former, self._groups = self._groups, NodeGroups(self)
         self._groups.inherit(former)
         self._budget = self._checks = self._replay = None
-        self._leaves = False
 
     async def start(self) -> None:
         """Open the log, replay it, and listen. Returns when the node listens; `ready` waits for a leader.
@@ -338,6 +344,48 @@ class Node(ReplicaCalls[R], ChangesMembers):
         if self._seeds is None and not self._members.keys() <= self.members().keys():
             check = warn_of_missing_members(self._core, self._id, self._members, self.members)
             self._members_check = asyncio.create_task(check)  # it ends with the node, at the latest
+        if self._joins_anew and self._seeds is not None and self._blueprint is not None and not self._closing:
+            self._loops.rejoining.watch(self._core, functools.partial(self._join_anew, self._seeds, self._blueprint))
+
+    @property
+    def _can_join_anew(self) -> bool:
+        """A state machine that stores its own state cannot begin again with an empty log."""
+        return self._joins_anew and self._seeds is not None and not is_durable(self._state_machine)
+
+    async def _join_anew(self, seeds: Seeds, blueprint: Blueprint) -> Core:
+        """Continue as a new member, with the objects, groups and loops that the application holds."""
+        handles: list[Any] = []
+        while True:
+            await self._core.close(0)
+            if self._checks is not None:
+                self._checks.close(0)
+            await seeds.give_up_place(self._data_dir)
+            with await bind(self.address, insecure=True) as bound:  # `start` has checked the address
+                place = await seeds.find(self._data_dir)
+                handles += self._groups.handles()
+                if self._held is not None:
+                    self._held.current, self._held = self._claims, None
+                self._reset_state(blueprint)
+                await self._start_core(bound, place)
+            with contextlib.suppress(RemovedError):
+                await self._groups.catch_up()
+                self._groups.continue_handles(handles)
+                return self._core
+
+    async def wait_stopped(self) -> None:
+        """As `Calls.wait_stopped`. A removed node that joins anew (docs/scaling.md) has not stopped."""
+        rejoining = self._loops.rejoining
+        while rejoining.failure is None:
+            count = rejoining.count
+            try:
+                return await super().wait_stopped()
+            except RemovedError:
+                try:
+                    if not await rejoining.mends(count) and rejoining.failure is None:
+                        raise
+                except NodeClosedError:
+                    return None
+        raise RemovedError(f"this node was removed, and cannot join anew: {rejoining.failure}") from rejoining.failure
 
     async def _start_from_seeds(self, bound: socket.socket, seeds: Seeds) -> None:
         """Find the `Place` of a node with a `name`, which is its id and initial members, and start the core with it."""
@@ -363,9 +411,7 @@ class Node(ReplicaCalls[R], ChangesMembers):
         """Run `Seeds.find` in a task that `aclose` can cancel."""
         if self._closing:
             raise self._closed_during_start_error()
-        # A state machine that stores its own state cannot begin again with an empty log.
-        joins_anew = self._joins_anew and not is_durable(self._state_machine)
-        self._discovery = asyncio.create_task(seeds.find(self._data_dir, joins_anew=joins_anew))
+        self._discovery = asyncio.create_task(seeds.find(self._data_dir, joins_anew=self._can_join_anew))
         try:
             return await self._discovery
         except asyncio.CancelledError:
@@ -487,12 +533,13 @@ class Node(ReplicaCalls[R], ChangesMembers):
         if discovery is not None and discovery.get_loop() is not asyncio.get_running_loop():
             raise WrongLoopError(f"{self._display_name} is starting in another event loop: close it from that loop")
         self._leaves |= leave
-        if (self._leaves or self._hands_over) and self._running is not None and not self._is_starting:
-            try:
+        try:
+            await self._loops.rejoining.close()
+            if (self._leaves or self._hands_over) and self._running is not None and not self._is_starting:
                 await hand_over(self._running, self._id, leave=self._leaves, timeout=self._config.close_timeout)
-            except asyncio.CancelledError:
-                self._close_core(self._config.close_timeout)
-                raise
+        except asyncio.CancelledError:
+            self._close_core(self._config.close_timeout)
+            raise
         own_locks, began = self._release_own_locks(), time.monotonic()
         try:
             await self._loops.close()

@@ -296,7 +296,12 @@ class Seeds:
         founder = int(found["founders"][0]["identity"], 16)
         seeds = [AdminClient(seed, cluster=self._cluster, tls=self._tls) for seed in await self._addresses()]
         if any(await asyncio.gather(*(is_retired(seed, self.name, found["id"], founder) for seed in seeds))):
-            self._cluster_exists = True
+            await self.give_up_place(data_dir)
+
+    async def give_up_place(self, data_dir: str | None) -> None:
+        """Let `find` ask for a new place, and never found a cluster: this node was removed from one."""
+        self._cluster_exists = True
+        if data_dir is not None and (found := await asyncio.to_thread(recorded, data_dir)) is not None:
             await asyncio.to_thread(set_aside, data_dir, f"forgotten-{found['id']}-{found['identity'][:8]}")
 
     async def _addresses(self) -> list[str]:

@@ -11,6 +11,7 @@ start_http_server(9100)
 from __future__ import annotations
 
 import dataclasses
+import os
 from collections.abc import Callable, Iterable, Iterator
 from typing import Any, Final, TypeAlias
 
@@ -19,6 +20,7 @@ from ._client import Client
 from ._errors import RaftError
 from ._metrics import Histogram, Metrics
 from ._status import GroupHealth, MemoryStatus, Status
+from ._workers import Worker
 
 try:
     from prometheus_client.metrics_core import (
@@ -46,7 +48,7 @@ class RaftCollector(Collector):
 
     Give all nodes and clients of a process to one collector, because a registry accepts each metric only once. Every
     series has the labels `cluster` and `node`, which is the node's id, or "client" ("client-2" and so on for further
-    clients).
+    clients). For a `Worker` it is "client-pid" with the id of its process.
 
     Any thread may scrape, and never waits for the event loop. A node has no series before its start; after its end it
     has the last values, and `aioraft_up` is 0.
@@ -77,6 +79,8 @@ class RaftCollector(Collector):
             if isinstance(node, Client):
                 clients += 1
                 name = "client" if clients == 1 else f"client-{clients}"
+            if isinstance(node, Worker):  # each scrape may reach another one, whose counters differ
+                name += f"-pid{os.getpid()}"
             try:
                 status, metrics = node.status(), node.metrics()
             except RaftError:  # it is not started, or belongs to the parent of this forked process

@@ -92,6 +92,16 @@ class Handle(Group[S]):
             self._copy = None
             copy.outdate_state()
 
+    def _continue_on_new_member(self) -> None:
+        """The node has joined anew. Its former copy and session have ended. Raises if the group was removed."""
+        former, self._route = self._route, self._directory._session_for(self)
+        self._running = self._route._running
+        if isinstance(former, RemoteGroup):
+            former._session.remote.successor = self._current_object
+        if self._copy is not None:
+            self._copy.set_diverted(True)
+            self._leave(self._copy)
+
     def _on_copy_ended(self, ended: asyncio.Future[None]) -> None:
         if not ended.cancelled() and isinstance(ended.exception(), FatalError):
             self._on_change()

@@ -294,6 +294,19 @@ class NodeGroups:
         for kind, groups in self._kinds.items():
             vars(groups).update(vars(Groups(self, kind, groups._make, groups._replicas)))
 
+    def handles(self) -> list[Handle[Any]]:
+        """Return those that the application has not closed."""
+        return [it for groups in self._kinds.values() for it in groups._handles.values() if not it._route._closing]
+
+    def continue_handles(self, handles: list[Handle[Any]]) -> None:
+        """Make the `handles` of a removed node usable, once it has joined anew and caught up."""
+        for handle in handles:
+            with contextlib.suppress(FatalError):  # the group was removed meanwhile
+                handle._continue_on_new_member()
+                # If the application has opened the group again by now, the former handle stays with its session.
+                if self._kinds[handle.kind]._handles.setdefault(handle.name, handle) is handle:
+                    handle._on_change()
+
     def start(self, group: LocalGroup[S], group_id: int) -> LocalGroup[S]:
         """Start this node's copy of `group`: its state applies the log."""
         machine = group._state_machine

@@ -4,8 +4,10 @@ turns a `Request` into an `Answer`.
 
 from __future__ import annotations
 
+import copy
+import functools
 from collections.abc import Iterable
-from typing import Any
+from typing import Any, Final
 
 from .._calls import Calls
 from .._errors import (
@@ -13,15 +15,21 @@ from .._errors import (
     RaftError,
     safe_repr,
 )
-from ._commands import COMMANDS, answer_command, check_token
+from .._workers import Worker
+from ._commands import COMMANDS, answer_command, check_token, has_token
 from ._files import FILES, answer_file, answer_page
 from ._lists import answer_groups, answer_locks, answer_metrics
 from ._messages import Answer, Request, json_answer, text_answer
 from ._origins import is_allowed_origin, member_origins, origin
 from ._recorder import Recorder
+from ._relay import relay, serving
 from ._report import report, why_not_ready
 
 __all__ = ["Admin"]
+
+_OF_NODE: Final = ("", "status", "locks", "groups", "events")
+"""The paths that are read from the worker that runs the node. The probes are about each process itself."""
+_RELAY_S: Final = 2.0
 
 
 class Admin:
@@ -34,12 +42,36 @@ class Admin:
         self._given = node
         self._token = check_token(token)
         self._origins = frozenset(_check_origin(one) for one in origins)
+        if isinstance(node, Worker):
+            node._beside_node = functools.partial(serving, answer=self._answer_other_worker)
 
     @property
     def _node(self) -> Calls[Any]:
         return self._given._node_or_self()
 
     async def answer(self, request: Request) -> Answer:
+        is_command = request.path in COMMANDS and self._token is not None and has_token(request.headers, self._token)
+        if is_command or request.path in _OF_NODE:
+            return await self._relay(request, None if is_command else _RELAY_S) or await self._answer_here(request)
+        return await self._answer_here(request)
+
+    async def _relay(self, request: Request, timeout: float | None) -> Answer | None:
+        """Return the answer of another worker, if that runs the node."""
+        worker = self._given
+        if not isinstance(worker, Worker) or worker._node is not None or worker._environment.node is None:
+            return None
+        path, settings = worker._environment.node["client_socket"], [self._token, sorted(self._origins)]
+        return await relay(path, request, settings, timeout, lambda: Recorder.of(worker)._has_ended)
+
+    async def _answer_other_worker(self, request: Request, settings: tuple[str | None, list[str]]) -> Answer:
+        """A program may have several admin applications, so the `settings` are those of the one that was asked."""
+        if request.path == "metrics":
+            return text_answer(503, "no node runs") if self._node is self._given else answer_metrics(self._node, "")
+        asked = copy.copy(self)
+        asked._token, asked._origins = settings[0], frozenset(settings[1])
+        return await asked._answer_here(request)
+
+    async def _answer_here(self, request: Request) -> Answer:
         if request.path in COMMANDS:
             if request.method != "POST":
                 return text_answer(405, "this path changes something: use POST", Allow="POST")
@@ -68,7 +100,8 @@ class Admin:
             case "status":
                 return self._status()
             case "metrics":
-                return answer_metrics(self._given, request.headers.get("accept", ""))
+                of_node = await self._relay(request, _RELAY_S)
+                return answer_metrics(self._given, request.headers.get("accept", ""), of_node)
             case "locks":
                 return await answer_locks(self._node, request.query.get("search", ""))
             case "groups":

@@ -25,10 +25,10 @@ from .._errors import (
 from .._node import Node
 from ._messages import IS_CLIENT_MESSAGE, Answer, Request, json_answer, text_answer
 
-__all__ = ["COMMANDS", "answer_command", "check_token", "has_token", "strip_token"]
+__all__ = ["BODY_MAX", "COMMANDS", "answer_command", "check_token", "has_token", "strip_token"]
 
 
-_BODY_MAX: Final = 64 * 1024
+BODY_MAX: Final = 64 * 1024
 
 
 def check_token(token: str | None) -> str | None:
@@ -121,8 +121,8 @@ async def _read_arguments(request: Request) -> dict[str, Any]:
     body = b""
     async for part in request.body:
         body += part
-        if len(body) > _BODY_MAX:
-            raise ConfigError(f"the body is longer than {_BODY_MAX} bytes")
+        if len(body) > BODY_MAX:
+            raise ConfigError(f"the body is longer than {BODY_MAX} bytes")
     arguments: Any = json.loads(body or b"{}")
     if not isinstance(arguments, dict):
         raise ConfigError("the body must be a JSON object, or empty")

@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import dataclasses
+import types
 from collections.abc import Mapping
 from typing import Any, Final, cast
 
@@ -57,16 +58,23 @@ async def answer_groups(node: Calls[Any], query: Mapping[str, str]) -> Answer:
     return json_answer(200, {"groups": listed, "found": found})
 
 
-def answer_metrics(node: Calls[Any], accept: str) -> Answer:
-    """Return the metrics in a format that the scraper accepts, or an error that says what to install."""
+def answer_metrics(node: Calls[Any], accept: str, relayed: Answer | None = None) -> Answer:
+    """Return the metrics in a format that the scraper accepts, or an error that says what to install.
+
+    `relayed` has those of the node, if another worker runs it.
+    """
     try:
         from ..prometheus import RaftCollector  # first, because its ImportError says what to install
     except ImportError as error:
         return text_answer(501, str(error))
-    from prometheus_client import CollectorRegistry
     from prometheus_client.exposition import choose_encoder
+    from prometheus_client.parser import text_string_to_metric_families
 
-    registry = CollectorRegistry()
-    registry.register(RaftCollector(node))
+    families = {family.name: family for family in RaftCollector(node).collect()}
+    if relayed is not None and relayed.status == 200 and isinstance(relayed.body, bytes):
+        for family in text_string_to_metric_families(relayed.body.decode()):
+            if family.name in families:
+                families[family.name].samples += family.samples
+    registry: Any = types.SimpleNamespace(collect=families.values)
     encode, content_type = choose_encoder(accept)
     return Answer(200, encode(registry), {"Content-Type": content_type, "Cache-Control": "no-store"})

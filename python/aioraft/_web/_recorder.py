@@ -57,6 +57,7 @@ class Recorder:
         self._steady_epoch_s = 0.0
         """The Unix time at which the steady clock was 0."""
         self._latency = Histogram()
+        self._node_id = 0
         self._state: dict[str, Any] = {}
         self._newest_event = b""
         self._updated = asyncio.Event()
@@ -112,7 +113,7 @@ class Recorder:
                     self._record_leader(await anext(changes))
             except TimeoutError:
                 due_s = loop.time() + _until_full_second_s()
-                self._record_sample(node)
+                self._record_sample(node._node_or_self())
             except (StopAsyncIteration, RaftError):  # the node has not started yet, or has ended: try again
                 changes = None
                 if self._leaderships and self._leaderships[-1]["leader"] is not None:
@@ -126,6 +127,8 @@ class Recorder:
     def _record_sample(self, node: Calls[Any]) -> None:
         """Record the commit index, the groups' rate, and how long this node's proposals took since the last time."""
         status, latency = node.status(), _own_metrics(node).proposals.latency
+        if (node_id := 0 if status.role == "client" else status.id) != self._node_id:  # these are other counters
+            self._node_id, self._latency = node_id, Histogram()
         took = latency.since(self._latency)
         self._latency = latency
         sample = {"at": time.clock_gettime(_STEADY_CLOCK), "commit": status.commit, "latencies": took.counts}

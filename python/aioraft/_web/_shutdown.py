@@ -19,7 +19,7 @@ from types import FrameType
 from typing import Any, Final
 
 from .._calls import Calls
-from .._errors import ConfigError, FatalError, NodeClosedError, RaftError
+from .._errors import ConfigError, FatalError, NodeClosedError, RaftError, RemovedError
 from .._node import Node
 from ._recorder import Recorder
 
@@ -133,7 +133,8 @@ async def interruptible() -> AsyncGenerator[None]:
 async def running(node: Calls[Any]) -> AsyncGenerator[None]:
     """Run `node` during the body. End the process with status 1 if the node's disk fails or is full.
 
-    After such a failure only a new process, which a supervisor starts, can open the data directory again.
+    After such a failure only a new process, which a supervisor starts, can open the data directory again. The same
+    holds for a removed node that would join anew, but cannot replace the application's state machine.
     """
     if node in _have_run and node._closing:  # tests start an application again and again
         node._renew()
@@ -174,7 +175,8 @@ async def _exit_if_disk_fails(node: Calls[Any]) -> None:
     try:
         await node.wait_stopped()
     except FatalError as error:
-        if error.needs_new_process:
+        joins_at_start = isinstance(error, RemovedError) and isinstance(node, Node) and node._can_join_anew
+        if error.needs_new_process or joins_at_start:
             _log.critical("this process exits, so that its supervisor restarts the node in a new process")
             # Raise SystemExit from a callback, because this task would keep the exception as its result.
             asyncio.get_running_loop().call_soon(_exit)

@@ -10,7 +10,7 @@ from collections.abc import AsyncGenerator, Awaitable, Callable, Iterable
 from typing import Any, Final, TypeAlias
 
 from .._calls import Calls
-from .._errors import ConfigError, describe_type
+from .._errors import ConfigError, FatalError, NodeClosedError, describe_type
 from .._loops import takes_arguments
 
 __all__ = ["Task", "check_tasks", "running_tasks"]
@@ -40,10 +40,19 @@ async def running_tasks(node: Calls[Any], tasks: list[Task]) -> AsyncGenerator[N
     """Run `tasks` during the body. Then cancel them, and wait for `Config.close_timeout` at most."""
     loops, is_ending = node._loops, False
 
+    async def run_through_removals(task: Task) -> object:
+        while True:
+            count = loops.rejoining.count
+            try:
+                return await task()
+            except (FatalError, NodeClosedError):
+                if is_ending or not await loops.rejoining.mends(count):
+                    raise
+
     async def run(task: Task, name: str) -> None:
         error: BaseException | None = None
         try:
-            await task()
+            await run_through_removals(task)
         except (Exception, asyncio.CancelledError) as raised:
             error = raised
         if not is_ending and not loops.is_closing:

@@ -9,21 +9,22 @@ from __future__ import annotations
 import asyncio
 import contextlib
 import fcntl
+import functools
 import logging
 import os
 import pathlib
 import stat
 from collections.abc import Callable, Generator
-from typing import Any, Final, Protocol
+from typing import Final, Protocol, TypeAlias
 
 from .._calls import wait_uninterrupted
 from .._errors import ConfigError, RemovedError
 from .._groups import NodeGroups
-from .._start import Seeds
-from .._state_machine import StateMachine, is_durable
 from ._environment import sockets_folder
 
-__all__ = ["Keeper", "KeptNode"]
+__all__ = ["Beside", "Keeper", "KeptNode"]
+
+Beside: TypeAlias = contextlib.AbstractAsyncContextManager[object]
 
 _FILE_NAME: Final = "WORKERS"
 _POLL_S: Final = 0.05
@@ -40,10 +41,10 @@ class KeptNode(Protocol):
     """A `Node`, whose module imports this one."""
 
     _groups: NodeGroups
-    _joins_anew: bool
-    _seeds: Seeds | None
-    _state_machine: StateMachine[Any]
+    _leaves: bool
 
+    @property
+    def _can_join_anew(self) -> bool: ...
     @property
     def id(self) -> int: ...
     @property
@@ -54,8 +55,10 @@ class KeptNode(Protocol):
 
 
 class Keeper:
-    def __init__(self, data_dir: str, client_socket: str, make: Callable[[], KeptNode]) -> None:
-        """Begin in the running loop. Raises `ConfigError`."""
+    def __init__(
+        self, data_dir: str, client_socket: str, make: Callable[[], KeptNode], beside: Callable[[str], Beside]
+    ) -> None:
+        """Begin in the running loop. `beside(client_socket)` is entered with the node. Raises `ConfigError`."""
         try:
             _create_durably(pathlib.Path(data_dir))
             if os.path.dirname(client_socket) == sockets_folder():
@@ -65,6 +68,7 @@ class Keeper:
             raise ConfigError(f"data_dir = {data_dir!r} cannot be used ({error}): name a writable directory") from error
         _open_files.add(self._file)
         self._make = make
+        self._beside = functools.partial(beside, client_socket)
         self._is_closing = False
         self._can_join_anew = False
         self.node: KeptNode | None = None
@@ -94,7 +98,8 @@ class Keeper:
                 await asyncio.sleep(_POLL_S)
             try:
                 with self._holding_lock():
-                    return await self._run_node()
+                    async with self._beside():
+                        return await self._run_node()
             except ConfigError as error:  # for example, a killed process has lost the lock, but not yet its port
                 if not self.settled.done():
                     raise
@@ -122,7 +127,7 @@ class Keeper:
 
     async def _run_node(self) -> None:
         node = self.node = self._make()
-        self._can_join_anew = node._joins_anew and node._seeds is not None and not is_durable(node._state_machine)
+        self._can_join_anew = node._can_join_anew
         try:
             await node.start()
             self.has_started = True

@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import asyncio
+import contextlib
 from collections.abc import Callable, Mapping
 from typing import Any, Final, TypeVar, cast
 
@@ -17,7 +18,7 @@ from .._state_machine import StateMachine
 from ..objects._blueprint import Blueprint
 from ..objects._replicated import Replicated
 from ._environment import own_variables, read_environment
-from ._keeper import Keeper, KeptNode
+from ._keeper import Beside, Keeper, KeptNode
 
 __all__ = ["Worker"]
 
@@ -54,6 +55,7 @@ class Worker(Client):
         self._make_machine = state_machine
         self._kinds: dict[str, tuple[Callable[[], Any], int | None]] = {}
         self._keeper: Keeper | None = None
+        self._beside_node: Callable[[str], Beside] = contextlib.nullcontext  # set by the admin application
         if found.node is not None:
             make_node(**found.node)  # checks the settings in every process, not only at a takeover
         super().__init__(found.addresses, objects=objects, cluster=found.cluster, config=found.config)
@@ -77,7 +79,9 @@ class Worker(Client):
         settings, deadline = self._environment.node, Deadline(_START_S)
         try:
             if settings is not None:
-                self._keeper = Keeper(settings["data_dir"], settings["client_socket"], lambda: self._make(settings))
+                self._keeper = Keeper(
+                    settings["data_dir"], settings["client_socket"], lambda: self._make(settings), self._beside_node
+                )
                 await asyncio.wait([self._keeper.settled], timeout=deadline.seconds())
                 if self._closing:
                     raise self._not_running_error()
@@ -106,14 +110,22 @@ class Worker(Client):
             node._groups.of_kind(kind, make, replicas)
         return node
 
-    async def aclose(self) -> None:
-        """Close as a `Client` does. Then close the node if it runs here, so that another process takes over."""
+    async def aclose(self, *, leave: bool = False) -> None:
+        """Close as a `Client` does. Then close the node if it runs here, so that another process takes over.
+
+        `leave` is as for `Node.aclose`, and counts only in the process that runs the node: give it to the last one.
+        """
         keeper = self._keeper
+        self._leave_if(leave)
         try:
             await super().aclose()  # first, because it needs a node to release its locks
         finally:
             if keeper is not None and keeper.task.get_loop() is asyncio.get_running_loop():
                 await keeper.aclose()
+
+    def _leave_if(self, leave: bool) -> None:
+        if leave and (node := self._node) is not None:
+            node._leaves = True
 
     async def wait_stopped(self) -> None:
         """Wait until this worker is closed. Raises `FatalError` if the node stops by itself in this process."""

@@ -48,9 +48,11 @@ from .._errors import (
     RaftError,
     safe_repr,
 )
+from .._fences import LogId
 from .._metrics import LockMetrics
 from .._moved import CopyMovedError
 from .._pacing import Body, JobQueue
+from .._rejoining import Rejoining
 from .._status import NO_LEADER
 from . import _clock
 
@@ -323,6 +325,7 @@ class Claims:
         self.table = table
         self.log = log
         """The `LogId` of the log that has these claims."""
+        self.rejoining = log.home.rejoining if isinstance(log, LogId) else Rejoining()
         self._leftovers = leftovers
         self._totals = totals or LockCounts()
         self._core = core
@@ -339,7 +342,7 @@ class Claims:
         self._is_closing = False
         self._has_node_ended = False
         self.current: Callable[[], Claims] | None = None
-        """In a node's copy of a group: returns the `Claims` that make new claims, which change when the copy moves."""
+        """Returns the `Claims` that make new claims, which change when a copy moves, or the node joins anew."""
         self.is_diverted = False
         """Whether the copy is moving away. It leaves when its last claim has ended (rule G8)."""
         self._leases = Leases()
@@ -464,9 +467,14 @@ class Claims:
         Cancelling a call does not end the watch in the core. The next call with the same arguments continues it.
         """
         while True:
-            claims = self._current()
-            with contextlib.suppress(CopyMovedError):
-                return await claims._wait_holders(name, seen)
+            count = self.rejoining.count
+            try:
+                claims = self._current()
+                with contextlib.suppress(CopyMovedError):
+                    return await claims._wait_holders(name, seen)
+            except (FatalError, NodeClosedError):
+                if not await self.rejoining.mends(count):
+                    raise
 
     async def _wait_holders(self, name: str, seen: Tokens | None) -> list[tuple[int, int]]:
         if seen is None:

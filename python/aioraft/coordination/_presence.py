@@ -110,19 +110,23 @@ class Attendance:
         return is_over
 
     async def _keep(self, is_over: asyncio.Event) -> None:
-        with contextlib.suppress(NodeClosedError, FatalError):
-            while await is_over.wait():
-                former = self._claim
-                try:
-                    if former.is_lost:
-                        former.claims.drop(former)
-                    is_over = await self._announce(None)
-                    _log.info("this process is present as %r again%s", self._name, former.cause)
-                except ProposalError as error:
-                    _log.warning("this process is not present as %r, and tries again: %s", self._name, error)
-                    await asyncio.sleep(_RETRY_S)
-                finally:
-                    former.claims.drop(former)  # when a copy moves, the process stays present throughout
+        while await is_over.wait():
+            former, count = self._claim, self._claim.claims.rejoining.count
+            try:
+                if former.is_lost:
+                    former.claims.drop(former)
+                is_over = await self._announce(None)
+                _log.info("this process is present as %r again%s", self._name, former.cause)
+            except ProposalError as error:
+                _log.warning("this process is not present as %r, and tries again: %s", self._name, error)
+                await asyncio.sleep(_RETRY_S)
+            except (NodeClosedError, FatalError):
+                with contextlib.suppress(NodeClosedError):
+                    if await former.claims.rejoining.mends(count):
+                        continue
+                return
+            finally:
+                former.claims.drop(former)  # when a copy moves, the process stays present throughout
 
 
 @paced_calls

@@ -262,7 +262,7 @@ class Timer(AsyncIterator[Tick]):
 
         async def step(worker: Worker) -> None:
             if (tick := await anext(self, None)) is None:
-                return worker.stop()
+                raise NodeClosedError(f"the node of the timer {self._name!r} is closed")
             with worker.working():
                 async with tick:
                     await worker.call(handler, tick)

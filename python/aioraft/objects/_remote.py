@@ -13,7 +13,7 @@ import math
 import time
 import typing
 from collections.abc import Awaitable, Callable, Coroutine, Mapping, Sequence
-from typing import TYPE_CHECKING, Any, Final, Never, TypeAlias, TypeVar
+from typing import TYPE_CHECKING, Any, Final, Never, TypeAlias, TypeVar, cast
 
 from .._config import DEFAULT_TIMEOUT, Timeout, check_timeout, resolve_timeout
 from .._core import Entry
@@ -163,6 +163,9 @@ class Remote:
         """Do nothing: an object's `wake` runs only on nodes."""
 
     def current(self, target: T) -> T:
+        """A session that has ended with its node is replaced when that node joins anew."""
+        if self.successor is not None and self._core.stopped is not None and (found := self._on_copy(target)):
+            return cast(T, found[1])
         return target
 
     def refusal(self, what: str) -> RaftError:
@@ -227,7 +230,7 @@ class Remote:
             return None
         local = self.successor(target._name)
         sender = local._home.open_caller
-        return None if sender is None or local._home.remote is not None else (sender, local)
+        return None if sender is None or local is target else (sender, local)
 
     async def check_command(self, target: Replicated, name: str, kwargs: dict[str, Any]) -> None:
         """Raise what `command` would raise before it proposes, and propose nothing."""

@@ -14,7 +14,7 @@ from collections.abc import AsyncIterator, Awaitable, Mapping, MutableMapping
 from typing import TYPE_CHECKING, Any, Final, Generic, TypeVar
 
 from .._entries import epoch_of
-from .._errors import NodeClosedError
+from .._errors import FatalError, NodeClosedError
 from .._moved import CopyMovedError
 from .._outcomes import DeclinedError
 from .._pacing import paced_call
@@ -79,13 +79,19 @@ T = TypeVar("T")
 
 
 async def wait_or_move(owner: Replicated, waiting: Awaitable[T]) -> T | None:
-    """Wait for a change of `owner`. Return None if its copy has moved, and another object stands for it."""
+    """Wait for a change of `owner`. Return None if its copy has moved, or its node has joined anew."""
+    log = owner._home.log
+    count = 0 if log is None else log.home.rejoining.count
     try:
         return await waiting
     except CopyMovedError:
         if owner._home.current(owner) is not owner:
             return None
         raise
+    except (FatalError, NodeClosedError):
+        if log is None or not await log.home.rejoining.mends(count):
+            raise
+        return None
 
 
 V = TypeVar("V")
@@ -345,6 +351,7 @@ class Watch(AsyncIterator[Update[V]]):
     def _follow(self, owner: Any) -> None:
         remote = owner._home.remote
         self._owner: Replicated = owner
+        self._home: object = owner._home
         self._changes: Changes[V] | RemoteChanges[V] = (
             owner._changes if remote is None else RemoteChanges(remote, owner)
         )
@@ -357,7 +364,9 @@ class Watch(AsyncIterator[Update[V]]):
         """Return the next update, waiting for it; the iteration ends when the node is closed."""
         try:
             while not self._buffer:
-                if (owner := self._owner._home.current(self._owner)) is not self._owner:
+                if (
+                    owner := self._owner._home.current(self._owner)
+                ) is not self._owner or owner._home is not self._home:
                     self._follow(owner)
                 if self._cursor.last_key is not None:
                     await asyncio.sleep(0)  # other tasks run between two pages

@@ -447,6 +447,11 @@ class Worker(Client):
         if self._target(self._per_process.runner())._environment.has_peers:
             start_soon(self.start)
 
+    def close(self, *, leave: bool = False) -> None:
+        """Close the worker, as `aioraft.Worker.aclose` does."""
+        self._target(self._per_process.runner())._leave_if(leave)
+        super().close()
+
     @overload
     def groups(self, kind: str, make: type[B], *, replicas: int | None = None) -> ClientGroups[B]: ...
     @overload

@@ -61,9 +61,12 @@ def _running(given: Any) -> tuple[Node[Any], asyncio.AbstractEventLoop]:
 
 async def _advance(node: Node[Any], seconds: float, timeout: float) -> None:
     home = node._loops
-    if home.test_time is None:
+    if node._faults is None:  # it does not belong to a `Cluster`, so other members may be those of a real one
+        if len(node.members()) == 1:
+            await node.ready(timeout=timeout)  # its log may add some
         if len(node.members()) > 1:
             raise ConfigError(f"node {node.id} has other members: use aioraft.testing.Cluster, and its advance()")
+    if home.test_time is None:
         home.test_time = ClusterTime(lambda: [node] if node._loops is home else [], lambda _, __: True)
     await home.test_time.advance(seconds, timeout)
 

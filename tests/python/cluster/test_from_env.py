@@ -6,13 +6,16 @@ import asyncio
 import contextlib
 import os
 import pathlib
+import re
 from typing import Any
 
 import fastapi
 import pytest
+from aiohttp import test_utils
 from fastapi.testclient import TestClient
 
 import aioraft
+import aioraft.aiohttp
 import aioraft.asgi
 import aioraft.sync
 from aioraft._workers import _environment, _keeper
@@ -113,6 +116,8 @@ async def test_a_member_has_the_policy_of_its_variables_and_joins_anew(monkeypat
             await founder.remove(former)
             await until(lambda: worker._node is not None and worker._node.id != former, "a new id")
             await worker.ready()
+            await worker.aclose(leave=True)
+            await until(lambda: len(founder.members()) == 1, "it has left")
 
 
 class Fragile(aioraft.Replicated):
@@ -221,3 +226,28 @@ def test_two_tests_start_the_same_application(kind: str) -> None:
         with TestClient(app) as client:
             assert client.post(f"/?key={run}").json() == [1 if kind == "in memory" else run] * 3
             assert client.get("/raft/status").json()["role"] == "leader"
+
+
+@pytest.mark.asyncio
+async def test_the_admin_application_of_each_worker_shows_the_node() -> None:
+    host, worker, token = aioraft.Node.from_env(), aioraft.Node.from_env(), "sixteen characters"
+    rooms = [it.groups("rooms", Counter) for it in (host, worker)]
+    aioraft.aiohttp.admin(host, token="that of another application")
+    server = test_utils.TestServer(aioraft.aiohttp.admin(worker, token=token))
+    async with host, worker, test_utils.TestClient(server, headers={"Authorization": f"Bearer {token}"}) as http:
+        await rooms[1].open("lobby")
+        assert worker._node is None
+        assert (await (await http.get("/status")).json())["role"] == "leader"
+        assert (await (await http.get("/groups?search=lob")).json())["found"] == 1
+        metrics = await (await http.get("/metrics")).text()
+        for series in ("aioraft_up", "aioraft_locks_lost_total"):
+            assert re.findall(rf'{series}{{.*node="(.*)"', metrics) == [f"client-pid{os.getpid()}", "1"]
+        assert (await http.post("/snapshot", headers={"Authorization": "Bearer wrong"})).status == 401
+        assert (await http.post("/snapshot", data=b" " * 100_000 + b"{}")).status == 400
+        assert (await http.post("/snapshot", json={})).status == 200
+        events = await http.get("/events")
+        await events.content.readuntil(b'"role":"leader"')
+        await host.aclose()
+        await events.read()
+        await until(lambda: worker._node is not None, "the takeover")
+        assert (await (await http.get("/status")).json())["id"] == 1

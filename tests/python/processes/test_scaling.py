@@ -6,6 +6,7 @@ import asyncio
 import contextlib
 import json
 import pathlib
+import signal
 import sys
 import tempfile
 from collections.abc import AsyncIterator
@@ -117,3 +118,14 @@ async def test_a_zone_is_lost_and_comes_back(tmp_path: pathlib.Path) -> None:
         await fleet.end(0, 3, kill=True)
         await fleet.settle()
         await fleet.start(6)
+
+
+async def test_a_process_that_is_suspended_until_it_is_forgotten_joins_anew(tmp_path: pathlib.Path) -> None:
+    async with checked_fleet(tmp_path) as fleet:
+        for _ in range(2):
+            await fleet.settle()
+            fleet.running[0].send_signal(signal.SIGSTOP)
+            await until(lambda: fleet.acknowledged[-1]["size"] == 2, "it is forgotten")
+            fleet.running[0].send_signal(signal.SIGCONT)
+            await until(lambda: fleet.last[1]["size"] == 3, "it has joined")
+    assert len(list(tmp_path.glob("*/forgotten-*"))) == 2
