@@ -361,7 +361,7 @@ class Node(ReplicaCalls[R], ChangesMembers):
                 self._checks.close(0)
             await seeds.give_up_place(self._data_dir)
             with await bind(self.address, insecure=True) as bound:  # `start` has checked the address
-                place = await seeds.find(self._data_dir)
+                place = await self._discover_place(seeds)
                 handles += self._groups.handles()
                 if self._held is not None:
                     self._held.current, self._held = self._claims, None
@@ -394,7 +394,14 @@ class Node(ReplicaCalls[R], ChangesMembers):
             await self._start_core(bound, place)
             # A node that has lost its disk may have started as a founder (an initial member) again, and find only now
             # that its cluster exists. It then joins as a new member.
-            new_place = await seeds.wait_for_leader_or_new_place(self._core, place)
+            try:
+                new_place = await seeds.wait_for_leader_or_new_place(self._core, place)
+            except RemovedError:  # no seed had answered before the start
+                if not self._joins_anew or self._blueprint is None:
+                    raise
+                bound.close()
+                await self._join_anew(seeds, self._blueprint)
+                return
             if new_place is not None:
                 await self._core.close(0)
                 await self._start_core(bound, new_place)

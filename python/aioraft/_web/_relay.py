@@ -13,6 +13,7 @@ import logging
 import os
 import socket
 import stat
+import sys
 from collections.abc import AsyncGenerator, AsyncIterator, Awaitable, Callable
 from typing import Any, Final
 
@@ -57,7 +58,7 @@ async def serving(client_socket: str, answer: Callable[[Request, Any], Awaitable
     path = _path(client_socket)
     with contextlib.ExitStack() as stack:
         try:
-            if hasattr(asyncio, "start_unix_server"):
+            if sys.platform != "win32":
                 listener = stack.enter_context(socket.socket(socket.AF_UNIX))
                 if _is_own_socket(path):  # that of an earlier process
                     os.unlink(path)
@@ -80,7 +81,7 @@ async def relay(
 
     A stream ends with that process, or when `has_ended` returns true.
     """
-    if not hasattr(asyncio, "open_unix_connection") or not _is_own_socket(path := _path(client_socket)):
+    if sys.platform == "win32" or not _is_own_socket(path := _path(client_socket)):
         return None
     fields = {"method": request.method, "mount": request.mount, "path": request.path}
     maps = {"headers": dict(request.headers), "query": dict(request.query)}
@@ -106,7 +107,7 @@ def _is_own_socket(path: str) -> bool:
         found = os.lstat(path)
     except OSError:
         return False
-    return stat.S_ISSOCK(found.st_mode) and found.st_uid == os.geteuid()
+    return sys.platform != "win32" and stat.S_ISSOCK(found.st_mode) and found.st_uid == os.geteuid()
 
 
 async def _read_body(request: Request) -> bytes:

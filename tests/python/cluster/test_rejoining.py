@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import asyncio
+import contextlib
 import pathlib
 from collections.abc import AsyncIterator
 from typing import Any
@@ -139,6 +140,20 @@ async def test_a_node_closes_while_it_asks_for_a_new_place(pair: Pair, monkeypat
         await is_asking.wait()
     async with pair.node(1), pair.node(2) as again:
         assert again.id == 3
+
+
+async def test_a_node_learns_of_its_removal_while_it_starts(pair: Pair) -> None:
+    async with pair.node(1) as first:
+        async with pair.node(2):
+            pass
+        await first.remove(2)
+    async with contextlib.aclosing(pair.node(2)) as node:
+        starting = asyncio.create_task(node.start())
+        await until(lambda: node._budget is not None, "it runs as the former member")
+        async with pair.node(1):
+            await starting
+            assert node.id == 3
+            await node.aclose()
 
 
 async def test_time_is_not_moved_once_a_node_has_other_members(pair: Pair) -> None:
