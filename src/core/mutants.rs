@@ -181,6 +181,12 @@ pub enum Mutant {
     IgnorePriority,
     /// A disconnected member is removed before `forget_after` has passed.
     ForgetAtOnce,
+    /// A leader skips time at the request of a peer (rule T1).
+    SkipTimeForPeers,
+    /// Skipped time counts against the leases of live holders (rule L1).
+    SkipTimeWithoutRenewal,
+    /// A leader's timestamps do not follow skipped time, so nothing expires until they have caught up.
+    StampsIgnoreSkip,
     /// A recovery from a lost quorum does not increase `incarnation`, the count by which former members detect that
     /// they must stop (rule M3).
     RecoverKeepsIncarnation,
@@ -284,7 +290,7 @@ pub enum Mutant {
 #[cfg(feature = "mutants")]
 impl Mutant {
     /// All bugs.
-    pub const ALL: [Self; 127] = [
+    pub const ALL: [Self; 130] = [
         Self::AcknowledgeBeforeFsync,
         Self::AnswerEmptyReadyAtOnce,
         Self::PersistOutOfOrder,
@@ -358,6 +364,9 @@ impl Mutant {
         Self::IgnoreZones,
         Self::IgnorePriority,
         Self::ForgetAtOnce,
+        Self::SkipTimeForPeers,
+        Self::SkipTimeWithoutRenewal,
+        Self::StampsIgnoreSkip,
         Self::RecoverKeepsIncarnation,
         Self::RecoverDropsTail,
         Self::ApplySecondCopies,

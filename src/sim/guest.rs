@@ -76,7 +76,7 @@ fn fault_name(fault: Fault) -> &'static str {
         Fault::Stall { .. } => "dead connection",
         Fault::SlowDisk { .. } => "slow disk",
         Fault::FailDisk { .. } => "failed disk",
-        Fault::Sleep { .. } | Fault::SetWallClock { .. } => "clock",
+        Fault::Sleep { .. } | Fault::SetWallClock { .. } | Fault::SkipTime { .. } => "clock",
         Fault::Wipe { .. } | Fault::RollBack { .. } | Fault::Clone { .. } => "lost disk",
         Fault::Forge { .. } | Fault::WrongMembers { .. } => "wrong peer",
         Fault::Change { .. }

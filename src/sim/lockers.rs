@@ -17,6 +17,7 @@ use super::world::{ScheduledEvent, World};
 use crate::caller::lease::length_ns as lease;
 use crate::caller::lease::{initial_margin_ns, renewal_due_ns};
 use crate::caller::ClaimNumbers;
+use crate::engine::clients::SessionAction;
 use crate::engine::command::{Command, CommandKind};
 use crate::engine::coordination::Holder;
 use crate::engine::{Failure, GroupId, Token, WatchUntil, FIRST_GROUP};
@@ -123,6 +124,7 @@ enum LockCall {
     Renew { sent_ns: u64 },
     Tick { name: u64 },
     Release { claim: ClaimId },
+    SkipTime,
 }
 
 impl World {
@@ -260,6 +262,19 @@ impl World {
         }
     }
 
+    /// Moves replicated time forward. All nodes and clients count as alive, so no lock may end by it (rule L1).
+    pub(super) fn skip_time(&mut self, machine: MachineId, by_ns: Time) {
+        let live_nodes = self.machines.iter().map(|it| it.node).collect();
+        let action = SessionAction::SkipTime { by_ns, live_nodes, dead_clients: Vec::new() };
+        let (token, command) = (self.next_lock_token(), Command::of(CommandKind::Client, &action.encode()));
+        let may_call = self.may_call(machine);
+        if let Some(process) = self.machines[machine].process.as_mut().filter(|_| may_call) {
+            process.application.locks.pending.insert(token, LockCall::SkipTime);
+            process.queues.inbox.proposals.push(Proposal { token, command, deadline_ns: None });
+            self.wake_soon(machine);
+        }
+    }
+
     fn next_lock_token(&mut self) -> Token {
         FIRST_TOKEN + self.callers.locks.next_number()
     }
@@ -285,7 +300,7 @@ impl World {
             (LockCall::Tick { name }, ClaimAnswer::Tick { tick, is_claimed: true, .. }) => {
                 self.report(machine, &MachineEvent::ClaimedTick { name, at_ns: tick.at_ns, token: tick.token });
             }
-            (LockCall::Tick { .. } | LockCall::Release { .. }, _) => {}
+            (LockCall::Tick { .. } | LockCall::Release { .. } | LockCall::SkipTime, _) => {}
         }
     }
 
@@ -302,6 +317,8 @@ impl World {
             // The node has installed a snapshot that contains the command, so the answer is lost. After an `Acquire`,
             // `Waits` makes the application watch its claim, and so learn the claim's state.
             self.handle_lock_answer(machine, process, group, token, &ClaimAnswer::Waits);
+        } else if matches!(process.application.locks.pending.get(&token), Some(LockCall::SkipTime)) {
+            process.application.locks.pending.remove(&token);
         }
         (FIRST_TOKEN..END_TOKEN).contains(&token)
     }

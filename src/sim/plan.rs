@@ -129,6 +129,8 @@ pub enum Fault {
     Close { target: Target, drain: Time, down: Time },
     /// The machine ends for good: after a hand-over, or without `departure` at once.
     ScaleIn { machine: usize, departure: Option<Departure> },
+    /// The application moves replicated time, as `aioraft.testing.advance` does. Only a leader's may succeed.
+    SkipTime { target: Target, by: Time },
     /// The process is suspended (SIGSTOP).
     Pause { target: Target, lasts: Time },
     /// The application's event loop is blocked. The node's own threads continue.
@@ -329,7 +331,7 @@ pub struct Plan {
 /// The edition of the rules by which plans are drawn now. A change that draws something new must increase it, and draw
 /// from a random generator of its own: then a seed in the corpus (`tests/corpus.txt`, seeds that once failed) still
 /// stands for the plan with which it failed.
-pub const EDITION: u32 = 36;
+pub const EDITION: u32 = 37;
 
 impl Plan {
     /// The plan of `seed`.
@@ -544,6 +546,9 @@ impl Plan {
         } else if let Some(mut rng) = rare(36, 0x7e, 20) {
             plan = plain(*pick(&mut rng, &[3, 5]));
             plan.draw_shards(&mut rng);
+        } else if let Some(mut rng) = rare(37, 0x7f, 40) {
+            plan = plain(3);
+            plan.draw_skipped_time(&mut rng);
         }
         // Editions before 4 keep the faults during the cluster's formation in the order in which they were drawn.
         if edition >= 4 {
@@ -875,6 +880,19 @@ impl Plan {
         self.draw_snapshots(rng);
         self.draw_locks(rng);
         (self.shards, self.fenced_percent) = (*pick(rng, &[2, 7, 16]), 30);
+    }
+
+    /// Skips time while nodes and clients hold locks, on leaders and on followers.
+    fn draw_skipped_time(&mut self, rng: &mut Rng) {
+        self.draw_snapshots(rng);
+        self.draw_locks(rng);
+        self.draw_remotes(rng);
+        for _ in 0..12 {
+            let machine = rng.usize(0..self.nodes);
+            let target = *pick(rng, &[Target::LeaderOr(machine), Target::Machine(machine)]);
+            let by = *pick(rng, &[1, 600, 86_400]) * SECOND;
+            self.faults.push(scheduled(rng.u64(5 * SECOND..HEALED_AT), Fault::SkipTime { target, by }));
+        }
     }
 
     /// Gives only some nodes a high `max_entry_bytes`, as if an operator had raised it on only a part of the cluster.
@@ -1294,6 +1312,7 @@ mod tests {
         assert_eq!(drawn(33), 0x39a99a663288b9da);
         assert_eq!(drawn(34), drawn(33));
         assert_eq!((drawn(35), drawn(36)), (0x531255cbf0c648a7, 0xcf0be1b8b1e0a306));
-        assert_eq!(EDITION, 36, "a new edition needs a line of its own here");
+        assert_eq!(drawn(37), 0x3aa32d9648851452);
+        assert_eq!(EDITION, 37, "a new edition needs a line of its own here");
     }
 }

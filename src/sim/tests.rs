@@ -123,6 +123,8 @@ fn deliberate_bugs_are_found() {
         (Mutant::StampFromApplied, "time never runs back"),
         (Mutant::StampFromLastEntry, "time keeps pace"),
         (Mutant::CountTimeTwice, "time keeps pace"),
+        (Mutant::SkipTimeForPeers, "time keeps pace"),
+        (Mutant::SkipTimeWithoutRenewal, "one holder at a time"),
         (Mutant::LoseWaiters, "every await ends"),
         (Mutant::UnboundedSessions, "bounded memory"),
         (Mutant::ForgetSkipped, "commits() is what was applied"),
@@ -182,4 +184,13 @@ fn a_shorter_schedule_fails_as_well() {
     assert!(outcome.violation.is_some());
     assert!(shortest.faults.len() < plan.faults.len(), "{} of {}", shortest.faults.len(), plan.faults.len());
     assert!(!outcome.transcript.is_empty());
+}
+
+#[test]
+fn t1_locks_and_sessions_outlast_skipped_time() {
+    let skips = |plan: &Plan| plan.faults.iter().any(|it| matches!(it.fault, crate::plan::Fault::SkipTime { .. }));
+    for plan in (1..).map(Plan::new).filter(skips).take(rounds(1, 30) as usize) {
+        let violation = run(&plan, false).violation;
+        assert!(violation.is_none(), "seed {}: {violation:?}", plan.seed);
+    }
 }

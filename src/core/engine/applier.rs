@@ -183,6 +183,7 @@ impl Applier {
                 let ReplicatedState { clients, coordination, timestamp_ns, .. } = &mut self.state;
                 *timestamp_ns = timestamp_ns.saturating_add(by_ns);
                 live.extend(clients.renewal_times().map(|(id, _)| id).filter(|id| !dead_clients.contains(id)));
+                live.retain(|_| !mutants::on(Mutant::SkipTimeWithoutRenewal));
                 clients.renew(&live, *timestamp_ns);
                 live.into_iter().for_each(|owner| coordination.renew(owner, *timestamp_ns));
                 (0, Vec::new())

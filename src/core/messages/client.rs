@@ -791,9 +791,11 @@ mod tests {
     }
 
     #[test]
-    fn a_client_cannot_propose_a_membership_change() {
-        let mut body = Vec::new();
-        ClientRequest::Propose { number: 1, kind: command::CommandKind::Membership, payload: b"out" }.put(&mut body);
-        assert!(matches!(read_requests(&body).next(), Some(Err(WireError::Body { .. }))));
+    fn a_client_cannot_propose_a_membership_change_or_skip_time() {
+        for kind in [command::CommandKind::Membership, command::CommandKind::Client] {
+            let mut body = Vec::new();
+            ClientRequest::Propose { number: 1, kind, payload: b"out" }.put(&mut body);
+            assert!(matches!(read_requests(&body).next(), Some(Err(WireError::Body { .. }))));
+        }
     }
 }

@@ -1,6 +1,6 @@
 //! Replicated time keeps pace with the simulator's own clock (rule T1). Between two entries it never runs faster than
 //! the drift of clocks allows, so nothing expires early. While a majority runs, a change of the leader costs it no more
-//! than the delay of some messages, so nothing expires late.
+//! than the delay of some messages, so nothing expires late. It jumps only by what a leader's own application skips.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::ops::Range;
@@ -10,6 +10,7 @@ use raft::eraftpb::{ConfChangeV2, Entry, EntryType};
 
 use super::{Checker, EventContext, Verdict};
 use crate::clock::{Time, MS, SECOND};
+use crate::engine::clients::SessionAction;
 use crate::engine::command;
 use crate::event::MachineEvent;
 use crate::network::MachineId;
@@ -29,6 +30,8 @@ struct Stamped {
     at: Time,
     term: u64,
     stamp_ns: u64,
+    /// The time that entries up to this one have skipped, and that the timestamps do not show yet.
+    skipped: Time,
     machines: BTreeSet<MachineId>,
     /// Its leader has sent it, but crashed before it reported it. So `at` is late by the delay of a message.
     is_relayed: bool,
@@ -71,7 +74,7 @@ impl Pace {
                 | Fault::Load { .. }
                 | Fault::BlockApplication { .. }
                 | Fault::SetWallClock { .. } => {}
-                Fault::Forge { .. } | Fault::Sleep { .. } => {}
+                Fault::Forge { .. } | Fault::Sleep { .. } | Fault::SkipTime { .. } => {}
                 Fault::Isolate { lasts, .. } => {
                     absences.push(period(lasts));
                     isolations.push(scheduled.at..scheduled.at + lasts);
@@ -114,11 +117,27 @@ impl Pace {
         earlier.flatten().next()
     }
 
+    /// See [`Stamped::skipped`]. Runs that skip time have no other nodes than the founders, numbered from 1.
+    fn skipped(&self, context: &EventContext, entry: &Entry, stamp_ns: u64) -> Time {
+        let earlier = self.previous(context, entry.index).map_or(0, |before| {
+            let passed = context.now - before.at;
+            let jump = stamp_ns.saturating_sub(before.stamp_ns + passed + passed / DRIFT_DIVISOR + MS);
+            before.skipped.saturating_sub(if before.is_relayed { 0 } else { jump })
+        });
+        let leader = self.leaders.get(&entry.term).unwrap_or(&context.machine);
+        let is_of_leader = SessionAction::is_skip(&entry.data)
+            && command::decode(&entry.data).is_ok_and(|header| header.origin == *leader as u64 + 1);
+        match is_of_leader.then(|| SessionAction::decode(command::body_of(&entry.data))) {
+            Some(Some(SessionAction::SkipTime { by_ns, .. })) => earlier + by_ns,
+            _ => earlier,
+        }
+    }
+
     fn check(&self, context: &EventContext, entry: &Entry, stamp_ns: u64) -> Verdict {
         let Some(before) = self.previous(context, entry.index).filter(|it| !it.is_relayed) else { return Ok(()) };
         let (passed, counted) = (context.now - before.at, stamp_ns.saturating_sub(before.stamp_ns));
         let drift = passed / DRIFT_DIVISOR + MS;
-        let is_early = counted > passed + drift && !self.has_jumps;
+        let is_early = counted > passed + drift + before.skipped && !self.has_jumps;
         // A leader that has restarted may find only voters that lack the entry, and so do not know its age.
         let may_be_alone = before.machines.len() < self.nodes && self.started_at[&context.machine] > before.at;
         // The next leader may have its time from a message that an isolation has held back.
@@ -169,10 +188,12 @@ impl Checker for Pace {
                         at: now,
                         term: entry.term,
                         stamp_ns,
+                        skipped: self.skipped(context, entry, stamp_ns),
                         machines: [machine].into(),
                         is_relayed,
                     };
-                    self.entries.insert(chain, stamp_ns.map(stamped));
+                    let stamped = stamp_ns.map(stamped);
+                    self.entries.insert(chain, stamped);
                 }
             }
             _ => {}

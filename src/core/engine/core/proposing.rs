@@ -58,7 +58,7 @@ impl Engine {
         } else if command.exceeds(self.settings.max_entry_bytes) {
             let reason = too_long_reason(self.id, self.settings.max_entry_bytes, &command);
             self.reject([command.header()], &reason, RetryAdvice::Never);
-        } else if SessionAction::is_skip(command.as_bytes()) {
+        } else if SessionAction::is_skip(command.as_bytes()) && !mutants::on(Mutant::SkipTimeForPeers) {
             self.reject([command.header()], "only the leader's own process can skip time", RetryAdvice::Never);
         } else {
             self.peers.forwarded.push(command);

@@ -75,7 +75,8 @@ impl Engine {
     /// from a time entry.
     pub(super) fn follow_skipped_time(&mut self, stamp_ns: u64) {
         let applied_ns = self.applier.state.timestamp_ns;
-        if let Some(leading) = self.leader_state.as_mut().filter(|_| applied_ns > stamp_ns) {
+        let is_skipped = applied_ns > stamp_ns && !mutants::on(Mutant::StampsIgnoreSkip);
+        if let Some(leading) = self.leader_state.as_mut().filter(|_| is_skipped) {
             leading.stamper.raise_to(applied_ns);
             leading.is_time_requested = true;
         }
