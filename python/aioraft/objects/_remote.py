@@ -164,7 +164,8 @@ class Remote:
 
     def current(self, target: T) -> T:
         """A session that has ended with its node is replaced when that node joins anew."""
-        if self.successor is not None and self._core.stopped is not None and (found := self._on_copy(target)):
+        has_ended = self.successor is not None and self._core is not None and self._core.stopped is not None
+        if has_ended and (found := self._on_copy(cast("Replicated", target))):
             return cast(T, found[1])
         return target
 

@@ -108,7 +108,8 @@ async def test_a_task_that_the_removal_has_ended_starts_again(pair: Pair) -> Non
         async for _ in node.leadership():
             pass
 
-    async with pair.node(1) as first, aioraft.asgi.lifespan(node, tasks=[follow])(None):
+    lifespan: Any = aioraft.asgi.lifespan(node, tasks=[follow])
+    async with pair.node(1) as first, lifespan(None):
         await first.remove(2)
         await until(lambda: ids == [2, 3], "its second start")
 
@@ -121,7 +122,8 @@ async def test_a_web_server_ends_if_only_a_new_process_can_join(
     monkeypatch.setattr(_shutdown, "_exit", has_exited.set)
     monkeypatch.setattr("aioraft._start.set_aside", lambda *_: 1 / 0)
     first, node = (pair.node(it, state_machine=Adder()) if has_machine else pair.node(it) for it in (1, 2))
-    async with first, aioraft.asgi.lifespan(node)(None):
+    lifespan: Any = aioraft.asgi.lifespan(node)
+    async with first, lifespan(None):
         await first.remove(2)
         await has_exited.wait()
 
