@@ -338,7 +338,14 @@ class CoordinationCalls(abc.ABC):
         if self._held is None:
             timeout = self._config.propose_timeout
             self._held = Claims(
-                core, _core.Claims(core), timeout, self._session_ttl, self._leftovers(), self._lock_totals, self._log_id
+                core,
+                _core.Claims(core),
+                timeout,
+                self._session_ttl,
+                self._leftovers(),
+                self._lock_totals,
+                self._log_id,
+                self._loops.rejoining,
             )
         return self._held
 

@@ -48,7 +48,6 @@ from .._errors import (
     RaftError,
     safe_repr,
 )
-from .._fences import LogId
 from .._metrics import LockMetrics
 from .._moved import CopyMovedError
 from .._pacing import Body, JobQueue
@@ -317,6 +316,7 @@ class Claims:
         leftovers: Leftovers | None = None,
         totals: LockCounts | None = None,
         log: object = None,
+        rejoining: Rejoining | None = None,
     ) -> None:
         """`answer_timeout`, in seconds, limits how long `acquire` with `timeout=0` waits for the cluster's answer.
 
@@ -326,7 +326,7 @@ class Claims:
         self.table = table
         self.log = log
         """The `LogId` of the log that has these claims."""
-        self.rejoining = log.home.rejoining if isinstance(log, LogId) else Rejoining()
+        self.rejoining = rejoining or Rejoining()
         self._leftovers = leftovers
         self._totals = totals or LockCounts()
         self._core = core
