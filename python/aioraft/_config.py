@@ -319,6 +319,7 @@ _ID_PATTERN = re.compile(r"[1-9][0-9]{0,17}\Z")
 _MAX_ID = 2**63 - 1
 _MAX_TEXT_BYTES = 255
 _SOCKET_PATH_BYTES_MAX = 103 if sys.platform == "darwin" else 107  # the longest that the system accepts
+WORKERS_PIPE_PREFIX = r"\\.\pipe\aioraft-"  # on Windows, `Node.from_env` has a named pipe in place of a socket
 
 
 def parse_address(what: str, address: object, *, least_port: int = 1) -> tuple[str, int]:
@@ -437,6 +438,11 @@ def check_data_dir(data_dir: str | os.PathLike[str] | None) -> str | None:
 def check_socket_path(argument: str, path: str | os.PathLike[str]) -> str:
     """Return `path` if a Unix socket can have it."""
     text = os.fspath(path) if isinstance(path, (str, os.PathLike)) else None
+    if sys.platform == "win32" and not str(text).startswith(WORKERS_PIPE_PREFIX):
+        raise ConfigError(
+            f"{argument} = {safe_repr(path)}: aioraft has no Unix sockets on Windows: connect to the node's "
+            "'host:port', or use Node.from_env"
+        )
     if (
         isinstance(text, str)
         and is_utf8(text)

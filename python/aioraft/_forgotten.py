@@ -2,14 +2,13 @@
 
 from __future__ import annotations
 
-import fcntl
 import logging
-import os
 import pathlib
 
 from ._admin import AdminError
 from ._core import AdminClient
 from ._errors import ConfigError
+from ._system import files
 
 __all__ = ["finish_setting_aside", "is_retired", "set_aside"]
 
@@ -37,16 +36,16 @@ def set_aside(data_dir: str, folder: str) -> None:
     partial = top / f"{folder}.part"
     try:
         with (top / "LOCK").open("a") as lock:
-            fcntl.flock(lock, fcntl.LOCK_EX | fcntl.LOCK_NB)
+            files.lock(lock.fileno())
             partial.mkdir(exist_ok=True)
-            _sync(top)
+            files.sync_directory(top)
             for name in _FILES:
                 if (top / name).exists():
                     (top / name).rename(partial / name)
-            _sync(partial)
-            _sync(top)
+            files.sync_directory(partial)
+            files.sync_directory(top)
             partial.rename(top / folder)
-            _sync(top)
+            files.sync_directory(top)
     except OSError as error:
         raise ConfigError(
             f"data_dir = {data_dir!r} belongs to a removed node, and its files cannot be set aside ({error}): end any "
@@ -64,11 +63,3 @@ def finish_setting_aside(data_dir: str) -> bool:
     for partial in list(pathlib.Path(data_dir).glob("forgotten-*.part")):
         set_aside(data_dir, partial.stem)
     return any(pathlib.Path(data_dir).glob("forgotten-*"))
-
-
-def _sync(directory: pathlib.Path) -> None:
-    descriptor = os.open(directory, os.O_RDONLY)
-    try:
-        os.fsync(descriptor)
-    finally:
-        os.close(descriptor)

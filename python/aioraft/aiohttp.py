@@ -25,6 +25,8 @@ import functools
 import itertools
 import logging
 import signal
+import sys
+import threading
 from collections.abc import AsyncGenerator, AsyncIterator, Callable, Generator, Iterable
 from typing import Any, Final, TypeVar, cast, overload
 
@@ -33,6 +35,7 @@ from ._config import warn_if_milliseconds
 from ._errors import RaftError, safe_repr
 from ._node import Node
 from ._status import Status
+from ._system import signals
 from ._web._admin import Admin
 from ._web._messages import SLOW_READER_S, Request
 from ._web._origins import member_urls
@@ -115,10 +118,10 @@ def setup(
     async def lifetime(app: web.Application) -> AsyncIterator[None]:
         async with contextlib.AsyncExitStack() as stack:
             # `web.run_app` cancels the start by itself. Other servers, such as gunicorn's worker, do not.
-            async with contextlib.nullcontext() if _is_run_by_aiohttp() else interruptible():
+            async with contextlib.nullcontext() if _is_run_by_aiohttp(app) else interruptible():
                 await stack.enter_async_context(running(node))
             await stack.enter_async_context(running_tasks(node, background))
-            if _is_run_by_aiohttp():
+            if _is_run_by_aiohttp(app):
                 _shutdown_handler(app).add(node, linger)
             yield
             await app[_FORWARDER].close()
@@ -202,7 +205,7 @@ def _shutdown_handler(app: web.Application) -> GracefulShutdown:
     if not app[_LEAVING]:
         leaving = GracefulShutdown(_exit)
         for signal_number in SIGNALS:
-            asyncio.get_running_loop().add_signal_handler(signal_number, leaving.on_signal, signal_number)
+            signals.add_handler(asyncio.get_running_loop(), signal_number, leaving.on_signal)
         app[_LEAVING].append(leaving)
     return app[_LEAVING][0]
 
@@ -211,11 +214,18 @@ def _exit(_: int) -> None:
     raise web.GracefulExit  # as aiohttp's own handler of signals does
 
 
-def _is_run_by_aiohttp() -> bool:
+def _is_run_by_aiohttp(app: web.Application) -> bool:
     """Whether `web.run_app` handles the signals. Only aiohttp's own signal handlers may be replaced."""
     task = asyncio.current_task()
     run_app = getattr(web, "_run_app", None)
     is_run_app = run_app is not None and getattr(task and task.get_coro(), "cr_code", None) is run_app.__code__
+    if sys.platform == "win32":  # there it sets no handlers, and relies on KeyboardInterrupt
+        is_main = threading.current_thread() is threading.main_thread()
+        return (
+            is_run_app
+            and is_main
+            and (bool(app[_LEAVING]) or signal.getsignal(signal.SIGINT) is signal.default_int_handler)
+        )
     return is_run_app and callable(signal.getsignal(signal.SIGTERM))
 
 

@@ -8,8 +8,8 @@
 //! | [`system`] | clocks, random numbers, and other processes |
 //! | `test_log` | collects log events for tests |
 
-#[cfg(not(any(target_os = "linux", target_os = "android", target_vendor = "apple")))]
-compile_error!("aioraft runs only on Linux and macOS: it needs a clock that advances during sleep and is not slewed");
+#[cfg(not(any(target_os = "linux", target_os = "android", target_vendor = "apple", windows)))]
+compile_error!("aioraft needs Linux, macOS or Windows, for a clock that advances during sleep and is not slewed");
 
 use aioraft_core::{backoff, client, engine, former, ids, log_limiter, messages, mutants, node, port};
 

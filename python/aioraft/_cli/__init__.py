@@ -8,7 +8,8 @@ has which command. These modules have none:
 | `_command`, `_parser`, `_output` | what a command is and how it ends; parsing of arguments; tables and notices |
 | `_connect`, `_others` | the options with which a command reaches a cluster, and its calls; calls to all members |
 | `_files`, `_content`, `_kinds` | for commands that read or write data: files; values as JSON; the ready-made classes |
-| `_locked_command` | runs the command of `aioraft lock` |
+| `_locked_command`, `_locked_job` | run the command of `aioraft lock`: on Unix, on Windows |
+| `_keyboard` | reads the keys of `aioraft top` |
 | `_serve_settings`, `_serve_node` | the settings of `aioraft serve`; its process, imported only to run a node |
 | `_serve_imported` | imports an application's objects for it |
 | `_serve_app`, `_serve_requests` | its web application; how that reads parameters and bodies |
@@ -30,6 +31,7 @@ from collections.abc import Sequence
 from typing import NoReturn
 
 import aioraft
+from aioraft._system import signals
 
 from ._command import CommandError, ExitStatus, Subcommand
 from ._index import MODULES, commands
@@ -43,21 +45,22 @@ def run() -> NoReturn:
     """Run `aioraft` as the program of this process, and exit."""
     # Ctrl-C, and a pipe whose reader has ended, stop the process without a traceback, like any other command.
     signal.signal(signal.SIGINT, signal.SIG_DFL)
-    signal.signal(signal.SIGPIPE, signal.SIG_DFL)
+    signals.on_broken_pipe(signal.SIG_DFL)
     _open_closed_streams()
     # Warnings are about command-line arguments here, so the default format, with a line of Python code, would not help.
     warnings.showwarning = _show_warning
     # A path may have characters that the terminal cannot show. An answer in another encoding is a wrong answer.
     for stream in (sys.stdin, sys.stdout, sys.stderr):
         if isinstance(stream, io.TextIOWrapper):
+            if sys.platform == "win32" and not stream.isatty():  # the default is a code page that lacks most characters
+                stream.reconfigure(encoding="utf-8", newline=None if stream is sys.stdin else "\n")
             stream.reconfigure(errors="backslashreplace")
     try:
         status = main()
         signal.signal(signal.SIGINT, signal.SIG_DFL)  # an event loop has restored Python's own handler
         sys.stdout.flush()
     except KeyboardInterrupt:  # asyncio has restored Python's own handler
-        signal.signal(signal.SIGINT, signal.SIG_DFL)
-        signal.raise_signal(signal.SIGINT)
+        signals.end_as_interrupted()
         raise
     except OSError as error:  # for example because the disk is full
         sys.stderr.write(

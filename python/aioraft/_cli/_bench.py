@@ -22,6 +22,7 @@ from collections.abc import AsyncGenerator, Generator, Iterator
 from typing import TYPE_CHECKING, Any, NoReturn, TypeAlias, TypedDict, cast
 
 import aioraft
+from aioraft._system import signals
 
 from ._command import CommandError, ExitStatus, Subcommand
 from ._output import columns, sections
@@ -114,8 +115,7 @@ def measure(arguments: argparse.Namespace) -> BenchReport:
         reason = f"{arguments.dir} cannot be used: {error.strerror or error}"
         raise CommandError(f"{reason}; give --dir a folder that can be written to", ExitStatus.UNREADABLE) from error
     except KeyboardInterrupt:
-        signal.signal(signal.SIGINT, signal.SIG_DFL)
-        signal.raise_signal(signal.SIGINT)
+        signals.end_as_interrupted()
         raise
     finally:
         signal.signal(signal.SIGINT, previous_handler)
@@ -312,8 +312,6 @@ def run_node() -> NoReturn:
 
 
 async def _serve_node(settings: dict[str, Any]) -> None:
-    lines = asyncio.StreamReader()
-    await asyncio.get_running_loop().connect_read_pipe(lambda: asyncio.StreamReaderProtocol(lines), sys.stdin)
     members = {int(number): address for number, address in settings["members"].items()}
     node = aioraft.Node(
         id=settings["id"],
@@ -324,7 +322,7 @@ async def _serve_node(settings: dict[str, Any]) -> None:
     )
     async with node:
         report_task = asyncio.create_task(_report_leader(node))
-        async for line in lines:
+        while line := await asyncio.to_thread(sys.stdin.buffer.readline):  # on Windows, a loop cannot watch it
             await _run_load(node, **json.loads(line))
         report_task.cancel()
 

@@ -5,6 +5,7 @@ from __future__ import annotations
 import argparse
 import asyncio
 import functools
+import sys
 from typing import TYPE_CHECKING
 
 from aioraft._config import Config
@@ -28,8 +29,12 @@ from ._connect import (
     open_group,
     tls_from_arguments,
 )
-from ._locked_command import LockedCommand, forward_signals
 from ._parser import check_argument, seconds
+
+if sys.platform == "win32":
+    from ._locked_job import LockedCommand, forward_signals
+else:
+    from ._locked_command import LockedCommand, forward_signals
 
 if TYPE_CHECKING:
     from aioraft._core import Entry

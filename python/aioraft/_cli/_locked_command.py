@@ -15,7 +15,9 @@ import time
 from collections.abc import Callable, Generator, Mapping
 from typing import Final, NoReturn
 
-from ._output import printable
+from ._output import NOT_EXECUTABLE, report_not_run
+
+assert sys.platform != "win32"  # noqa: S101 - for type checkers; Windows has `_locked_job`
 
 __all__ = ["LockedCommand", "forward_signals"]
 
@@ -83,9 +85,6 @@ def _keyboard_signals_with_sender(on_signal: Callable[[signal.Signals, bool], No
         os.kill(os.getpid(), signal.SIGINT)
         thread.join()
         signal.pthread_sigmask(signal.SIG_SETMASK, mask)
-
-
-_NOT_EXECUTABLE, _NOT_FOUND = 126, 127  # the exit statuses that shells use
 
 
 class LockedCommand:
@@ -196,7 +195,7 @@ class LockedCommand:
 
 def _wait_and_exec(command: list[str], read_fd: int, *, has_group: bool) -> NoReturn:
     """Wait in the child process for `begin`, then run the command."""
-    status = _NOT_EXECUTABLE
+    status = NOT_EXECUTABLE
     try:
         if has_group:
             os.setpgid(0, 0)
@@ -209,9 +208,7 @@ def _wait_and_exec(command: list[str], read_fd: int, *, has_group: bool) -> NoRe
             os.environ.update({name: value for name, _, value in pairs})
             os.execvp(command[0], command)  # noqa: S606 - a shell is the caller's choice
     except OSError as error:
-        status = _NOT_FOUND if isinstance(error, FileNotFoundError) else _NOT_EXECUTABLE
-        sys.stderr.write(f"aioraft: {printable(command[0])} cannot be run: {error.strerror}\n")
-        sys.stderr.flush()
+        status = report_not_run(command[0], error)
     finally:
         os._exit(status)
 

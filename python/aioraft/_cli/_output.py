@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import contextlib
 import sys
 from collections.abc import Iterable, Sequence
 from typing import TYPE_CHECKING
@@ -9,7 +10,7 @@ from typing import TYPE_CHECKING
 if TYPE_CHECKING:
     pass
 
-__all__ = ["columns", "printable", "sections", "write_notice"]
+__all__ = ["NOT_EXECUTABLE", "columns", "printable", "report_not_run", "sections", "write_notice"]
 
 
 def columns(rows: Iterable[Sequence[object]]) -> list[str]:
@@ -45,3 +46,14 @@ def printable(text: str) -> str:
 def write_notice(source: str, text: object) -> None:
     """Write one line to standard error. `source` is "aioraft", with the command's name if it is known."""
     sys.stderr.write(f"{source}: {printable(str(text))}\n")
+
+
+NOT_EXECUTABLE, _NOT_FOUND = 126, 127  # the exit statuses that shells use
+
+
+def report_not_run(program: str, error: OSError) -> int:
+    """Say why another program cannot be run, and return the exit status for that."""
+    with contextlib.suppress(OSError):
+        sys.stderr.write(f"aioraft: {printable(program)} cannot be run: {error.strerror}\n")
+        sys.stderr.flush()
+    return _NOT_FOUND if isinstance(error, FileNotFoundError) else NOT_EXECUTABLE

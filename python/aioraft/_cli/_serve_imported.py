@@ -9,6 +9,7 @@ from collections.abc import Container
 
 import aioraft
 from aioraft._workers._environment import CONNECT, own_variables
+from aioraft._workers._socket import NOWHERE
 from aioraft.objects import Replicated
 from aioraft.objects._blueprint import Blueprint
 
@@ -26,7 +27,7 @@ def import_objects(reference: str, taken: Container[str]) -> dict[str, Replicate
     variables = own_variables()
     for variable in variables:
         del os.environ[variable]
-    os.environ[CONNECT] = f"unix:{os.devnull}"  # the module's `Node.from_env` must not start a node beside this one
+    os.environ[CONNECT] = NOWHERE  # the module's `Node.from_env` must not start a node beside this one
     try:
         objects = Blueprint(getattr(importlib.import_module(module), attribute)).make()
     except (ImportError, AttributeError, aioraft.RaftError) as error:

@@ -9,6 +9,7 @@ import os
 import pathlib
 import signal
 import socket
+import sys
 import warnings
 from collections.abc import AsyncGenerator
 from typing import Any, Never
@@ -17,6 +18,7 @@ from aiohttp import web
 
 import aioraft
 from aioraft._start import bind
+from aioraft._system import signals
 from aioraft.aiohttp import hand_over
 
 from ._command import CommandError, ExitStatus
@@ -81,7 +83,7 @@ def run(path: str | None, *, id: int | None, name: str | None, imported: str | N
             node = aioraft.Node[Never](**settings.node, objects=hosted, metadata=metadata, config=settings.config)
     except aioraft.ConfigError as error:
         raise CommandError(f"{source}: {with_toml_names(error)}", ExitStatus.USAGE) from error
-    signal.signal(signal.SIGPIPE, signal.SIG_IGN)  # SIGPIPE ends other `aioraft` commands, but must not end a server
+    signals.on_broken_pipe(signal.SIG_IGN)  # SIGPIPE ends other `aioraft` commands, but must not end a server
     handler = logging.StreamHandler()
     handler.setFormatter(_PrintableFormatter("%(asctime)s %(levelname)s %(name)s: %(message)s"))
     logging.basicConfig(level=settings.log.level.upper(), handlers=[handler])
@@ -139,19 +141,18 @@ def _first_signal() -> asyncio.Future[None]:
     """
     loop = asyncio.get_running_loop()
     got_signal: asyncio.Future[None] = loop.create_future()
-    numbers = [signal.SIGTERM, signal.SIGINT]
-    if signal.getsignal(signal.SIGHUP) != signal.SIG_IGN:  # under nohup it is ignored, and stays so
+    numbers = list(signals.STOPPING)
+    if sys.platform != "win32" and signal.getsignal(signal.SIGHUP) != signal.SIG_IGN:  # under nohup it stays ignored
         numbers.append(signal.SIGHUP)
 
-    def on_signal() -> None:
+    def on_signal(_: int) -> None:
         if not got_signal.done():  # two signals may arrive at once
             got_signal.set_result(None)
         for number in numbers:
-            loop.remove_signal_handler(number)
-            signal.signal(number, signal.SIG_DFL)
+            signals.restore_default(loop, number)
 
     for number in numbers:
-        loop.add_signal_handler(number, on_signal)
+        signals.add_handler(loop, number, on_signal)
     return got_signal
 
 
@@ -197,7 +198,7 @@ async def _http_server(node: aioraft.Node[Any], app: web.Application, http: Http
 def _notify_systemd(state: str) -> None:
     """Send a state such as "READY=1", as sd_notify(3) describes it; nothing happens without systemd."""
     path = os.environ.get("NOTIFY_SOCKET")
-    if path is None:
+    if sys.platform == "win32" or path is None:
         return
     address = "\0" + path[1:] if path.startswith("@") else path  # an address in the abstract namespace
     with socket.socket(socket.AF_UNIX, socket.SOCK_DGRAM) as notify_socket, contextlib.suppress(OSError):

@@ -4,15 +4,11 @@ from __future__ import annotations
 
 import argparse
 import collections
-import contextlib
 import dataclasses
-import os
-import select
-import signal
 import sys
 import threading
 import time
-from collections.abc import Callable, Generator, Iterable, Iterator, Sequence
+from collections.abc import Callable, Iterable, Iterator, Sequence
 from typing import TYPE_CHECKING, Final, Literal, TypeAlias, cast
 
 from aioraft._admin import AdminError
@@ -20,6 +16,7 @@ from aioraft._core import AdminClient
 
 from ._command import CommandError, ExitStatus, Subcommand, require_modules
 from ._connect import add_node_arguments, admin_client_factory
+from ._keyboard import read_key, unbuffered_keys
 from ._members import role_of
 from ._output import columns, printable
 
@@ -393,10 +390,10 @@ def show(poller: Poller, *, once: bool) -> ExitStatus:
         width = console.width if console.is_terminal else sys.maxsize
         console.print(screen(cluster, history, width), soft_wrap=not console.is_terminal)
         return ExitStatus.PROBLEM_FOUND if cluster.trouble or cluster.groups_trouble else ExitStatus.OK
-    with _unbuffered_keys(), Live(console=console, screen=True, auto_refresh=False) as live:
+    with unbuffered_keys(), Live(console=console, screen=True, auto_refresh=False) as live:
         while True:
             live.update(screen(cluster, history, console.width), refresh=True)
-            if select.select([sys.stdin], [], [], INTERVAL_S)[0] and _read_key() in _QUIT_KEYS:
+            if read_key(INTERVAL_S) in _QUIT_KEYS:
                 return ExitStatus.OK
             cluster = _refresh(poller, history)
 
@@ -411,28 +408,6 @@ def _why_silent(row: Row) -> str:
     """Return why a node does not answer, with its address: a reason that the node itself gave lacks the address."""
     trouble = row.trouble or "it does not answer"
     return trouble if row.address in trouble else f"{row.address}: {trouble}"
-
-
-@contextlib.contextmanager
-def _unbuffered_keys() -> Generator[None]:
-    """Let the program read each key at once. Restore the terminal at the end, also when a signal ends the process."""
-    import termios  # most commands do not need it
-
-    saved_mode, raw_mode = termios.tcgetattr(sys.stdin), termios.tcgetattr(sys.stdin)
-    raw_mode[3] &= ~(termios.ICANON | termios.ECHO | termios.ISIG)
-    numbers = (signal.SIGINT, signal.SIGTERM)
-    previous = [signal.signal(it, lambda number, _: sys.exit(128 + number)) for it in numbers]
-    try:
-        termios.tcsetattr(sys.stdin, termios.TCSADRAIN, raw_mode)
-        yield
-    finally:
-        termios.tcsetattr(sys.stdin, termios.TCSADRAIN, saved_mode)
-        for number, handler in zip(numbers, previous, strict=True):
-            signal.signal(number, handler)
-
-
-def _read_key() -> str:
-    return os.read(sys.stdin.fileno(), 16).decode(errors="replace")
 
 
 def screen(cluster: Overview, history: History, width: int) -> Group:

@@ -1,20 +1,24 @@
-"""The limits of this process's memory, and what counts against each. This differs between Linux and macOS."""
+"""The limits of this process's memory, and what counts against each. This differs between systems."""
 
 from __future__ import annotations
 
 import functools
 import os
 import pathlib
-import resource
 import sys
 from collections.abc import Callable, Iterator
 from typing import Final, NamedTuple
 
 from .._core import read_kernel_file
 
-__all__ = ["Limit", "cgroup_limits", "free_heap_bytes", "limits"]
+if sys.platform == "win32":
+    from .._system.windows import memory_bytes
+else:
+    import resource
 
-_PAGE_BYTES: Final = resource.getpagesize()
+    _PAGE_BYTES: Final = resource.getpagesize()
+
+__all__ = ["Limit", "cgroup_limits", "free_heap_bytes", "limits"]
 
 
 class Limit(NamedTuple):
@@ -26,6 +30,8 @@ class Limit(NamedTuple):
 
 def limits() -> list[Limit]:
     """Return the limits as they are now. The machine's memory is always one of them."""
+    if sys.platform == "win32":
+        return [Limit(*memory_bytes())]
     machine_bytes = os.sysconf("SC_PHYS_PAGES") * _PAGE_BYTES
     if sys.platform == "darwin":
         # macOS has no cgroups, and does not enforce rlimits on `mmap`. Python can read only the peak of its memory.
@@ -111,6 +117,8 @@ def free_heap_bytes(limit: Limit) -> int:
 @functools.cache
 def _glibc() -> tuple[Callable[[], object], Callable[[], int]]:
     """Return the two functions for `free_heap_bytes`. Other C libraries lack them, and keep little free memory."""
+    if sys.platform == "win32":
+        return int, int
     try:
         import ctypes  # only near the limit, and some builds of Python lack it
 

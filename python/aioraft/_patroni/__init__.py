@@ -44,6 +44,8 @@ def patroni_raft_controller() -> None:
 
 def _import_patched(name: str) -> Any:
     """Import a module of Patroni, and replace Patroni's own store for the section `raft:` by this package's."""
+    if sys.platform == "win32":
+        sys.exit("aioraft does not run Patroni on Windows: use Linux, for example in WSL 2 or a container")
     try:
         module = importlib.import_module(name)
     except ModuleNotFoundError as error:

@@ -21,11 +21,12 @@ from typing import Any, Final
 from .._calls import Calls
 from .._errors import ConfigError, FatalError, NodeClosedError, RaftError
 from .._node import Node
+from .._system import signals
 from ._recorder import Recorder
 
 __all__ = ["SIGNALS", "GracefulShutdown", "hand_over", "handle_signals_first", "interruptible", "running"]
 
-SIGNALS: Final = (signal.SIGTERM, signal.SIGINT)
+SIGNALS: Final = signals.STOPPING
 _PORT_TIMEOUT_S: Final = 25.0
 """How long a node waits for a port in use. gunicorn kills workers that have not started within 30 s."""
 _PORT_PAUSE_S: Final = 0.25

@@ -4,12 +4,11 @@ from __future__ import annotations
 
 import dataclasses
 import difflib
-import hashlib
 import os
 from collections.abc import Mapping
 from typing import Any, Final
 
-from .._config import _SOCKET_PATH_BYTES_MAX, Config, check_data_dir
+from .._config import Config, check_data_dir
 from .._errors import ConfigError
 from .._settings import (
     SECTIONS,
@@ -21,8 +20,9 @@ from .._settings import (
     parse_environment,
 )
 from .._start import founder_count
+from ._socket import socket_path
 
-__all__ = ["CONNECT", "Environment", "own_variables", "read_environment", "sockets_folder"]
+__all__ = ["CONNECT", "Environment", "own_variables", "read_environment"]
 
 CONNECT: Final = "AIORAFT_CONNECT"
 """The variable with the addresses of nodes that run apart from the application."""
@@ -72,7 +72,7 @@ def read_environment() -> Environment:
     node = node_arguments(sections["node"])
     node["config"] = make_config(sections["config"], sections["tls"])
     node["data_dir"] = check_data_dir(node["data_dir"])
-    node.setdefault("client_socket", _socket_path(str(node["data_dir"])))
+    node.setdefault("client_socket", socket_path(str(node["data_dir"])))
     if "seeds" in node:
         node["bootstrap_expect"] = founder_count(node["seeds"], node.get("bootstrap_expect"))
     if "url" in sections["http"]:
@@ -102,15 +102,3 @@ def _refuse_near_misses(variables: Mapping[str, str]) -> None:
             continue
         if near := difflib.get_close_matches(short.upper(), meant, 1, 0.85):
             raise ConfigError(f"the environment has {variable}: did you mean {meant[near[0]]}?")
-
-
-def sockets_folder() -> str:
-    """Return the folder for the sockets of data directories whose paths are too long. TMPDIR can be too long too."""
-    return f"/tmp/aioraft-{os.geteuid()}"  # noqa: S108 - `Keeper` checks its owner
-
-
-def _socket_path(data_dir: str) -> str:
-    path = os.path.join(os.path.realpath(data_dir), "workers.sock")
-    if len(os.fsencode(path)) <= _SOCKET_PATH_BYTES_MAX:
-        return path
-    return f"{sockets_folder()}/{hashlib.sha256(os.fsencode(path)).hexdigest()[:32]}.sock"

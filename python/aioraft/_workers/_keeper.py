@@ -8,11 +8,10 @@ from __future__ import annotations
 
 import asyncio
 import contextlib
-import fcntl
 import logging
 import os
 import pathlib
-import stat
+import sys
 from collections.abc import Callable, Generator
 from typing import Any, Final, Protocol
 
@@ -21,7 +20,8 @@ from .._errors import ConfigError, RemovedError
 from .._groups import NodeGroups
 from .._start import Seeds
 from .._state_machine import StateMachine, is_durable
-from ._environment import sockets_folder
+from .._system import files
+from ._socket import prepare_socket
 
 __all__ = ["Keeper", "KeptNode"]
 
@@ -58,8 +58,7 @@ class Keeper:
         """Begin in the running loop. Raises `ConfigError`."""
         try:
             _create_durably(pathlib.Path(data_dir))
-            if os.path.dirname(client_socket) == sockets_folder():
-                _create_private(sockets_folder())
+            prepare_socket(client_socket)
             self._file = os.open(os.path.join(data_dir, _FILE_NAME), os.O_RDWR | os.O_CREAT, 0o600)
         except OSError as error:
             raise ConfigError(f"data_dir = {data_dir!r} cannot be used ({error}): name a writable directory") from error
@@ -89,7 +88,7 @@ class Keeper:
             while not self._try_lock():
                 # A reloader's parent imports the application too, and never again: it must not keep the node.
                 if any(os.environ.get(it) == "true" for it in _RELOADED):
-                    os.pwrite(self._file, _request_to(os.getppid()), 0)
+                    os.write(self._rewound(), b"".join(map(_request_to, _parents())))
                 self._settle()
                 await asyncio.sleep(_POLL_S)
             try:
@@ -104,9 +103,13 @@ class Keeper:
                     raise
             await asyncio.sleep(_RETRY_S)
 
+    def _rewound(self) -> int:
+        os.lseek(self._file, 0, os.SEEK_SET)
+        return self._file
+
     def _try_lock(self) -> bool:
         try:
-            fcntl.flock(self._file, fcntl.LOCK_EX | fcntl.LOCK_NB)
+            files.lock(self._file)
         except BlockingIOError:
             return False
         return True
@@ -118,7 +121,7 @@ class Keeper:
             yield
         finally:
             if self._file in _open_files:
-                fcntl.flock(self._file, fcntl.LOCK_UN)
+                files.unlock(self._file)
 
     async def _run_node(self) -> None:
         node = self.node = self._make()
@@ -129,7 +132,7 @@ class Keeper:
             _log.info("process %d runs node %d for the workers of this machine", os.getpid(), node.id)
             self._settle()
             request = _request_to(os.getpid())
-            while os.pread(self._file, len(request), 0) != request:
+            while request not in os.read(self._rewound(), 3 * len(request)):
                 with contextlib.suppress(TimeoutError):
                     async with asyncio.timeout(5 * _POLL_S):
                         return await node.wait_stopped()
@@ -154,24 +157,20 @@ def _request_to(pid: int) -> bytes:
     return b"%20d" % pid
 
 
+def _parents() -> list[int]:
+    """Return the processes that may have started this one."""
+    if sys.platform == "win32":  # launchers can stand in between: a virtual environment's, and a script's
+        from .._system.windows import parent_of
+
+        return [parent := parent_of(os.getpid()), second := parent_of(parent), parent_of(second)]
+    return [os.getppid()]
+
+
 def _create_durably(folder: pathlib.Path, mode: int = 0o700) -> None:
     if not folder.is_dir():
         _create_durably(folder.parent, 0o777)
         folder.mkdir(mode, exist_ok=True)
-        parent = os.open(folder.parent, os.O_RDONLY)
-        try:
-            os.fsync(parent)
-        finally:
-            os.close(parent)
-
-
-def _create_private(folder: str) -> None:
-    """Another user who could write to this folder could pose as the node."""
-    with contextlib.suppress(FileExistsError):
-        os.mkdir(folder, 0o700)
-    found = os.lstat(folder)
-    if not stat.S_ISDIR(found.st_mode) or found.st_uid != os.geteuid() or found.st_mode & 0o022:
-        raise ConfigError(f"{folder} does not belong to this user alone: set AIORAFT_SERVE_NODE_CLIENT_SOCKET")
+        files.sync_directory(folder.parent)
 
 
 def _close_in_child() -> None:
@@ -181,4 +180,5 @@ def _close_in_child() -> None:
             os.close(_open_files.pop())
 
 
-os.register_at_fork(after_in_child=_close_in_child)
+if sys.platform != "win32":
+    os.register_at_fork(after_in_child=_close_in_child)

@@ -29,6 +29,8 @@ def steady() -> float:
 def steady_ns() -> int:
     if sys.platform == "darwin":
         return time.clock_gettime_ns(time.CLOCK_MONOTONIC_RAW)  # it advances while the machine sleeps
+    if sys.platform == "win32":
+        return time.perf_counter_ns()  # and so does the performance counter
     # These two clocks are slewed alike, so they differ only by the time asleep. Time that passes between the two
     # readings makes the result too low, never too high.
     estimate_ns = time.clock_gettime_ns(time.CLOCK_BOOTTIME) - time.clock_gettime_ns(time.CLOCK_MONOTONIC)
@@ -39,7 +41,7 @@ def steady_ns() -> int:
 
 def _measure_sleep() -> None:
     global _slept_ns
-    if sys.platform == "darwin":
+    if sys.platform == "darwin" or sys.platform == "win32":
         return
     while True:
         before_ns = time.clock_gettime_ns(time.CLOCK_MONOTONIC)

@@ -8,6 +8,7 @@ from __future__ import annotations
 import contextlib
 import logging
 import os
+import sys
 import threading
 import traceback
 import weakref
@@ -42,7 +43,7 @@ def start_soon(method: Callable[[], None]) -> None:
         timer.start()
 
     callers = {frame.f_globals.get("__name__") for frame, _ in traceback.walk_stack(None)}
-    if "gunicorn.arbiter" in callers and "gunicorn.workers.base" not in callers:
+    if sys.platform != "win32" and "gunicorn.arbiter" in callers and "gunicorn.workers.base" not in callers:
         os.register_at_fork(after_in_child=lambda: schedule() if os.getppid() == creator else None)
     else:
         schedule()

@@ -87,7 +87,8 @@ def _join_threads_and_close() -> None:
     _close_all_loops()
 
 
-os.register_at_fork(after_in_child=_reset_after_fork)
+if sys.platform != "win32":
+    os.register_at_fork(after_in_child=_reset_after_fork)
 atexit.register(_close_all_loops)
 
 

@@ -19,6 +19,7 @@ import contextlib
 import functools
 import inspect
 import re
+import sys
 import threading
 from collections import deque
 from collections.abc import AsyncIterator, Callable, Coroutine, Iterator
@@ -452,6 +453,9 @@ class value(Generic[T]):  # noqa: N801 - in lower case, as `property`
 _STOPPED_WITHIN_S: Final = 1.0
 """How long the interpreter takes to stop its daemon threads at its end, at most."""
 
+_WAIT_SLICE_S: Final = 0.1 if sys.platform == "win32" else -1
+"""On Windows, Ctrl-C does not interrupt the wait for a lock. Elsewhere that wait has no limit."""
+
 
 class LoopThread:
     """Runs an event loop from the first call on, until it is closed or the interpreter ends."""
@@ -484,7 +488,8 @@ class LoopThread:
         try:
             if begin is None or not call.begin(begin):
                 self._enqueue(call)
-            call.over.acquire()
+            while not call.over.acquire(True, _WAIT_SLICE_S):
+                pass
         except BaseException:
             call.stopped = threading.Event()
             if self._is_closed or self._loop is None:
@@ -538,7 +543,8 @@ class LoopThread:
         """Start a loop and wait until it runs. After Ctrl-C, the next call uses this loop or starts another one."""
         check_threads()  # they may have been patched since the client was made
         started = threading.Event()
-        thread_args = asyncio.new_event_loop(), started
+        # The default loop of Windows cannot watch a `CallQueue`.
+        thread_args = asyncio.SelectorEventLoop() if sys.platform == "win32" else asyncio.new_event_loop(), started
         # A daemon, so that it still runs when `_close_all_loops` is called.
         threading.Thread(target=self._run, args=thread_args, name="aioraft-sync", daemon=True).start()
         started.wait()

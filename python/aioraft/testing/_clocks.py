@@ -23,6 +23,7 @@ REAL_FUNCTIONS: Final = {
         *(f"{name}_ns" for name in CLOCK_FUNCTIONS),
         *("localtime", "gmtime", "ctime", "asctime", "strftime"),
     )
+    if hasattr(time, name)  # Windows has no `clock_gettime`
 }
 
 

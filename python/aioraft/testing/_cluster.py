@@ -9,6 +9,7 @@ import os
 import pathlib
 import random
 import socket
+import sys
 from collections.abc import Awaitable, Callable, Generator, Iterable, Mapping
 from types import TracebackType
 from typing import TYPE_CHECKING, Any, Final, Generic, TypeVar
@@ -437,6 +438,9 @@ class Cluster(Generic[R]):
 def reserved_port() -> socket.socket:
     """Bind a free port without listening, so that no other process gets it while its node is down."""
     port = socket.socket(socket.AF_INET, socket.SOCK_STREAM)
+    if sys.platform == "win32":  # there a node can bind one address of a port that is bound for all addresses
+        port.bind(("", 0))
+        return port
     port.setsockopt(socket.SOL_SOCKET, socket.SO_REUSEADDR, 1)
     port.bind(("127.0.0.1", 0))
     return port

@@ -9,7 +9,7 @@
 //! This describes the log of the first group, the cluster's own. All other Raft groups are recovered in the same way,
 //! in the same atomic write.
 
-use std::fs::{self, File};
+use std::fs;
 use std::io;
 use std::path::{Path, PathBuf};
 
@@ -29,6 +29,7 @@ use crate::former;
 use crate::mutants::{self, Mutant};
 use crate::node::identity::{self, NodeRecord};
 use crate::storage::{self, GroupState, GroupWrite, LogReader, OpenLog, StorageError, WriteBatch};
+use crate::system::files::{copy_durably, private_dir_builder, sync_directory};
 
 /// The most bytes of entries that are read at a time.
 const READ_BYTES: u64 = 1 << 20;
@@ -356,8 +357,8 @@ fn keep_copy(dir: &Path, copies: Option<&Path>) -> Result<PathBuf, RecoverError>
         return Err(RecoverError::Copy { to, source: io::Error::other("that path is inside the data directory") });
     }
     let failed = |source| RecoverError::Copy { to: to.clone(), source };
-    storage::disk::private_dir_builder().create(&to).map_err(failed)?; // never overwrites another recovery's copy
-    let copied = copy_tree(dir, &to).and_then(|()| File::open(to.parent().unwrap_or(Path::new(".")))?.sync_all());
+    private_dir_builder().create(&to).map_err(failed)?; // never overwrites another recovery's copy
+    let copied = copy_tree(dir, &to).and_then(|()| sync_directory(to.parent().unwrap_or(Path::new("."))));
     copied.map_err(|source| {
         // An incomplete copy must not stay.
         let _ = fs::remove_dir_all(&to);
@@ -381,14 +382,13 @@ fn copy_tree(from: &Path, to: &Path) -> io::Result<()> {
             found => found?.file_type(),
         };
         if kind.is_file() {
-            fs::copy(source, &target)?;
-            File::open(&target)?.sync_all()?;
+            copy_durably(&source, &target)?;
         } else if kind.is_dir() && !canonical_dir.starts_with(source.canonicalize()?) {
             fs::create_dir(&target)?;
             copy_tree(&source, &target)?;
         }
     }
-    File::open(to)?.sync_all()
+    sync_directory(to)
 }
 
 #[cfg(test)]

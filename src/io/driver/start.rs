@@ -320,7 +320,8 @@ fn listen(options: &mut NodeOptions) -> Result<(TcpListener, Option<ListenGuard>
         true => listen_error(&bound.to_string())(source),
         false => listen_error("the socket given as listen=")(source),
     })?;
-    let listening = match is_own {
+    // Only forked children make the guard necessary.
+    let listening = match is_own && cfg!(unix) {
         true => Some(ListenGuard(listener.try_clone().map_err(listen_error(&bound.to_string()))?)),
         false => None,
     };

@@ -29,6 +29,8 @@ impl WorkMark {
         let opened = OpenOptions::new().read(true).write(true).create(true).truncate(false).open(&path);
         let file = opened.map_err(|error| file_error::io(&path, "open", error))?;
         let is_taken = FileExt::try_lock_exclusive(&file).is_err();
+        // Windows would keep the exclusive lock beside the shared one. No other run can start in between.
+        let _ = FileExt::unlock(&file);
         FileExt::try_lock_shared(&file).map_err(|error| file_error::io(&path, "lock", error))?;
         Ok((Self(file), is_taken))
     }

@@ -102,7 +102,7 @@ use parking_lot::Mutex;
 use raft_engine::{Config, Engine, ReadableSize, RecoveryMode};
 
 pub(super) use self::directory::if_exists;
-pub(crate) use self::directory::{private_dir_builder, DataDirLock};
+pub(crate) use self::directory::DataDirLock;
 use self::directory::{FileQueue, Listing};
 use self::files::LogFiles;
 #[cfg(fuzzing)]
@@ -120,6 +120,7 @@ use super::snapshot::{self, DiskFolder};
 use super::{GroupState, OpenLog, StorageError, MAX_GROUP};
 use crate::ids::GroupId;
 use crate::storage::file_error;
+use crate::system::files::private_dir_builder;
 
 /// The group that holds the sequence number of the last batch.
 const SEQUENCE_GROUP: GroupId = GroupId::MAX - 3;

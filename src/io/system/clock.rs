@@ -24,6 +24,20 @@ pub fn boottime_ns() -> u64 {
     (time.tv_sec as u64) * 1_000_000_000 + time.tv_nsec as u64
 }
 
+/// The same on Windows, whose performance counter includes standby and hibernation, and follows no time server.
+#[cfg(windows)]
+pub fn boottime_ns() -> u64 {
+    use windows_sys::Win32::System::Performance::{QueryPerformanceCounter, QueryPerformanceFrequency};
+
+    let (mut ticks, mut ticks_per_s) = (0, 1);
+    // SAFETY: each call writes only to its argument, and cannot fail.
+    unsafe {
+        QueryPerformanceCounter(&mut ticks);
+        QueryPerformanceFrequency(&mut ticks_per_s);
+    }
+    (ticks as u128 * 1_000_000_000 / ticks_per_s.max(1) as u128) as u64
+}
+
 #[cfg(any(target_os = "linux", target_os = "android"))]
 fn read(clock: rustix::time::ClockId) -> u64 {
     let time = rustix::time::clock_gettime(clock);

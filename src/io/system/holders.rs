@@ -8,13 +8,25 @@ use std::path::Path;
 #[cfg(any(target_os = "linux", target_os = "android"))]
 use proc as system;
 
-#[cfg(not(any(target_os = "linux", target_os = "android")))]
+#[cfg(target_vendor = "apple")]
 use lsof as system;
 
-#[cfg(any(test, not(any(target_os = "linux", target_os = "android"))))]
+#[cfg(any(test, target_vendor = "apple"))]
 mod lsof;
 #[cfg(any(target_os = "linux", target_os = "android"))]
 mod proc;
+
+/// On Windows, errors name no process.
+#[cfg(windows)]
+mod system {
+    pub fn with_file(_: &std::path::Path) -> Vec<(u32, String)> {
+        Vec::new()
+    }
+
+    pub fn listening_at(_port: u16) -> Vec<(u32, String)> {
+        Vec::new()
+    }
+}
 
 /// Processes that have a file or a port open: their ids and names.
 #[derive(Debug, Default, PartialEq, Eq)]

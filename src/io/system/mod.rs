@@ -1,13 +1,16 @@
-//! What a node needs from the operating system, besides its files and sockets.
+//! What a node needs from the operating system.
 //!
 //! | module | what it is |
 //! |---|---|
 //! | [`clock`] | reads boottime and the wall clock for the engine. Code that only times its own waits uses `Instant` |
 //! | [`nonces`] | the random numbers of a node's start |
+//! | [`files`] | the operations on files that differ between Unix and Windows |
 //! | [`inherited`] | closes a node's files in forked children |
 //! | [`holders`] | finds the processes that use a TCP port or a file |
 
 pub mod clock;
+pub(crate) mod files;
 pub mod holders;
+#[cfg_attr(windows, path = "inherited/windows.rs")]
 pub mod inherited;
 pub mod nonces;

@@ -40,31 +40,31 @@ mod eventfd {
     }
 }
 
-/// For macOS, which has no eventfd.
+/// For macOS and Windows, which have no eventfd.
 #[cfg(any(test, not(any(target_os = "linux", target_os = "android"))))]
 mod pair {
     use std::io::{self, Read, Write};
-    use std::os::fd::{AsRawFd, RawFd};
-    use std::os::unix::net::UnixStream;
+
+    use super::sockets::{connected_pair, number_of, Stream};
 
     /// Two connected sockets.
     pub struct Descriptor {
-        read: UnixStream,
-        write: UnixStream,
+        read: Stream,
+        write: Stream,
     }
 
     impl Descriptor {
         /// A descriptor that is not set.
         pub fn new() -> io::Result<Self> {
-            let (read, write) = UnixStream::pair()?;
+            let (read, write) = connected_pair()?;
             read.set_nonblocking(true)?;
             write.set_nonblocking(true)?;
             Ok(Self { read, write })
         }
 
         /// The descriptor to watch.
-        pub fn fd(&self) -> RawFd {
-            self.read.as_raw_fd()
+        pub fn fd(&self) -> i32 {
+            number_of(&self.read)
         }
 
         /// Makes it readable.
@@ -78,6 +78,43 @@ mod pair {
             let mut buffer = [0_u8; 256];
             while matches!((&self.read).read(&mut buffer), Ok(n) if n == buffer.len()) {}
         }
+    }
+}
+
+#[cfg(all(unix, any(test, target_vendor = "apple")))]
+mod sockets {
+    pub use std::os::unix::net::UnixStream as Stream;
+
+    pub fn connected_pair() -> std::io::Result<(Stream, Stream)> {
+        Stream::pair()
+    }
+
+    pub fn number_of(stream: &Stream) -> i32 {
+        std::os::fd::AsRawFd::as_raw_fd(stream)
+    }
+}
+
+#[cfg(windows)]
+mod sockets {
+    pub use std::net::TcpStream as Stream;
+    use std::net::{Ipv4Addr, TcpListener};
+
+    pub fn connected_pair() -> std::io::Result<(Stream, Stream)> {
+        let listener = TcpListener::bind((Ipv4Addr::LOCALHOST, 0))?;
+        let write = Stream::connect(listener.local_addr()?)?;
+        write.set_nodelay(true)?;
+        loop {
+            // Another process may have connected first.
+            let (read, from) = listener.accept()?;
+            if from == write.local_addr()? {
+                return Ok((read, write));
+            }
+        }
+    }
+
+    /// Only the lower 32 bits of a handle are used.
+    pub fn number_of(stream: &Stream) -> i32 {
+        std::os::windows::io::AsRawSocket::as_raw_socket(stream) as i32
     }
 }
 

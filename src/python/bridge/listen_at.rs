@@ -1,6 +1,9 @@
 //! The `listen` argument of `Node`: the address or socket on which a node accepts connections.
 
-use std::os::fd::BorrowedFd;
+#[cfg(unix)]
+use std::os::fd::BorrowedFd as BorrowedSocket;
+#[cfg(windows)]
+use std::os::windows::io::BorrowedSocket;
 
 use pyo3::prelude::*;
 
@@ -35,7 +38,7 @@ impl ListenAt {
             }
             Self::Descriptor(number) => {
                 // SAFETY: the caller keeps the descriptor open during this call; it is only duplicated.
-                let borrowed = unsafe { BorrowedFd::borrow_raw(number) };
+                let borrowed = unsafe { BorrowedSocket::borrow_raw(number as _) };
                 let owned = borrowed.try_clone_to_owned().map_err(|error| {
                     ConfigError::new_err(format!(
                         "listen = {number} cannot be duplicated ({error}): give a bound socket"

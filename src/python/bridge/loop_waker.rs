@@ -1,7 +1,6 @@
 //! Wakes the event loop from any thread, without the GIL.
 
 use std::io;
-use std::os::fd::RawFd;
 use std::sync::{Arc, OnceLock};
 
 use parking_lot::{Condvar, Mutex};
@@ -42,7 +41,7 @@ impl LoopWaker {
     }
 
     /// The descriptor to watch. The waker of a group has none.
-    pub fn fd(&self) -> Option<RawFd> {
+    pub fn fd(&self) -> Option<i32> {
         match &self.target {
             Target::Descriptor(descriptor) => Some(descriptor.fd()),
             Target::OfGroup(..) => None,

@@ -10,6 +10,7 @@ use fs2::FileExt;
 
 use crate::storage::file_error;
 use crate::storage::StorageError;
+use crate::system::files::sync_directory;
 use crate::system::holders::Holders;
 
 /// The format version of a new directory.
@@ -156,15 +157,7 @@ pub(super) fn header_len(first_bytes: &[u8]) -> Option<usize> {
 pub(super) fn sync(dir: &Path) -> Result<(), StorageError> {
     #[cfg(test)]
     SYNCED.with_borrow_mut(|synced| synced.push(dir.to_path_buf()));
-    File::open(dir).and_then(|dir| dir.sync_all()).map_err(|error| file_error::io(dir, "sync", error))
-}
-
-/// Returns a builder of directories that no other user can read, whatever the modes of the files in them.
-pub(crate) fn private_dir_builder() -> fs::DirBuilder {
-    let mut builder = fs::DirBuilder::new();
-    #[cfg(unix)]
-    std::os::unix::fs::DirBuilderExt::mode(&mut builder, 0o700);
-    builder
+    sync_directory(dir).map_err(|error| file_error::io(dir, "sync", error))
 }
 
 /// Creates a directory and its missing parents with `builder`, and makes their entries durable.

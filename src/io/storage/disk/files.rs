@@ -17,7 +17,6 @@ use std::cell::Cell;
 use std::collections::BTreeMap;
 use std::fs::{self, File, OpenOptions};
 use std::io::{self, Read, Seek, SeekFrom, Write};
-use std::os::unix::fs::FileExt;
 use std::path::{Path, PathBuf};
 use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
 use std::sync::{Arc, Weak};
@@ -28,15 +27,15 @@ use raft_engine::env::{FileSystem, Handle, Permission, WriteExt};
 use super::directory::{file_name, header_len, parse_name, FileQueue};
 use super::guard::{Guard, GuardFile};
 use super::places::{FileKey, Places};
-use super::presence::FileId;
 use super::reserve::{is_disk_full, Reserve};
 use crate::ids::GroupId;
 use crate::storage::{file_error, GroupState, StorageError};
+use crate::system::files::{FileExt, FileId};
 
 /// Whether log files are preallocated. Their size then changes only every few MiB, which makes fdatasync a third faster
 /// (measured on ext4). macOS gains nothing: it has no fdatasync, and its sync (F_FULLFSYNC) always writes the size and
-/// flushes the drive's cache.
-const PREALLOCATES: bool = !cfg!(target_vendor = "apple");
+/// flushes the drive's cache. Windows has no fdatasync either.
+const PREALLOCATES: bool = !cfg!(any(target_vendor = "apple", windows));
 
 thread_local! {
     /// The file from which this thread has read last.
@@ -344,9 +343,8 @@ impl LogFiles {
     }
 
     fn new_handle(&self, file: File, path: &Path) -> io::Result<LogFile> {
-        let metadata = file.metadata()?;
-        let size = metadata.len();
-        self.0.open_files.lock().insert(path.to_path_buf(), FileId::of(&metadata));
+        let size = file.metadata()?.len();
+        self.0.open_files.lock().insert(path.to_path_buf(), FileId::of(&file)?);
         let inner = OpenFile {
             file,
             path: path.to_path_buf(),

@@ -21,12 +21,12 @@
 //! | 60 | 4 | CRC-32 of bytes 0 to 59 |
 
 use std::fs::{File, OpenOptions};
-use std::os::unix::fs::FileExt;
 use std::path::{Path, PathBuf};
 
 use super::directory;
 use crate::storage::file_error;
 use crate::storage::StorageError;
+use crate::system::files::FileExt;
 
 const MAGIC: &[u8; 8] = b"aioguard";
 const VERSION: u32 = 1;

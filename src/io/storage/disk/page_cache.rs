@@ -11,6 +11,7 @@ use std::path::{Path, PathBuf};
 use super::directory::{file_name, FileQueue, Listing};
 use crate::storage::file_error;
 use crate::storage::StorageError;
+use crate::system::files::SYNC_NEEDS_WRITE_ACCESS;
 
 #[cfg(test)]
 thread_local! {
@@ -30,7 +31,7 @@ pub(super) fn unsynced_files(dir: &Path, listing: &Listing) -> Vec<PathBuf> {
 pub(super) fn sync_and_drop(path: &Path) -> Result<(), StorageError> {
     #[cfg(test)]
     DROPPED.with_borrow_mut(|dropped| dropped.push(path.to_path_buf()));
-    let synced = File::open(path).and_then(|file| file.sync_data());
+    let synced = File::options().read(true).write(SYNC_NEEDS_WRITE_ACCESS).open(path).and_then(|file| file.sync_data());
     synced.map_err(|error| file_error::io(path, "sync", error))?;
     drop_clean_pages(path);
     Ok(())
@@ -42,8 +43,8 @@ pub(super) fn drop_clean_pages(path: &Path) {
     let _ = File::open(path).map(|file| rustix::fs::fadvise(&file, 0, None, rustix::fs::Advice::DontNeed));
 }
 
-/// macOS has no such call.
-#[cfg(target_vendor = "apple")]
+/// macOS and Windows have no such call.
+#[cfg(any(target_vendor = "apple", windows))]
 pub(super) fn drop_clean_pages(_: &Path) {}
 
 #[cfg(test)]

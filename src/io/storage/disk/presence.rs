@@ -6,7 +6,6 @@
 use std::collections::BTreeSet;
 use std::fs::{self, Metadata};
 use std::io::{self, ErrorKind};
-use std::os::unix::fs::MetadataExt;
 use std::path::{Path, PathBuf};
 use std::time::{Duration, Instant, SystemTime};
 
@@ -15,19 +14,10 @@ use super::SNAPSHOTS_DIR;
 use crate::storage::file_error;
 use crate::storage::snapshot::{complete_file_name, SnapshotName};
 use crate::storage::StorageError;
+use crate::system::files::FileId;
 
 /// Changes of a directory within this time can get the same modification time.
 const MODIFICATION_TIME_STEP: Duration = Duration::from_secs(2);
-
-/// Identifies an open file: its device and its inode.
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(super) struct FileId(u64, u64);
-
-impl FileId {
-    pub fn of(metadata: &Metadata) -> Self {
-        Self(metadata.dev(), metadata.ino())
-    }
-}
 
 /// The periodic check.
 pub(super) struct PresenceCheck {
@@ -45,8 +35,8 @@ impl PresenceCheck {
     pub fn new(dir: &Path, period: Duration) -> Result<Self, StorageError> {
         let identify = |name| {
             let path = dir.join(name);
-            let metadata = fs::metadata(&path).map_err(|error| file_error::io(&path, "find", error))?;
-            Ok((path, FileId::of(&metadata)))
+            let id = FileId::at(&path).map_err(|error| file_error::io(&path, "find", error))?;
+            Ok((path, id))
         };
         let open_files = ["LOCK", "guard"].into_iter().map(identify).collect::<Result<_, StorageError>>()?;
         Ok(Self { dir: dir.to_path_buf(), open_files, period, checked_at: Instant::now(), snapshots_modified: None })
@@ -66,7 +56,7 @@ impl PresenceCheck {
         self.checked_at = Instant::now();
         find(&self.dir)?;
         for (path, id) in self.open_files.iter().chain(&files.open_files()) {
-            if find(path)?.is_some_and(|found| FileId::of(&found) != *id) {
+            if unless_missing(path, FileId::at(path))?.is_some_and(|found| found != *id) {
                 return Err(StorageError::Displaced { path: path.clone(), how: "replaced" });
             }
         }
@@ -95,9 +85,13 @@ impl PresenceCheck {
     }
 }
 
-/// Fails if nothing has this path. Other errors do not show that, and give `None`.
 fn find(path: &Path) -> Result<Option<Metadata>, StorageError> {
-    match fs::metadata(path) {
+    unless_missing(path, fs::metadata(path))
+}
+
+/// Fails if nothing has this path. Other errors do not show that, and give `None`.
+fn unless_missing<T>(path: &Path, found: io::Result<T>) -> Result<Option<T>, StorageError> {
+    match found {
         Err(error) if matches!(error.kind(), ErrorKind::NotFound | ErrorKind::NotADirectory) => {
             Err(StorageError::Displaced { path: path.to_path_buf(), how: "deleted or moved" })
         }

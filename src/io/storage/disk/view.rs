@@ -4,9 +4,8 @@
 //! refuse the directory, the view records the damage, and continues with what can be read.
 
 use std::collections::BTreeMap;
-use std::fs::{self, DirBuilder, File};
+use std::fs::{self, File};
 use std::io;
-use std::os::unix::fs::DirBuilderExt;
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
 use std::time::Duration;
@@ -22,6 +21,7 @@ use super::{
 use crate::ids::GroupId;
 use crate::storage::file_error;
 use crate::storage::{GroupState, LogReader, StorageError};
+use crate::system::files::private_dir_builder;
 
 /// The content of a data directory at one moment.
 pub struct DirectoryView {
@@ -244,7 +244,7 @@ impl TemporaryDir {
         let random =
             getrandom::u64().map_err(|error| temporary_dir_error(parent)(io::Error::other(error.to_string())))?;
         let path = parent.join(format!("aioraft-{random:016x}"));
-        DirBuilder::new().mode(0o700).create(&path).map_err(temporary_dir_error(&path))?;
+        private_dir_builder().create(&path).map_err(temporary_dir_error(&path))?;
         let dir = Self(path);
         dir.fill(listing).map_err(temporary_dir_error(&dir.0))?;
         Ok(dir)

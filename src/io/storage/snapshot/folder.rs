@@ -4,13 +4,13 @@ use std::collections::BTreeMap;
 use std::ffi::OsString;
 use std::fs::{self, File, OpenOptions};
 use std::io;
-use std::os::unix::fs::FileExt;
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
 
 use parking_lot::{Mutex, RwLock};
 
 use crate::storage::disk::{free_bytes, DataDirLock};
+use crate::system::files::{sync_directory, FileExt};
 
 /// A directory.
 pub(crate) trait Folder: Send + Sync {
@@ -109,7 +109,7 @@ impl Folder for DiskFolder {
     }
 
     fn sync(&self) -> io::Result<()> {
-        File::open(&self.dir)?.sync_all()
+        sync_directory(&self.dir)
     }
 
     fn free_bytes(&self) -> Option<u64> {

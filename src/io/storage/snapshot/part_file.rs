@@ -13,6 +13,7 @@ use crate::ids::GroupId;
 use crate::storage::disk::if_exists;
 use crate::storage::file_error;
 use crate::storage::StorageError;
+use crate::system::files::SYNC_NEEDS_WRITE_ACCESS;
 
 /// Exclusive access to a `.part` file. Until this is dropped, no other writer can open the file, and
 /// [`SnapshotStore::retain`](super::SnapshotStore::retain) does not remove it.
@@ -120,7 +121,11 @@ impl PartFile {
     pub fn sync_complete(&self, blob: &dyn Blob, name: &SnapshotName) -> Result<(), StorageError> {
         let path = self.path_of(&FileName::Complete(*name));
         self.shared.pinned.lock().finished.insert(*name);
-        blob.sync().map_err(|error| file_error::snapshot_io(&path, "sync", error))?;
+        let synced = match SYNC_NEEDS_WRITE_ACCESS {
+            true => self.shared.folder.reopen(&FileName::Complete(*name).to_string()).and_then(|blob| blob.sync()),
+            false => blob.sync(),
+        };
+        synced.map_err(|error| file_error::snapshot_io(&path, "sync", error))?;
         self.sync_folder(&path)
     }
 

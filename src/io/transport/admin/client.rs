@@ -334,9 +334,7 @@ impl DeadlineSocket<'_> {
                 return Err(io::Error::new(io::ErrorKind::TimedOut, "the call was given up"));
             }
             let slice = time_left(self.deadline.get())?.min(CANCEL_CHECK_INTERVAL);
-            self.stream.set_read_timeout(Some(slice))?;
-            self.stream.set_write_timeout(Some(slice))?;
-            match attempt(&mut self.stream) {
+            match sockets::attempt_within(&mut self.stream, slice, &mut attempt) {
                 Err(error) if matches!(error.kind(), io::ErrorKind::WouldBlock | io::ErrorKind::TimedOut) => {}
                 other => return other,
             }

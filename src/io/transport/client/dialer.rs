@@ -5,16 +5,16 @@ use std::io;
 use std::net::SocketAddr;
 use std::time::Duration;
 
-use tokio::net::{TcpStream, UnixStream};
+use tokio::net::TcpStream;
 use tokio::time::timeout;
 
 use crate::client::ReachedNode;
 use crate::messages::handshake::RefusalCode;
 use crate::messages::wire::FrameKind;
 use crate::messages::Address;
-use crate::system::inherited;
 use crate::transport::client::duplex::{ClientStream, Duplex};
 use crate::transport::client::handshake::{handshake_with_host, ClientHandshakeError};
+use crate::transport::client::socket;
 use crate::transport::common::sockets::{configure, connect};
 use crate::transport::tls::certificate;
 use crate::transport::tls::secure::{self, TlsHandshakeError};
@@ -90,8 +90,7 @@ impl ClientDialer {
     pub async fn dial(&self, address: &Address) -> Result<(ReachedNode, Duplex), ConnectError> {
         let name = match address {
             Address::Unix(path) => {
-                let stream = with_timeout("connecting", self.connect_timeout, UnixStream::connect(path)).await?;
-                inherited::mark(&stream);
+                let stream = with_timeout("connecting", self.connect_timeout, socket::connect(path)).await?;
                 return self.handshake(stream, None).await;
             }
             Address::Tcp(name) => name,

@@ -5,9 +5,9 @@
 //! file's name contains the process's PID namespace, its id and a random number. The process sends a [`ProcessMark`],
 //! which describes the file, in its Hello (its first message of the handshake). If this node finds the file in
 //! `/proc/ID/fd`, then that id is the sender's process. Linux normally shows that directory only to the same user. On
-//! macOS, no marks are sent or checked.
+//! macOS and Windows, no marks are sent or checked.
 
-use std::os::fd::OwnedFd;
+use std::fs::File;
 use std::time::Duration;
 
 use crate::messages::handshake::{ProcessMark, EXIT_WAIT};
@@ -20,7 +20,7 @@ const PAUSE_MIN: Duration = Duration::from_millis(1);
 pub struct OwnMark {
     /// The mark to send in the Hello.
     pub mark: ProcessMark,
-    _file: OwnedFd,
+    _file: File,
 }
 
 /// A process that was found on this machine.
@@ -37,8 +37,7 @@ impl OwnMark {
         getrandom::fill(&mut random).ok()?;
         let nonce = u128::from_le_bytes(random);
         let id = std::process::id();
-        let file = system::create(id, nonce)?;
-        let descriptor = u32::try_from(std::os::fd::AsRawFd::as_raw_fd(&file)).ok()?;
+        let (descriptor, file) = system::create(id, nonce)?;
         Some(Self { mark: ProcessMark { id, descriptor, nonce }, _file: file })
     }
 }
@@ -68,8 +67,8 @@ impl LocalProcess {
 
 #[cfg(target_os = "linux")]
 mod system {
-    use std::fs::read_link;
-    use std::os::fd::OwnedFd;
+    use std::fs::{read_link, File};
+    use std::os::fd::AsRawFd;
     use std::path::Path;
 
     use rustix::event::{poll, PollFd, PollFlags, Timespec};
@@ -86,8 +85,9 @@ mod system {
         Some(format!("aioraft {} {id} {nonce:x}", namespace.display()))
     }
 
-    pub fn create(id: u32, nonce: u128) -> Option<OwnedFd> {
-        memfd_create(memfd_name(id, nonce)?, MemfdFlags::CLOEXEC).ok()
+    pub fn create(id: u32, nonce: u128) -> Option<(u32, File)> {
+        let file = memfd_create(memfd_name(id, nonce)?, MemfdFlags::CLOEXEC).ok()?;
+        Some((u32::try_from(file.as_raw_fd()).ok()?, file.into()))
     }
 
     pub fn is_local(ProcessMark { id, descriptor, nonce }: ProcessMark) -> bool {
@@ -112,7 +112,7 @@ mod system {
 
 #[cfg(not(target_os = "linux"))]
 mod system {
-    pub fn create(_id: u32, _nonce: u128) -> Option<std::os::fd::OwnedFd> {
+    pub fn create(_id: u32, _nonce: u128) -> Option<(u32, std::fs::File)> {
         None
     }
 

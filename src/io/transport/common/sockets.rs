@@ -55,7 +55,12 @@ pub(in crate::transport) fn configure_for_files(stream: &TcpStream, silence_time
 
 /// Probes an idle connection after `interval`, and ends it if three probes in a row are not answered.
 pub(in crate::transport) fn set_keepalive(socket: &SockRef<'_>, interval: Duration) -> io::Result<()> {
-    socket.set_tcp_keepalive(&TcpKeepalive::new().with_time(interval).with_interval(interval).with_retries(PROBES))
+    let keepalive = TcpKeepalive::new().with_time(interval).with_interval(interval);
+    match socket.set_tcp_keepalive(&keepalive.clone().with_retries(PROBES)) {
+        // Early versions of Windows 10, and wine, have a fixed number of probes.
+        Err(_) if cfg!(windows) => socket.set_tcp_keepalive(&keepalive),
+        result => result,
+    }
 }
 
 /// Ends a connection if sent data is not acknowledged for `limit`. TCP keepalive does not probe a connection with
@@ -86,9 +91,48 @@ fn limit_unacknowledged(socket: &SockRef<'_>, limit: Duration) -> io::Result<()>
     }
 }
 
+/// The same on Windows, also in whole seconds.
+#[cfg(windows)]
+fn limit_unacknowledged(socket: &SockRef<'_>, limit: Duration) -> io::Result<()> {
+    use std::os::windows::io::AsRawSocket;
+
+    use windows_sys::Win32::Networking::WinSock::{setsockopt, IPPROTO_TCP, SOCKET, TCP_MAXRT};
+
+    let seconds = i32::try_from(limit.as_secs().max(1)).unwrap_or(i32::MAX).to_ne_bytes();
+    // SAFETY: the socket is open as long as it is borrowed, and `seconds` has the given length.
+    // If this fails, as under wine, the system's own limit applies.
+    unsafe {
+        setsockopt(socket.as_raw_socket() as SOCKET, IPPROTO_TCP, TCP_MAXRT, seconds.as_ptr(), seconds.len() as i32)
+    };
+    Ok(())
+}
+
+/// Makes one read or write on a socket without an event loop. It waits for at most about `limit`.
+#[cfg(unix)]
+pub(in crate::transport) fn attempt_within<T>(
+    stream: &mut std::net::TcpStream,
+    limit: Duration,
+    attempt: impl FnOnce(&mut std::net::TcpStream) -> io::Result<T>,
+) -> io::Result<T> {
+    stream.set_read_timeout(Some(limit))?;
+    stream.set_write_timeout(Some(limit))?;
+    attempt(stream)
+}
+
+/// The same on Windows, where a call that times out can lose data. So this one polls.
+#[cfg(windows)]
+pub(in crate::transport) fn attempt_within<T>(
+    stream: &mut std::net::TcpStream,
+    limit: Duration,
+    attempt: impl FnOnce(&mut std::net::TcpStream) -> io::Result<T>,
+) -> io::Result<T> {
+    stream.set_nonblocking(true)?;
+    attempt(stream).inspect_err(|_| std::thread::sleep(limit.min(Duration::from_millis(1))))
+}
+
 /// Makes writes to closed connections of this listener fail, instead of ending the process with SIGPIPE. On Linux there
-/// is nothing to do, because each write passes MSG_NOSIGNAL.
-#[cfg(any(target_os = "linux", target_os = "android"))]
+/// is nothing to do, because each write passes MSG_NOSIGNAL. Windows has no such signal.
+#[cfg(not(target_vendor = "apple"))]
 pub(crate) fn fail_without_signal(_: &std::net::TcpListener) -> io::Result<()> {
     Ok(())
 }

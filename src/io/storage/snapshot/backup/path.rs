@@ -1,8 +1,7 @@
 //! The path of a backup, and the temporary file beside it.
 
-use std::fs::{self, File, OpenOptions};
+use std::fs::{self, File};
 use std::io::{self, Read};
-use std::os::unix::fs::{MetadataExt as _, OpenOptionsExt as _};
 use std::path::{Path, PathBuf};
 
 use fs2::FileExt;
@@ -10,6 +9,7 @@ use fs2::FileExt;
 use super::BackupError;
 use crate::storage::file_error;
 use crate::storage::snapshot::format::MAGIC;
+use crate::system::files::{private_file_options, Directory, FileId};
 
 /// Checks that a backup can be written to this path: its directory must exist, and an existing file at the path must be
 /// a backup.
@@ -67,8 +67,7 @@ impl BackupPath {
     pub fn create(&self) -> io::Result<File> {
         let part = self.temporary_path();
         // Only the owner may read the file: it contains all data of the cluster.
-        let mut options = OpenOptions::new();
-        let file = options.read(true).write(true).create(true).truncate(false).mode(0o600).open(&part)?;
+        let file = private_file_options().read(true).write(true).create(true).truncate(false).open(&part)?;
         let locked = FileExt::try_lock_exclusive(&file);
         // On file systems without locks, the backup continues without one.
         let is_contention = |error: &io::Error| error.raw_os_error() == fs2::lock_contended_error().raw_os_error();
@@ -77,8 +76,7 @@ impl BackupPath {
         }
         // Another backup may have renamed this file just before it was locked. It is then complete, and must not be
         // overwritten.
-        let (ours, at_path) = (file.metadata()?, fs::metadata(&part)?);
-        if (ours.dev(), ours.ino()) != (at_path.dev(), at_path.ino()) {
+        if FileId::of(&file)? != FileId::at(&part)? {
             return Err(io::Error::other("another backup was written there just now"));
         }
         file.set_len(0)?;
@@ -92,9 +90,9 @@ impl BackupPath {
             fs::set_permissions(self.temporary_path(), previous.permissions())?;
         }
         // The directory is opened before the rename: if that fails, the previous backup stays.
-        let folder = File::open(parent_dir(&self.0))?;
+        let folder = Directory::open(parent_dir(&self.0))?;
         fs::rename(self.temporary_path(), &self.0)?;
-        folder.sync_all()
+        folder.sync()
     }
 }
 

@@ -1,0 +1,58 @@
+"""Signals. A process on Windows gets only Ctrl-C and Ctrl-Break, and its event loops handle neither."""
+
+from __future__ import annotations
+
+import os
+import signal
+import sys
+from typing import TYPE_CHECKING
+
+if TYPE_CHECKING:
+    from asyncio import AbstractEventLoop
+    from collections.abc import Callable
+
+__all__ = ["STOPPING", "add_handler", "end_as_interrupted", "on_broken_pipe", "restore_default"]
+
+if sys.platform == "win32":
+    STOPPING = (signal.SIGTERM, signal.SIGINT, signal.SIGBREAK)
+    _STATUS_CONTROL_C_EXIT = 0xC000_013A - (1 << 32)
+
+    def add_handler(loop: AbstractEventLoop, number: int, handler: Callable[[int], object]) -> None:
+        def on_signal(*_: object) -> None:
+            if loop.is_closed():
+                signal.signal(number, previous)
+                signal.raise_signal(number)
+            else:
+                loop.call_soon_threadsafe(handler, number)
+
+        previous = signal.signal(number, on_signal)
+
+    def restore_default(loop: AbstractEventLoop, number: int) -> None:
+        signal.signal(number, signal.SIG_DFL)
+
+    def on_broken_pipe(action: signal.Handlers) -> None:
+        """Do nothing: the write raises an error."""
+
+    def end_as_interrupted() -> None:
+        os._exit(_STATUS_CONTROL_C_EXIT)  # a raised signal would give the status 3, which means something else
+
+else:
+    STOPPING = (signal.SIGTERM, signal.SIGINT)
+    """The signals that ask a server to end."""
+
+    def add_handler(loop: AbstractEventLoop, number: int, handler: Callable[[int], object]) -> None:
+        """Have the loop call `handler` with the signal's number, until the loop is closed."""
+        loop.add_signal_handler(number, handler, number)
+
+    def restore_default(loop: AbstractEventLoop, number: int) -> None:
+        """Let the signal end the process."""
+        loop.remove_signal_handler(number)
+        signal.signal(number, signal.SIG_DFL)
+
+    def on_broken_pipe(action: signal.Handlers) -> None:
+        signal.signal(signal.SIGPIPE, action)
+
+    def end_as_interrupted() -> None:
+        """End this process so that its parent sees Ctrl-C as the reason."""
+        signal.signal(signal.SIGINT, signal.SIG_DFL)
+        signal.raise_signal(signal.SIGINT)

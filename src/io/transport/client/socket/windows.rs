@@ -1,0 +1,192 @@
+//! The named pipe on which a node on Windows serves the workers of `Node.from_env`.
+//!
+//! Its clients need no certificate, so only the node's user may open it, and only from this machine. Any user can
+//! create a pipe of any free name, so both sides check that it belongs to their own user before they use it.
+//!
+//! The name is derived from the data directory, whose lock keeps a second node away. That the pipe exists shows
+//! nothing: it lasts until the clients of the previous node have closed it.
+
+use std::ffi::{c_void, CStr};
+use std::io::{self, ErrorKind};
+use std::os::windows::ffi::OsStrExt;
+use std::os::windows::io::{AsRawHandle, FromRawHandle, HandleOrInvalid, IntoRawHandle, OwnedHandle};
+use std::path::{Path, PathBuf};
+use std::ptr::null_mut;
+use std::time::Duration;
+
+pub(super) use tokio::net::windows::named_pipe::NamedPipeServer as Stream;
+use tokio::net::windows::named_pipe::{ClientOptions, NamedPipeClient};
+use windows_sys::Win32::Foundation::{LocalFree, ERROR_PIPE_BUSY};
+use windows_sys::Win32::Security::Authorization::{
+    ConvertSidToStringSidA, ConvertStringSecurityDescriptorToSecurityDescriptorA, GetSecurityInfo, SDDL_REVISION_1,
+    SE_KERNEL_OBJECT,
+};
+use windows_sys::Win32::Security::{
+    GetTokenInformation, TokenUser, OWNER_SECURITY_INFORMATION, PSID, SECURITY_ATTRIBUTES, TOKEN_QUERY, TOKEN_USER,
+};
+use windows_sys::Win32::Storage::FileSystem::{FILE_FLAG_OVERLAPPED, PIPE_ACCESS_DUPLEX};
+use windows_sys::Win32::System::Pipes::{
+    CreateNamedPipeW, GetNamedPipeClientProcessId, PIPE_REJECT_REMOTE_CLIENTS, PIPE_UNLIMITED_INSTANCES,
+};
+use windows_sys::Win32::System::Threading::{GetCurrentProcess, OpenProcessToken};
+
+const BUFFER_BYTES: u32 = 64 << 10;
+
+/// A client's pause while the node accepts another client.
+const BUSY_DELAY: Duration = Duration::from_millis(5);
+
+/// Why a node cannot serve clients on a pipe.
+#[derive(Debug, thiserror::Error)]
+#[error("cannot serve workers at {}: {source}; run all workers of a data directory as the same user", path.display())]
+pub struct SocketError {
+    path: PathBuf,
+    source: io::Error,
+}
+
+/// A pipe, and its instance for the next client.
+#[derive(Debug)]
+pub struct ClientSocket {
+    path: PathBuf,
+    next: OwnedHandle,
+}
+
+impl ClientSocket {
+    /// Creates the pipe.
+    ///
+    /// # Errors
+    /// Another user has a pipe of this name.
+    pub fn bind(path: &Path) -> Result<Self, SocketError> {
+        let next = create_instance(path).map_err(|source| SocketError { path: path.to_owned(), source })?;
+        Ok(Self { path: path.to_owned(), next })
+    }
+}
+
+/// A [`ClientSocket`] on the driver's thread.
+pub(super) struct Listener {
+    path: PathBuf,
+    next: Stream,
+}
+
+impl Listener {
+    pub fn new(ClientSocket { path, next }: ClientSocket) -> io::Result<Self> {
+        Ok(Self { path, next: register(next)? })
+    }
+
+    pub async fn accept(&mut self) -> io::Result<Stream> {
+        let connected = self.next.connect().await;
+        let stream = std::mem::replace(&mut self.next, register(create_instance(&self.path)?)?);
+        connected.map(|()| stream)
+    }
+}
+
+/// The id of the client's process, if it is known.
+pub(super) fn process_of(stream: &Stream) -> Option<u32> {
+    let mut id = 0;
+    // SAFETY: the pipe is open as long as it is borrowed, and the call writes only to `id`.
+    check(unsafe { GetNamedPipeClientProcessId(stream.as_raw_handle(), &mut id) }).ok().map(|()| id)
+}
+
+/// Connects a client.
+pub async fn connect(path: impl AsRef<Path>) -> io::Result<NamedPipeClient> {
+    loop {
+        match ClientOptions::new().open(path.as_ref()) {
+            Err(error) if error.raw_os_error() == Some(ERROR_PIPE_BUSY as i32) => tokio::time::sleep(BUSY_DELAY).await,
+            opened => return if_own(opened?),
+        }
+    }
+}
+
+fn register(instance: OwnedHandle) -> io::Result<Stream> {
+    // SAFETY: the handle is that of an overlapped pipe, and has no other owner.
+    unsafe { Stream::from_raw_handle(instance.into_raw_handle()) }
+}
+
+fn create_instance(path: &Path) -> io::Result<OwnedHandle> {
+    let user = own_user()?;
+    // The owner is this user, who has all rights. Others have none.
+    let rules = format!("O:{user}D:P(A;;GA;;;{user})\0");
+    let name = path.as_os_str().encode_wide().chain([0]).collect::<Vec<_>>();
+    let mut descriptor = LocalMemory(null_mut());
+    // SAFETY: both strings end with a zero, `descriptor` outlives its use, and the new handle has no other owner.
+    let created = unsafe {
+        let parse = ConvertStringSecurityDescriptorToSecurityDescriptorA;
+        check(parse(rules.as_ptr(), SDDL_REVISION_1, &mut descriptor.0, null_mut()))?;
+        let attributes = SECURITY_ATTRIBUTES {
+            nLength: size_of::<SECURITY_ATTRIBUTES>() as u32,
+            lpSecurityDescriptor: descriptor.0,
+            bInheritHandle: 0,
+        };
+        HandleOrInvalid::from_raw_handle(CreateNamedPipeW(
+            name.as_ptr(),
+            PIPE_ACCESS_DUPLEX | FILE_FLAG_OVERLAPPED,
+            PIPE_REJECT_REMOTE_CLIENTS,
+            PIPE_UNLIMITED_INSTANCES,
+            BUFFER_BYTES,
+            BUFFER_BYTES,
+            0,
+            &attributes,
+        ))
+    };
+    if_own(OwnedHandle::try_from(created).map_err(|_| io::Error::last_os_error())?)
+}
+
+/// Returns the pipe if it belongs to this process's user.
+fn if_own<P: AsRawHandle>(pipe: P) -> io::Result<P> {
+    let (handle, mut owner, mut descriptor) = (pipe.as_raw_handle(), null_mut(), LocalMemory(null_mut()));
+    // SAFETY: the pipe is open. `owner` points into `descriptor`, which outlives its use.
+    let owner = unsafe {
+        let (kind, part) = (SE_KERNEL_OBJECT, OWNER_SECURITY_INFORMATION);
+        match GetSecurityInfo(handle, kind, part, &mut owner, null_mut(), null_mut(), null_mut(), &mut descriptor.0) {
+            0 => user_text(owner)?,
+            error => return Err(io::Error::from_raw_os_error(error as i32)),
+        }
+    };
+    match owner == own_user()? {
+        true => Ok(pipe),
+        false => Err(io::Error::new(ErrorKind::PermissionDenied, format!("the pipe belongs to another user, {owner}"))),
+    }
+}
+
+/// The id of this process's user, such as "S-1-5-21-1-2-3-1000".
+fn own_user() -> io::Result<String> {
+    // The buffer is aligned for a TOKEN_USER, and has room for the longest id (68 bytes) after it.
+    let (mut token, mut buffer, mut bytes) = (null_mut(), [0_u64; 16], 0);
+    // SAFETY: the token has no other owner. The buffer has the given size, and is read only after it was filled.
+    unsafe {
+        check(OpenProcessToken(GetCurrentProcess(), TOKEN_QUERY, &mut token))?;
+        let (token, size) = (OwnedHandle::from_raw_handle(token), size_of_val(&buffer) as u32);
+        check(GetTokenInformation(token.as_raw_handle(), TokenUser, buffer.as_mut_ptr().cast(), size, &mut bytes))?;
+        user_text((*buffer.as_ptr().cast::<TOKEN_USER>()).User.Sid)
+    }
+}
+
+/// # Safety
+/// `user` is null, or points to a SID.
+unsafe fn user_text(user: PSID) -> io::Result<String> {
+    if user.is_null() {
+        return Ok("who is unknown".to_owned());
+    }
+    let mut text = LocalMemory(null_mut());
+    // SAFETY: if the call succeeds, `text` is a string that ends with a zero.
+    unsafe {
+        check(ConvertSidToStringSidA(user, (&raw mut text.0).cast()))?;
+        Ok(CStr::from_ptr(text.0.cast()).to_string_lossy().into_owned())
+    }
+}
+
+fn check(has_succeeded: i32) -> io::Result<()> {
+    match has_succeeded {
+        0 => Err(io::Error::last_os_error()),
+        _ => Ok(()),
+    }
+}
+
+/// Memory that Windows has allocated for a result, or null.
+struct LocalMemory(*mut c_void);
+
+impl Drop for LocalMemory {
+    fn drop(&mut self) {
+        // SAFETY: the memory has no other owner. Null is ignored.
+        unsafe { LocalFree(self.0) };
+    }
+}
