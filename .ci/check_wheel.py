@@ -13,9 +13,10 @@ import venv
 import zipfile
 
 ROOT = pathlib.Path(__file__).parents[1]
+FREE_THREADED = "3.14t"
+"""The Python without a GIL that has wheels. It needs its own, because it lacks the stable ABI."""
 EXPECTED = (
     "aioraft/__init__.py",
-    "aioraft/_core.abi3.so",
     "aioraft/_core/__init__.pyi",
     "aioraft/_core/_raw.pyi",
     "aioraft/_cli/__init__.py",
@@ -27,8 +28,9 @@ MACHINES = {
     ("linux", 183): "aarch64",
     ("macosx", 0x0100_0007): "x86_64",
     ("macosx", 0x0100_000C): "arm64",
+    ("win", 0x8664): "amd64",
 }
-"""Maps the machine numbers in ELF and Mach-O headers to their names in platform tags."""
+"""Maps the machine numbers in ELF, Mach-O and PE headers to their names in platform tags."""
 PROGRAM = """
 import asyncio, aioraft
 
@@ -56,10 +58,10 @@ def main() -> None:
     print(f"{wheel} runs where no cargo is on PATH")
 
 
-def newest_wheel(folder: str) -> pathlib.Path:
-    wheels = sorted(pathlib.Path(folder).glob("aioraft-*.whl"), key=lambda path: path.stat().st_mtime)
+def newest_wheel(folder: str, abi: str = "*") -> pathlib.Path:
+    wheels = sorted(pathlib.Path(folder).glob(f"aioraft-*-{abi}-*.whl"), key=lambda path: path.stat().st_mtime)
     if not wheels:
-        sys.exit(f"there is no wheel in {folder}")
+        sys.exit(f"there is no wheel aioraft-*-{abi}-*.whl in {folder}")
     return wheels[-1]
 
 
@@ -85,7 +87,10 @@ def check_contents(path: pathlib.Path) -> None:
         if not licenses:
             sys.exit(f"{path} has no LICENSE")
         *_, platform = path.stem.split("-")
-        if problem := what_is_wrong(platform, wheel.read("aioraft/_core.abi3.so")):
+        modules = [name for name in wheel.namelist() if name.startswith("aioraft/_core.")]
+        if len(modules) != 1:
+            sys.exit(f"{path} has {len(modules)} extension modules instead of one")
+        if problem := what_is_wrong(platform, wheel.read(modules[0])):
             sys.exit(f"{path}: its extension module {problem}")
     print(f"{path} has the expected files")
 
@@ -96,6 +101,9 @@ def what_is_wrong(platform: str, module: bytes) -> str | None:
         return "has the echo driver, which is for tests: build it without --features echo"
     if module.startswith(b"\x7fELF"):
         system, number = "linux", int.from_bytes(module[18:20], "little")
+    elif module.startswith(b"MZ"):
+        header = int.from_bytes(module[60:64], "little")
+        system, number = "win", int.from_bytes(module[header + 4 : header + 6], "little")
     else:
         system, number = "macosx", int.from_bytes(module[4:8], "little")
     machine = MACHINES.get((system, number))

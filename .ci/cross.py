@@ -1,4 +1,5 @@
-"""Cross-compiles from any platform that has wheels to any other. zig is the C compiler and the linker.
+"""Cross-compiles from any platform that has wheels to any other. zig is the C compiler and the linker; for Windows,
+MinGW-w64 is.
 
 .ci/cross.py check macos-arm64 macos-x86_64      # types only: make check-macos
 .ci/cross.py wheels dist linux-arm64             # make wheels
@@ -9,6 +10,7 @@ from __future__ import annotations
 import argparse
 import os
 import pathlib
+import shutil
 import subprocess
 import sys
 from typing import Final
@@ -23,9 +25,14 @@ TARGETS: Final = {
     "musl-arm64": ("aarch64-unknown-linux-musl", "musllinux_1_2"),
     "macos-arm64": ("aarch64-apple-darwin", None),
     "macos-x86_64": ("x86_64-apple-darwin", None),
+    "windows-x86_64": ("x86_64-pc-windows-msvc" if os.name == "nt" else "x86_64-pc-windows-gnu", None),
 }
 """Maps a platform's name to its Rust target and to the compatibility tag of its wheel."""
 
+OLDEST_PYTHON: Final = "3.11"
+"""Its wheel has the stable ABI, and works with every later version that has a GIL."""
+
+MINGW, MINGW_PACKAGE = "x86_64-w64-mingw32-gcc", "gcc-mingw-w64-x86-64-win32"
 DEBIAN_RUST: Final = pathlib.Path("/usr/bin/rustc")
 DEBIAN_SOURCES: Final = pathlib.Path("/usr/lib/rustlib/src/rust/library/std")
 
@@ -39,6 +46,8 @@ def has_library(rustc: str, target: str) -> bool:
 
 def cargo_settings(target: str) -> tuple[dict[str, str], list[str]]:
     """Return the variables and options with which cargo compiles for a target. Ends this program if it cannot."""
+    if target.endswith("windows-gnu") and not shutil.which(MINGW):
+        sys.exit(f"{target} needs {MINGW}: install MinGW-w64, which Debian calls {MINGW_PACKAGE}")
     if has_library("rustc", target):
         return {}, []
     if not (DEBIAN_RUST.exists() and DEBIAN_SOURCES.exists()):
@@ -59,10 +68,10 @@ def cargo_settings(target: str) -> tuple[dict[str, str], list[str]]:
     return {"PATH": path, "RUSTC_BOOTSTRAP": "1"}, ["-Z", "build-std=std,panic_unwind"]
 
 
-def run(target: str, *command: str) -> None:
-    """Run a command that compiles for `target`, without a Python for that system: the stable ABI needs none."""
+def run(target: str, *command: str, python: str = OLDEST_PYTHON) -> None:
+    """Run a command that compiles for `target` and this version of Python, which need not be installed."""
     variables, options = cargo_settings(target)
-    environment = os.environ | variables | {"PYO3_CROSS_PYTHON_VERSION": "3.11"}
+    environment = os.environ | variables | {"PYO3_CROSS_PYTHON_VERSION": python}
     environment["CARGO_TARGET_DIR"] = str(ROOT / "target" / "cross")  # or `make test` would wait for cargo's lock
     environment.pop("PYO3_PYTHON", None)
     result = subprocess.run([*command, "--target", target, *options], cwd=ROOT, env=environment, check=False)
@@ -77,6 +86,8 @@ def main() -> None:
     wheels = commands.add_parser("wheels")
     wheels.add_argument("folder")
     wheels.add_argument("--profile", default="release", help="'dev' compiles in half the time")
+    wheels.add_argument("--python", choices=(OLDEST_PYTHON, check_wheel.FREE_THREADED), help="by default all")
+    wheels.add_argument("--pgo", action="store_true", help="optimise by a profile; only for this machine's platform")
     for command in (check, wheels):
         command.add_argument("names", nargs="+", choices=TARGETS, metavar="NAME", help=" ".join(TARGETS))
     options = parser.parse_args()
@@ -88,10 +99,17 @@ def main() -> None:
             continue
         compatibility = [] if tag is None else ["--compatibility", tag]
         is_native_macos = sys.platform == "darwin" and tag is None  # on macOS, use Apple's linker
-        linker = [] if is_native_macos else ["--zig"]
+        is_windows = "windows" in target
+        linker = [] if is_native_macos or is_windows else ["--zig"]
         build = ("maturin", "build", "--locked", "--profile", options.profile, *linker, *compatibility)
-        run(target, *build, "--out", options.folder)
-        check_wheel.check_contents(check_wheel.newest_wheel(options.folder))
+        pythons = [OLDEST_PYTHON] if is_windows else [OLDEST_PYTHON, check_wheel.FREE_THREADED]
+        for python in [options.python] if options.python else pythons:
+            if python == OLDEST_PYTHON:
+                variant = ["--pgo", "--config", ".ci/whole-program.toml"] if options.pgo else []
+            else:
+                variant = ["--interpreter", f"python{python}"]
+            run(target, *build, *variant, "--out", options.folder, python=python)
+            check_wheel.check_contents(check_wheel.newest_wheel(options.folder))
 
 
 if __name__ == "__main__":

@@ -16,6 +16,7 @@ from __future__ import annotations
 
 import asyncio
 import contextlib
+import contextvars
 import functools
 import inspect
 import re
@@ -544,9 +545,11 @@ class LoopThread:
         check_threads()  # they may have been patched since the client was made
         started = threading.Event()
         # The default loop of Windows cannot watch a `CallQueue`.
-        thread_args = asyncio.SelectorEventLoop() if sys.platform == "win32" else asyncio.new_event_loop(), started
+        loop = asyncio.SelectorEventLoop() if sys.platform == "win32" else asyncio.new_event_loop()
+        thread_args = self._run, loop, started
+        context = contextvars.Context()  # free-threaded CPython would pass on the first caller's, such as its request
         # A daemon, so that it still runs when `_close_all_loops` is called.
-        threading.Thread(target=self._run, args=thread_args, name="aioraft-sync", daemon=True).start()
+        threading.Thread(target=context.run, args=thread_args, name="aioraft-sync", daemon=True).start()
         started.wait()
         if self._loop is None:
             raise _closed_error()
@@ -676,9 +679,12 @@ class _Call:
         if not self.is_over:
             self._result, self._error, self.is_over = result, error, True
             self._calls.discard(self)
-            self.over.release()
-            if self.stopped is not None:
-                self.stopped.set()
+            try:  # noqa: SIM105 - every call gets here, and `suppress` is slow
+                self.over.release()
+            except RuntimeError:  # the closing loop and the calling thread have both failed the call
+                pass
+        if self.stopped is not None:
+            self.stopped.set()
 
     def interrupt(self) -> None:
         if self._task is None:

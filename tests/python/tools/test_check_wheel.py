@@ -9,6 +9,7 @@ from check_wheel import what_is_wrong
 ELF = b"\x7fELF" + bytes(14)
 X86_64, ARM64 = (number.to_bytes(2, "little") for number in (62, 183))
 MACOS_ARM64 = bytes.fromhex("cffaedfe0c000001")
+WINDOWS_X86_64 = b"MZ".ljust(60) + b"\x40\0\0\0PE\0\0\x64\x86"
 
 
 @pytest.mark.parametrize(
@@ -22,6 +23,8 @@ MACOS_ARM64 = bytes.fromhex("cffaedfe0c000001")
         ("linux_x86_64", ELF + X86_64 + b"GLIBC_2.34", None),
         ("macosx_11_0_arm64", MACOS_ARM64, None),
         ("macosx_10_12_x86_64", MACOS_ARM64, "is for macosx on arm64"),
+        ("win_amd64", WINDOWS_X86_64, None),
+        ("win_arm64", WINDOWS_X86_64, "is for win on amd64"),
         (
             "linux_x86_64",
             ELF + X86_64 + b"aioraft-echo",
