@@ -32,18 +32,19 @@ def limits() -> list[Limit]:
     """Return the limits as they are now. The machine's memory is always one of them."""
     if sys.platform == "win32":
         return [Limit(*memory_bytes())]
-    machine_bytes = os.sysconf("SC_PHYS_PAGES") * _PAGE_BYTES
-    if sys.platform == "darwin":
-        # macOS has no cgroups, and does not enforce rlimits on `mmap`. Python can read only the peak of its memory.
-        return [Limit(machine_bytes, resource.getrusage(resource.RUSAGE_SELF).ru_maxrss)]
-    pages = (read_kernel_file("/proc/self/statm") or "0 0 0 0 0 0").split()
-    mapped, resident, of_files, _, _, data = (int(count) * _PAGE_BYTES for count in pages[:6])
-    found = [Limit(machine_bytes, resident - of_files), *cgroup_limits("/proc/self", machine_bytes)]
-    for kind, used_bytes in ((resource.RLIMIT_DATA, data), (resource.RLIMIT_AS, mapped)):
-        limit_bytes, _ = resource.getrlimit(kind)
-        if limit_bytes > 0:  # no limit is -1
-            found.append(Limit(limit_bytes, used_bytes, counts_addresses=True))
-    return found
+    else:
+        machine_bytes = os.sysconf("SC_PHYS_PAGES") * _PAGE_BYTES
+        if sys.platform == "darwin":
+            # macOS has no cgroups, and does not enforce rlimits on `mmap`. Python can read only its peak memory.
+            return [Limit(machine_bytes, resource.getrusage(resource.RUSAGE_SELF).ru_maxrss)]
+        pages = (read_kernel_file("/proc/self/statm") or "0 0 0 0 0 0").split()
+        mapped, resident, of_files, _, _, data = (int(count) * _PAGE_BYTES for count in pages[:6])
+        found = [Limit(machine_bytes, resident - of_files), *cgroup_limits("/proc/self", machine_bytes)]
+        for kind, used_bytes in ((resource.RLIMIT_DATA, data), (resource.RLIMIT_AS, mapped)):
+            limit_bytes, _ = resource.getrlimit(kind)
+            if limit_bytes > 0:  # no limit is -1
+                found.append(Limit(limit_bytes, used_bytes, counts_addresses=True))
+        return found
 
 
 class _CgroupFiles(NamedTuple):

@@ -41,7 +41,8 @@ if sys.platform == "win32":
     def parent_of(pid: int) -> int:
         """Return the id of a process's parent, or 0 if it is unknown."""
         found = ctypes.create_string_buffer(_PROCESS_BASIC_INFORMATION.size)
-        if process := ctypes.c_void_p(_kernel.OpenProcess(_QUERY_LIMITED_INFORMATION, False, pid)):
+        process = ctypes.c_void_p(_kernel.OpenProcess(_QUERY_LIMITED_INFORMATION, False, pid))
+        if process.value:
             _native.NtQueryInformationProcess(process, 0, found, len(found), None)
             _kernel.CloseHandle(process)
         return int(_PROCESS_BASIC_INFORMATION.unpack_from(found)[0])

@@ -9,6 +9,7 @@ import collections
 import contextlib
 import dataclasses
 import json
+import sys
 import time
 import weakref
 from collections.abc import AsyncIterator, Callable, Iterable
@@ -25,8 +26,6 @@ from ._report import lock_holders, report, with_holder_text
 __all__ = ["Recorder"]
 
 
-_STEADY_CLOCK: Final = getattr(time, "CLOCK_BOOTTIME", time.CLOCK_MONOTONIC)
-"""A clock that never jumps, and continues while the machine sleeps: BOOTTIME on Linux, MONOTONIC on macOS."""
 _INTERVAL_S: Final = 1.0
 _SAMPLES_MAX: Final = 900
 _LEADERSHIPS_MAX: Final = 50
@@ -51,7 +50,7 @@ class Recorder:
         to end, so `_refresh_state` ends them."""
         self._has_ended = False
         self._task: asyncio.Task[None] | None = None
-        # Both kinds of records are timed by `_STEADY_CLOCK`, so that they stay in order if the machine's time is set.
+        # Both kinds of records are timed by `_steady_s`, so that they stay in order if the machine's time is set.
         self._samples: collections.deque[dict[str, Any]] = collections.deque(maxlen=_SAMPLES_MAX)
         self._leaderships: collections.deque[dict[str, Any]] = collections.deque(maxlen=_LEADERSHIPS_MAX)
         self._steady_epoch_s = 0.0
@@ -121,14 +120,14 @@ class Recorder:
             await self._refresh_state(node._node_or_self())
 
     def _record_leader(self, leadership: Leadership) -> None:
-        self._leaderships.append({"at": time.clock_gettime(_STEADY_CLOCK), **dataclasses.asdict(leadership)})
+        self._leaderships.append({"at": _steady_s(), **dataclasses.asdict(leadership)})
 
     def _record_sample(self, node: Calls[Any]) -> None:
         """Record the commit index, the groups' rate, and how long this node's proposals took since the last time."""
         status, latency = node.status(), _own_metrics(node).proposals.latency
         took = latency.since(self._latency)
         self._latency = latency
-        sample = {"at": time.clock_gettime(_STEADY_CLOCK), "commit": status.commit, "latencies": took.counts}
+        sample = {"at": _steady_s(), "commit": status.commit, "latencies": took.counts}
         if status.group_health is not None:
             sample["group_commits_per_s"] = status.group_health.commits_per_s
         self._samples.append(sample)
@@ -145,7 +144,7 @@ class Recorder:
         except RaftError as error:
             state, clients = {"trouble": str(error)}, {}
         now = time.time()
-        self._steady_epoch_s = now - time.clock_gettime(_STEADY_CLOCK)
+        self._steady_epoch_s = now - _steady_s()
         self._state = {
             "now": now,
             "node": state,
@@ -178,3 +177,10 @@ def _until_full_second_s() -> float:
 
 def _encode_event(data: dict[str, Any]) -> bytes:
     return b"data: " + json.dumps(data, separators=(",", ":")).encode() + b"\n\n"
+
+
+def _steady_s() -> float:
+    """A clock that never jumps, and continues while the machine sleeps: BOOTTIME on Linux, MONOTONIC on macOS."""
+    if sys.platform == "win32":
+        return time.perf_counter()
+    return time.clock_gettime(getattr(time, "CLOCK_BOOTTIME", time.CLOCK_MONOTONIC))
