@@ -3,11 +3,14 @@
 from __future__ import annotations
 
 import ctypes
+import errno
 import struct
 import sys
 from typing import Final
 
 if sys.platform == "win32":
+    import msvcrt
+
     _kernel: Final = ctypes.WinDLL("kernel32", use_last_error=True)
     _native: Final = ctypes.WinDLL("ntdll")
     _THIS_PROCESS: Final = ctypes.c_void_p(-1)
@@ -22,6 +25,9 @@ if sys.platform == "win32":
     _KILL_ON_JOB_CLOSE: Final = 0x2000
     _QUERY_LIMITED_INFORMATION: Final = 0x1000
     _TERMINATE_SET_QUOTA_AND_RESUME: Final = 0x0901
+    _ERROR_LOCK_VIOLATION: Final = 33
+    _LOCKED_BYTE: Final = 1 << 30
+    """Far beyond a file's content, because other processes can neither read nor write locked bytes."""
 
     CREATE_SUSPENDED: Final = 4
 
@@ -29,6 +35,15 @@ if sys.platform == "win32":
         if not result:
             raise ctypes.WinError(ctypes.get_last_error())
         return result
+
+    def lock(file: int) -> None:
+        is_locked = _kernel.LockFile(ctypes.c_void_p(msvcrt.get_osfhandle(file)), _LOCKED_BYTE, 0, 1, 0)
+        if not is_locked and ctypes.get_last_error() == _ERROR_LOCK_VIOLATION:
+            raise BlockingIOError(errno.EAGAIN, "the file is locked")
+        _checked(is_locked)
+
+    def unlock(file: int) -> None:
+        _checked(_kernel.UnlockFile(ctypes.c_void_p(msvcrt.get_osfhandle(file)), _LOCKED_BYTE, 0, 1, 0))
 
     def memory_bytes() -> tuple[int, int]:
         """Return the machine's memory, and the resident memory of this process."""

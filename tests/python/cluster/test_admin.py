@@ -121,7 +121,7 @@ async def test_events_are_in_order_after_the_clock_was_set_back(server: str, mon
     async with SERVERS[server](node) as url, ClientSession(timeout=DEADLINE) as session:
         recorder = Recorder.of(node)
         await until(lambda: len(recorder._samples) > 1, "there are samples")
-        clock = types.SimpleNamespace(time=lambda: time.time() - 3600, clock_gettime=time.clock_gettime)
+        clock = types.SimpleNamespace(**vars(time) | {"time": lambda: time.time() - 3600})
         monkeypatch.setattr(_recorder, "time", clock)
         await until(lambda: recorder._state["now"] < time.time() - 3000, "the new time is known")
         async with session.get(url + "events") as response:
