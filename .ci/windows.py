@@ -28,7 +28,18 @@ PYTHON: Final = [*WINE, str(FOLDER / "venv" / "Scripts" / "python.exe")]
 WINE_PYTHON_VERSION: Final = "3.11"
 """Later ones ask WMI for the system's name, which aborts wine 8."""
 
-TESTS: Final = ("tests/windows", "tests/python/unit", "tests/python/cluster/test_propose.py")
+SUBJECTS: Final = {
+    "cluster": "admin aiohttp clients elections from_env groups locks_lost propose snapshots sync sync_groups testing",
+    "processes": "clients_tls formats",
+    "simulation": "simulation_fixture",
+    "tools": "cli_backup cli_keys cli_round_trip",
+}
+"""The quick tests of each feature, by their folders."""
+TESTS: Final = (
+    "tests/windows",
+    "tests/python/unit",
+    *(f"tests/python/{folder}/test_{name}.py" for folder, names in SUBJECTS.items() for name in names.split()),
+)
 UNNEEDED_PACKAGES: Final = ("check-jsonschema", "gunicorn", "kubernetes-validate", "uvicorn-worker", "uvloop")
 """Those of the group `test` that need Unix, or only check files for it."""
 
@@ -122,7 +133,15 @@ def main() -> None:
     run(*PYTHON, "-m", "pip", "install", "--quiet", "--no-index", "--force-reinstall", wheel)
     if not IS_NATIVE and not arguments:
         exchange_data_directories()
-    run(*PYTHON, "-m", "pytest", "-q", "-p", "no:cacheprovider", *(arguments or TESTS))
+    run(
+        *PYTHON,
+        "-m",
+        "pytest",
+        "-q",
+        "-p",
+        "no:cacheprovider",
+        *(arguments or ["-n", "2", "--dist", "worksteal", *TESTS]),
+    )
 
 
 if __name__ == "__main__":

@@ -104,6 +104,41 @@ jobs:
           path: dist/*.whl
           if-no-files-found: error
 
+  windows:
+    name: windows-x86_64
+    runs-on: windows-2025
+    timeout-minutes: 60
+    permissions:
+      contents: read
+    defaults:
+      run:
+        shell: bash
+    steps:
+      - name: Keep line ends, and the links to the stubs
+        run: |
+          git config --global core.autocrlf false
+          git config --global core.symlinks true
+      - uses: actions/checkout@3d3c42e5aac5ba805825da76410c181273ba90b1 # v7.0.1
+        with:
+          persist-credentials: false
+      - uses: actions/setup-python@5fda3b95a4ea91299a34e894583c3862153e4b97 # v7.0.0
+        with:
+          python-version: "3.13"
+      - name: Name this repository's address, for the page on the package index
+        run: python -X utf8 .ci/public_address.py "$GITHUB_SERVER_URL/$GITHUB_REPOSITORY" "$GITHUB_REF_NAME"
+      - name: Build the wheel
+        run: |
+          python -m pip install --upgrade 'pip>=25.1'
+          python -m pip install --group build
+          python .ci/cross.py wheels dist windows-x86_64
+      - name: Test it
+        run: python .ci/windows.py dist
+      - uses: actions/upload-artifact@bbbca2ddaa5d8feaa63e36b76fdaad77386f024f # v7.0.0
+        with:
+          name: dist-windows-x86_64
+          path: dist/*.whl
+          if-no-files-found: error
+
   docs:
     name: docs
     runs-on: ubuntu-latest
@@ -128,7 +163,7 @@ jobs:
   publish:
     name: Publish
     if: github.event_name == 'push' && github.ref_type == 'tag'
-    needs: [sdist, wheel]
+    needs: [sdist, wheel, windows]
     runs-on: ubuntu-latest
     timeout-minutes: 15
     # The environment's protection rules set the required approvals and the allowed tags.

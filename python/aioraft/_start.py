@@ -63,7 +63,10 @@ def _check_socket(listen: socket.socket) -> None:
             f"listen = {safe_repr(listen)}: the socket is closed; a node closes the socket that it gets, so make a "
             "new one for each node"
         )
-    if listen.getsockname()[1] == 0:
+    port = 0
+    with contextlib.suppress(OSError):  # on Windows, a socket that is not bound has no name
+        port = listen.getsockname()[1]
+    if port == 0:
         raise ConfigError(f"listen = {safe_repr(listen)}: bind the socket first, such as to ('127.0.0.1', 0)")
 
 

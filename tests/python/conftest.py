@@ -5,12 +5,14 @@ from __future__ import annotations
 import collections
 import pathlib
 import signal
+import sys
 
 import hypothesis
 import pytest
 
 from disks import Disks, build_shim, can_build_shim, preload
 from thorough import NIGHTLY
+from windows_skips import skip_on_windows
 
 HERE = pathlib.Path(__file__).parent
 FOLDERS = {
@@ -65,6 +67,8 @@ def pytest_configure(config: pytest.Config) -> None:
 
 
 def pytest_collection_modifyitems(config: pytest.Config, items: list[pytest.Item]) -> None:
+    if sys.platform == "win32":
+        skip_on_windows(items)
     cheapest_first = list(FOLDERS)
     costs = {}
     for item in items:

@@ -12,6 +12,7 @@ import logging
 import os
 import pathlib
 import random
+import sys
 from collections.abc import Iterator
 from typing import Any
 
@@ -306,4 +307,5 @@ class Length(aioraft.StateMachine[int]):
 
 
 def bytes_in(folder: pathlib.Path) -> int:
-    return sum(file.stat().st_blocks * 512 for file in folder.rglob("*") if file.is_file())
+    files = (file.stat() for file in folder.rglob("*") if file.is_file())
+    return sum(it.st_size if sys.platform == "win32" else it.st_blocks * 512 for it in files)

@@ -6,6 +6,7 @@ import contextlib
 import ctypes
 import gc
 import pathlib
+import sys
 from collections.abc import Callable
 
 import pytest
@@ -27,7 +28,7 @@ def kept_bytes(work: Callable[[], object]) -> int:
 
 
 def _used_bytes() -> int:
-    read = getattr(ctypes.CDLL(None), "mallinfo2", None)
+    read = None if sys.platform == "win32" else getattr(ctypes.CDLL(None), "mallinfo2", None)
     if read is None:
         pytest.skip("needs glibc 2.33")
     for name in pathlib.Path("/proc/self/task").glob("*/comm"):

@@ -192,7 +192,8 @@ class Process:
     async def killed(self) -> None:
         """Wait until the process has ended after `send_kill`."""
         status = await self.ended()
-        assert status == -signal.SIGKILL, f"it ended by itself, with {status}; {self._tail()}"
+        expected = 1 if sys.platform == "win32" else -signal.SIGKILL
+        assert status == expected, f"it ended by itself, with {status}; {self._tail()}"
 
     async def close(self) -> int:
         """Make the process close its node and exit. Return how many commands this incarnation has proposed."""

@@ -5,7 +5,10 @@ from __future__ import annotations
 import asyncio
 import contextlib
 import pathlib
+import sys
 from collections.abc import AsyncIterator
+
+import pytest
 
 
 class Relay:
@@ -32,6 +35,8 @@ class Relay:
 
     @contextlib.asynccontextmanager
     async def running(self) -> AsyncIterator[Relay]:
+        if sys.platform == "win32":
+            pytest.skip("the relay of this test needs a Unix socket")
         server = await asyncio.start_unix_server(self._accept, self._path)
         try:
             yield self

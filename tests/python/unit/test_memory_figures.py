@@ -6,7 +6,6 @@ import dataclasses
 import datetime
 import json
 import pathlib
-import resource
 import sys
 import tracemalloc
 from collections.abc import Callable
@@ -67,6 +66,8 @@ def test_cgroup_v1_is_found_on_a_host_and_in_a_container(tmp_path: pathlib.Path,
 def test_an_rlimit_is_compared_with_what_the_kernel_counts_for_it(
     monkeypatch: pytest.MonkeyPatch, name: str, figure: str
 ) -> None:
+    import resource  # Windows lacks it
+
     limited = getattr(resource, name)
     monkeypatch.setattr(resource, "getrlimit", lambda kind: (MIB, MIB) if kind == limited else (-1, -1))
     limit = _process._tightest_limit()
@@ -80,6 +81,12 @@ def test_macos_has_only_the_memory_of_the_machine(monkeypatch: pytest.MonkeyPatc
     monkeypatch.setattr(_system, "read_kernel_file", None)
     [limit] = _system.limits()
     assert 0 < limit.used_bytes < limit.limit_bytes
+
+
+def test_the_memory_of_this_process_counts_against_that_of_the_machine() -> None:
+    data = b"x" * (64 * MIB)
+    machine = _system.limits()[0]
+    assert len(data) < machine.used_bytes < machine.limit_bytes < 1 << 46
 
 
 def test_freed_memory_that_the_process_keeps_is_room_until_it_is_returned(monkeypatch: pytest.MonkeyPatch) -> None:

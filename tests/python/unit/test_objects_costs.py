@@ -113,7 +113,7 @@ except MemoryError:
 """
 
 
-@pytest.mark.skipif(sys.platform != "linux", reason="macOS does not enforce the limit")
+@pytest.mark.skipif(sys.platform != "linux", reason="only Linux enforces the limit")
 def test_a_table_without_memory_raises_instead_of_aborting() -> None:
     subprocess.run([sys.executable, "-c", FILLS_ITS_MEMORY], check=True, timeout=60)
 

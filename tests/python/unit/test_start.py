@@ -5,6 +5,7 @@ from __future__ import annotations
 import asyncio
 import pathlib
 import socket
+import sys
 from typing import Any
 
 import pytest
@@ -35,7 +36,7 @@ async def test_a_directory_of_another_node_or_cluster(tmp_path: pathlib.Path) ->
     for changes in ({"cluster": "other"}, {"id": 2, "members": members}):
         with pytest.raises(aioraft.ConfigError, match=r"belongs to node 1 of cluster \"default\".*check id=") as caught:
             await node(tmp_path, **changes).start()
-        assert str(caught.value).startswith(f'data_dir = "{tmp_path}": ')
+        assert str(caught.value).startswith(f'data_dir = "{tmp_path}": '.replace("\\", "\\\\"))
         assert caught.value.outcome is None
     async with node(tmp_path) as again:  # nothing was harmed
         assert await again.propose(b"1") == 2
@@ -51,21 +52,23 @@ async def test_after_the_first_start_the_log_overrides_the_members_argument(tmp_
 
 
 async def test_start_refuses_a_data_directory_that_is_in_use(tmp_path: pathlib.Path) -> None:
+    holder = "" if sys.platform == "win32" else r" \(this process itself\)"
     async with node(tmp_path) as first:
         with pytest.raises(
             aioraft.ConfigError,
-            match=r"is used by another node \(this process itself\): give each node a directory of its own.*aioraft\.connect",
+            match=rf"is used by another node{holder}: give each node a directory of its own.*aioraft\.connect",
         ):
             await node(tmp_path).start()
         assert await first.propose(b"1") == 1
 
 
 async def test_start_refuses_a_listen_address_that_is_in_use_or_insecure(tmp_path: pathlib.Path) -> None:
+    holder = "another process" if sys.platform == "win32" else "this process itself"
     with socket.create_server(("127.0.0.1", 0)) as taken:
         listen = f"127.0.0.1:{taken.getsockname()[1]}"
         with pytest.raises(
             aioraft.ConfigError,
-            match=rf"listen = '{listen}': cannot be bound, because this process itself listens there\..*one process is the node",
+            match=rf"listen = '{listen}': cannot be bound, because {holder} listens there\..*one process is the node",
         ):
             await node(tmp_path, listen=listen).start()
     with pytest.raises(aioraft.ConfigError, match=r"listen = '0\.0\.0\.0:0' .*Config\(insecure=True\)"):

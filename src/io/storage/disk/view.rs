@@ -121,6 +121,7 @@ fn check_is_data_directory(dir: &Path) -> Result<(), StorageError> {
     let not_a_data_directory = || StorageError::NotADataDirectory { path: dir.to_path_buf() };
     let entries = fs::read_dir(dir).map_err(|error| match error.kind() {
         io::ErrorKind::NotFound | io::ErrorKind::NotADirectory => not_a_data_directory(),
+        _ if dir.is_file() => not_a_data_directory(), // Windows has several errors for this
         _ => file_error::io(dir, "list", error),
     })?;
     for entry in entries {
