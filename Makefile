@@ -45,7 +45,7 @@ SEEDS ?= 1000
 WORKERS ?= 3
 
 .DEFAULT_GOAL := help
-.PHONY: help demo test test-rust test-bridge test-python test-browser test-chaos test-upgrade test-large sim sim-mutants nightly verify verify-rust verify-python verify-features fix bench bench-peers bench-calls bench-raw bench-growth bench-long instructions fuzz soak raw-calls chaos judge exits constraints stubs audit build optimised docs venv wheel wheel-manylinux test-pythons wheels sdist check-macos test-alerts test-frameworks test-patroni bench-failover test-lowest clean
+.PHONY: help demo test test-rust test-bridge test-python test-browser test-chaos test-upgrade test-large sim sim-mutants nightly verify verify-rust verify-python verify-features fix bench bench-peers bench-calls bench-raw bench-growth bench-long instructions fuzz soak raw-calls chaos judge exits constraints stubs audit build optimised docs venv wheel wheel-manylinux test-pythons wheels sdist check-macos test-windows test-alerts test-frameworks test-patroni bench-failover test-lowest clean
 
 ##@ Start
 
@@ -123,6 +123,13 @@ test-pythons: $(BUILD_TOOLS) ## Run quick tests with every installed Python from
 	$(TEST_WHEEL)
 	for python in $$($(BIN)/python .ci/pythons.py --free-threaded); do $(TEST_WHEEL) --interpreter $$python --target-dir target/pythons/free-threaded; done
 	$(BIN)/python .ci/pythons.py target/pythons/dist $(or $(ARGS),tests/python/unit $(addprefix tests/python/cluster/test_,propose.py sync.py threads.py))
+
+# The profile dev has debug assertions and overflow checks. PROFILE=release tests the wheel of `make wheels`.
+test-windows: venv build ## Build the wheel for Windows, and test it under wine, which is installed if it is missing (ARGS=tests/windows)
+	$(BIN)/python .ci/windows.py --prepare
+	CARGO_PROFILE_DEV_DEBUG=0 $(BIN)/python .ci/cross.py wheels --profile $(or $(PROFILE),dev) target/windows/dist windows-x86_64
+	$(BIN)/mypy --platform win32 python
+	$(BIN)/python .ci/windows.py target/windows/dist $(ARGS)
 
 # CHROMIUM=/path/to/it if it has another name, or is not on PATH.
 test-browser: $(BROWSER_TOOLS) build ## Test the dashboard in headless Chromium, which is installed if it is missing; takes the pictures in docs/
@@ -268,8 +275,8 @@ wheel-manylinux: $(WHEEL_TOOLS) ## Build a wheel into dist/ that runs on any Lin
 	$(BIN)/maturin build --release --compatibility manylinux2014 --zig --out dist
 	$(BIN)/python .ci/check_wheel.py dist
 
-wheels: $(WHEEL_TOOLS) ## Build wheels into dist/ for Linux, Alpine and macOS, and check each (PLATFORMS="linux-arm64 musl-arm64")
-	$(BIN)/python .ci/cross.py wheels $(ARGS) dist $(or $(PLATFORMS),linux-x86_64 linux-arm64 musl-x86_64 macos-arm64 macos-x86_64)
+wheels: $(WHEEL_TOOLS) ## Build wheels into dist/ for Linux, Alpine, macOS and Windows, and check each (PLATFORMS="linux-arm64 musl-arm64")
+	$(BIN)/python .ci/cross.py wheels $(ARGS) dist $(or $(PLATFORMS),linux-x86_64 linux-arm64 musl-x86_64 macos-arm64 macos-x86_64 windows-x86_64)
 
 venv: $(DEV_TOOLS)
 

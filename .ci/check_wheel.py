@@ -28,8 +28,9 @@ MACHINES = {
     ("linux", 183): "aarch64",
     ("macosx", 0x0100_0007): "x86_64",
     ("macosx", 0x0100_000C): "arm64",
+    ("win", 0x8664): "amd64",
 }
-"""Maps the machine numbers in ELF and Mach-O headers to their names in platform tags."""
+"""Maps the machine numbers in ELF, Mach-O and PE headers to their names in platform tags."""
 PROGRAM = """
 import asyncio, aioraft
 
@@ -100,6 +101,9 @@ def what_is_wrong(platform: str, module: bytes) -> str | None:
         return "has the echo driver, which is for tests: build it without --features echo"
     if module.startswith(b"\x7fELF"):
         system, number = "linux", int.from_bytes(module[18:20], "little")
+    elif module.startswith(b"MZ"):
+        header = int.from_bytes(module[60:64], "little")
+        system, number = "win", int.from_bytes(module[header + 4 : header + 6], "little")
     else:
         system, number = "macosx", int.from_bytes(module[4:8], "little")
     machine = MACHINES.get((system, number))

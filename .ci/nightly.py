@@ -45,6 +45,7 @@ STAGES: Final = (
     Stage("alerts", "test-alerts"),
     Stage("frameworks", "test-frameworks"),
     Stage("patroni", "test-patroni"),
+    Stage("windows", "test-windows"),
     Stage("mutants", "sim-mutants"),
     Stage("sim", "sim SEEDS=1000000000", seconds=3600),
     Stage("judge", "test-chaos"),

@@ -1,20 +1,24 @@
-"""The limits of this process's memory, and what counts against each. This differs between Linux and macOS."""
+"""The limits of this process's memory, and what counts against each. This differs between systems."""
 
 from __future__ import annotations
 
 import functools
 import os
 import pathlib
-import resource
 import sys
 from collections.abc import Callable, Iterator
 from typing import Final, NamedTuple
 
 from .._core import read_kernel_file
 
-__all__ = ["Limit", "cgroup_limits", "free_heap_bytes", "limits"]
+if sys.platform == "win32":
+    from .._system.windows import memory_bytes
+else:
+    import resource
 
-_PAGE_BYTES: Final = resource.getpagesize()
+    _PAGE_BYTES: Final = resource.getpagesize()
+
+__all__ = ["Limit", "cgroup_limits", "free_heap_bytes", "limits"]
 
 
 class Limit(NamedTuple):
@@ -26,18 +30,21 @@ class Limit(NamedTuple):
 
 def limits() -> list[Limit]:
     """Return the limits as they are now. The machine's memory is always one of them."""
-    machine_bytes = os.sysconf("SC_PHYS_PAGES") * _PAGE_BYTES
-    if sys.platform == "darwin":
-        # macOS has no cgroups, and does not enforce rlimits on `mmap`. Python can read only the peak of its memory.
-        return [Limit(machine_bytes, resource.getrusage(resource.RUSAGE_SELF).ru_maxrss)]
-    pages = (read_kernel_file("/proc/self/statm") or "0 0 0 0 0 0").split()
-    mapped, resident, of_files, _, _, data = (int(count) * _PAGE_BYTES for count in pages[:6])
-    found = [Limit(machine_bytes, resident - of_files), *cgroup_limits("/proc/self", machine_bytes)]
-    for kind, used_bytes in ((resource.RLIMIT_DATA, data), (resource.RLIMIT_AS, mapped)):
-        limit_bytes, _ = resource.getrlimit(kind)
-        if limit_bytes > 0:  # no limit is -1
-            found.append(Limit(limit_bytes, used_bytes, counts_addresses=True))
-    return found
+    if sys.platform == "win32":
+        return [Limit(*memory_bytes())]
+    else:
+        machine_bytes = os.sysconf("SC_PHYS_PAGES") * _PAGE_BYTES
+        if sys.platform == "darwin":
+            # macOS has no cgroups, and does not enforce rlimits on `mmap`. Python can read only its peak memory.
+            return [Limit(machine_bytes, resource.getrusage(resource.RUSAGE_SELF).ru_maxrss)]
+        pages = (read_kernel_file("/proc/self/statm") or "0 0 0 0 0 0").split()
+        mapped, resident, of_files, _, _, data = (int(count) * _PAGE_BYTES for count in pages[:6])
+        found = [Limit(machine_bytes, resident - of_files), *cgroup_limits("/proc/self", machine_bytes)]
+        for kind, used_bytes in ((resource.RLIMIT_DATA, data), (resource.RLIMIT_AS, mapped)):
+            limit_bytes, _ = resource.getrlimit(kind)
+            if limit_bytes > 0:  # no limit is -1
+                found.append(Limit(limit_bytes, used_bytes, counts_addresses=True))
+        return found
 
 
 class _CgroupFiles(NamedTuple):
@@ -111,6 +118,8 @@ def free_heap_bytes(limit: Limit) -> int:
 @functools.cache
 def _glibc() -> tuple[Callable[[], object], Callable[[], int]]:
     """Return the two functions for `free_heap_bytes`. Other C libraries lack them, and keep little free memory."""
+    if sys.platform == "win32":
+        return int, int
     try:
         import ctypes  # only near the limit, and some builds of Python lack it
 

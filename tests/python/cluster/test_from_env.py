@@ -18,7 +18,7 @@ import aioraft
 import aioraft.aiohttp
 import aioraft.asgi
 import aioraft.sync
-from aioraft._workers import _environment, _keeper
+from aioraft._workers import _socket
 from aioraft.objects import Counter, Dict, Queue
 from machines import Kept
 from processes import reserved_addresses
@@ -72,8 +72,7 @@ async def test_each_start_follows_the_variables(monkeypatch: pytest.MonkeyPatch)
 async def test_a_socket_is_not_put_where_others_can_write(monkeypatch: pytest.MonkeyPatch) -> None:
     os.mkdir("open")
     os.chmod("open", 0o777)
-    for module in (_environment, _keeper):
-        monkeypatch.setattr(module, "sockets_folder", lambda: "open")
+    monkeypatch.setattr(_socket, "sockets_folder", lambda: "open")
     monkeypatch.setenv("AIORAFT_SERVE_NODE_DATA_DIR", "long" * 30)
     with pytest.raises(aioraft.ConfigError, match="CLIENT_SOCKET"):
         await aioraft.Node.from_env().start()

@@ -11,6 +11,7 @@ import gc
 import inspect
 import os
 import pathlib
+import sys
 import time
 from collections.abc import Awaitable, Callable, Coroutine, Sequence
 from typing import Any
@@ -132,6 +133,8 @@ LOOPS: dict[str, Callable[[], asyncio.AbstractEventLoop]] = {
     "uvloop": new_uvloop,
     "without add_reader": WithoutReader,
 }
+if sys.platform == "win32":
+    LOOPS = {"asyncio": asyncio.SelectorEventLoop, "proactor": asyncio.ProactorEventLoop}
 
 
 def run_on(kind: str, main: Coroutine[Any, Any, Any]) -> None:

@@ -14,8 +14,10 @@ import dataclasses
 import hashlib
 import json
 import logging
+import os
 import random
 import sys
+import threading
 import time
 from collections.abc import Callable, Coroutine
 from typing import Any, TypeVar
@@ -270,7 +272,17 @@ def say(message: dict[str, Any]) -> None:
 async def read_questions() -> asyncio.StreamReader:
     """Open standard input."""
     questions = asyncio.StreamReader(limit=2**20)
-    await asyncio.get_running_loop().connect_read_pipe(lambda: asyncio.StreamReaderProtocol(questions), sys.stdin)
+    loop = asyncio.get_running_loop()
+    if sys.platform == "win32":  # its loops cannot watch standard input
+
+        def read() -> None:
+            while data := os.read(0, 1 << 16):
+                loop.call_soon_threadsafe(questions.feed_data, data)
+            loop.call_soon_threadsafe(questions.feed_eof)
+
+        threading.Thread(target=read, daemon=True).start()
+    else:
+        await loop.connect_read_pipe(lambda: asyncio.StreamReaderProtocol(questions), sys.stdin)
     return questions
 
 

@@ -17,6 +17,7 @@ from collections.abc import AsyncIterator, Awaitable, Callable, Iterable, Iterat
 from typing import Any, TypeVar
 
 import aioraft
+from aioraft.testing._cluster import reserved_port
 from counting_node import ACKNOWLEDGED, NOT_COMMITTED, UNKNOWN, WITHOUT_RESULT
 
 T = TypeVar("T")
@@ -54,9 +55,7 @@ def reserved_addresses(count: int) -> Iterator[dict[int, str]]:
     with contextlib.ExitStack() as stack:
         members: dict[int, str] = {}
         for number in range(1, count + 1):
-            reserved = stack.enter_context(socket.socket())
-            reserved.setsockopt(socket.SOL_SOCKET, socket.SO_REUSEADDR, 1)
-            reserved.bind(("127.0.0.1", 0))
+            reserved = stack.enter_context(reserved_port())
             members[number] = f"127.0.0.1:{reserved.getsockname()[1]}"
         yield members
 
@@ -178,7 +177,7 @@ class Process:
 
     def send_kill(self) -> None:
         self._may_end = True
-        self.send_signal(signal.SIGKILL)
+        self.send_signal(signal.SIGTERM if sys.platform == "win32" else signal.SIGKILL)  # there SIGTERM kills
 
     def send_signal(self, number: signal.Signals) -> None:
         assert self._process is not None
@@ -193,7 +192,8 @@ class Process:
     async def killed(self) -> None:
         """Wait until the process has ended after `send_kill`."""
         status = await self.ended()
-        assert status == -signal.SIGKILL, f"it ended by itself, with {status}; {self._tail()}"
+        expected = 1 if sys.platform == "win32" else -signal.SIGKILL
+        assert status == expected, f"it ended by itself, with {status}; {self._tail()}"
 
     async def close(self) -> int:
         """Make the process close its node and exit. Return how many commands this incarnation has proposed."""
