@@ -8,14 +8,17 @@ MinGW-w64 is.
 from __future__ import annotations
 
 import argparse
+import functools
 import os
 import pathlib
 import shutil
 import subprocess
 import sys
+from collections.abc import Sequence
 from typing import Final
 
 import check_wheel
+import pgo
 
 ROOT: Final = pathlib.Path(__file__).parents[1]
 TARGETS: Final = {
@@ -68,12 +71,14 @@ def cargo_settings(target: str) -> tuple[dict[str, str], list[str]]:
     return {"PATH": path, "RUSTC_BOOTSTRAP": "1"}, ["-Z", "build-std=std,panic_unwind"]
 
 
-def run(target: str, *command: str, python: str = OLDEST_PYTHON) -> None:
+def run(target: str, *command: str, python: str = OLDEST_PYTHON, flags: Sequence[str] = ()) -> None:
     """Run a command that compiles for `target` and this version of Python, which need not be installed."""
     variables, options = cargo_settings(target)
     environment = os.environ | variables | {"PYO3_CROSS_PYTHON_VERSION": python}
     environment["CARGO_TARGET_DIR"] = str(ROOT / "target" / "cross")  # or `make test` would wait for cargo's lock
     environment.pop("PYO3_PYTHON", None)
+    if flags:
+        environment["CARGO_ENCODED_RUSTFLAGS"] = "\x1f".join(flags)
     result = subprocess.run([*command, "--target", target, *options], cwd=ROOT, env=environment, check=False)
     if result.returncode != 0:
         sys.exit(f"{target}: {' '.join(command)} ended with {result.returncode}")
@@ -104,11 +109,12 @@ def main() -> None:
         build = ("maturin", "build", "--locked", "--profile", options.profile, *linker, *compatibility)
         pythons = [OLDEST_PYTHON] if is_windows else [OLDEST_PYTHON, check_wheel.FREE_THREADED]
         for python in [options.python] if options.python else pythons:
-            if python == OLDEST_PYTHON:
-                variant = ["--pgo", "--config", ".ci/whole-program.toml"] if options.pgo else []
+            if python != OLDEST_PYTHON:
+                run(target, *build, "--interpreter", f"python{python}", "--out", options.folder, python=python)
+            elif options.pgo:
+                pgo.build_by_profile(functools.partial(run, target, *build), options.folder)
             else:
-                variant = ["--interpreter", f"python{python}"]
-            run(target, *build, *variant, "--out", options.folder, python=python)
+                run(target, *build, "--out", options.folder)
             check_wheel.check_contents(check_wheel.newest_wheel(options.folder))
 
 
