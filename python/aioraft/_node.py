@@ -96,7 +96,7 @@ class _OnlyByName(_ByName, total=False):
 class _JoinSettings(_Settings, total=False):
     name: Required[str]
     seeds: Required[Sequence[str]]
-    bootstrap_expect: int
+    bootstrap_expect: int | None
 
 
 @paced_calls

@@ -7,13 +7,15 @@ use pyo3::prelude::*;
 
 /// A reference in a container, and another one while the depth of the value is checked.
 const SLOT_BYTES: u64 = 16;
-const NUMBER_BYTES: u64 = 32;
+/// The head of every object: 16 bytes, or 32 without a GIL. Containers have the same size in both.
+const HEAD_BYTES: u64 = size_of::<pyo3::ffi::PyObject>() as u64;
+const NUMBER_BYTES: u64 = HEAD_BYTES + 16;
 const LIST_BYTES: u64 = 72;
 const DICT_BYTES: u64 = 192;
 /// A key and a value in a dict, with the unused part of its hash table.
 const PAIR_BYTES: u64 = 64;
 /// A `str`, `bytes` or `datetime` without its content.
-const STRING_BYTES: u64 = 64;
+const STRING_BYTES: u64 = HEAD_BYTES + 48;
 
 /// Weigh one value in MessagePack. Return its weight, its number of items (of pairs for a map, 0 if it is no
 /// container), and the weight of the heaviest item, key or value directly in it. Private.

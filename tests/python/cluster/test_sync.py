@@ -233,7 +233,7 @@ def test_ctrl_c_ends_a_wait_for_a_lock_and_leaves_no_claim(
     at_work = threading.Event()
     with lock, interrupted_when(at_work.is_set):  # Ctrl-C also interrupts the body of a lock
         at_work.set()
-        threading.Event().wait()
+        until(lambda: False, "Ctrl-C arrives")  # one long wait would miss a signal that comes just before it blocks
     with node.lock("one", timeout=DEADLINE):
         pass
 

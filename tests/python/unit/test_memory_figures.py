@@ -62,9 +62,9 @@ def test_cgroup_v1_is_found_on_a_host_and_in_a_container(tmp_path: pathlib.Path,
 
 
 @pytest.mark.skipif(sys.platform != "linux", reason="only Linux enforces these limits")
-@pytest.mark.parametrize(("name", "figure"), [("RLIMIT_DATA", "VmData:"), ("RLIMIT_AS", "VmSize:")])
+@pytest.mark.parametrize(("name", "figures"), [("RLIMIT_DATA", "VmData: VmStk:"), ("RLIMIT_AS", "VmSize:")])
 def test_an_rlimit_is_compared_with_what_the_kernel_counts_for_it(
-    monkeypatch: pytest.MonkeyPatch, name: str, figure: str
+    monkeypatch: pytest.MonkeyPatch, name: str, figures: str
 ) -> None:
     import resource  # Windows lacks it
 
@@ -73,7 +73,8 @@ def test_an_rlimit_is_compared_with_what_the_kernel_counts_for_it(
     limit = _process._tightest_limit()
     status = pathlib.Path("/proc/self/status").read_text().split()
     assert limit.limit_bytes == MIB
-    assert limit.used_bytes == pytest.approx(int(status[status.index(figure) + 1]) * 1024, abs=4 * MIB)
+    kib = sum(int(status[status.index(figure) + 1]) for figure in figures.split())
+    assert limit.used_bytes == pytest.approx(kib * 1024, abs=4 * MIB)
 
 
 def test_macos_has_only_the_memory_of_the_machine(monkeypatch: pytest.MonkeyPatch) -> None:

@@ -105,7 +105,8 @@ FILLS_ITS_MEMORY = """
 import itertools, resource
 from aioraft.objects import Table
 table = Table()
-resource.setrlimit(resource.RLIMIT_DATA, (64 << 20, 64 << 20))
+limit = int(open("/proc/self/statm").read().split()[5]) * resource.getpagesize() + (48 << 20)
+resource.setrlimit(resource.RLIMIT_DATA, (limit, limit))
 try:
     table.update(zip(itertools.count(), itertools.repeat(bytes(200))))
 except MemoryError:

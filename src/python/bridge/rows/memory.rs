@@ -13,6 +13,9 @@ const PROBE_INTERVAL_BYTES: usize = 256 << 10;
 /// Freeing this much in small rows takes about a millisecond.
 const FREED_IN_PLACE_BYTES_MAX: usize = 4 << 20;
 
+/// glibc aborts the process if a new thread gets no memory from the kernel. A smaller probe might come from the heap.
+const THREAD_ROOM_BYTES: usize = 33 << 20;
+
 /// Raises MemoryError if the process is about to run out of memory. Call it before storing a row with `content_bytes`:
 /// Rust's collections abort the process when an allocation fails, whereas a MemoryError stops only the node.
 pub fn check_room(content_bytes: usize) -> PyResult<()> {
@@ -20,19 +23,25 @@ pub fn check_room(content_bytes: usize) -> PyResult<()> {
     static UNPROBED_BYTES: AtomicUsize = AtomicUsize::new(0);
     let mut unprobed_bytes = UNPROBED_BYTES.load(Ordering::Relaxed) + content_bytes + ROW_BYTES;
     if unprobed_bytes > PROBE_INTERVAL_BYTES {
-        let mut probe = Vec::<u8>::new();
-        let reserved = probe.try_reserve_exact(content_bytes + 8 * PROBE_INTERVAL_BYTES);
-        std::hint::black_box(probe);
-        reserved.map_err(|_| PyMemoryError::new_err("no memory for a row of a Table: raise the process's limit"))?;
+        if !can_allocate(content_bytes + 8 * PROBE_INTERVAL_BYTES) {
+            return Err(PyMemoryError::new_err("no memory for a row of a Table: raise the process's limit"));
+        }
         unprobed_bytes = 0;
     }
     UNPROBED_BYTES.store(unprobed_bytes, Ordering::Relaxed);
     Ok(())
 }
 
+fn can_allocate(bytes: usize) -> bool {
+    let mut probe = Vec::<u8>::new();
+    let reserved = probe.try_reserve_exact(bytes);
+    std::hint::black_box(probe);
+    reserved.is_ok()
+}
+
 /// Frees `garbage`, on a thread of its own if it is large.
 pub fn discard(garbage: impl Send + 'static, rows: usize, content_bytes: usize) {
-    if rows * ROW_BYTES + content_bytes > FREED_IN_PLACE_BYTES_MAX {
+    if rows * ROW_BYTES + content_bytes > FREED_IN_PLACE_BYTES_MAX && can_allocate(THREAD_ROOM_BYTES) {
         // If no thread can be started, the closure is dropped here, and the garbage with it.
         let _ = std::thread::Builder::new().name("aioraft-free".into()).stack_size(128 << 10).spawn(|| drop(garbage));
     }
