@@ -36,7 +36,7 @@ async def test_l5_a_call_is_not_applied_after_its_grant_has_ended_unnoticed(plac
         for number, holder in enumerate([*holders, await anext(calls.every(600, name="a"))]):
             async with holder as grant:
                 await asyncio.gather(*writes(shop, grant, str(number)))  # the refused calls have not used this key up
-                vars(grant._claim)["watch"] = lambda: None
+                vars(grant._claim)["mark_lost"] = lambda: None  # its watch, or a renewal, would notice the end
                 await grant._claim.claims.table.release(grant._claim.number)  # as an operator would
                 assert not grant.lost
                 for call in writes(shop, grant, str(number + 1)):
