@@ -4,8 +4,11 @@ from __future__ import annotations
 
 import pytest
 
+from aioraft._core import Core
+
 REASONS = {
-    "no wheel has the echo driver": ("unit/test_core",),
+    "no wheel has the echo driver": () if hasattr(Core, "_use_echo") else ("unit/test_core",),
+    "it looks into /proc": ("test_a_cluster_that_is_left_open",),
     "it needs a Unix socket": (
         "test_a_unix_socket_is_private",
         "test_a_socket_is_not_put_where_others_can_write",
@@ -29,8 +32,7 @@ REASONS = {
 """For each reason, parts of the tests' ids."""
 
 
-def skip_on_windows(items: list[pytest.Item]) -> None:
-    for item in items:
-        for reason, parts in REASONS.items():
-            if any(part in item.nodeid for part in parts):
-                item.add_marker(pytest.mark.skip(reason=reason))
+def skip_on_windows(item: pytest.Item) -> None:
+    for reason, parts in REASONS.items():
+        if any(part in item.nodeid for part in parts):
+            pytest.skip(reason)

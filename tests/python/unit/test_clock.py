@@ -43,11 +43,11 @@ class Machine:
 
 @pytest.fixture
 def machine(monkeypatch: pytest.MonkeyPatch) -> Machine:
+    if sys.platform == "win32":
+        pytest.skip("it imitates the clocks of Linux or macOS")
     machine = Machine()
     monkeypatch.setattr(sys, "platform", "linux")
     monkeypatch.setattr(time, "CLOCK_BOOTTIME", BOOTTIME, raising=False)
-    if sys.platform == "win32":
-        pytest.skip("it imitates the clocks of Linux or macOS")
     monkeypatch.setattr(time, "clock_gettime_ns", machine.read)
     monkeypatch.setattr(_clock, "_slept_ns", 0)
     return machine
