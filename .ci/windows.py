@@ -30,7 +30,7 @@ WINE_PYTHON_VERSION: Final = "3.11"
 
 SUBJECTS: Final = {
     "cluster": "admin aiohttp clients elections from_env groups locks_lost propose snapshots sync sync_groups testing",
-    "processes": "clients_tls formats",
+    "processes": "clients_tls formats locks_next_run",
     "simulation": "simulation_fixture",
     "tools": "cli_backup cli_keys cli_round_trip",
 }

@@ -55,7 +55,7 @@ async def lingering(folder):
     pipe, arguments = asyncio.subprocess.PIPE, json.dumps([str(folder / "3")])
     process = await asyncio.create_subprocess_exec(sys.executable, "-c", LINGERING, arguments, stdin=pipe, stdout=pipe)
     try:
-        assert await asyncio.wait_for(process.stdout.readline(), DEADLINE) == b"closed\n"
+        assert (await asyncio.wait_for(process.stdout.readline(), DEADLINE)).rstrip() == b"closed"
         yield process
     finally:
         with contextlib.suppress(ProcessLookupError):
@@ -78,7 +78,7 @@ async def test_the_locks_are_freed_once_their_work_has_ended(tmp_path, what_ends
     async with lingering(tmp_path) as process:
         if what_ends == "work":
             process.stdin.write(b"\n")
-            assert await asyncio.wait_for(process.stdout.readline(), DEADLINE) == b"ended\n"
+            assert (await asyncio.wait_for(process.stdout.readline(), DEADLINE)).rstrip() == b"ended"
         else:
             process.kill()
             await process.wait()

@@ -59,7 +59,7 @@ async def holder(
     )
     try:
         assert process.stdout is not None
-        assert await asyncio.wait_for(process.stdout.readline(), DEADLINE) == b"holds\n"
+        assert (await asyncio.wait_for(process.stdout.readline(), DEADLINE)).rstrip() == b"holds"
         yield process
     finally:
         with contextlib.suppress(ProcessLookupError):

@@ -4,14 +4,13 @@ from __future__ import annotations
 
 import pytest
 
-from aioraft._core import Core
-
 REASONS = {
-    "no wheel has the echo driver": () if hasattr(Core, "_use_echo") else ("unit/test_core",),
+    "no wheel has the echo driver": ("unit/test_core",),
     "it looks into /proc": ("test_a_cluster_that_is_left_open",),
     "it needs a Unix socket": (
         "test_a_unix_socket_is_private",
         "test_a_socket_is_not_put_where_others_can_write",
+        "test_the_admin_application_of_each_worker",
         "test_an_unexpanded_tilde_causes_a_warning",
         "test_invalid_arguments_and_early_calls_fail_without_connecting",
     ),
