@@ -141,7 +141,7 @@ def _first_signal() -> asyncio.Future[None]:
     """
     loop = asyncio.get_running_loop()
     got_signal: asyncio.Future[None] = loop.create_future()
-    numbers = list(signals.STOPPING)
+    numbers: list[int] = list(signals.STOPPING)
     if sys.platform != "win32" and signal.getsignal(signal.SIGHUP) != signal.SIG_IGN:  # under nohup it stays ignored
         numbers.append(signal.SIGHUP)
 

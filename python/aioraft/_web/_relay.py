@@ -81,7 +81,8 @@ async def relay(
 
     A stream ends with that process, or when `has_ended` returns true.
     """
-    if sys.platform == "win32" or not _is_own_socket(path := _path(client_socket)):
+    path = _path(client_socket)
+    if sys.platform == "win32" or not _is_own_socket(path):
         return None
     fields = {"method": request.method, "mount": request.mount, "path": request.path}
     maps = {"headers": dict(request.headers), "query": dict(request.query)}
