@@ -5,6 +5,7 @@ from __future__ import annotations
 import contextlib
 import os
 import pathlib
+import re
 import subprocess
 import sys
 import time
@@ -37,11 +38,11 @@ class Console:
         wait_until(lambda: text in self.output or self.process.poll() is not None)
         assert text in self.output
 
-    def interrupt(self) -> int:
-        """Press Ctrl-C, and return the exit status."""
+    def interrupt(self, fault: re.Pattern[str] = FAULT) -> int:
+        """Press Ctrl-C, and return the exit status. The output must not match `fault`."""
         run(sys.executable, "-S", "-c", _PRESS_CTRL_C, str(self.process.pid))
         status = self.process.wait(DEADLINE_S)
-        assert not FAULT.search(self.output)
+        assert not fault.search(self.output)
         return status
 
     def kill(self) -> None:

@@ -7,6 +7,7 @@ import contextlib
 import ctypes
 import os
 import pathlib
+import re
 import struct
 import sys
 
@@ -110,7 +111,8 @@ def test_the_reloader_of_flask_leaves_the_node_to_its_child() -> None:
             server.wait_for("Debugger is active")
             wait_until(lambda: fetch(web[1]) == "True")
         finally:
-            server.interrupt()
+            # Werkzeug closes its socket under its own thread, which may print a traceback.
+            server.interrupt(fault=re.compile(r"site-packages\\aioraft|panicked"))
 
 
 def test_uvicorn_closes_the_node_at_ctrl_c() -> None:
