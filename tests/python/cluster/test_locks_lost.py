@@ -175,7 +175,6 @@ async def test_a_waiter_keeps_its_place_while_no_majority_answers(raft_cluster: 
             async with one.lock("one", ttl=TTL_S):
                 waiting = asyncio.create_task(wait())
                 await until(lambda: other._held is not None and len(other._held._claims) == 1, "it to stand in line")
-                await other.propose(b"1")  # it follows the claim, which has its place only once it is committed
                 cluster.partition([1], [2], [3])
                 await for_ever()
         await until(lambda: third.status().role != "leader", "the old leader to step down")

@@ -348,7 +348,7 @@ def test_a_proposal_that_a_thread_has_sent_may_be_committed_when_its_loop_ends()
 
 def test_no_call_waits_for_ever(monkeypatch: pytest.MonkeyPatch, node: aioraft.sync.Node[int]) -> None:
     monkeypatch.setattr(_wrapping, "WAIT_S", 0.05)
-    with node.lock("one"), ThreadPoolExecutor(1) as other:
+    with node.lock("one", timeout=60), ThreadPoolExecutor(1) as other:
         with pytest.raises(aioraft.LockTimeoutError, match=r"in 0\.05 s"):
             other.submit(node.lock("one").__enter__).result(DEADLINE)
         with pytest.raises(aioraft.LockTimeoutError, match=r"in 0\.02 s"):
