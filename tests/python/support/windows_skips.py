@@ -6,9 +6,11 @@ import pytest
 
 REASONS = {
     "no wheel has the echo driver": ("unit/test_core",),
+    "it looks into /proc": ("test_a_cluster_that_is_left_open",),
     "it needs a Unix socket": (
         "test_a_unix_socket_is_private",
         "test_a_socket_is_not_put_where_others_can_write",
+        "test_the_admin_application_of_each_worker",
         "test_an_unexpanded_tilde_causes_a_warning",
         "test_invalid_arguments_and_early_calls_fail_without_connecting",
     ),
@@ -24,13 +26,13 @@ REASONS = {
         "test_fifty_thousand_locks_do_not_block",
         "test_claims_that_wait_for_a_renewal_are_woken",
     ),
+    "on a busy machine, its short lease runs out under wine": ("test_a_waiter_keeps_its_place_while_no_majority",),
     "it reads /dev/stdin": ("test_a_backup_goes_through_pipes",),
 }
 """For each reason, parts of the tests' ids."""
 
 
-def skip_on_windows(items: list[pytest.Item]) -> None:
-    for item in items:
-        for reason, parts in REASONS.items():
-            if any(part in item.nodeid for part in parts):
-                item.add_marker(pytest.mark.skip(reason=reason))
+def skip_on_windows(item: pytest.Item) -> None:
+    for reason, parts in REASONS.items():
+        if any(part in item.nodeid for part in parts):
+            pytest.skip(reason)
