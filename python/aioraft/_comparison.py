@@ -55,6 +55,9 @@ _REPORT_TIMEOUT_S: Final = 5.0
 _REPAIR_TIMEOUT_S: Final = 300.0
 """The deadline for taking the state of a node that has run the migrations later."""
 
+_RETRY_PAUSE_S: Final = 1.0
+"""From a failure to take that state to the next comparison. It doubles with each failure, up to `PERIOD_NS`."""
+
 _MIGRATION_PART: Final = "migrations"
 """The part of a report that has `StateComparison.migrated`. Its digest is always 0, so it never differs."""
 
@@ -99,6 +102,8 @@ class StateComparison:
         """All groups of a node share them."""
         self._is_requested = False
         self._repair: asyncio.Future[int] | None = None
+        self._retry: asyncio.TimerHandle | None = None
+        self._retry_pause_s = _RETRY_PAUSE_S
         self._encode_note = encode_note
         self._find_key = find_key
         self._core: Core | None = None
@@ -295,7 +300,15 @@ class StateComparison:
         )
         with contextlib.suppress(NodeClosedError, FatalError):
             self._repair = self._core.repair(node, _REPAIR_TIMEOUT_S)
-            self._repair.add_done_callback(lambda repair: repair.cancelled() or repair.exception())
+            self._repair.add_done_callback(self._compare_again_if_failed)
+
+    def _compare_again_if_failed(self, repair: asyncio.Future[int]) -> None:
+        """An idle log has no comparisons, so the copies would differ until the next commands."""
+        if self._retry is not None:
+            self._retry.cancel()
+        if not repair.cancelled() and not isinstance(repair.exception(), NodeClosedError | FatalError | None):
+            self._retry = repair.get_loop().call_later(self._retry_pause_s, self.request)
+            self._retry_pause_s = min(2 * self._retry_pause_s, PERIOD_NS / 1e9)
 
     def describe_part(self, part: str, ours: Sequence[int], theirs: Sequence[int]) -> str:
         """Return the name of the part, with the key of the row if exactly one row of a table differs."""

@@ -1,0 +1,76 @@
+"""Nodes that have run a migration at different indexes come to one state, also if a node is down or a repair fails."""
+
+from __future__ import annotations
+
+import contextlib
+import dataclasses
+
+import pytest
+
+import aioraft
+from aioraft._comparison import StateComparison
+from aioraft.objects import Objects
+from aioraft.testing import TEST_CONFIG, Cluster
+from records import migrated
+from test_objects_versions import builds
+from waiting import until
+
+pytestmark = pytest.mark.asyncio
+
+
+def till(*migrations):
+    """Return a factory for the objects of one build."""
+
+    class Till(aioraft.Replicated):
+        total: int = 0
+        opening: int = 0
+
+        @aioraft.command
+        def add(self, euros: int) -> None:
+            self.total += euros
+
+    migrated(Till, *migrations)
+    return lambda: Objects({"till": Till()})
+
+
+def tills(cluster):
+    return [node.state_machine.targets["till"] for node in cluster.nodes]
+
+
+@contextlib.asynccontextmanager
+async def half_upgraded(data_dir):
+    """Nodes 1 and 2 have run the migration at a total of 10, and node 2 leads. Node 3 has the former build, and 20."""
+    factory = builds(*[till()] * 3, till(lambda old: {**old, "opening": old["total"]}))
+    config = dataclasses.replace(TEST_CONFIG, close_timeout=20)  # time for the last snapshot, also on a busy disk
+    async with Cluster(3, factory, config=config, data_dir=data_dir) as cluster:
+        await tills(cluster)[2].add(10)
+        for number in (1, 2):
+            await cluster.wait_agreement()
+            await cluster.restart(number)
+        await tills(cluster)[2].add(10)
+        await cluster.wait_agreement()
+        await (await cluster.leader()).transfer_leader(2)
+        yield cluster
+
+
+async def test_a_node_that_needs_the_leaders_snapshot_gets_the_leaders_index(tmp_path):
+    async with half_upgraded(tmp_path) as cluster:
+        one, two, three = cluster.nodes
+        await three.aclose()
+        await tills(cluster)[0].add(10)
+        await cluster.wait_agreement()
+        await one._core.repair(two.id, 30)  # a repair compacts the log
+        await two._core.repair(one.id, 30)
+        await cluster.restart(3)
+        await until(lambda: [(it.opening, it.total) for it in tills(cluster)] == [(10, 30)] * 3, "one state")
+
+
+async def test_an_idle_cluster_repeats_a_repair_that_has_failed(tmp_path, monkeypatch, caplog):
+    monkeypatch.setattr("aioraft._comparison._RETRY_PAUSE_S", 0.01)
+    async with half_upgraded(tmp_path) as cluster:
+        with monkeypatch.context() as failing:
+            take_state, stranger = StateComparison._take_state, 9
+            failing.setattr(StateComparison, "_take_state", lambda self, _, index: take_state(self, stranger, index))
+            await cluster.restart(3)
+            await until(lambda: caplog.text.count("node 1 takes the state") >= 6, "further tries")
+        await until(lambda: [it.opening for it in tills(cluster)] == [20] * 3, "one state")
