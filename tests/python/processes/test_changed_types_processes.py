@@ -119,11 +119,13 @@ async def test_a_migration_takes_effect_at_one_index_on_all_nodes(
     async with first_nodes(tmp_path) as nodes, asyncio.timeout(DEADLINE_S):
         for number in (1, 2, 3):
             await nodes.ask(3, "pay", 10)
+            await nodes.ask(number, "opening")  # it has applied the payment before it closes
             await nodes.stop(number, kills=False)
             await nodes.start(number, "migrated")
-            await nodes.ask(number, "opening")
-        while [await nodes.ask(number, "opening") for number in (1, 2, 3)] != [30, 30, 30]:
-            await asyncio.sleep(0.02)
+            # A repair compacts the log. If the next node were down meanwhile, it could need the leader's snapshot:
+            # `test_migration_index.py` has that case.
+            while {await nodes.ask(upgraded, "opening") for upgraded in range(1, number + 1)} != {10 * number}:
+                await asyncio.sleep(0.02)
 
 
 @pytest.mark.nightly

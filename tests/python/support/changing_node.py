@@ -87,7 +87,8 @@ async def main() -> None:
     shop, last = Shop(), Dict[Item]()
     members = {int(number): address for number, address in json.loads(sys.argv[3]).items()}
     objects = {"shop": shop, "last": last, **({"till": Till()} if os.environ.get("WITH_TILL") else {})}
-    node = aioraft.Node(id=int(sys.argv[2]), members=members, data_dir=sys.argv[4], objects=objects, config=TEST_CONFIG)
+    config = dataclasses.replace(TEST_CONFIG, close_timeout=20)  # time for the last snapshot, also on a busy disk
+    node = aioraft.Node(id=int(sys.argv[2]), members=members, data_dir=sys.argv[4], objects=objects, config=config)
     async with node:
         calls = Calls(node, shop, last)
         while line := await asyncio.to_thread(sys.stdin.readline):
