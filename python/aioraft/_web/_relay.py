@@ -38,9 +38,12 @@ async def serving(client_socket: str, answer: Callable[[Request, Any], Awaitable
     tasks: set[asyncio.Task[None]] = set()
 
     async def serve(reader: asyncio.StreamReader, writer: asyncio.StreamWriter) -> None:
-        with contextlib.suppress(OSError, ValueError):  # the other worker has ended
+        try:
             fields, body, settings = json.loads(await reader.readline())
-            found = await answer(Request(**fields, body=_once(bytes.fromhex(body))), settings)
+        except (OSError, ValueError):  # the other worker has ended, or has reached its deadline
+            return
+        found = await answer(Request(**fields, body=_once(bytes.fromhex(body))), settings)
+        with contextlib.suppress(OSError):
             size_bytes = len(found.body) if isinstance(found.body, bytes) else None
             writer.write(json.dumps([found.status, found.headers, size_bytes]).encode() + b"\n")
             async for part in _once(found.body) if isinstance(found.body, bytes) else found.body:
