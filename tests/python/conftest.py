@@ -64,6 +64,9 @@ def pytest_configure(config: pytest.Config) -> None:
     # Ctrl-C that tests send.
     if signal.getsignal(signal.SIGINT) == signal.SIG_IGN:
         signal.signal(signal.SIGINT, signal.default_int_handler)
+    # Likewise `nohup` and SIGHUP. A handler, unlike SIG_IGN, is not inherited.
+    if sys.platform != "win32" and signal.getsignal(signal.SIGHUP) == signal.SIG_IGN:
+        signal.signal(signal.SIGHUP, lambda *_: None)
 
 
 def pytest_runtest_setup(item: pytest.Item) -> None:

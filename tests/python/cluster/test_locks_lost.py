@@ -161,8 +161,12 @@ async def test_a_waiter_whose_claim_expires_queues_again(raft_cluster: RaftClust
 
 
 async def test_a_waiter_keeps_its_place_while_no_majority_answers(raft_cluster: RaftCluster) -> None:
+    # The election after the outage counts as time (rule T1), and so does the delay with which a busy node notices the
+    # outage. The lease is longer than both, and shorter than the outage.
+    lease_s = 3.0
+
     async def wait() -> int:
-        async with other.lock("one", ttl=TTL_S) as grant:
+        async with other.lock("one", ttl=lease_s) as grant:
             return grant._claim.number
 
     async with raft_cluster(3, Adder) as cluster:
@@ -175,10 +179,11 @@ async def test_a_waiter_keeps_its_place_while_no_majority_answers(raft_cluster: 
             async with one.lock("one", ttl=TTL_S):
                 waiting = asyncio.create_task(wait())
                 await until(lambda: other._held is not None and len(other._held._claims) == 1, "it to stand in line")
+                await other.propose(b"1")  # it follows the claim, which has its place only once it is committed
                 cluster.partition([1], [2], [3])
                 await for_ever()
         await until(lambda: third.status().role != "leader", "the old leader to step down")
-        await asyncio.sleep(5 * one.config.election_timeout)  # a shorter outage counts like an election
+        await asyncio.sleep(lease_s)
         # The old leader has appended entries with later timestamps. If it led again, they would expire the claim.
         cluster.partition([1, 2], [3])
         assert await asyncio.wait_for(waiting, DEADLINE) == 1

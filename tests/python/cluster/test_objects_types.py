@@ -133,9 +133,9 @@ async def test_calls_with_a_migrated_type_wait_for_all_voters(tmp_path: pathlib.
         old = items_on(cluster.nodes[2], Item)
         await old.update({"a": BOLT, "b": BOLT})
         new = items_on(await cluster.restart(1), Migrated)
-        with pytest.raises(aioraft.ProposalTimeoutError, match="with the migrations of its types, is not known"):
-            await new.put("c", Migrated("nut", 1), timeout=0.3)
         assert await new.pop("a") == Migrated("bolt", 14)  # its arguments are the same in both builds
+        with pytest.raises(aioraft.ProposalTimeoutError, match="with the migrations of its types, is not known"):
+            await new.put("c", Migrated("nut", 1), timeout=1)
         putting = asyncio.create_task(new.put("c", Migrated("nut", 1), timeout=None))
         for number in (2, 3):
             await cluster.restart(number)
@@ -157,6 +157,7 @@ async def test_a_node_with_other_types_sends_nothing_until_the_former_build_is_g
         first = cluster.nodes[0]
         await until(lambda: len(first.state_machine._known_commands.nodes) == 3, "all notes")  # type: ignore[attr-defined]
         new = await cluster.add()
+        await until(lambda: len(new.state_machine._known_commands.nodes) == 4, "its note")  # type: ignore[attr-defined]
         with pytest.raises(aioraft.ProposalTimeoutError, match=r"node 1 and node 2 and node 3: Item.count is gone"):
             await items_on(new, Renamed).put("a", Renamed("bolt", 7), timeout=0.5)
         await first.promote(new.id)

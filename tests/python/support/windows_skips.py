@@ -26,7 +26,6 @@ REASONS = {
         "test_fifty_thousand_locks_do_not_block",
         "test_claims_that_wait_for_a_renewal_are_woken",
     ),
-    "on a busy machine, its short lease runs out under wine": ("test_a_waiter_keeps_its_place_while_no_majority",),
     "it reads /dev/stdin": ("test_a_backup_goes_through_pipes",),
 }
 """For each reason, parts of the tests' ids."""
