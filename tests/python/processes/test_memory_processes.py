@@ -56,9 +56,15 @@ def fill(add: Callable[[], int]) -> int:
 def check_limit(served: list[Served], limits_mib: list[int], kind: int, item: str, count: int) -> None:
     """Fill the nodes with `count` items at a time. Then they must still snapshot, restart, and take new data."""
     asked, smallest = served[0], served[2]
-    size = count * fill(lambda: extend(asked, item, count))
     more = json.dumps({"items": [json.loads(item)] * count})
-    assert "node 3" in asked.call("POST", "/objects/l/extend", more)[1]["error"]
+
+    def add() -> int:
+        status, answer = asked.call("POST", "/objects/l/extend", more)
+        # Not by a further call: a snapshot that ends frees memory, so that one might pass.
+        assert status != 507 or "node 3" in answer["error"]
+        return status
+
+    size = count * fill(add)
     for takes_snapshot in (False, True):
         if takes_snapshot:
             assert _cli.main(["snapshot", "--node", smallest.address]) == 0
