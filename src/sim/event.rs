@@ -165,7 +165,7 @@ pub enum MachineEvent<'a> {
     /// A call may take effect only while the grant with this token holds the lock.
     Fences { call: u64, name: u64, token: u64 },
     /// The application has claimed the tick of a timer that was due at this time.
-    ClaimedTick { name: u64, at_ns: u64, token: u64 },
+    ClaimedTick { group: GroupId, name: u64, at_ns: u64, token: u64 },
 }
 
 /// What a node does although no call is made.

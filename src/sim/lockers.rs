@@ -298,7 +298,7 @@ impl World {
             (LockCall::Holders(_), _) => process.locks(group).sharer.is_woken = true,
             (LockCall::Renew { sent_ns }, _) => self.handle_renewal(machine, process, group, sent_ns),
             (LockCall::Tick { name }, ClaimAnswer::Tick { tick, is_claimed: true, .. }) => {
-                self.report(machine, &MachineEvent::ClaimedTick { name, at_ns: tick.at_ns, token: tick.token });
+                self.report(machine, &MachineEvent::ClaimedTick { group, name, at_ns: tick.at_ns, token: tick.token });
             }
             (LockCall::Tick { .. } | LockCall::Release { .. } | LockCall::SkipTime, _) => {}
         }

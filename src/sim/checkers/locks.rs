@@ -7,6 +7,7 @@ use std::collections::{BTreeMap, BTreeSet};
 
 use super::{Checker, EventContext, RecoveredLog, Verdict};
 use crate::clock::{Time, SECOND};
+use crate::engine::GroupId;
 use crate::event::{FinalClusterState, MachineEvent};
 use crate::network::{MachineId, FIRST_REMOTE};
 use crate::plan::Plan;
@@ -50,8 +51,8 @@ struct LockState {
     /// The tokens whose release an operator has asked for.
     forced: BTreeSet<u64>,
     /// When each tick was due, by its fencing token. Events do not come in the order of the tokens: a node may learn
-    /// late that it has claimed a tick.
-    ticks: BTreeMap<u64, u64>,
+    /// late that it has claimed a tick. A group that is created again inherits held locks (rule G7), but no ticks.
+    ticks: BTreeMap<GroupId, BTreeMap<u64, u64>>,
 }
 
 impl LockState {
@@ -123,8 +124,8 @@ impl Checker for LocksChecker {
                 }
                 lock.held_by.insert(machine, *until);
             }
-            MachineEvent::ClaimedTick { name: key, at_ns, token } => {
-                let ticks = &mut self.locks.entry(*key).or_default().ticks;
+            MachineEvent::ClaimedTick { group, name: key, at_ns, token } => {
+                let ticks = self.locks.entry(*key).or_default().ticks.entry(*group).or_default();
                 let earlier = ticks.range(..*token).next_back().filter(|(_, at)| **at >= *at_ns);
                 let later = ticks.range(*token..).next().filter(|(_, at)| **at <= *at_ns);
                 if let Some((other, at)) = earlier.or(later) {
