@@ -256,8 +256,10 @@ def test_ctrl_c_at_any_moment_leaves_no_lock_behind(
 
     is_expected = False
 
-    def interrupt(*_: object) -> None:
+    def interrupt(_: int, frame: Any) -> None:
         nonlocal is_expected
+        if frame.f_code.co_name in ("__exit__", "_leave") and frame.f_lineno == frame.f_code.co_firstlineno:
+            return  # no `try` can cover the entry of a function: see docs/sync.md
         if is_expected:  # outside `suppress`, the exception would end the test run
             is_expected = False
             raise KeyboardInterrupt
