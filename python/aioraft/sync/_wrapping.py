@@ -4,7 +4,7 @@ The module `_names` applies `blocking` and similar functions to each method.
 A `Proxy` lets any thread use its *target*, an object on the loop's thread. A method of the proxy calls the target's
 method of the same name on that thread. If the result can be used only there, it gets a proxy as well.
 
-The caller puts its call into a `CallQueue`, which wakes the loop, and waits for a plain lock, which signals can
+The caller puts its call into a `CallQueue`, which wakes the loop, and waits on a `SimpleQueue`, which signals can
 interrupt. `asyncio.run_coroutine_threadsafe` does the same with a socket, a future, a condition and two more turns of
 the loop. Each of these steps releases the GIL, for which all other threads then compete.
 
@@ -24,6 +24,7 @@ import sys
 import threading
 from collections import deque
 from collections.abc import AsyncIterator, Callable, Coroutine, Iterator
+from queue import Empty, SimpleQueue
 from typing import TYPE_CHECKING, Any, ClassVar, Concatenate, Final, Generic, ParamSpec, Protocol, TypeVar, cast
 
 from .._core import CallQueue
@@ -454,8 +455,8 @@ class value(Generic[T]):  # noqa: N801 - in lower case, as `property`
 _STOPPED_WITHIN_S: Final = 1.0
 """How long the interpreter takes to stop its daemon threads at its end, at most."""
 
-_WAIT_SLICE_S: Final = 0.1 if sys.platform == "win32" else -1
-"""On Windows, Ctrl-C does not interrupt the wait for a lock. Elsewhere that wait has no limit."""
+_WAIT_SLICE_S: Final = 0.1 if sys.platform == "win32" else None
+"""On Windows, Ctrl-C does not interrupt the wait for a call. Elsewhere that wait has no limit."""
 
 
 class LoopThread:
@@ -489,8 +490,11 @@ class LoopThread:
         try:
             if begin is None or not call.begin(begin):
                 self._enqueue(call)
-            while not call.over.acquire(True, _WAIT_SLICE_S):
-                pass
+            while not call.is_over:
+                try:  # noqa: SIM105 - every call gets here, and `suppress` is slow
+                    call.over.get(True, _WAIT_SLICE_S)
+                except Empty:
+                    pass
         except BaseException:
             call.stopped = threading.Event()
             if self._is_closed or self._loop is None:
@@ -626,8 +630,8 @@ class _Call:
         self.is_over = False
         self.is_sent = False
         """Whether the waiting thread has sent a proposal itself, which may be committed without this loop."""
-        self.over = threading.Lock()  # released when the call is over
-        self.over.acquire()
+        self.over: SimpleQueue[None] = SimpleQueue()
+        """Gets an item when the call is over. Without the GIL, the wait for a lock would yield the CPU 40 times."""
         self.stopped: threading.Event | None = None
         """An event that `end` sets. It exists only if the waiting thread was interrupted."""
         calls.add(self)
@@ -677,12 +681,10 @@ class _Call:
     def end(self, result: Any, error: BaseException | None) -> None:
         """End the call, and wake the waiting thread."""
         if not self.is_over:
-            self._result, self._error, self.is_over = result, error, True
+            self._result, self._error = result, error
+            self.is_over = True  # last: the calling thread may take the result at once
             self._calls.discard(self)
-            try:  # noqa: SIM105 - every call gets here, and `suppress` is slow
-                self.over.release()
-            except RuntimeError:  # the closing loop and the calling thread have both failed the call
-                pass
+            self.over.put(None)
         if self.stopped is not None:
             self.stopped.set()
 

@@ -9,6 +9,7 @@ import subprocess
 import sys
 import sysconfig
 import threading
+import time
 from collections.abc import Callable, Iterator
 from concurrent.futures import ThreadPoolExecutor
 from typing import Any
@@ -99,8 +100,9 @@ def test_every_call_is_applied_once_beside_scrapes_and_collections(is_client: bo
 
     def scrape() -> None:
         assert node._per_process.runner().service.metrics().locks.lost == 0  # type: ignore[attr-defined]
-        gc.collect(0)
-        threading.Event().wait(0.02)
+        began = time.thread_time()
+        gc.collect(0)  # without the GIL there are no generations: all threads stop while the whole heap is scanned
+        time.sleep(0.02 + 4 * (time.thread_time() - began))
 
     with (
         node_with(hits=Counter(), sums=Dict[int](), jobs=Queue[int]()) as node,
@@ -131,6 +133,21 @@ def test_every_call_ends_with_a_true_outcome_when_its_node_closes(turn: int) -> 
     with node_with(hits=hits) as node:
         done, unknown = map(sum, zip(*together(work)[::2], strict=True))
     assert done <= hits.total <= done + unknown
+
+
+def test_a_call_does_not_wait_on_a_lock() -> None:
+    """Without the GIL, `Lock.acquire` yields the CPU 40 times before it sleeps."""
+    called: list[str] = []
+    with node_with() as node:
+        gc.disable()  # the finalizers of other tests' objects may take locks
+        sys.setprofile(lambda _, event, function: called.append(function.__name__) if event == "c_call" else None)
+        try:
+            node.propose(b"1")
+        finally:
+            sys.setprofile(None)
+            gc.enable()
+    assert called
+    assert "acquire" not in called
 
 
 def test_a_thread_that_reads_a_table_fails_no_command() -> None:
