@@ -6,6 +6,7 @@ The core runs on the echo driver, a stand-in for a node that answers proposals w
 from __future__ import annotations
 
 import asyncio
+import sysconfig
 import time
 import warnings
 from collections.abc import Callable, Sequence
@@ -154,7 +155,9 @@ async def test_recursion_without_end_stops_the_node() -> None:
 
 @on_every_loop
 async def test_an_exception_group_is_inspected_at_any_depth() -> None:
-    errors = [nested(error, 20_000) for error in (ValueError("no"), OSError("disk"))]
+    # Free-threaded CPython 3.14 needs gigabytes for the `repr` of the deeper group.
+    depth = 2_000 if sysconfig.get_config_var("Py_GIL_DISABLED") else 20_000
+    errors = [nested(error, depth) for error in (ValueError("no"), OSError("disk"))]
 
     def script(entry: aioraft.Entry) -> None:
         raise errors[int(entry.data)]
