@@ -77,3 +77,11 @@ def test_a_cluster_is_measured() -> None:
 
 def test_patroni_is_refused() -> None:
     assert "Windows" in run(AIORAFT.replace("aioraft.exe", "aioraft-patroni.exe"), status=1)
+
+
+def test_the_command_is_found_as_a_shell_finds_it(server: Console, monkeypatch: pytest.MonkeyPatch) -> None:
+    (tools := pathlib.Path("my tools").absolute()).mkdir()
+    (tools / "greet.cmd").write_text("@echo hello")
+    monkeypatch.setenv("PATH", f"{tools};{os.path.dirname(sys.executable)}", prepend=";")
+    assert run(AIORAFT, "lock", "job", "--", "python", "-c", "import sys; print(sys.prefix)").strip() == sys.prefix
+    assert run(AIORAFT, "lock", "job", "--", "greet").strip() == "hello"

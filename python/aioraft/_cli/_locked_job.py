@@ -5,6 +5,7 @@ from __future__ import annotations
 import asyncio
 import contextlib
 import os
+import shutil
 import subprocess
 import sys
 import time
@@ -49,9 +50,12 @@ if sys.platform == "win32":
 
         def begin(self, environment: Mapping[str, str]) -> None:
             self.has_begun = True
+            # Windows would first look beside the base interpreter, so `python` would leave a virtual environment. It
+            # would also miss scripts such as npm.cmd.
+            command = [shutil.which(self._command[0]) or self._command[0], *self._command[1:]]
             try:
                 self._process = subprocess.Popen(  # noqa: S603 - the caller's own command
-                    self._command, env={**os.environ, **environment}, close_fds=False, creationflags=CREATE_SUSPENDED
+                    command, env={**os.environ, **environment}, close_fds=False, creationflags=CREATE_SUSPENDED
                 )
                 self._job.adopt_and_resume(self._process.pid)
             except OSError as error:
