@@ -128,6 +128,14 @@ def test_uvicorn_closes_the_node_at_ctrl_c() -> None:
             assert "Application shutdown complete" in server.output
 
 
+@pytest.mark.asyncio
+async def test_a_data_directory_on_a_missing_drive_is_refused(monkeypatch: pytest.MonkeyPatch) -> None:
+    drive = next(root for letter in "QRSTUVW" if not os.path.exists(root := f"{letter}:/"))
+    monkeypatch.setenv("AIORAFT_SERVE_NODE_DATA_DIR", f"{drive}data")
+    with pytest.raises(aioraft.ConfigError, match="name a writable directory"):
+        await aioraft.Node.from_env().start()
+
+
 def test_unix_sockets_are_refused() -> None:
     with pytest.raises(aioraft.ConfigError, match="Windows"):
         aioraft.Node(id=1, members={1: "127.0.0.1:0"}, data_dir="data", objects={}, client_socket="app.sock")

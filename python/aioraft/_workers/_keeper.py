@@ -173,7 +173,8 @@ def _parents() -> list[int]:
 
 def _create_durably(folder: pathlib.Path, mode: int = 0o700) -> None:
     if not folder.is_dir():
-        _create_durably(folder.parent, 0o777)
+        if folder.parent != folder:  # on Windows, a drive can be missing
+            _create_durably(folder.parent, 0o777)
         folder.mkdir(mode, exist_ok=True)
         files.sync_directory(folder.parent)
 
