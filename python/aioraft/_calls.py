@@ -416,6 +416,7 @@ class Calls(CoordinationCalls, Generic[R]):
         self._running: Core | None = None
         self._address: str | None = None
         self._closing = False
+        self._has_left_groups = False  # whether `aclose` has begun to end the sessions in groups
 
     # Start and end
 

@@ -169,6 +169,7 @@ class Client(Calls[Any]):
         self._session.remote.has_ended = True
         try:
             await self._loops.close()
+            self._has_left_groups = True
             if self._groups:
                 from ._groups import close_all
 

@@ -550,6 +550,7 @@ class Node(ReplicaCalls[R], ChangesMembers):
         own_locks, began = self._release_own_locks(), time.monotonic()
         try:
             await self._loops.close()
+            self._has_left_groups = True
             own_locks += await self._groups.close_remote()
         except BaseException:  # the node closes even if this call is cancelled
             self._close_core(self._config.close_timeout)

@@ -38,6 +38,7 @@ STATE: Final = "state"
 class Home(Protocol):
     """What a group needs of the node or client that has opened it."""
 
+    _has_left_groups: bool
     _is_process_ending: bool
     _lock_totals: LockCounts
     _log_id: LogId

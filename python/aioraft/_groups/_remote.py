@@ -17,6 +17,7 @@ from .._errors import (
     ConfigError,
     FatalError,
     LockLostError,
+    NodeClosedError,
     RaftError,
     SnapshotError,
 )
@@ -235,6 +236,9 @@ class Connections(Generic[S]):
                     if group.obstacle is not None:
                         self._obstacles[name] = f"{group._display_name} cannot be used: {group.obstacle}"
                     raise
+                if self._home._has_left_groups:  # nothing else would end this session, or release its locks
+                    await group.close_with_home()
+                    raise NodeClosedError(f"{group._display_name} cannot be opened: its node or client is closing")
                 self._sweep()
                 self._open[name] = group
             return group

@@ -137,3 +137,29 @@ async def test_an_idle_watch_leaves_a_host_that_cannot_serve_it(raft_cluster: Ra
                 cluster.isolate(host)
             await sums[host % 3]["watched"].propose(b"7", timeout=DEADLINE_S)
             assert await watch == b"7"
+
+
+@pytest.mark.parametrize("is_client", [False, True])
+async def test_no_session_opens_after_a_closing_client_or_node_has_ended_its_sessions(
+    raft_cluster: RaftCluster, is_client: bool
+) -> None:
+    async def open_while_closing() -> None:
+        with contextlib.suppress(aioraft.LockLostError):
+            async with home.lock("delays the closing", ttl=DEADLINE_S):
+                is_held.set()
+                with contextlib.suppress(asyncio.CancelledError):
+                    await asyncio.Event().wait()
+                with pytest.raises(aioraft.NodeClosedError):
+                    await groups.open("a")
+
+    async with raft_cluster(2, Adder) as cluster, cluster.connect(session_ttl=DEADLINE_S) as client:
+        sums = {node: node.groups("sums", Kept, replicas=1) for node in cluster.nodes}
+        opened = {node: await sums[node].open("a") for node in cluster.nodes}
+        without_copy = next(node for node in cluster.nodes if opened[node].status().id != node.id)
+        home: aioraft.Calls[Any] = client if is_client else without_copy
+        groups = client.groups("sums", Kept) if is_client else sums[without_copy]
+        is_held = asyncio.Event()
+        async with asyncio.TaskGroup() as tasks:
+            tasks.create_task(open_while_closing())
+            await is_held.wait()
+            await home.aclose()
