@@ -53,6 +53,8 @@
 //! 11. When it opens a log, it checks the end of each batch, but not its entries. If power loss has torn a batch in its
 //!     middle, reading it later fails. `disk/torn_batch.rs` searches the newest file for such a batch.
 //! 12. To read one entry, it reads those of all groups in that batch. `disk/places.rs` knows where each entry is.
+//! 13. If entries of the rewrite queue were replaced by fewer, and all of those were compacted, the rest of the old ones
+//!     reappears when the log is opened. The group's bounds count, and `DiskWriter::start` removes these entries.
 
 mod batch_items;
 mod block_cache;
@@ -430,7 +432,8 @@ fn read_group(store: &LogStore, group: GroupId) -> Result<GroupState, StorageErr
     let span = store.peek(|engine| engine.first_index(group).zip(engine.last_index(group)));
     // Truncated entries can reappear if a purge has deleted the file with raft-engine's record of the truncation.
     let is_complete = match span.filter(|(_, found)| *found > truncated) {
-        Some((first, found)) => first <= truncated.saturating_add(1) && found == last,
+        // A group without entries may get replaced ones back (defect 13).
+        Some((first, found)) => first <= truncated.saturating_add(1) && (found == last || last == truncated),
         None => last == truncated,
     };
     if !is_complete {

@@ -925,6 +925,32 @@ fn a_reader_in_another_thread_follows_the_writer() {
     assert!(reads.join().unwrap() > 0);
 }
 
+#[test]
+fn defect_13_replaced_entries_stay_gone_when_their_replacements_are_compacted() {
+    let dir = tempfile::tempdir().unwrap();
+    let (mut writer, _, _) = open_with(dir.path(), SMALL).unwrap();
+    writer.write(batch([entries(1, 1..6, 1, 20)])).unwrap();
+    purge_as_former_release(&writer);
+    let hard_state = HardState { term: 2, vote: 3, commit: 3 };
+    writer.write(batch([GroupWrite { hard_state: Some(hard_state.clone()), ..entries(1, 3..4, 2, 20) }])).unwrap();
+    writer.write(batch([with_snapshot_record(truncated(1, 3, 2))])).unwrap();
+    drop(writer);
+
+    let (writer, reader, first) = open_with(dir.path(), SMALL).unwrap();
+    assert_eq!((last_index_of(&first, 1), &first.groups[&1].hard_state), (3, &hard_state));
+    assert!(reader.entries(1, 4, 5, u64::MAX).is_err());
+    assert_eq!(writer.store.peek(|engine| engine.last_index(1)), None, "they would keep their file from a purge");
+    drop((writer, reader));
+
+    let (mut writer, _, second) = open_with(dir.path(), SMALL).unwrap();
+    assert_eq!(second.groups, first.groups);
+    let next = entries(1, 4..5, 2, 30);
+    writer.write(batch([next.clone()])).unwrap();
+    drop(writer);
+    let (_writer, reader, found) = open_with(dir.path(), SMALL).unwrap();
+    assert_eq!((last_index_of(&found, 1), reader.entries(1, 4, 5, u64::MAX).unwrap()), (4, next.entries));
+}
+
 #[derive(Clone, Debug)]
 enum Step {
     Append { group: u64, back: u64, count: u64, term: u64, bytes: usize, sync: bool },

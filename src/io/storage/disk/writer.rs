@@ -89,6 +89,14 @@ impl DiskWriter {
             // A purge deletes old log files. If it has deleted the file with a `Compact` command, the compacted entries
             // reappear when the log is opened. So repeat the command.
             batch.add_command(*group, Command::Compact { index: state.truncated.0.saturating_add(1) });
+            let is_empty = state.last_index == state.truncated.0;
+            if is_empty && self.store.peek(|engine| engine.last_index(*group)) > Some(state.last_index) {
+                // Defect 13. `Clean` also removes the group's records.
+                batch.add_command(*group, Command::Clean);
+                for (key, value) in records::encode_group(*group, state) {
+                    put(&mut batch, *group, key, value)?;
+                }
+            }
         }
         self.write_probes(batch)?;
         self.publish_bounds(self.groups.keys().copied());
