@@ -279,8 +279,9 @@ fn new_certificates_apply_to_new_connections_and_open_connections_stay() {
                     while !caller.is_finished() {
                         one.events.take(&mut one.batch);
                         for event in one.batch.drain(..) {
+                            // Both nodes dial, so the route may still move to the second connection.
                             assert!(
-                                !matches!(event, NetworkEvent::Down { .. } | NetworkEvent::Rerouted { .. }),
+                                !matches!(event, NetworkEvent::Down { .. } | NetworkEvent::Rerouted { lost: true, .. }),
                                 "{event:?}"
                             );
                             if let NetworkEvent::ToolRequest { connection, request: AdminRequest { number, .. } } =
