@@ -99,7 +99,7 @@ impl World {
 
     /// Closes a node if the call that has ended was its hand-over.
     pub(super) fn close_after_hand_over(&mut self, token: Token) {
-        if let Some(machine) = token.checked_sub(HAND_OVER_TOKEN) {
+        if let Some(machine) = token.checked_sub(HAND_OVER_TOKEN).filter(|it| *it < self.machines.len() as u64) {
             self.schedule(self.now, ScheduledEvent::HandedOver(machine as MachineId));
         }
     }

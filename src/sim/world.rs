@@ -440,12 +440,12 @@ impl World {
         let counts_as_running = |id| self.is_healthy(id) || !newest.membership.members.contains_key(&id);
         let applied = |found: &Option<(u64, ConfState)>| found.as_ref().map(|(applied, _)| *applied);
         let mut replicas = BTreeMap::new();
-        let mut on_dead_members = BTreeSet::new();
+        let mut on_dead_members = BTreeMap::new();
         let processes = healthy.iter().filter_map(|(machine, _)| self.machines[*machine].process.as_ref());
         for node in processes.map(|process| &process.node) {
             for (group, row) in node.first().engine.groups().iter() {
                 if row.placement.iter().flat_map(|placement| &placement.leaving).any(|id| !counts_as_running(*id)) {
-                    on_dead_members.insert(group);
+                    on_dead_members.insert(group, row);
                 }
                 let found = node.group(group).map(|it| (it.engine.applied(), it.engine.conf_state()));
                 let known = replicas.entry(group).or_insert(None);
@@ -454,9 +454,12 @@ impl World {
                 }
             }
         }
-        let has_moved = |conf: &ConfState| !conf.voters.iter().any(|id| newest.membership.members.contains_key(id));
-        let is_alive =
-            |group, conf| has_quorum(conf, counts_as_running) && !(has_moved(conf) && on_dead_members.contains(group));
+        let has_moved_to_dead = |group, conf: &ConfState| {
+            on_dead_members.get(group).is_some_and(|row| {
+                !conf.voters.iter().any(|id| newest.membership.members.contains_key(id) && row.has_replica_on(*id))
+            })
+        };
+        let is_alive = |group, conf| has_quorum(conf, counts_as_running) && !has_moved_to_dead(group, conf);
         let lost =
             replicas.iter().filter(|(group, found)| !found.as_ref().is_some_and(|(_, conf)| is_alive(*group, conf)));
         lost.map(|(group, _)| *group).collect()
