@@ -434,8 +434,8 @@ impl World {
 
     /// The groups that lack a running majority. A member that was removed from the cluster counts as running, because
     /// it left its groups before its removal (rule G2). The running replicas of a group may know only voters that
-    /// have since been removed. The group has then moved to other members. It counts as lost if a member that is still
-    /// listed as leaving it, and so may still vote in it, does not run.
+    /// have since been removed, or have left it. The group has then moved to other members. It counts as lost if a
+    /// member that is still listed as leaving it, and so may still vote in it, does not run.
     fn lost_groups(&self, newest: &NewestMembers, healthy: &[(MachineId, Option<FinalState>)]) -> BTreeSet<GroupId> {
         let counts_as_running = |id| self.is_healthy(id) || !newest.membership.members.contains_key(&id);
         let applied = |found: &Option<(u64, ConfState)>| found.as_ref().map(|(applied, _)| *applied);
