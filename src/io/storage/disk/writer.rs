@@ -93,9 +93,7 @@ impl DiskWriter {
             if is_empty && self.store.peek(|engine| engine.last_index(*group)) > Some(state.last_index) {
                 // Defect 13. `Clean` also removes the group's records.
                 batch.add_command(*group, Command::Clean);
-                for (key, value) in records::encode_group(*group, state) {
-                    put(&mut batch, *group, key, value)?;
-                }
+                put_all_records(&mut batch, *group, state)?;
             }
         }
         self.write_probes(batch)?;
@@ -163,9 +161,7 @@ impl DiskWriter {
             log.add_command(group, Command::Clean);
         }
         if change.is_reset || is_new {
-            for (key, value) in records::encode_group(group, state) {
-                put(log, group, key, value)?;
-            }
+            put_all_records(log, group, state)?;
         } else {
             if let Some(index) = change.compact_below {
                 log.add_command(group, Command::Compact { index });
@@ -292,6 +288,10 @@ impl Drop for DiskWriter {
 
 fn put(log: &mut LogBatch, group: GroupId, key: Vec<u8>, value: Vec<u8>) -> Result<(), StorageError> {
     log.put(group, key, value).map_err(|error| too_large_error(&error))
+}
+
+fn put_all_records(log: &mut LogBatch, group: GroupId, state: &GroupState) -> Result<(), StorageError> {
+    records::encode_group(group, state).into_iter().try_for_each(|(key, value)| put(log, group, key, value))
 }
 
 fn too_large_error(error: &raft_engine::Error) -> StorageError {

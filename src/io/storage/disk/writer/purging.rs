@@ -7,7 +7,7 @@ use super::super::purge::{Decision, Extent, LogUsage};
 use super::super::reader::DiskReader;
 use super::super::stored_entry::{Entries, StoredEntry};
 use super::super::{records, NODE_GROUP};
-use super::{put, too_large_error, DiskWriter};
+use super::{put, put_all_records, too_large_error, DiskWriter};
 use crate::ids::GroupId;
 use crate::storage::{LogReader, StorageError};
 
@@ -93,7 +93,7 @@ impl DiskWriter {
             let entries = entries.into_iter().map(StoredEntry::new).collect::<Vec<_>>();
             batch.add_entries::<Entries>(group, &entries).map_err(|error| too_large_error(&error))?;
         }
-        records::encode_group(group, state).into_iter().try_for_each(|(key, value)| put(batch, group, key, value))?;
+        put_all_records(batch, group, state)?;
         Ok(true)
     }
 }
