@@ -48,7 +48,7 @@ async def test_a_rare_command_of_a_group_causes_no_reports_of_digests(
     async with raft_cluster(3, Adder, config=STEADY) as cluster:
         room, *_ = await open_on_all(groups_of(cluster.nodes, "rooms", Room), "lobby")
         await room.state.say("first")
-        before = room.status().last_index
+        before = await room.read_barrier()
         for _ in range(100):
             await room.state.say("again")
-        assert 100 < room.status().last_index - before < 125
+        assert 100 < await room.read_barrier() - before < 125
