@@ -7,30 +7,18 @@ import dataclasses
 
 import pytest
 
-import aioraft
 from aioraft._comparison import StateComparison
 from aioraft.objects import Objects
 from aioraft.testing import TEST_CONFIG, Cluster
-from records import migrated
+from records import till
 from test_objects_versions import builds
 from waiting import until
 
 pytestmark = pytest.mark.asyncio
 
 
-def till(*migrations):
-    """Return a factory for the objects of one build."""
-
-    class Till(aioraft.Replicated):
-        total: int = 0
-        opening: int = 0
-
-        @aioraft.command
-        def add(self, euros: int) -> None:
-            self.total += euros
-
-    migrated(Till, *migrations)
-    return lambda: Objects({"till": Till()})
+def holding(kind):
+    return lambda: Objects({"till": kind()})
 
 
 def tills(cluster):
@@ -40,7 +28,7 @@ def tills(cluster):
 @contextlib.asynccontextmanager
 async def half_upgraded(data_dir):
     """Nodes 1 and 2 have run the migration at a total of 10, and node 2 leads. Node 3 has the former build, and 20."""
-    factory = builds(*[till()] * 3, till(lambda old: {**old, "opening": old["total"]}))
+    factory = builds(*[holding(till(is_migrated=False))] * 3, holding(till(is_migrated=True)))
     config = dataclasses.replace(TEST_CONFIG, close_timeout=20)  # time for the last snapshot, also on a busy disk
     async with Cluster(3, factory, config=config, data_dir=data_dir) as cluster:
         await tills(cluster)[2].add(10)

@@ -17,6 +17,7 @@ from typing import Any
 import aioraft
 from aioraft.objects import Dict, Table
 from aioraft.testing import TEST_CONFIG
+from records import till
 
 BUILD = sys.argv[1]
 AMOUNT = "cents" if BUILD in ("renamed", "migrated") else "euros"
@@ -42,21 +43,7 @@ class Shop(aioraft.Replicated):
         self.sold.append(item)
 
 
-class Till(aioraft.Replicated):
-    total: int = 0
-    opening: int = 0
-
-    @aioraft.command
-    def add(self, euros: int) -> None:
-        self.total += euros
-
-
-if BUILD == "migrated":
-
-    @aioraft.migration(Till, version=2)
-    def open_till(old: dict[str, Any]) -> Any:
-        """Its result depends on the index at which it runs."""
-        return {**old, "opening": old["total"]}
+Till = till(is_migrated=BUILD == "migrated")
 
 
 class Calls:
@@ -72,7 +59,7 @@ class Calls:
         with contextlib.suppress(aioraft.AppliedWithoutResultError):
             await Till.on(self.node, "till").add(euros, timeout=None)
 
-    async def opening(self) -> int:
+    async def opening(self) -> Any:
         await self.node.read_barrier(timeout=None)
         return Till.on(self.node, "till").opening
 

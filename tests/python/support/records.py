@@ -29,5 +29,19 @@ def doubled(old: dict[str, Any]) -> dict[str, Any]:
     return {"name": old["name"], "amount": 2 * old["count"]}
 
 
+def till(*, is_migrated: bool) -> Any:
+    """Return a replicated class. The result of its migration depends on the index at which that runs."""
+
+    class Till(aioraft.Replicated):
+        total: int = 0
+        opening: int = 0
+
+        @aioraft.command
+        def add(self, euros: int) -> None:
+            self.total += euros
+
+    return migrated(Till, lambda old: {**old, "opening": old["total"]}) if is_migrated else Till
+
+
 Item = record(name=str, count=int)
 BOLT = Item("bolt", 7)
