@@ -21,8 +21,9 @@ from typing import TYPE_CHECKING, Any, Final, TypeAlias
 
 from ._chores import Chores
 from ._core import Entry
+from ._doubt import Doubt
 from ._entries import NOTE
-from ._errors import FatalError, NodeClosedError
+from ._errors import FatalError, NodeClosedError, WrongLoopError
 
 if TYPE_CHECKING:
     from ._core import Core, Entry
@@ -54,9 +55,6 @@ _REPORT_TIMEOUT_S: Final = 5.0
 
 _REPAIR_TIMEOUT_S: Final = 300.0
 """The deadline for taking the state of a node that has run the migrations later."""
-
-_RETRY_PAUSE_S: Final = 1.0
-"""From a failure to take that state to the next comparison. It doubles with each failure, up to `PERIOD_NS`."""
 
 _MIGRATION_PART: Final = "migrations"
 """The part of a report that has `StateComparison.migrated`. Its digest is always 0, so it never differs."""
@@ -101,9 +99,10 @@ class StateComparison:
         self.chores = Chores()
         """All groups of a node share them."""
         self._is_requested = False
+        self._election: asyncio.Future[None] | None = None
         self._repair: asyncio.Future[int] | None = None
-        self._retry: asyncio.TimerHandle | None = None
-        self._retry_pause_s = _RETRY_PAUSE_S
+        self._doubt: Doubt | None = None
+        """Only for a state with migrations."""
         self._encode_note = encode_note
         self._find_key = find_key
         self._core: Core | None = None
@@ -126,7 +125,7 @@ class StateComparison:
     @property
     def is_in_doubt(self) -> bool:
         """Whether a peer's copy differs, or no peer has answered a `request` yet. The next run must then compare."""
-        return self._is_requested or bool(self._differences)
+        return self._is_requested or bool(self._differences or (self._doubt and self._doubt.unsettled))
 
     def begin_group(self, group: str, of_node: StateComparison) -> None:
         """This is the state of `group`, "kind/name", on the node whose own state has the comparison `of_node`."""
@@ -142,6 +141,9 @@ class StateComparison:
     def _show_difference(self, node: int) -> None:
         """Update the status, which has one sentence for each other node."""
         difference = self._differences.get(node)
+        if difference is None and self._doubt is not None and node in self._doubt.shown:
+            where = "" if self._group is None else f" of group {self._group!r}"
+            difference = f"the migrated state{where} may differ on node {node}, which has not answered yet"
         if self._of_node is not None and self._group is not None:
             differences = self._of_node._group_differences.setdefault(node, {})
             if difference is None:
@@ -168,24 +170,62 @@ class StateComparison:
         if not is_first and (self._group is None or block != self._block):
             self._compare_at(entry, digests)
 
-    def request(self, change: asyncio.Future[None] | None = None) -> None:
+    def request(self) -> None:
         """Have all nodes compare their states now, or once there is a leader. The request is a report for index 0,
         which older releases ignore.
         """
-        if self._core is None or (change is not None and (change.cancelled() or change.exception() is not None)):
+        if self._core is None:
             return
         self._is_requested = True
+        if self.migrated is not None and (peers := self._peers()):
+            self._doubt = Doubt(self._ask_again) if self._doubt is None or not self._doubt.unsettled else self._doubt
+            self._doubt.add([self.node, *peers])
         self.chores.add(functools.partial(self._propose_request, self._core))
 
     def _propose_request(self, core: Core) -> asyncio.Future[Any] | None:
         with contextlib.suppress(NodeClosedError, FatalError):
             version, _, leader, _ = core.leadership
             self._is_requested = leader is None or bool(core.status()["peers"])
-            if leader is None:
-                core.wait_leadership(version).add_done_callback(self.request)
-            elif self._is_requested:
-                return self._propose(core, 0, {})
+            if self._doubt is not None:
+                self._doubt.remind(asyncio.get_running_loop())
+            if leader is not None:
+                return self._propose(core, 0, {}) if self._is_requested else None
+            if self._election is None or self._election.done():
+                self._election = core.wait_leadership(version)
+                self._election.add_done_callback(self._request_after)
         return None
+
+    def _request_after(self, election: asyncio.Future[None]) -> None:
+        if not election.cancelled() and election.exception() is None:
+            self.request()
+
+    def _peers(self) -> dict[int, bool]:
+        """Return the other members of this log, and whether each is connected."""
+        own, of_node = (it._core.status()["peers"] if it._core else () for it in (self, self._of_node or self))
+        connected = {peer["id"] for peer in of_node if peer["connected"]}
+        return {peer["id"]: peer["id"] in connected for peer in own}
+
+    def _ask_again(self) -> None:
+        doubt, core = self._doubt, self._core
+        if doubt is None or core is None or core.stopped is not None:
+            return
+        with contextlib.suppress(WrongLoopError):  # this is a forked child
+            before = doubt.unsettled - {self.node}
+            if doubt.review(self.node, self._peers()):
+                self.chores.add(functools.partial(self._propose_request, core))
+            else:
+                doubt.remind(asyncio.get_running_loop())
+            for node in before:
+                self._show_difference(node)
+            if not self.is_in_doubt:
+                self.on_doubt()
+
+    def _settle(self, node: int) -> None:
+        if self._doubt is not None:
+            was_shown = node in self._doubt.shown
+            self._doubt.settle(node, is_peer=node != self.node)
+            if was_shown:
+                self._show_difference(node)
 
     def _compare_at(self, entry: Entry, digests: Callable[[], Digests]) -> None:
         try:
@@ -242,23 +282,28 @@ class StateComparison:
         if index == 0:
             return self._compare_at(entry, digests)
         ours = self._digests_by_index.get(index)
-        if node == self.node or ours is None:
+        if ours is None:
             return
-        was_in_doubt, self._is_requested = self.is_in_doubt, False
-        self._compare_reports(node, index, ours, theirs)
+        was_in_doubt = self.is_in_doubt
+        if node != self.node:
+            self._is_requested = False
+            self._compare_reports(node, index, ours, theirs)
+        elif theirs.get(_MIGRATION_PART) == [*ours.get(_MIGRATION_PART, ())]:  # not one of the former build
+            self._settle(node)
         if self.is_in_doubt != was_in_doubt:
             self.on_doubt()
 
     def _compare_reports(self, node: int, index: int, ours: Digests, theirs: dict[str, Any]) -> None:
         part = next((part for part, digest in sorted(ours.items()) if _differs(digest, theirs.get(part))), None)
         match self.migrated, theirs.get(_MIGRATION_PART):
-            case (count, at), [their_count, _, their_index] if their_count == count and their_index > at:
+            case (count, at), [their_count, _, their_index] if their_count == count and their_index != at:
                 if part is None:
-                    self.migrated = count, their_index
-                elif self._loop is not None:
+                    self.migrated = count, max(at, their_index)
+                    self._settle(node)
+                elif self._loop is not None and their_index > at:
                     self._loop.call_soon(self._take_state, node, their_index)
             case _:
-                pass
+                self._settle(node)
         where = "" if self._group is None else f" in group {self._group!r}"
         if part is None:
             if self._differences.pop(node, None) is not None:
@@ -289,6 +334,9 @@ class StateComparison:
 
     def _take_state(self, node: int, index: int) -> None:
         """If this fails, the difference stays reported, and the next comparison tries again."""
+        self._doubt = self._doubt or Doubt(self._ask_again)
+        self._doubt.add([node])
+        self._doubt.remind(asyncio.get_running_loop())
         if self._core is None or not (self._repair is None or self._repair.done()):
             return
         _log.warning(
@@ -300,15 +348,7 @@ class StateComparison:
         )
         with contextlib.suppress(NodeClosedError, FatalError):
             self._repair = self._core.repair(node, _REPAIR_TIMEOUT_S)
-            self._repair.add_done_callback(self._compare_again_if_failed)
-
-    def _compare_again_if_failed(self, repair: asyncio.Future[int]) -> None:
-        """An idle log has no comparisons, so the copies would differ until the next commands."""
-        if self._retry is not None:
-            self._retry.cancel()
-        if not repair.cancelled() and not isinstance(repair.exception(), NodeClosedError | FatalError | None):
-            self._retry = repair.get_loop().call_later(self._retry_pause_s, self.request)
-            self._retry_pause_s = min(2 * self._retry_pause_s, PERIOD_NS / 1e9)
+            self._repair.add_done_callback(lambda it: it.cancelled() or it.exception())
 
     def describe_part(self, part: str, ours: Sequence[int], theirs: Sequence[int]) -> str:
         """Return the name of the part, with the key of the row if exactly one row of a table differs."""

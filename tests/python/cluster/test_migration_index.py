@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import asyncio
 import contextlib
 import dataclasses
 
@@ -54,7 +55,7 @@ async def test_a_node_that_needs_the_leaders_snapshot_gets_the_leaders_index(tmp
 
 
 async def test_an_idle_cluster_repeats_a_repair_that_has_failed(tmp_path, monkeypatch, caplog):
-    monkeypatch.setattr("aioraft._comparison._RETRY_PAUSE_S", 0.01)
+    monkeypatch.setattr("aioraft._doubt._PAUSE_S", 0.01)
     async with half_upgraded(tmp_path) as cluster:
         with monkeypatch.context() as failing:
             take_state, stranger = StateComparison._take_state, 9
@@ -62,3 +63,25 @@ async def test_an_idle_cluster_repeats_a_repair_that_has_failed(tmp_path, monkey
             await cluster.restart(3)
             await until(lambda: caplog.text.count("node 1 takes the state") >= 6, "further tries")
         await until(lambda: [it.opening for it in tills(cluster)] == [20] * 3, "one state")
+
+
+@pytest.mark.parametrize("lost", ["requests", "own reports", "the peers' reports"])
+async def test_a_node_shows_its_doubt_and_asks_until_it_knows(tmp_path, monkeypatch, lost):
+    monkeypatch.setattr("aioraft._doubt._PAUSE_S", 0.05)
+    propose = StateComparison._propose
+
+    def lose(self, core, index, digests):
+        what = "requests" if index == 0 else "own reports" if self.node == 3 else "the peers' reports"
+        return asyncio.ensure_future(asyncio.sleep(0)) if what == lost else propose(self, core, index, digests)
+
+    def shown():
+        return [node.status().difference for node in cluster.nodes]
+
+    async with half_upgraded(tmp_path) as cluster:
+        copies = [node.state_machine.copies for node in cluster.nodes[:2]]
+        await until(lambda: all(it._doubt and not it.is_in_doubt for it in copies), "the first nodes have asked")
+        with monkeypatch.context() as losing:
+            losing.setattr(StateComparison, "_propose", lose)
+            await cluster.restart(3)
+            await until(lambda: shown()[2] is not None, "the doubt is shown")
+        await until(lambda: [it.opening for it in tills(cluster)] == [20] * 3 and not any(shown()), "one state")
