@@ -11,7 +11,7 @@ Needs `pip install 'aioraft[objects]'`. docs/objects.md has the guarantees, and 
 Inside, `_objects` applies log entries: it finds the command (`_methods`) that an entry names (`_headers`), and decodes
 the arguments (`_values`) by the types that the class declares (`_replicated`). `_snapshot_codec` takes and restores
 snapshots of the tables and the fields (`_fields`). `_caller` proposes the commands of a node, which this package knows
-only as a `_replica`. If a command has several versions, it proposes the newest one that every voter knows. `_remote`
+only as a `_replica`. If a command has several versions, it proposes the newest one that all members know. `_remote`
 sends a client's commands, and `_answers` checks them on the node. `_ready_made` and `_queue` have the ready-made
 objects, and `_waiting` has `Waiters` and `Watch`. `_digests` serves the comparison of the nodes' copies,
 and the check of a replay. `_gate` refuses commands for which a voter has no memory, by the estimates of `_growth`.
@@ -19,7 +19,8 @@ and the check of a replay. `_gate` refuses commands for which a voter has no mem
 `_table` has `Table`, and `_deadlines` has `Deadlines`. `_hints` reads annotations, `_shapes` describes the types in
 them, and `_composite` encodes those that msgspec does not. `_raised` brings declared exceptions to clients. When types
 change, `_stored_types` and `_logged_types` know with which shapes the snapshot and the log were written, and
-`_conversion` refuses the values or runs their `_migrations`. `_lookup` finds what a client names.
+`_conversion` refuses the values or runs their `_migrations`. `_lookup` finds what a client names. `_losses` and
+`_builds` say what another build cannot hold, by its shapes and `_traits`. `_imported` converts exported values.
 `_transactions` is a package of its own.
 
 `_turns` decides which waiters of a queue are woken. `_query_watch` follows the result of any query, which `_results`

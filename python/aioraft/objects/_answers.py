@@ -12,10 +12,12 @@ from collections.abc import Callable, Mapping
 from typing import Any
 
 from .._errors import ConfigError, MemoryLimitError, safe_repr
+from ._builds import has_unknown_fields
 from ._caller import Caller
 from ._gate import to_client
 from ._growth import check_decodable
 from ._headers import command_header
+from ._imported import Exported, convert_exported
 from ._lookup import check_generation, find_target, unknown_method_error
 from ._methods import Methods
 from ._remote import Admission
@@ -52,6 +54,11 @@ class Answers:
                 return self._channel().answer(*parts)
             case ["command", target, command, calls]:
                 return self._admit(self._target(target), command, calls, caller)
+            case ["builds", head]:
+                method = self._methods.by_head.get(head)
+                return [] if caller is None or method is None else [*caller.holders(method).items()]
+            case ["convert", target, exported]:
+                return convert_exported(self._target(target), Exported(*exported))
             case ["entries" | "trial" as kind, entries]:
                 return caller is not None and self.admits_all(entries, caller, is_trial=kind == "trial")
             case ["query", target, query, arguments, *generation] if len(generation) < 2:
@@ -67,7 +74,7 @@ class Answers:
         return find_target(self._targets, name)
 
     def admits_all(self, entries: list[bytes], caller: Caller, *, is_trial: bool = False) -> bool:
-        """Return whether every voter can apply all these commands of a client. After a trial they are not proposed."""
+        """Return whether every member can apply all these commands of a client. After a trial they are not proposed."""
         by_head = defaultdict[bytes, list[bytes]](list)
         for data in entries:
             by_head[data and data[: data[0] + 1]].append(data)
@@ -76,7 +83,7 @@ class Answers:
             for head, commands in by_head.items():
                 if head in (COMMIT, GUARDED):
                     for data in commands:
-                        if is_trial or self._channel().admission.admit(data) is not None:
+                        if is_trial or self._channel().admission.admit(data, is_unchecked=True) is not None:
                             return False
                         promised.append(data)
                 elif not self._admits_calls(head, commands, caller, is_trial=is_trial):
@@ -99,7 +106,9 @@ class Answers:
         check, start = method.signature.check, len(head)
         try:
             for data in commands:
-                check(data[start:])
+                # Only the client knows whether an unknown field has its default: it asks for the "builds".
+                if has_unknown_fields(method, data[start:], check(data[start:])) or caller.loss(method, data):
+                    return False
         except ValueError:
             return False
         caller.gate.budget.promise(commands, sizes)
@@ -126,6 +135,8 @@ class Answers:
                 if size_bytes is None:
                     return 0, []  # the client asks again
                 method.signature.read_arguments(arguments)
+                if (loss := caller.loss(method, method.head + arguments)) is not None:
+                    return 0, loss[0]
                 caller.gate.budget.promise([method.head + arguments], [size_bytes])
                 return method.version, []
         return 0, lacking[0]

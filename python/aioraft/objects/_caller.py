@@ -2,7 +2,7 @@
 
 During a rolling upgrade the nodes run different builds of the application. So each node writes a *note* into the log: a
 list of the commands and versions that its build knows (`KnownCommands`). `Caller` proposes a command in the newest
-version that every voter knows.
+version that every serving member knows, and only with values that each can hold (rule E5).
 """
 
 from __future__ import annotations
@@ -31,7 +31,7 @@ from .._pacing import UNREACHABLE_INDEX, Deadline, paced_call, pause_after_failu
 from .._status import why_no_leader
 from ._gate import Gate
 from ._levels import level_of
-from ._logged_types import LoggedTypes
+from ._logged_types import Builds, LoggedTypes
 from ._methods import Method, Methods, Versions
 from ._stored_types import GENERATION
 from ._values import decoder, encoder
@@ -58,7 +58,8 @@ class KnownCommands:
         self.initial_fields = initial_fields
         self.types = types
         self.agreed: dict[tuple[str, str], Method] = {}
-        """Caches each command's newest version once every voter knows it. Cleared when a node's commands change."""
+        """Caches each command's newest version once every serving member knows it, with the same types. Cleared when a
+        node's commands change."""
         self._own = own
 
     def note(self, node: int, *, asks: bool, gone: Sequence[int] = ()) -> bytes:
@@ -114,7 +115,7 @@ class KnownCommands:
 
 
 CHECK_AGAIN_S: Final = 0.5
-"""How often a command that waits for notes checks which voters are connected."""
+"""How often a command that waits for notes checks which members are connected."""
 
 
 class Caller:
@@ -139,6 +140,8 @@ class Caller:
         self.gate = Gate(node, (method.target for method in methods.by_head.values()), receipts)
         self._budget = self.gate.budget
         self._loop = asyncio.get_running_loop()
+        self._connected_by = self._loop.time() + node.config.election_timeout
+        """Until then, a learner without a connection may be serving: this node has only just started."""
         self._waiting: set[asyncio.Future[None]] = set()
         self._pending_note: asyncio.Future[Any] | None = None
         self._chores = chores
@@ -268,36 +271,39 @@ class Caller:
     async def negotiate_version(
         self, target: Replicated, name: str, args: tuple[Any, ...], kwargs: dict[str, Any], seconds: float | None
     ) -> tuple[Method, bytes]:
-        """Wait until every voter knows some version of a command. Return the newest such version, and a call in it."""
+        """Wait until every serving member knows some version of a command, and can hold its arguments. Return the
+        newest such version, and a call in it.
+        """
         newest, *earlier = self._methods.newest_first(target, name)
         data = newest.encode(args, kwargs)
         lacking: list[int] = []
+        loss: tuple[list[int], str] | None = None
         try:
             async with asyncio.timeout(seconds):
                 while True:
-                    voters = self._voters(newest)
-                    lacking = self._known_commands.lacking(voters, newest)
-                    if not lacking:
-                        self._known_commands.agreed[target._name, name] = newest
+                    lacking, loss = self.lacking(newest), None
+                    if not lacking and (loss := self.loss(newest, data)) is None:
                         return newest, data
-                    for method in earlier:
-                        if not self._known_commands.lacking(voters, method):
+                    for method in earlier if lacking else ():
+                        if not self.lacking(method):
                             with contextlib.suppress(TypeError):  # this version takes other arguments
-                                return method, method.encode(args, kwargs)
-                    self._request_notes(voters)
+                                call = method.encode(args, kwargs)
+                                if (loss := self.loss(method, call)) is None:
+                                    return method, call
                     with contextlib.suppress(TimeoutError):
-                        # Wait for the next entry, which may be a note. The wait is limited, because `_voters` can also
-                        # change without an entry, when a connection is lost.
+                        # Wait for the next entry, which may be a note. The wait is limited, because `_serving` can
+                        # also change without an entry, when a connection is lost.
                         async with asyncio.timeout(CHECK_AGAIN_S):
                             await self._core.wait_applied(self._core.applied)
         except TimeoutError as error:
-            raise not_sent_error(newest.signature.what, self.explain_wait(newest, lacking)) from error
+            reason = self.explain_wait(newest, lacking) if loss is None else loss[1]
+            raise not_sent_error(newest.signature.what, reason) from error
         except (FatalError, NodeClosedError) as error:  # the command has not been proposed yet
             error.outcome = Outcome.NOT_COMMITTED
             raise
 
     def explain_wait(self, method: Method, lacking: list[int]) -> str:
-        """Return why a command waits for the voters in `lacking`. A problem of the whole cluster takes precedence."""
+        """Return why a command waits for the members in `lacking`. A problem of the whole cluster takes precedence."""
         status = self._node.status()
         if status.leader is None:
             return f"there was no leader: {why_no_leader(status)}"
@@ -324,36 +330,53 @@ class Caller:
         return "; ".join(reasons)
 
     def lacking(self, method: Method) -> list[int]:
-        """Return the voters that do not know this version of a command, which a client wants to send. May be called
-        inside `apply`.
-        """
-        key = method.target._name, method.command
-        if self._known_commands.agreed.get(key) is method:
+        """Return the serving members that do not know this version of a command. May be called inside `apply`."""
+        key, known = (method.target._name, method.command), self._known_commands
+        if self.agreed.get(key) is method:
             return []
-        voters = self._voters(method)
-        lacking = self._known_commands.lacking(voters, method)
-        if lacking:
-            self._loop.call_soon(self._request_notes, voters)
-        elif method is self._methods.newest_first(method.target, method.command)[0]:
-            self._known_commands.agreed[key] = method
+        serving, absent = self._serving(method)
+        if lacking := known.lacking(serving, method):
+            self._loop.call_soon(self._request_notes, serving)
+        elif method is self._methods.newest_first(method.target, method.command)[0] and (
+            not known.types.takes_other_values(method, serving)
+        ):
+            is_lasting = not (known.lacking(absent, method) or known.types.takes_other_values(method, absent))
+            self._agree(key, method, is_lasting=is_lasting)
         return lacking
 
+    def loss(self, method: Method, data: bytes) -> tuple[list[int], str] | None:
+        """Return some serving members that cannot hold the arguments in this entry, and why; None if all can."""
+        if self.agreed.get((method.target._name, method.command)) is method:
+            return None
+        return self._known_commands.types.loss(method, data[len(method.head) :], self._serving(method)[0])
+
+    def holders(self, method: Method) -> Builds:
+        """Return the builds that must hold the arguments of a call, eldest first."""
+        return self._known_commands.types.holders(method.target._name, self._serving(method)[0])
+
     def lacking_object(self, target: Replicated) -> list[int]:
-        """Return the voters that have not reported this object."""
-        name = target._name
+        """Return the serving members that have not reported this object."""
+        name, known = target._name, self._known_commands.nodes
         if (name, "") in self.agreed or (command := next(iter(target._schema().commands), None)) is None:
             return []
         method = self._methods.newest_first(target, command)[0]
-        voters = self._voters(method)
-        if lacking := [node for node in voters if name not in self._known_commands.nodes.get(node, ())]:
-            self._loop.call_soon(self._request_notes, voters)
+        serving, absent = self._serving(method)
+        if lacking := [node for node in serving if name not in known.get(node, ())]:
+            self._loop.call_soon(self._request_notes, serving)
         else:
-            self.agreed[name, ""] = method
+            self._agree((name, ""), method, is_lasting=all(name in known[node] for node in absent))
         return lacking
 
-    def _voters(self, method: Method) -> list[int]:
-        """Return the members that must know a command before it is sent: the voters, and any member whose release of
-        aioraft is too old for it (rule R1).
+    def _agree(self, key: tuple[str, str], method: Method, *, is_lasting: bool) -> None:
+        self.agreed[key] = method
+        if not is_lasting:  # an absent learner with another build may return without a note
+            self._loop.call_later(CHECK_AGAIN_S, self.agreed.pop, key, None)
+
+    def _serving(self, method: Method) -> tuple[list[int], list[int]]:
+        """Return the members that must know a command before it is sent, and the learners that will when they return.
+
+        Voters count, and so does any member whose release of aioraft is too old for the command (rule R1). A learner
+        counts while it is connected, once it has written a note: before that it serves nothing.
 
         Further Raft groups (`Node.groups`) are created at any time, also while a node is down. So a group's commands do
         not wait for a node that is not connected and has written no note into the group's log. If that node returns
@@ -361,22 +384,25 @@ class Caller:
         runs the newer build.
         """
         members, unreachable = self._node.members(), self._node._unreachable_nodes()
-        level = level_of(method.signature.function)
+        level, noted = level_of(method.signature.function), self._known_commands.nodes
         too_old = self._node._nodes_below(level) if level else []
-        skipped = {node_id for node_id in members if node_id in unreachable} - self._known_commands.nodes.keys()
-        return [
+        is_starting = self._loop.time() < self._connected_by
+        serving = [
             node_id
             for node_id, member in members.items()
-            if node_id in too_old or (member.votes and node_id not in skipped)
+            if node_id in too_old
+            or (member.votes and node_id not in unreachable)
+            or (node_id in noted and (member.votes or member.connected or is_starting))
         ]
+        return serving, [node_id for node_id in members if node_id in noted and node_id not in serving]
 
-    def _request_notes(self, voters: list[int]) -> None:
+    def _request_notes(self, serving: list[int]) -> None:
         """Ask the other nodes to repeat their notes, if this node's note is applied and a voter's note is missing.
 
         This node may have started from a snapshot that lacks the voter's note. It asks only once.
         """
         known = self._known_commands.nodes
-        if not self._has_requested_notes and self._node.id in known and not known.keys() >= set(voters):
+        if not self._has_requested_notes and self._node.id in known and not known.keys() >= set(serving):
             self._has_requested_notes = True
             self._propose_note(asks=True)
         elif self._core.leadership[2] is not None and self._known_commands.types.needs_note(self._node.members):
@@ -424,7 +450,7 @@ def not_sent_error(what: str, reason: str) -> ProposalTimeoutError:
 
 
 def describe_unknown_version(version: int, nodes: list[int]) -> str:
-    """Return the part of an error message that says which voters run another build."""
+    """Return the part of an error message that says which members run another build."""
     migrations = ", with the migrations of its types," if version > GENERATION else ""
     names = " and ".join(f"node {node_id}" for node_id in nodes)
     return (

@@ -4,6 +4,7 @@ refuses values that would be misread.
 
 from __future__ import annotations
 
+import enum
 import functools
 from collections.abc import Callable, Mapping
 from typing import Any, Final, TypeAlias
@@ -16,7 +17,7 @@ from ._migrations import Migrations
 from ._shapes import TAG, UNSET_KEY, Shape, dump, load
 from ._values import checked_decoder, encoder, writer
 
-__all__ = ["Conversion", "TypeChanged", "first_version_of", "migrate", "newer_version_message"]
+__all__ = ["Conversion", "TypeChanged", "builtin", "first_version_of", "migrate", "newer_version_message"]
 
 Step: TypeAlias = Callable[[Any], Any]
 """Takes a stored value as builtin types, and returns it in its present form. Raises `TypeChanged`."""
@@ -112,7 +113,7 @@ class Conversion:
 
     def migrated(self, data: bytes) -> Any:
         """Return a stored value as builtin types, after the migrations of the types in it."""
-        return self._step(_builtin(data))
+        return self._step(builtin(data))
 
     @functools.cached_property
     def _read(self) -> Callable[[bytes], Any]:
@@ -194,7 +195,7 @@ class Conversion:
         steps: dict[str, Step] = {}
         for position, (key, part) in enumerate(old.parts.items()):
             new_part = None if new is None else _part_of(new, old, key, position)
-            if new is not None and old.name and new.style is not None:
+            if new is not None and old.name and new.is_record:
                 place = f"{new.name}.{key}", new
             steps[key] = self._plan(part, new_part, place, is_loose=is_loose or new_part is None)
         return _over_parts(old, steps)
@@ -233,7 +234,7 @@ class Conversion:
             self._doubts.append(f"the declaration of {new} has changed: {_remedy(place[1] if not new.name else new)}")
         if new.kind == "enum":
             return self._plan_enum_check(old, new)
-        return self._plan_field_checks(old, new) if new.style is not None else []
+        return self._plan_field_checks(old, new) if new.is_record else []
 
     def _plan_field_checks(self, old: Shape, new: Shape) -> list[Step]:
         gone = [key for key in old.parts if key not in new.parts]
@@ -273,16 +274,20 @@ class Conversion:
     def _plan_enum_check(self, old: Shape, new: Shape) -> list[Step]:
         before, now = old.detail["values"], new.detail["values"]
         names = {value: name for name, value in now.items()}
+        is_flag = new.traits.get("is_flag") or (isinstance(new.cls, type) and issubclass(new.cls, enum.Flag))
         moved = {
             value: name
             for name, value in before.items()
-            if names.get(value, name) != name and (name in now or names[value] in before)
+            if (names.get(value, name) != name and (name in now or names[value] in before))
+            or (is_flag and now.get(name, value) != value)  # an `IntFlag` also takes bits that it does not know
         }
         if not moved or not self._is_sure:
             return []
         value, name = next(iter(moved.items()))
-        message = f"the stored {new}.{name} would be read as {new}.{names[value]}: keep the values, or {_remedy(new)}"
-        return [self._refuse(message, lambda it: repr(it) in moved)]
+        misread = f"{new}.{names[value]}" if value in names else f"{new}({value})"
+        message = f"the stored {new}.{name} would be read as {misread}: keep the values, or {_remedy(new)}"
+        bits = [int(it) for it in moved if it.isdigit()] if is_flag else []
+        return [self._refuse(message, lambda it: repr(it) in moved or (type(it) is int and any(it & b for b in bits)))]
 
     def _refuse(self, message: str, applies: Callable[[Any], bool], *, sure: bool = True) -> Step:
         """Return a step that refuses the values to which a change `applies`. Unless `sure`, there may be none."""
@@ -313,7 +318,7 @@ def migrate(value: Any, name: str, migrations: Migrations, versions: range, chec
         try:
             given = encoder()(value)
             data = _encode_result(function(value))
-            is_stable = function in checked or data == _encode_result(function(_builtin(given)))
+            is_stable = function in checked or data == _encode_result(function(builtin(given)))
         except LOCAL_ERRORS:
             raise
         except Exception as error:
@@ -324,7 +329,7 @@ def migrate(value: Any, name: str, migrations: Migrations, versions: range, chec
                 "the value, for example with uuid.uuid5, and use no clock"
             )
         checked.add(function)
-        value = _builtin(data)
+        value = builtin(data)
         if version + 1 < versions.stop and _is_map(value):
             value.pop(TAG, None)
     return value
@@ -336,7 +341,7 @@ def _encode_result(value: object) -> bytes:
     if style_of(kind) is None:
         return encoder()(value)
     data = _writer_of(kind)(value)
-    fields = _builtin(data)
+    fields = builtin(data)
     return encoder()({TAG: kind.__name__.partition("[")[0], **fields}) if _is_map(fields) else data
 
 
@@ -345,7 +350,8 @@ def _writer_of(kind: type) -> Callable[[object], bytes]:
     return writer(kind)
 
 
-def _builtin(data: bytes) -> Any:
+def builtin(data: bytes) -> Any:
+    """Decode a value as builtin types."""
     return _any_decoder()(data)
 
 

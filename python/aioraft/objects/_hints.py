@@ -17,6 +17,7 @@ from .._errors import ConfigError
 __all__ = [
     "Field",
     "Style",
+    "constant",
     "fields_of",
     "fill_in",
     "hints_of",
@@ -137,6 +138,11 @@ class _Constant:
 
     def __call__(self) -> Any:
         return copy.deepcopy(self.value)
+
+
+def constant(value: object) -> Callable[[], Any]:
+    """Return a `Field.default` that is the same on all nodes."""
+    return _Constant(value)
 
 
 def _is_constant(factory: Any) -> bool:

@@ -11,18 +11,37 @@ from __future__ import annotations
 from collections.abc import Callable, Container, Iterable, Mapping, Sequence
 from typing import TYPE_CHECKING, Any, TypeAlias
 
+from ._builds import describe_loss, losses_of_call
 from ._conversion import TypeChanged
-from ._stored_types import Described, generation_of, types_of, upgrade_of
+from ._stored_types import (
+    Described,
+    can_follow,
+    generation_of,
+    missed_deployment_error,
+    stored_types,
+    types_of,
+    upgrade_of,
+)
 
 if TYPE_CHECKING:
     from ._methods import Method
     from ._replicated import Replicated
 
-__all__ = ["LoggedTypes"]
+__all__ = ["Builds", "LoggedTypes", "later_builds"]
 
 Builds: TypeAlias = dict[Described, list[int]]
 """The nodes that run each build of an object, eldest build first. The last build of a generation stays without nodes,
 because an entry that was under way may still need its shapes."""
+
+
+def later_builds(builds: Builds, node: int, own: Described) -> list[Described]:
+    """Return the builds that were deployed while `node` ran the build `own`.
+
+    They wait before they write what this node cannot hold, unless it is an absent learner. If it meets such a value
+    all the same, it must stop: its copy would lack a field, also after its upgrade (rule E5).
+    """
+    later = [*builds][[*builds].index(own) + 1 :] if node in builds.get(own, ()) else []
+    return [it for it in later if stored_types(it).has_all_arguments]  # former releases do not wait
 
 
 class LoggedTypes:
@@ -103,7 +122,35 @@ class LoggedTypes:
         nodes = " and ".join(f"node {node}" for node in self._builds[method.target._name][builds[0]])
         return None if reason is None else f"the types differ from those of {nodes or 'the log'}: {reason}"
 
-    def decoder(self, method: Method) -> Callable[[bytes], Sequence[Any]]:
+    def holders(self, name: str, members: Container[int]) -> Builds:
+        """Return the builds of an object that these members run, except those that were deployed by mistake."""
+        builds = {it: nodes for it, nodes in self._builds.get(name, {}).items() if nodes}
+        running = {it: [node for node in nodes if node in members] for it, nodes in builds.items()}
+        return {it: nodes for it, nodes in running.items() if nodes and can_follow(next(iter(builds)), it)}
+
+    def takes_other_values(self, method: Method, members: Container[int]) -> bool:
+        """Whether each call of `method` needs a look at its `loss`."""
+        schema = method.target._schema()
+        return self._has_others and any(
+            upgrade_of(it, schema).takes_other_values(method.key) for it in self.holders(method.target._name, members)
+        )
+
+    def loss(self, method: Method, arguments: bytes, members: Container[int]) -> tuple[list[int], str] | None:
+        """Return some of `members` that cannot hold these arguments, and why; None if all can (rule E5)."""
+        if not self.takes_other_values(method, members):
+            return None
+        holders, own = self.holders(method.target._name, members), self.own[method.target._name]
+        is_elder = True
+        for holder, nodes in holders.items():
+            is_elder &= holder != own
+            # A client may have sent a field of any of these builds.
+            for sender in dict.fromkeys([own, *holders]):
+                for loss in losses_of_call(method, arguments, holder, sender=sender, is_elder=is_elder):
+                    if loss.kind == "dropped" or (sender == own != holder and not loss.is_silent):
+                        return nodes, describe_loss(nodes, loss)
+        return None
+
+    def decoder(self, method: Method, node: int) -> Callable[[bytes], Sequence[Any]]:
         """Return the decoder for the arguments in the next entries of `method`. It may raise `TypeChanged`."""
         schema, decode = method.target._schema(), method.signature.decode
         builds = self._candidates(method)
@@ -117,12 +164,18 @@ class LoggedTypes:
             if not upgrade.is_same
         ]
         conversions = [conversion for conversion in conversions if conversion.is_needed]
-        if refusal is None and not conversions:
+        own = self.own[method.target._name]
+        later = later_builds(self._builds.get(method.target._name, {}), node, own)
+        later = [it for it in later if upgrade_of(it, schema).takes_other_values(method.key)]
+        if refusal is None and not conversions and not later:
             return decode
 
         def convert_and_decode(data: bytes) -> Sequence[Any]:
             if refusal is not None:
                 raise TypeChanged(f"the log holds commands of {method.target._name!r} with other types: {refusal}")
+            for loss in (it for sender in later for it in losses_of_call(method, data, own, sender=sender)):
+                if loss.kind == "dropped":
+                    raise missed_deployment_error(loss.problem)
             for conversion in conversions:
                 data = conversion.convert(data)
             return decode(data)

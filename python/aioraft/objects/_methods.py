@@ -58,6 +58,11 @@ class Method:
         self.short_growth_bytes = growth.most_bytes(SHORT_BYTES)
         """What an entry of at most `short_bytes` counts for. Most entries are that short."""
 
+    @property
+    def key(self) -> str:
+        """Its name in `ObjectTypes.arguments`."""
+        return f"{self.command}/{self.declared_version}"
+
     def encode(self, args: tuple[Any, ...], kwargs: dict[str, Any]) -> bytes:
         """Encode a call as the data of a log entry. Raises TypeError if the command does not take these arguments."""
         if self.is_former and self.signature.has_migrations:

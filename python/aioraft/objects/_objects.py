@@ -122,10 +122,10 @@ class Objects(StateMachine[Any]):
         self._known_commands = KnownCommands(
             self._methods.versions(), InitialFields(self.targets), LoggedTypes(self.targets)
         )
+        self.copies = StateComparison(_describe(self.targets), self._known_commands.encode_report, self._find_key)
         self._known_commands.types.on_change = self._update_decoders
         if any(method.is_former for method in self._methods.by_head.values()):
             self._update_decoders()
-        self.copies = StateComparison(_describe(self.targets), self._known_commands.encode_report, self._find_key)
         self._answers = Answers(self.targets, self._methods, self.channel)
         self.results = Results()
         self.client_waits = ClientWaits(self._answers, self.results)
@@ -218,7 +218,7 @@ class Objects(StateMachine[Any]):
         """As `restore`. Other tasks may run between the steps: only the last one changes the state."""
         if self.replay is not None:
             self.replay.on_restoring()
-        with contextlib.closing(StagedSnapshot(self.targets)) as staged:
+        with contextlib.closing(StagedSnapshot(self.targets, self.copies.node)) as staged:
             for _ in staged.read(data):
                 if self.caller is not None:
                     self.caller.gate.applied(())
@@ -306,7 +306,7 @@ class Objects(StateMachine[Any]):
     def _update_decoders(self) -> None:
         for head, method in self._methods.by_head.items():
             call, _, *rest = self._dispatch_info[head]
-            self._dispatch_info[head] = call, self._known_commands.types.decoder(method), *rest
+            self._dispatch_info[head] = call, self._known_commands.types.decoder(method, self.copies.node), *rest
 
     def _mismatch_error(self, data: bytes, error: Exception) -> ObjectsMismatch:
         if isinstance(error, TypeChanged):

@@ -12,7 +12,7 @@ import functools
 import math
 import time
 import typing
-from collections.abc import Awaitable, Callable, Coroutine, Mapping, Sequence
+from collections.abc import Awaitable, Callable, Coroutine, Iterable, Mapping, Sequence
 from typing import TYPE_CHECKING, Any, Final, Never, TypeAlias, TypeVar, cast
 
 from .._config import DEFAULT_TIMEOUT, Timeout, check_timeout, resolve_timeout
@@ -32,15 +32,18 @@ from .._errors import (
 )
 from .._outcomes import DeclinedError, await_query
 from .._pacing import Deadline, paced_call, pause_after_failures
+from ._builds import why_not_held
 from ._caller import CHECK_AGAIN_S, describe_unknown_version, not_sent_error
+from ._conversion import builtin
 from ._gate import from_node
 from ._hints import parameters
+from ._imported import Converted, Exported
 from ._lookup import OTHER_GENERATION
 from ._methods import Method
 from ._raised import revive
 from ._remote_wait import RemoteWait
 from ._replicated import check_object_name, check_objects, check_target, schema_of
-from ._stored_types import types_of
+from ._stored_types import Described, types_of
 from ._values import decoder, encoder
 
 if TYPE_CHECKING:
@@ -210,6 +213,7 @@ class Remote:
                 deadline = Deadline(None if seconds is None else max(0.0, seconds - (time.monotonic() - began)))
                 try:
                     if not await admission.admits(data, deadline.seconds()):
+                        await self.wait_until_held(calls.items(), deadline)
                         method = await self._wait_for_admission(calls, deadline)
                 except ReadTimeoutError as error:
                     raise not_sent_error(method.signature.what, str(error)) from error
@@ -250,12 +254,38 @@ class Remote:
         try:
             if self._trial is not None and await self._trial.admits(method.head + calls[method], deadline.seconds()):
                 return method
+            await self.wait_until_held(calls.items(), deadline)
             return await self._wait_for_admission(calls, deadline)
         except ReadTimeoutError as error:
             raise not_sent_error(method.signature.what, str(error)) from error
         except ConfigError as error:
             self.follow_generation(target, method.generation, error)
             return await self.negotiate_version(target, name, args, kwargs, deadline)
+
+    async def wait_until_held(self, calls: Iterable[tuple[Method, bytes]], deadline: Deadline) -> None:
+        """Wait until every serving member can hold the arguments of these calls (rule E5). Raises TypeError if all of
+        them would drop a field. The node cannot judge that: it does not know the defaults of this client's types.
+        """
+        known: dict[Method, list[tuple[Described, list[int]]]] = {}
+        for method, arguments in calls:
+            poll, reason, what = Poll(self, CHECK_AGAIN_S), None, method.signature.what
+            while method not in known or (reason := why_not_held(method, arguments, known[method])) is not None:
+                try:
+                    _, answer = await poll.next(encoder()(("builds", method.head)), deadline)
+                except ConfigError:  # the node runs a former release
+                    return
+                except TimeoutError as error:
+                    raise not_sent_error(what, reason or str(error)) from error
+                except (FatalError, NodeClosedError) as error:  # the command has not been proposed yet
+                    error.outcome = Outcome.NOT_COMMITTED
+                    raise
+                known[method] = builtin(answer)
+
+    async def convert_exported(self, target: Replicated, exported: Exported) -> Converted:
+        """Have the node convert values to its types."""
+        question = encoder()(("convert", target._name, exported))
+        _, answer = await await_query(self.core.query(question, OBJECT, True, self._config.read_timeout))
+        return Converted(*builtin(answer))
 
     def generation(self, target: Replicated) -> int:
         types = types_of(target._schema())

@@ -700,7 +700,7 @@ class Signature:
         self.decode: Callable[[bytes], Sequence[Any]] = decoder(arguments)
         self.check = _checking(self.decode, arguments)
         """As `decode`, for arguments that are not in the log yet."""
-        self._write = writer(arguments, ARGUMENT_LEVELS_MAX, keeps_unset=True)
+        self.write_arguments = writer(arguments, ARGUMENT_LEVELS_MAX, keeps_unset=True)
         self.write = writer(self.hint)
         """Encodes a result."""
         self.read: Callable[[bytes], Any] = decoder(self.hint)
@@ -716,7 +716,7 @@ class Signature:
         rest = None if kwargs else self._missing_defaults.get(len(args))
         args = self._bind_arguments(args, kwargs) if rest is None else args + rest
         try:
-            data = self._write(args)
+            data = self.write_arguments(args)
             if len(data) > SMALL_BYTES:
                 check_decodable(data, self.what)
             self.check(data)  # check now that the nodes will be able to decode it

@@ -23,13 +23,25 @@ from .._errors import ConfigError
 from ._hints import Field, Style, fields_of, fill_in, msgspec, style_of
 from ._migrations import Migrations, label_of, migrations_of
 
-__all__ = ["TAG", "UNSET_KEY", "Shape", "dump", "form", "is_text_class", "load", "shape_of"]
+__all__ = ["TAG", "UNSET_KEY", "Shape", "Traits", "dump", "form", "is_text_class", "load", "shape_of"]
 
 TAG: Final = "_type"
 """In a union of several records, each value has the name of its class under this key."""
 
 UNSET_KEY: Final = "_unset"
 """A model lists the fields under this key that are not in its `model_fields_set`."""
+
+
+class Traits(typing.TypedDict, total=False):
+    """What decides, beside its shape, which values a type can hold."""
+
+    defaults: dict[str, bytes | None]
+    """The fields of a record that a value may lack, each with its default if that can be encoded."""
+    unknown: Literal["kept", "refused"]
+    """What a record does with unknown fields, unless it drops them."""
+    is_flag: bool
+    limits: dict[str, Any]
+    """The arguments of a `msgspec.Meta`."""
 
 
 @dataclasses.dataclass(eq=False, repr=False)
@@ -46,6 +58,9 @@ class Shape:
     """The fields of a record by their keys. Other parts by their positions."""
     detail: dict[str, Any] = dataclasses.field(default_factory=dict[str, Any])
     """The "values" of an enum or literal, the "tag" of a Struct, and the "defaults" that it leaves out."""
+
+    traits: Traits = dataclasses.field(default_factory=Traits)
+    """Only shapes that were loaded have them: see `_traits`."""
 
     # The rest is not stored. Only the shapes of this build's own types have it.
 
@@ -64,6 +79,10 @@ class Shape:
     def members(self) -> list[Shape]:
         """The members of a union; for other types, the type itself."""
         return list(self.parts.values()) if self.kind == "union" else [self]
+
+    @property
+    def is_record(self) -> bool:
+        return self.kind in ("record", "row")
 
     @property
     def records(self) -> list[Shape]:

@@ -12,6 +12,7 @@ from .._memory import is_half_used
 from .._snapshots import _CHUNK, OBJECTS_MAGIC, _is
 from ._conversion import TypeChanged
 from ._fields import Fields, InitialFields, encode_migrated
+from ._logged_types import later_builds
 from ._replicated import Replicated
 from ._stored_types import Upgrade, types_of, upgrade_of
 from ._table import Table
@@ -29,8 +30,9 @@ _ROWS_AT_ONCE: Final = 100
 class StagedSnapshot:
     """Call `read`, then `install` without a turn of the event loop in between, and always `close`."""
 
-    def __init__(self, targets: Mapping[str, Replicated]) -> None:
+    def __init__(self, targets: Mapping[str, Replicated], node: int) -> None:
         self._targets = targets
+        self._node = node
         self._tables: list[Table[Any, Any]] = [
             getattr(target, table) for target in targets.values() for table in target._schema().tables
         ]
@@ -79,13 +81,15 @@ class StagedSnapshot:
             self.head = decoder(Any)(beginning[len(OBJECTS_MAGIC) :])
         else:
             self.machine = chain([beginning], data)
-        described = (self.head or {}).get("types", {}).get("own", {})
+        described, builds = ((self.head or {}).get("types", {}).get(part, {}) for part in ("own", "nodes"))
         # An object can have several names, and the snapshot may know only some of them.
         names = {id(target): name for name, target in self._targets.items()}
         names |= {id(self._targets[name]): name for name in described if name in self._targets}
         for key, name in names.items():
             target = self._targets[name]
-            self._readers[key] = _ObjectReader(name, target, upgrade_of(described.get(name), target._schema()))
+            reader = self._readers[key] = _ObjectReader(name, target, upgrade_of(described.get(name), target._schema()))
+            later = later_builds(dict(builds.get(name, ())), self._node, types_of(target._schema()).described)
+            reader.may_drop = described.get(name) not in later
         if self.head is not None:
             yield from self._read_objects(data)
         for reader in self._readers.values():
@@ -129,6 +133,8 @@ class _ObjectReader:
 
     def __init__(self, name: str, target: Replicated, upgrade: Upgrade) -> None:
         self.alarm: float | None = None
+        self.may_drop = True
+        """Whether a field that this build lacks counts as removed."""
         self._name = name
         self._tables = {table: getattr(target, table)._stage() for table in target._schema().tables}
         self._target = target
@@ -148,6 +154,7 @@ class _ObjectReader:
                 self.read_rows(name, field, list(found), list(map(encoder(), found.values())))
             else:
                 self._check_known(name, field, ("", *schema.fields))  # "" has the result of `Replicated.save`
+                self._upgrade.check_whole(field, () if self.may_drop else [data])
                 self._fields[field] = self._upgrade.field(field, data)
 
     def read_rows(self, name: str, table: str, keys: list[Any], values: list[bytes]) -> None:
@@ -157,6 +164,7 @@ class _ObjectReader:
             self._values.setdefault(table, {}).update(rows)
             return
         self._check_known(name, table, self._target._schema().tables)
+        self._upgrade.check_whole(table, () if self.may_drop else values)
         self._tables[table]._restore(*self._upgrade.rows(table, keys, values))
 
     def prepare_load(self) -> Iterator[None]:

@@ -5,17 +5,31 @@ written (`Upgrade`). Notes and snapshots carry the types as bytes, under keys th
 from __future__ import annotations
 
 import functools
+from collections.abc import Iterable
 from typing import TYPE_CHECKING, Any, Final, TypeAlias, cast
 
-from ._conversion import Conversion, TypeChanged, first_version_of, migrate, newer_version_message
+from ._conversion import Conversion, TypeChanged, builtin, first_version_of, migrate, newer_version_message
+from ._losses import losses
 from ._migrations import migrations_of
 from ._shapes import Shape, dump, load, shape_of
+from ._traits import add_traits, traits_in
 from ._values import decoder, encoder
 
 if TYPE_CHECKING:
     from ._replicated import Schema
 
-__all__ = ["GENERATION", "Described", "ObjectTypes", "Upgrade", "generation_of", "types_of", "upgrade_of"]
+__all__ = [
+    "GENERATION",
+    "Described",
+    "ObjectTypes",
+    "Upgrade",
+    "can_follow",
+    "generation_of",
+    "missed_deployment_error",
+    "stored_types",
+    "types_of",
+    "upgrade_of",
+]
 
 GENERATION: Final = 2**48
 """An object's *generation* is the number of migrations of all its types. An entry names the version of its command
@@ -25,7 +39,7 @@ does not know the command."""
 Described: TypeAlias = bytes | None
 """The encoded `ObjectTypes` of some build. None if its release of aioraft stores no types."""
 
-_WITHOUT_TYPES: Final[dict[str, Any]] = {"version": 1, "shapes": [{}, {}, {}]}
+_WITHOUT_TYPES: Final[dict[str, Any]] = {"generation": 0, "version": 1, "shapes": [{}, {}, {}]}
 
 
 class ObjectTypes:
@@ -55,13 +69,33 @@ class ObjectTypes:
     @functools.cached_property
     def described(self) -> bytes:
         seen: dict[Shape, int] = {}
-        # Arguments of builtin types are left out: a decoder notices each change of them.
-        arguments = {name: it for name, it in self.arguments.items() if any(part.name for part in it.walk())}
-        shapes = [
-            {name: dump(shape, seen) for name, shape in section.items()}
-            for section in (self.state, self.keys, arguments)
-        ]
-        return encoder()({"generation": self.generation, "version": self.version, "shapes": shapes})
+        # Former releases read three sections, without the arguments of builtin types: a decoder notices their changes.
+        named = {name: it for name, it in self.arguments.items() if any(part.name for part in it.walk())}
+        others = {name: it for name, it in self.arguments.items() if name not in named and it.parts}
+        sections = self.state, self.keys, named, others
+        shapes = [{name: dump(shape, seen) for name, shape in section.items()} for section in sections]
+        traits = [{name: found for name, it in section.items() if (found := traits_in(it))} for section in sections]
+        return encoder()({"generation": self.generation, "version": self.version, "shapes": shapes, "traits": traits})
+
+
+class StoredTypes:
+    """The `ObjectTypes` of any build, as that has described them."""
+
+    def __init__(self, described: Described) -> None:
+        stored: Any = _WITHOUT_TYPES if described is None else decoder(Any)(described)
+        seen: list[Shape] = []
+        sections = [{name: load(dumped, seen) for name, dumped in section.items()} for section in stored["shapes"]]
+        no_traits: Any = [{}] * len(sections)
+        for section, traits in zip(sections, stored.get("traits", no_traits), strict=True):
+            for name, shape in section.items():
+                add_traits(shape, traits.get(name, {}))
+        self.state, self.keys, self.named_arguments, *others = sections
+        self.arguments = self.named_arguments | (others[0] if others else {})
+        self.has_all_arguments = bool(others)
+        self.generation: int = stored["generation"]
+        self.version: int = stored["version"]
+        self.form = encoder()((self.generation, self.version, stored["shapes"][:3]))
+        """Equal for two builds that encode all values alike."""
 
 
 @functools.cache
@@ -70,9 +104,24 @@ def types_of(schema: Schema) -> ObjectTypes:
 
 
 @functools.cache
+def stored_types(described: Described) -> StoredTypes:
+    return StoredTypes(described)
+
+
 def generation_of(described: Described) -> int:
-    generation: int = 0 if described is None else decoder(Any)(described)["generation"]
-    return generation
+    return stored_types(described).generation
+
+
+@functools.cache
+def can_follow(eldest: Described, later: Described) -> bool:
+    """Whether a later build accepts the state of the eldest one. Otherwise it was deployed by mistake, and stops."""
+    old, new = stored_types(eldest), stored_types(later)
+    pairs = [(old.state, new.state), (old.keys, new.keys), (old.named_arguments, new.arguments)]
+    return new.version > old.version or not any(
+        Conversion(before[name], after[name], name, {}).refusals
+        for before, after in pairs
+        for name in before.keys() & after
+    )
 
 
 class Upgrade:
@@ -81,17 +130,16 @@ class Upgrade:
     def __init__(self, described: Described, schema: Schema) -> None:
         self._schema = schema
         own = self._own = types_of(schema)
-        self.is_same = described == own.described or (described is None and own.generation == 0)
-        stored: Any = _WITHOUT_TYPES if described is None else decoder(Any)(described)
-        seen: list[Shape] = []
-        self._state, self._keys, self._arguments = (
-            {name: load(dumped, seen) for name, dumped in section.items()} for section in stored["shapes"][:3]
-        )
-        self.version: int = stored["version"]
+        stored = self._stored = stored_types(described)
+        self.is_same = stored.form == stored_types(own.described).form or (described is None and own.generation == 0)
+        self._state, self._keys, self._arguments = stored.state, stored.keys, stored.named_arguments
+        self.version = stored.version
         """The version of the object's own class in that build."""
         self.migrates_object = self.version < own.version
         self.tables = list(own.keys if described is None else self._keys)
         self._conversions: dict[tuple[str, bool], Conversion] = {}
+        self._declared: dict[str, Shape | None] = dict(stored.arguments)
+        self._differences: dict[str, bool] = {}
 
     @functools.cached_property
     def refusal(self) -> str | None:
@@ -153,6 +201,44 @@ class Upgrade:
             self._conversions[key] = Conversion(stored, own, what, self._own.named, is_sure=is_sure)
         return self._conversions[key]
 
+    def declared_arguments(self, name: str) -> Shape | None:
+        """Return the shape that the command `name`, such as "put/1", takes in that build; None if it is not known."""
+        if name not in self._declared:
+            self._declared[name] = None if self._stored.has_all_arguments or self.is_same else self._infer(name)
+        return self._declared[name]
+
+    def _infer(self, name: str) -> Shape:
+        """A former release has not stored builtin arguments. Assume that they have changed as the state has."""
+        pairs = [(own, self._state.get(field, own)) for field, own in self._own.state.items()]
+        pairs += [(own, self._keys.get(table, own)) for table, own in self._own.keys.items()]
+        pairs += [it for own, old in pairs for it in zip(own.parts.values(), old.parts.values(), strict=False)]
+        before = {str(own): old for own, old in pairs if dump(own, {}) != dump(old, {})}
+        inferred = load(dump(self._own.arguments[name], {}), [])
+        for shape in [it for it in inferred.walk() if it.kind != "union"]:
+            shape.parts = {key: before.get(str(part), part) for key, part in shape.parts.items()}
+        return inferred
+
+    def takes_other_values(self, name: str) -> bool:
+        """Whether that build declares the arguments of the command `name` otherwise than this one."""
+        if name not in self._differences:
+            theirs, own = self.declared_arguments(name), stored_types(self._own.described).arguments.get(name)
+            self._differences[name] = (theirs is not None and own is not None) and (
+                dump(theirs, {}) != dump(own, {})
+                or (
+                    self._stored.has_all_arguments
+                    and [it.traits for it in theirs.walk()] != [it.traits for it in own.walk()]
+                )
+            )
+        return self._differences[name]
+
+    def check_whole(self, name: str, values: Iterable[bytes]) -> None:
+        """Raise `TypeChanged` if this build would drop a part of a field's value, or of values in a table."""
+        sent, held = self._state.get(name), stored_types(self._own.described).state.get(name)
+        if sent is not None and held is not None and not self.is_same:
+            for loss in (it for data in values for it in losses(builtin(data), sent, held, name)):
+                if loss.kind == "dropped":
+                    raise missed_deployment_error(loss.problem)
+
     def migrate_object(self, values: dict[str, Any], version: int) -> dict[str, Any]:
         """Run the migrations of the object's class from that build's version to `version`."""
         if version <= self.version:
@@ -163,6 +249,13 @@ class Upgrade:
         if type(result) is not dict:
             raise TypeChanged(f"a migration of {own.name} must return a dict of its fields and tables: correct it")
         return cast("dict[str, Any]", result)
+
+
+def missed_deployment_error(problem: str) -> TypeChanged:
+    return TypeChanged(
+        f"this build {problem}, which a later build has written while this node was away: start this node with that "
+        "build. Nothing is lost"
+    )
 
 
 @functools.cache

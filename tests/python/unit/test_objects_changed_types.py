@@ -87,6 +87,7 @@ sources = pytest.mark.parametrize("source", ["snapshot", "log"])
 
 Start, Stop = record("Start", job=int), record("Stop", job=int)
 Size = functional(enum.Enum, "Size", "S L")
+Right = functional(enum.Flag, "Right", "READ WRITE")
 Place = functional(NamedTuple, "Place", [("shelf", int), ("box", int)])
 Sparse = msgspec.defstruct("Sparse", [("count", int, 1)], omit_defaults=True)
 
@@ -99,6 +100,7 @@ COMPATIBLE: dict[str, tuple[Any, Any, Any, str]] = {
     "a narrower type that fits": (Item | None, BOLT, Item, "count=7"),
     "a model": (Item, BOLT, pydantic.create_model("Item", name=(str, ...), count=(int, 0)), "count=7"),
     "a new member of an enum": (Size, Size.L, functional(enum.Enum, "Size", "S L XL"), "Size.L"),
+    "a new flag": (Right, ~Right(0), functional(enum.Flag, "Right", "READ WRITE ADMIN"), "READ|WRITE"),
     "a union": (Stop, Stop(1), Start | Stop, "Stop(job=1)"),
     "a member that is not stored": (Start | Stop, Stop(1), Stop, "Stop(job=1)"),
     "a type for what had none": (Any, BOLT, Item, "count=7"),
@@ -127,6 +129,8 @@ INCOMPATIBLE: dict[str, tuple[Any, Any, Any, str]] = {
     "nested": (list[Item | None], [BOLT], list[record(name=str, n=(int, 0)) | None], r"Item.count is gone"),  # type: ignore[misc]
     "builtin": (int, 7, str, r"Dict._items was int and is str now: name the new type"),
     "renumbered": (Size, Size.L, functional(enum.Enum, "Size", "S M L"), r"Size.L would be read as Size.M"),
+    "renumbered flag": (Right, ~Right(0), functional(enum.Flag, "Right", "READ ADMIN WRITE"), r"read as Right.ADMIN"),
+    "moved bit": (Right, ~Right(0), functional(enum.IntFlag, "Right", {"READ": 1, "WRITE": 4}), r"as Right\(2\)"),
     "no such member": (Size, Size.L, functional(enum.Enum, "Size", "S"), r"Size has changed.*\(Size, version=2\)"),
     "reordered": (Place, Place(1, 2), functional(NamedTuple, "Place", [("box", int), ("shelf", int)]), r"Place.shelf"),
     "left the union": (Start | Stop, Stop(1), Start, r"keep Stop in the union"),

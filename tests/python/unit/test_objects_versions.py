@@ -107,6 +107,7 @@ async def test_a_node_stops_at_an_unknown_command() -> None:
         late = await cluster.add()
         with pytest.raises(aioraft.FatalError, match="this node does not know 'it/limit/1'"):
             await late.wait_stopped()
+        await New.on(cluster.nodes[1], "it").limit(5)  # once the learner counts as absent
         assert await New.on(cluster.nodes[1], "it").add(9) == 5
 
 

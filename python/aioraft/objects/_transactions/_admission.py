@@ -6,6 +6,7 @@ from typing import TYPE_CHECKING, Final
 
 from ..._errors import ConfigError, ProposalTooLargeError
 from ..._memory import ROW_BYTES
+from .._builds import has_unknown_fields
 from .._growth import check_decodable
 from .._headers import split_header
 from .._lookup import check_generation, find_target
@@ -17,13 +18,13 @@ if TYPE_CHECKING:
     from .._methods import Method, Methods
     from ._ledger import Host, Step
 
-__all__ = ["Admission", "own_command_error"]
+__all__ = ["Admission", "own_command_error", "steps_of"]
 
 _RECEIPT_BYTES_MAX: Final = 3 * ROW_BYTES + RESULT_BYTES_MAX
 
 
 class Admission:
-    """An entry that some voter could not apply, or has no memory for, would stop that voter."""
+    """An entry that some member could not apply, or has no memory for, would stop that member."""
 
     def __init__(self, host: Host, methods: Methods, caller: Caller) -> None:
         self._host = host
@@ -34,10 +35,12 @@ class Admission:
         """Return the bytes that an entry counts for while it is in flight, or why it has to wait. Raises
         `MemoryLimitError`.
         """
-        steps = [(self._method(data), data) for data in _steps_of(record)]
-        for method, _ in steps:
+        steps = [(self._method(data), data) for data in steps_of(record)]
+        for method, data in steps:
             if lacking := self._caller.lacking(method):
                 return self._caller.explain_wait(method, lacking)
+            if (loss := self._caller.loss(method, data)) is not None:
+                return loss[1]
         for name, _, _ in record.reads if isinstance(record, Commit) else ():
             if name != RECEIPTS and (lacking := self._caller.lacking_object(find_target(self._host.targets, name))):
                 return f"node {lacking[0]} has not reported the object {name!r}: start it with this build"
@@ -45,8 +48,11 @@ class Admission:
         size_bytes = self._caller.gate.check_together(what, steps, 0 if record.key is None else _RECEIPT_BYTES_MAX)
         return "earlier commands may take the memory that is left" if size_bytes is None else size_bytes
 
-    def admit(self, data: bytes) -> str | None:
-        """Reserve memory for a client's entry, or return why it has to wait. Raises if it is invalid."""
+    def admit(self, data: bytes, *, is_unchecked: bool = False) -> str | None:
+        """Reserve memory for a client's entry, or return why it has to wait. Raises if it is invalid.
+
+        `is_unchecked`: the client has not compared its values with the types of the members.
+        """
         head, body = split_header(data)
         check_decodable(body, "a transaction")
         record: Commit | Guarded = decoder_of(tuple[Commit] if head == COMMIT else tuple[Guarded])(body)[0]
@@ -55,10 +61,12 @@ class Admission:
         if isinstance(verdict := self.check_own(record), str):
             return verdict
         decode = self.check_step if isinstance(record, Commit) else self._decode
-        for step in _steps_of(record):
+        for step in steps_of(record):
             method = self._method(step)
             check_generation(method.target, method.generation)
-            decode(step)
+            _, arguments = decode(step)
+            if is_unchecked and has_unknown_fields(method, step[len(method.head) :], arguments):
+                return "it has a field that this node does not know"
         self._caller.gate.budget.promise([data], [verdict])
         return None
 
@@ -85,7 +93,7 @@ class Admission:
         return self._methods.by_head[head]
 
 
-def _steps_of(record: Commit | Guarded) -> list[bytes]:
+def steps_of(record: Commit | Guarded) -> list[bytes]:
     return record.steps if isinstance(record, Commit) else [record.step]
 
 

@@ -18,9 +18,10 @@ from ..._outcomes import DeclinedError, await_query, error_of, of_error
 from ..._pacing import Deadline
 from .._caller import CHECK_AGAIN_S, not_sent_error
 from .._gate import from_node
+from .._headers import split_header
 from .._stored_types import types_of
 from .._values import encoder
-from ._admission import Admission
+from ._admission import Admission, steps_of
 from ._lines import Lines
 from ._reader import Reader
 from ._records import COMMIT, GUARDED, Ask, Commit, Decision, Guarded, Read, Reading, Receipt, decoder_of
@@ -162,6 +163,7 @@ class RemoteChannel(Channel):
         self._remote = remote
         self._agreed: dict[tuple[int, str], Method] = {}
         """The commands whose newest version was admitted before, by `id(object)` and their names."""
+        self._by_head: dict[bytes, Method] = {}
 
     def generation(self, target: Replicated) -> int:
         return self._remote.generation(target)
@@ -177,6 +179,7 @@ class RemoteChannel(Channel):
         self, target: Replicated, command: str, args: tuple[Any, ...], kwargs: dict[str, Any], deadline: Deadline
     ) -> Method:
         method = await self._remote.negotiate_version(target, command, args, kwargs, deadline)
+        self._by_head[method.head] = method
         if method.declared_version == max(target._schema().commands[command]):
             self._agreed[id(target), command] = method
         return method
@@ -204,6 +207,8 @@ class RemoteChannel(Channel):
             result = None
         if result is None:
             self._agreed.clear()
+            steps = [(self._by_head[head], arguments) for head, arguments in map(split_header, steps_of(record))]
+            await self._remote.wait_until_held(steps, deadline)
             await self._wait_for_admission(what, data, deadline)
             _, result = await self._send(data, holding, deadline, is_unchecked=False)
         return decoder_of(Decision | bool if isinstance(record, Commit) else Receipt | str)(result)

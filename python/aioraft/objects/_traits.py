@@ -1,0 +1,56 @@
+"""The *traits* of a type: what decides, beside its shape, which values a build can hold. They are its defaults, whether
+it keeps unknown fields, and its constraints. A build stores them beside its shapes, where former releases ignore them.
+"""
+
+from __future__ import annotations
+
+import enum
+from collections.abc import Mapping
+from typing import Any, Final
+
+from ._hints import Field, constant, msgspec
+from ._shapes import Shape, Traits
+from ._values import writer
+
+__all__ = ["add_traits", "traits_in"]
+
+_LIMITS: Final = ("gt", "ge", "lt", "le", "multiple_of", "pattern", "min_length", "max_length")
+
+
+def traits_in(root: Shape) -> dict[int, Traits]:
+    """Return the traits of the parts of one of this build's types, by their positions in `Shape.walk`."""
+    return {position: traits for position, part in enumerate(root.walk()) if (traits := _traits_of(part))}
+
+
+def _traits_of(shape: Shape) -> Traits:
+    traits = Traits()
+    if shape.style is not None:
+        traits["defaults"] = {
+            it.key: _encode(it.hint, it.default()) for it in shape.fields if it.default and not it.is_fresh
+        }
+    if shape.style == "model" and shape.cls.model_config.get("extra") == "allow":
+        traits["unknown"] = "kept"
+    if shape.style == "struct" and shape.cls.__struct_config__.forbid_unknown_fields:
+        traits["unknown"] = "refused"
+    if shape.kind == "enum" and issubclass(shape.cls, enum.Flag):
+        traits["is_flag"] = True
+    metas = [it for it in getattr(shape.hint, "__metadata__", ()) if isinstance(it, msgspec().Meta)]
+    if limits := {name: getattr(it, name) for it in metas for name in _LIMITS if getattr(it, name) is not None}:
+        traits["limits"] = limits
+    return traits
+
+
+def _encode(hint: Any, default: object) -> bytes | None:
+    try:
+        return writer(hint)(default)
+    except (TypeError, ValueError, OverflowError):  # such as `msgspec.UNSET`
+        return None
+
+
+def add_traits(root: Shape, traits: Mapping[int, Traits]) -> None:
+    """Complete a stored shape. If its release has stored no traits, every field counts as optional."""
+    for position, part in enumerate(root.walk()):
+        part.traits = traits.get(position, Traits())
+        if part.is_record:
+            optional = part.traits.get("defaults", part.parts)
+            part.fields = [Field(key, key, Any, constant(None) if key in optional else None) for key in part.parts]

@@ -1,0 +1,103 @@
+# mypy: ignore-errors
+"""Rule E5: half-way through a deployment, no call is acknowledged that a serving member cannot hold."""
+
+import asyncio
+from typing import Any
+
+import pytest
+
+import aioraft
+from aioraft.objects import Counter, Dict, Objects
+from aioraft.testing import Cluster
+from records import Item, record
+from test_objects_versions import builds
+from waiting import until
+
+pytestmark = pytest.mark.asyncio
+
+Paid = record(name=str, count=int, paid=(bool, False))
+PAID, UNPAID = Paid("bolt", 7, True), Paid("bolt", 7)
+
+
+def old():
+    return Objects({"items": Dict[Item]()})
+
+
+def new():
+    return Objects({"items": Dict[Paid](), "likes": Counter()})
+
+
+def ways_to_put(calls, items, value, timeout):
+    return [
+        items.put("plain", value, timeout=timeout),
+        aioraft.using(items, key=repr(value)).put("keyed", value, timeout=timeout),
+        calls.transact(lambda t: t.on(items).put("transacted", value), timeout=timeout),
+    ]
+
+
+async def test_a_new_field_waits_for_the_last_member_on_every_way_to_the_log(tmp_path):
+    async with Cluster(3, builds(new, new, old, new), data_dir=tmp_path) as cluster, cluster.connect() as client:
+        callers = [(it, Dict[Paid].on(it, "items")) for it in (cluster.nodes[0], client)]
+
+        def calls(value, timeout):
+            return [call for caller in callers for call in ways_to_put(*caller, value, timeout)]
+
+        await asyncio.gather(*calls(UNPAID, 30))
+        for error in await asyncio.gather(*calls(PAID, 2), return_exceptions=True):
+            assert isinstance(error, aioraft.ProposalTimeoutError)
+            assert "node 3 has no field Item.paid" in str(error)
+        await asyncio.gather(*calls(PAID, 30), cluster.restart(3))
+        for node in cluster.nodes:
+            assert [*(await node.objects["items"].items()).values()] == [PAID] * 3
+
+
+async def test_a_client_cannot_write_a_field_that_no_node_has():
+    async with Cluster(1, old) as cluster, cluster.connect() as client:
+        items = Dict[Paid].on(client, "items")
+        await asyncio.gather(*ways_to_put(client, items, UNPAID, 30))
+        untyped = Dict[Any].on(client, "items").put("a", {"name": "bolt", "count": 1, "paid": False})
+        for error in await asyncio.gather(*ways_to_put(client, items, PAID, 30), untyped, return_exceptions=True):
+            assert isinstance(error, TypeError)
+            assert "no field Item.paid" in str(error)
+
+
+async def test_a_group_waits_as_well():
+    async with Cluster(2, old) as cluster:
+        kinds = [node.groups("shops", Dict[hint]) for node, hint in zip(cluster.nodes, (Paid, Item), strict=True)]
+        shop = await kinds[0].open("a")
+        await shop.state.put("a", UNPAID)
+        with pytest.raises(aioraft.ProposalTimeoutError, match="node 2 has no field"):
+            await shop.state.put("a", PAID, timeout=0.1)
+
+
+async def test_a_learner_counts_while_it_is_there(tmp_path):
+    async with Cluster(1, builds(old, old, new, old, new), data_dir=tmp_path) as cluster:
+        learner = await cluster.add()
+        await learner.objects["items"].put("a", Item("nut", 1))
+        voter = await cluster.restart(1)
+        await learner.objects["items"].size()
+        items, likes = voter.objects["items"], voter.objects["likes"]
+        await items.put("a", UNPAID)
+        for call in (lambda: items.put("a", PAID, timeout=0.1), lambda: likes.add(timeout=0.1)):
+            with pytest.raises(aioraft.ProposalTimeoutError, match="node 2"):
+                await call()
+        await learner.aclose()
+        await items.put("a", PAID)
+        with pytest.raises(aioraft.FatalError, match="while this node was away"):
+            await (await cluster.restart(2)).wait_stopped()
+        learner = await cluster.restart(2)
+        assert await learner.objects["items"].get("a") == PAID
+
+
+async def test_a_learner_counts_again_when_it_returns(tmp_path):
+    async with Cluster(1, builds(new, old), data_dir=tmp_path) as cluster:
+        voter, learner = cluster.nodes[0], await cluster.add()
+        await learner.objects["items"].put("a", Item("nut", 1))
+        await learner.aclose()
+        caller = voter.state_machine.caller
+        while ("items", "put") not in caller.agreed:
+            await voter.objects["items"].put("a", UNPAID)
+        await (await cluster.restart(2)).objects["items"].size()
+        await until(lambda: not caller.agreed and voter.members()[2].connected, "the learner counts")
+        with pytest.raises(aioraft.ProposalTimeoutError, match="node 2"):
+            await voter.objects["items"].put("a", PAID, timeout=0.1)
