@@ -16,6 +16,7 @@ from ._command import CommandError, ExitStatus, Subcommand, require_modules
 from ._connect import add_group_argument, add_node_arguments, call_cluster
 from ._content import Record, to_json
 from ._files import progress, temporary_path
+from ._import_types import exported_types
 from ._kinds import KINDS, Stored, ready_made_class
 from ._output import write_notice
 
@@ -101,6 +102,7 @@ class _BackupObjects:
             )
         header = decode(first_chunk[len(OBJECTS_MAGIC) :])
         self._now = now_ns / 1e9
+        self._described: dict[str, bytes] = header.get("types", {}).get("own", {})
         self._changed_fields: dict[str, set[str]] = {}
         """The fields that do not have their initial values, by the names of their objects."""
         self.targets: dict[str, Replicated] = {}
@@ -161,11 +163,14 @@ class _BackupObjects:
         if name not in self.targets:
             return
         target, kind = self.targets[name], type(self.targets[name]).__name__
+        types = exported_types(kind, self._described.get(name))
         for record in KINDS[kind].records(Stored(target, self._now, self._changed_fields.get(name, set()))):
             # Lines that the first format can express have no number, so that earlier releases import them.
             number = {"format": 2} if record.keys() & {"attempts", "failed", "limits"} else {}
             try:
                 fields = {key: to_json(value) for key, value in record.items()}
+                if types is not None:
+                    number, fields["types"], types = {"format": 3}, types, None
                 yield {"object": name, "kind": kind, **number, **fields}
             except TypeError as error:
                 raise CommandError(f"{name!r} cannot be exported: {error}", ExitStatus.REFUSED) from error

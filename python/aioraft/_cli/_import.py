@@ -10,11 +10,12 @@ import argparse
 import asyncio
 import contextlib
 import dataclasses
+import itertools
 import json
 import math
 import secrets
 import sys
-from collections.abc import AsyncGenerator, Callable, Iterator
+from collections.abc import AsyncGenerator, Callable, Iterable, Iterator
 from typing import Any, Final, cast
 
 from aioraft import _client
@@ -25,15 +26,16 @@ from ._command import CommandError, ExitStatus, Subcommand, require_modules
 from ._connect import add_cluster_arguments, add_group_argument, client_addresses, exit_status_of, tls_from_arguments
 from ._content import Record, from_json, records, to_hashable
 from ._files import LineError, progress
+from ._import_types import Choices, check_types, convert_lines
 from ._kinds import KINDS, Call, is_whole, ready_made_class
 from ._output import printable
 from ._parser import seconds
 
 __all__ = ["COMMANDS"]
 
-_FORMAT: Final = 2
+_FORMAT: Final = 3
 """The newest format of a line. A line without a number has format 1. Format 2 adds a queue's `attempts`, `failed` and
-`limits`."""
+`limits`. Format 3 adds `types`, in the first line of an object."""
 
 _BATCH_LEVELS_MAX: Final = 90
 """A line with more levels than this gets its own command: a batch nests its values one level deeper."""
@@ -53,6 +55,12 @@ def _import_arguments(parser: argparse.ArgumentParser) -> None:
         default=30.0,
         help="give up after this time without progress (default: %(default)g)",
     )
+    parser.add_argument(
+        "--migrate",
+        action=argparse.BooleanOptionalAction,
+        help="run all migrations on lines without types; or run none, and take all values as they are",
+    )
+    parser.add_argument("--drop-fields", action="store_true", help="leave out fields that the nodes' types lack")
     add_group_argument(parser)
 
 
@@ -68,7 +76,7 @@ class _Line:
             raise LineError(number, f"its kind is {self.kind!r}, and must be one of {', '.join(KINDS)}")
         if (found := record.pop("format", 1)) not in range(1, _FORMAT + 1):
             raise LineError(number, f"it has format {found!r}, and this aioraft reads up to {_FORMAT}: upgrade it")
-        kind = KINDS[self.kind]
+        kind, types = KINDS[self.kind], record.pop("types", None)
         allowed_keys = (kind.settings_key,) if kind.settings_key and kind.settings_key in record else kind.keys
         if not {it for it in allowed_keys if it[-1] != "?"} <= record.keys() <= {it.rstrip("?") for it in allowed_keys}:
             raise LineError(
@@ -76,13 +84,10 @@ class _Line:
             )
         try:
             self.decoded = {key: from_json(value) for key, value in record.items()}
-            self.key = to_hashable(self.decoded.get("key"))
+            self.types = None if types is None else check_types(self.kind, types)
             self.characters = len(json.dumps(record))
             is_deep = _has_more_levels(list(record.values()), _BATCH_LEVELS_MAX)
-            self.needs_own_command = (
-                kind.put_many is None or "ttl" in self.decoded or is_deep or not _is_hashable(self.key)
-            )
-            """Whether this line needs a separate command, because it cannot be batched with others."""
+            self._is_single = kind.put_many is None or "ttl" in self.decoded or is_deep
         except (ValueError, TypeError) as error:
             raise LineError(number, error) from error
         except RecursionError as error:
@@ -92,6 +97,15 @@ class _Line:
         for key, (is_valid, expected) in _RULES.items():
             if key in self.decoded and not is_valid(self.decoded[key]):
                 raise LineError(number, f"its {key} must be {expected}")
+
+    @property
+    def key(self) -> Any:
+        return to_hashable(self.decoded.get("key"))
+
+    @property
+    def needs_own_command(self) -> bool:
+        """Whether this line cannot be batched with others."""
+        return self._is_single or not _is_hashable(self.key)
 
 
 def _has_more_levels(values: list[Any], levels: int) -> bool:
@@ -156,6 +170,11 @@ def _run_import(arguments: argparse.Namespace) -> ExitStatus:
                     )
     except LineError as error:
         raise CommandError(f"{error}; nothing was imported", ExitStatus.USAGE) from error
+    # Types count until the next ones of their object. The first also count backwards: the file may have been sorted.
+    types = {line.object: line.types for line in reversed(lines) if line.types is not None}
+    for line in lines:
+        if line.object in types:
+            line.types = types[line.object] = line.types or types[line.object]
     names = ", ".join(map(repr, kind_by_object)) or "no object"
     if arguments.group is not None and lines:
         if len(kind_by_object) > 1:
@@ -166,7 +185,7 @@ def _run_import(arguments: argparse.Namespace) -> ExitStatus:
     if lines:
         done = _Progress()
         with progress(lambda: f"{done.checked} of {lines[-1].number} lines checked, {done.imported} imported"):
-            asyncio.run(_put_lines(arguments, list(_batches(lines)), kind_by_object, done))
+            asyncio.run(_put_lines(arguments, lines, kind_by_object, done))
     sys.stdout.write(f"{len(lines)} line{'s' if len(lines) != 1 else ''} imported, into {printable(names)}\n")
     return ExitStatus.OK
 
@@ -191,25 +210,26 @@ class _Progress:
 
 
 async def _put_lines(
-    arguments: argparse.Namespace, batches: list[list[_Line]], kind_by_object: dict[str, str], done: _Progress
+    arguments: argparse.Namespace, lines: list[_Line], kind_by_object: dict[str, str], done: _Progress
 ) -> None:
     group: tuple[str, str] | None = arguments.group
     targets: dict[str, Any] = (
         {name: ready_made_class(kind)() for name, kind in kind_by_object.items()} if group is None else {}
     )
     timeout, tls = arguments.timeout, tls_from_arguments(arguments)
+    choices = Choices(arguments.migrate, arguments.drop_fields)
     try:
         config = Config(tls=tls, propose_timeout=timeout, read_timeout=timeout)
         async with _client.connect(
             arguments.nodes, cluster=arguments.cluster, config=config, objects=targets, timeout=timeout
         ) as client:
             if group is None:
-                await _check_on_nodes(targets, batches, done)
+                batches = await _check_on_nodes(targets, lines, choices, done)
             else:
                 [(name, kind)] = kind_by_object.items()
                 groups = client.groups(group[0], ready_made_class(kind))
                 async with _temporary_state(groups) as state:
-                    await _check_on_nodes({name: state}, batches, done)
+                    batches = await _check_on_nodes({name: state}, lines, choices, done)
                 targets[name] = (await groups.open(group[1])).state
             for name, kind in kind_by_object.items():
                 await _check_empty(name, kind, targets[name], batches)
@@ -243,8 +263,15 @@ async def _temporary_state(groups: Any) -> AsyncGenerator[Any]:
             await groups.remove(name)
 
 
-async def _check_on_nodes(targets: dict[str, Any], batches: list[list[_Line]], done: _Progress) -> None:
-    """Raise `LineError` for the first line that the nodes would refuse."""
+async def _check_on_nodes(
+    targets: dict[str, Any], lines: list[_Line], choices: Choices, done: _Progress
+) -> list[list[_Line]]:
+    """Convert the lines to the nodes' types, and return their batches. Raises `LineError` for the first line that the
+    nodes would refuse.
+    """
+    for some in _alike(line for line in lines if "value" in line.decoded):
+        await convert_lines(targets[some[0].object], some[0].kind, some, choices)
+    batches = list(_batches(lines))
 
     async def refusal(batch: list[_Line]) -> Exception | None:
         target = targets[batch[0].object]
@@ -265,6 +292,20 @@ async def _check_on_nodes(targets: dict[str, Any], batches: list[list[_Line]], d
             if error is not None:
                 raise error
         done.checked = part[-1][-1].number
+    return batches
+
+
+def _alike(lines: Iterable[_Line]) -> Iterator[list[_Line]]:
+    """Divide the lines into short runs of one object and one type."""
+    for _, same in itertools.groupby(lines, lambda line: (line.object, line.types)):
+        some, characters = list[_Line](), 0
+        for line in same:
+            if some and (len(some) >= _BATCH_LINES_MAX or characters + line.characters > _BATCH_CHARACTERS_MAX):
+                yield some
+                some, characters = [], 0
+            some.append(line)
+            characters += line.characters
+        yield some
 
 
 async def _check_empty(name: str, kind: str, target: Any, batches: list[list[_Line]]) -> None:
@@ -304,7 +345,8 @@ _IMPORT = Subcommand(
     summary="put exported lines into replicated objects",
     description="""\
 Puts the items that `aioraft export` has written into the objects of the same names. Values of existing keys are
-replaced, and everything else stays. Every line is checked before anything is written.
+replaced, and everything else stays. Every line is checked before anything is written. Values whose type has changed
+since the export are migrated, or refused.
 
 With --group it puts them into the state of that group, which is created if there is none. The lines are checked with a
 temporary group of the same kind.

@@ -46,6 +46,8 @@ class Kind:
     """Returns the command that imports one line."""
     put_many: Callable[[list[tuple[Any, Any]]], Call] | None = None
     """Returns the command that imports the keys and values of several lines."""
+    typed: tuple[str, dict[str, int]] = ("", {})
+    """A command, and the positions of its arguments that have the types of a line's "key" and "value"."""
     appends: bool = False
     """Whether a second import of a line would add its item once more."""
     served_with: tuple[Any, ...] | None
@@ -112,6 +114,7 @@ KINDS: Final = {
     "Dict": Kind(
         keys=("key", "value", "ttl?"),
         records=_dict_records,
+        typed=("put", {"value": 1}),
         problem=_dict_problem,
         put=lambda row: ("put", row),
         put_many=lambda items: ("update", {"items": dict(items)}),
@@ -121,6 +124,7 @@ KINDS: Final = {
     "List": Kind(
         keys=("value",),
         records=_list_records,
+        typed=("append", {"value": 0}),
         put=lambda row: ("append", {"item": row["value"]}),
         put_many=lambda items: ("extend", {"items": [value for _, value in items]}),
         appends=True,
@@ -131,6 +135,7 @@ KINDS: Final = {
         records=lambda stored: ({"key": key, "value": value} for key, value in stored.target._items.values()),
         put=lambda row: ("put", row),
         put_many=lambda items: ("update", {"items": dict(items)}),
+        typed=("put", {"key": 0, "value": 1}),
         served_with=None,
     ),
     "Queue": Kind(
@@ -138,6 +143,7 @@ KINDS: Final = {
         settings_key="limits",
         records=_queue_records,
         put=_queue_put,
+        typed=("put", {"value": 0}),
         appends=True,
         served_with=(Any,),
         later_commands=("_put_exported", "_take_as"),
@@ -147,6 +153,7 @@ KINDS: Final = {
         records=lambda stored: ({"value": element} for element in stored.target.elements),
         put=lambda row: ("add", {"element": row["value"]}),
         put_many=lambda items: ("update", {"elements": [value for _, value in items]}),
+        typed=("add", {"value": 0}),
         served_with=(str,),
     ),
 }

@@ -1,0 +1,68 @@
+# mypy: ignore-errors
+"""`aioraft import` into types that have changed since the export: it migrates, or refuses."""
+
+import enum
+import json
+from typing import Annotated
+
+import pytest
+
+from aioraft._cli._command import ExitStatus as Status
+from aioraft.objects import Dict, List, Map, Queue
+from aioraft.testing import Cluster
+from records import BOLT, Item, doubled, migrated, record
+from typed import Typed
+
+pytestmark = pytest.mark.asyncio
+
+Migrated = migrated(record(name=str, amount=int), doubled)
+Cents = migrated(Annotated[int, "exported cents"], lambda euros: 100 * euros)
+Size = enum.Enum("Size", "S L")
+Short = record(count=int)
+
+
+async def test_keys_and_values_of_every_kind_are_migrated_once(tmp_path, capsys):
+    def objects(hint):
+        return lambda: {"d": Dict[hint](), "l": List[hint](), "m": Map[hint, hint](), "q": Queue[hint]()}
+
+    typed, file, value = Typed(capsys), tmp_path / "file", Migrated("bolt", 14)
+    async with Cluster(1, objects=objects(Item)) as cluster:
+        [node] = cluster.nodes
+        await node.objects["d"].update({"a": BOLT, "b": BOLT})
+        await node.objects["l"].append(BOLT)
+        await node.objects["m"].put(BOLT, BOLT)
+        await node.objects["q"].put(BOLT)
+        file.write_text("\n".join(reversed((await typed("export", "--node", node.address)).splitlines())))
+    for _ in range(2):
+        async with Cluster(1, objects=objects(Migrated)) as cluster:
+            [node] = cluster.nodes
+            await typed("import", str(file), "--node", node.address)
+            file.write_text(await typed("export", "--node", node.address))
+            found = [await node.objects[name].items() for name in "dlm"]
+            assert found == [{"a": value, "b": value}, [value], {value: value}]
+            assert (await node.objects["q"].get()).item == value
+
+
+@pytest.mark.parametrize(
+    ("old", "value", "has_types", "new", "says", "option", "result"),
+    [
+        (Item, BOLT, True, record(name=str, amount=(int, 0)), "Item.count is gone", None, None),
+        (Size, Size.L, True, enum.Enum("Size", "S M L"), "would be read as Size.M", None, None),
+        (Migrated, Migrated("a", 1), True, record(name=str, amount=int), "newer build", None, None),
+        (Item, BOLT, True, Short, "no field Item.name", "--drop-fields", Short(7)),
+        (Item, BOLT, False, Migrated, "--migrate", "--migrate", Migrated("bolt", 14)),
+        (int, 7, False, Cents, "--no-migrate", "--migrate", 700),
+        (Cents, 7, False, Cents, "--no-migrate", "--no-migrate", 7),
+    ],
+)
+async def test_what_would_be_misread_is_refused(tmp_path, capsys, old, value, has_types, new, says, option, result):
+    typed, file = Typed(capsys), tmp_path / "file"
+    async with Cluster(1, objects=lambda: {"old": Dict[old](), "new": Dict[new]()}) as cluster:
+        [node] = cluster.nodes
+        await node.objects["old"].put("a", value)
+        line = json.loads(await typed("export", "old", "--node", node.address)) | {"object": "new"}
+        file.write_text(json.dumps({key: it for key, it in line.items() if has_types or key != "types"}))
+        assert says in await typed("import", str(file), "--node", node.address, status=Status.REFUSED)
+        if option is not None:
+            await typed("import", str(file), option, "--node", node.address)
+        assert await node.objects["new"].get("a") == result
