@@ -155,7 +155,7 @@ test-patroni: $(PATRONI_TOOLS) build ## Test PostgreSQL 15 under Patroni, with a
 	unshare --mount $(if $(filter-out 0,$(shell id -u)),--map-root-user) $(BIN)/python -m pytest -s $(or $(ARGS),tests/patroni)
 
 # The former release has its own target directory. In ours, cargo would take one release's library for the other's.
-test-upgrade: FORMER ?= aea8bd12
+test-upgrade: FORMER ?= c65567d6
 test-upgrade: venv build ## Build the former release from git, and test a rolling upgrade and downgrade under load (FORMER=commit)
 	@test -d target/former/$(FORMER)/package || { rm -rf target/former/$(FORMER) && mkdir -p target/former/$(FORMER) && \
 		git archive $(FORMER) | tar -x -C target/former/$(FORMER) && cd target/former/$(FORMER) && \

@@ -6,9 +6,11 @@ import pathlib
 import pytest
 
 from processes import reserved_addresses
+from releases import beside_format_2
 from sqlite_node import running
 
 
+@beside_format_2
 @pytest.mark.asyncio
 async def test_the_former_release_takes_an_export_and_refuses_a_bookmark(
     tmp_path: pathlib.Path, capfd: pytest.CaptureFixture[str]

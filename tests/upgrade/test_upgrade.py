@@ -1,13 +1,9 @@
-"""This build beside the former release, in real processes under load (rule R1).
-
-`make test-upgrade` builds the former release from git, and names the folder of its package in `AIORAFT_FORMER`.
-"""
+"""This build beside the former release, in real processes under load (rule R1)."""
 
 import asyncio
 import contextlib
 import itertools
 import json
-import os
 import pathlib
 import subprocess
 import sys
@@ -18,17 +14,13 @@ import aioraft
 from aioraft import _core
 from aioraft.objects import Dict, Queue
 from processes import DEADLINE_S, reserved_addresses
+from releases import FORMER, IS_OF_FORMAT_2, THIS, beside_format_2, environment_of
 from waiting import until
 
 pytestmark = pytest.mark.asyncio
 
 PROGRAM = pathlib.Path(__file__).with_name("upgraded_process.py")
-FORMER, THIS = "former", "this"
 STEPS = {"key", "shops", "rooms", "lock", "queued", "worked"}
-
-
-def environment_of(release):
-    return os.environ | ({"PYTHONPATH": os.environ["AIORAFT_FORMER"]} if release == FORMER else {})
 
 
 class Processes:
@@ -151,9 +143,10 @@ async def test_an_unchanged_program_is_upgraded_and_goes_back_under_load(tmp_pat
         await check_ledger(processes)
         for name in list(processes.running)[::-1]:
             await processes.stop(name)
-        assert processes.formats() == {2}
+        assert max(processes.formats()) <= (2 if IS_OF_FORMAT_2 else 5)
 
 
+@beside_format_2
 async def test_new_kinds_of_entries_wait_for_the_last_upgrade_and_end_the_way_back(tmp_path):
     async with former_cluster(tmp_path) as processes:
         for number in (1, 2):
@@ -206,6 +199,7 @@ async def check_refusals(calls, keys):
     assert await keys.keys("new/") == []
 
 
+@beside_format_2
 async def test_transactions_keys_and_fences_are_refused_until_the_last_upgrade(tmp_path):
     async def check_client_of(number):
         async with aioraft.connect([processes.members[number]]) as client:
