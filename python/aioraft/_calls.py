@@ -17,7 +17,7 @@ from typing import Any, Generic, Literal, Self, TypeVar, TypeVarTuple, overload
 from . import _core
 from ._config import DEFAULT_TIMEOUT, Config, Timeout, check_id, check_timeout, resolve_timeout
 from ._core import Core
-from ._entries import Commits, Data, as_items, encode_key, propose_slices, wait_for_room
+from ._entries import Commits, Data, as_items, check_key, encode_key, propose_slices, wait_for_room
 from ._errors import (
     ConfigError,
     FatalError,
@@ -35,7 +35,7 @@ from ._leadership import Leadership, LeadershipChanges, Leading, wait_until_lead
 from ._loops import Loops
 from ._metrics import LockMetrics, Metrics
 from ._metrics import from_core as metrics_from_core
-from ._pacing import paced_calls, paced_iterator, paces_itself, pause_after_failures
+from ._pacing import Deadline, paced_calls, paced_iterator, paces_itself, pause_after_failures
 from ._replay import ReplayCheck
 from ._state_machine import StateMachine
 from ._status import Status, from_core, why_no_leader
@@ -58,8 +58,7 @@ from .coordination._timer import Cron, Interval, Missed, Schedule, Timer
 from .objects._objects import Objects
 from .objects._replicated import Replicated
 from .objects._transactions._channels import Channel
-from .objects._transactions._records import Key
-from .objects._transactions._run import Run, transact
+from .objects._transactions._run import Keyed, Run, transact
 from .objects._transactions._transaction import Transaction
 
 __all__ = ["Calls", "CoordinationCalls", "ReplicaCalls", "wait_uninterrupted"]
@@ -559,9 +558,10 @@ class Calls(CoordinationCalls, Generic[R]):
             if key is None and holding is None:
                 result = await core.propose_in_task(data, seconds)
             else:
-                digest = None if key is None else encode_key(key, self._config.key_lifetime)
+                deadline = Deadline(seconds)
+                digest = None if key is None else encode_key(check_key(key), await self._key_lifetime(deadline))
                 fence = None if holding is None else fence_of(holding, self._log_id, core)
-                result = await core.propose_in_task(data, seconds, key=digest, fence=fence)
+                result = await core.propose_in_task(data, deadline.seconds(), key=digest, fence=fence)
         except Exception:
             await pause_after_failures()
             raise
@@ -600,6 +600,9 @@ class Calls(CoordinationCalls, Generic[R]):
                 raise failed[0]
         return results
 
+    async def _key_lifetime(self, deadline: Deadline) -> float:
+        return self._config.key_lifetime
+
     def _propose_all(self, items: list[Data], seconds: float | None) -> Awaitable[list[Any]]:
         return propose_slices(self._core, items, seconds, self._config.max_entry_bytes)
 
@@ -611,6 +614,8 @@ class Calls(CoordinationCalls, Generic[R]):
         key: str | None = None,
         timeout: Timeout = DEFAULT_TIMEOUT,
         holding: Holding | None = None,
+        fingerprint: str | bytes | None = None,
+        name: str | None = None,
     ) -> V:
         """Run `function(transaction, *args)`, apply all its writes or none, and return its result.
 
@@ -628,7 +633,9 @@ class Calls(CoordinationCalls, Generic[R]):
         this call raises the same exception. docs/transactions.md has the limits.
 
         `key`: an idempotency key. Once a transaction with this key has written, later ones return its result without
-        running, for `Config.key_lifetime`. The result must take at most 1 KiB, and have the function's declared type.
+        running, for `Config.key_lifetime`. The result must take at most 64 KiB, and have the function's declared type.
+        A repeat must have the same function, and the same `fingerprint`, such as the request's body, if both calls have
+        one. The function counts by its `__qualname__`: after a rename, give the former one as `name`.
 
         `timeout`: seconds for all runs together, by default `Config.propose_timeout`; None tries for ever. It does not
         interrupt the function. `holding`: as for `propose`.
@@ -639,19 +646,21 @@ class Calls(CoordinationCalls, Generic[R]):
         - `LockLostError`: nothing is written, because `holding` had ended.
         - `OutcomeUnknownError`: all of it may be applied, or none. Repeat it only with the same `key`.
         - `AppliedWithoutResultError`: `key` was used before, and that result was not kept.
+        - `KeyReusedError`: `key` was used by another call, which was applied.
+        - `ReentrantCallError`: the function has tried to change, without `t.on`, what it had read.
         - `ConfigError`; `NodeClosedError`, `FatalError`: see their `outcome`.
 
         If it is cancelled after the function has returned, it may still be applied.
         """
-        result: V = await transact(self._begin_run(function, key, timeout, holding), function, args)
+        keyed = None if key is None else Keyed.of(key, function, name, fingerprint)
+        result: V = await transact(self._begin_run(function, keyed, timeout, holding), function, args)
         return result
 
     def _begin_run(
-        self, function: Callable[..., Any], key: str | None, timeout: Timeout, holding: Holding | None
+        self, function: Callable[..., Any], key: Keyed | None, timeout: Timeout, holding: Holding | None
     ) -> Run:
         self._running_core()
-        digest = None if key is None else Key.of(key, "", self._config.key_lifetime)
-        return Run(self._channel, function, digest, holding, resolve_timeout(timeout, self._propose_timeout))
+        return Run(self._channel, function, key, holding, resolve_timeout(timeout, self._propose_timeout))
 
     @abc.abstractmethod
     def _channel(self) -> Channel:

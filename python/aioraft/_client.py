@@ -13,7 +13,7 @@ from ._calls import Calls
 from ._config import Config, check_cluster, check_socket_path, check_timeout, parse_address
 from ._errors import ConfigError, NodeClosedError, RaftError, ReadTimeoutError, safe_repr
 from ._metrics import Metrics
-from ._pacing import paced_calls
+from ._pacing import Deadline, paced_calls
 from ._session import Session
 from .coordination._holders import check_seconds
 from .objects._replicated import Replicated
@@ -227,6 +227,9 @@ class Client(Calls[Any]):
     @property
     def _display_name(self) -> str:
         return f"the client of {' and '.join(self._addresses)}"
+
+    async def _key_lifetime(self, deadline: Deadline) -> float:
+        return await self._channel().key_lifetime(deadline)
 
     def _channel(self) -> Channel:
         if self._session.channel is None:

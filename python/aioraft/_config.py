@@ -70,7 +70,7 @@ class Config:
     """When a node has been unreachable for this long, its replicas of groups (see `Node.groups`) move to other nodes.
     Applies only to groups that were made with `replicas`."""
     key_lifetime: float = 3600.0
-    """How long the cluster remembers the `key` of a proposal. It remembers a million keys at most."""
+    """How long the cluster remembers an idempotency key. For a client, the longer of its own and its node's counts."""
     close_timeout: float = 5.0
     """How long `aclose()` waits for pending calls; half of that is for the transfer of leadership."""
     release_locks_on_exit: bool = True

@@ -12,6 +12,7 @@ from collections.abc import AsyncIterator, Iterable
 from typing import TYPE_CHECKING, Any, Final, TypeAlias
 
 from ._errors import (
+    ConfigError,
     FatalError,
     NodeClosedError,
     ProposalTimeoutError,
@@ -34,6 +35,7 @@ __all__ = [
     "Commits",
     "Data",
     "as_items",
+    "check_key",
     "encode_key",
     "epoch_of",
     "propose_slices",
@@ -63,14 +65,21 @@ def epoch_of(index: int) -> int:
     return index >> 48
 
 
+def check_key(key: str) -> str:
+    """Return an idempotency key. An empty one, as from a missing header, would make all requests repeats of one."""
+    if not isinstance(key, str):
+        raise TypeError(f"key = {safe_repr(key)}: it must be a string, such as a request's id; nothing was proposed")
+    if not key:
+        raise ConfigError("key = '': give each request a key of its own, or None; nothing was proposed")
+    return key
+
+
 def encode_key(key: str, lifetime: float) -> bytes:
     """Encode an idempotency key: a digest of `key`, and how long the cluster remembers it.
 
-    These bytes precede the command in its entry. Raises TypeError. If two keys had the same digest, the second command
+    These bytes precede the command in its entry. If two keys had the same digest, the second command
     would be dropped as a duplicate. With 128 bits, that is practically impossible.
     """
-    if not isinstance(key, str):
-        raise TypeError(f"key = {safe_repr(key)}: it must be a string, such as an order's number; nothing was proposed")
     digest = hashlib.blake2b(key.encode("utf-8", "surrogatepass"), digest_size=16).digest()
     return digest + round(lifetime * 1e9).to_bytes(8, "little")
 

@@ -13,6 +13,7 @@ RaftError                          `.outcome` says what became of the proposal, 
  │    │    └── ProposalTooLargeError    longer than `Config.max_entry_bytes`                       (also ValueError)
  │    ├── OutcomeUnknownError      the deadline passed while it was under way: it may be applied  (also TimeoutError)
  │    ├── AppliedWithoutResultError     applied exactly once, but its result is not known here
+ │    ├── KeyReusedError           its idempotency key belongs to another call, which was applied
  │    └── ApplyError               applied; `apply` raised, and that exception is the `__cause__`
  ├── ReadTimeoutError              a barrier, or a wait for a leader, passed its deadline         (also TimeoutError)
  ├── SnapshotError                 this `snapshot` failed, or there can be none; the node continues
@@ -43,6 +44,7 @@ __all__ = [
     "Compacted",
     "ConfigError",
     "FatalError",
+    "KeyReusedError",
     "LockLostError",
     "LockTimeoutError",
     "MembershipError",
@@ -242,6 +244,23 @@ class AppliedWithoutResultError(ProposalError):
         return int(self.args[1])
 
 
+class KeyReusedError(ProposalError):
+    """The call's idempotency key was used by another call: one with another function, another key of the object, or
+    another `fingerprint`. That call was applied, and `outcome` is about it. This one was not, and would not be again.
+    """
+
+    outcome: Outcome | None = Outcome.APPLIED_WITHOUT_RESULT
+
+    def __init__(self, message: str, index: int) -> None:
+        """`index` is the log index of the key's first call."""
+        super().__init__(message, index)
+
+    @property
+    def index(self) -> int:
+        """The log index of the key's first call."""
+        return int(self.args[1])
+
+
 class ApplyError(ProposalError):
     """`apply` raised an exception for this entry, which is the `__cause__`.
 
@@ -365,7 +384,9 @@ class Compacted(RaftError):
 
 
 class ReentrantCallError(RaftError, RuntimeError):
-    """The call would have to wait for itself, for example because it was made inside `apply`."""
+    """The call would have to wait for itself, for example because it was made inside `apply`. Or it would make the
+    transaction in which it was made conflict with itself.
+    """
 
     outcome: Outcome | None = Outcome.NOT_COMMITTED
 

@@ -238,6 +238,8 @@ class Metrics:
     """Processes that use this node."""
     groups: tuple[GroupMetrics, ...] = ()
     """The Raft groups of `Node.groups`, by their kind."""
+    idempotency_keys: int = 0
+    """The keys of transactions and commands that this node remembers, in all groups. It is up to a second old."""
     disk_bytes: int | None = None
     """The size of the volume of the data directory; None without a data directory."""
     disk_free_bytes: int | None = None

@@ -446,6 +446,7 @@ class Node(ReplicaCalls[R], ChangesMembers):
         machine.copies.node = self._id
         self._groups.copies = machine.copies
         vars(machine)["why_group_stopped"] = self._groups.why_stopped  # for `_outcomes.ask`
+        vars(machine)["key_lifetime"] = self._config.key_lifetime
         vars(machine)["group_routes"] = self._groups.routes
         self._checks = None if self._data_dir is None else CheckSchedule(self._data_dir)
         self._replay = machine.replay = self._new_replay_check(machine, self._state_machine, None)
@@ -629,7 +630,8 @@ class Node(ReplicaCalls[R], ChangesMembers):
 
         Can be called from any thread, and after the node has ended. `aioraft.prometheus` exports all of it.
         """
-        metrics = dataclasses.replace(super().metrics(), groups=self._groups.metrics())
+        keys = 0 if self._budget is None else self._budget.keys
+        metrics = dataclasses.replace(super().metrics(), groups=self._groups.metrics(), idempotency_keys=keys)
         metrics.limits.update(Budget.NO_REFUSALS if self._budget is None else self._budget.refusals)
         if self._data_dir is None:
             return metrics

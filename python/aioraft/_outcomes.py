@@ -25,6 +25,7 @@ if TYPE_CHECKING:
 
 __all__ = [
     "HAS_GROUP",
+    "KEY_LIFETIME",
     "WHY_STOPPED",
     "DeclinedError",
     "Encoded",
@@ -51,6 +52,9 @@ begins with this byte."""
 
 HAS_GROUP: Final = WHY_STOPPED + b"?"
 """Begins the question whether a group exists. "kind/name" follows. Former releases answer with an error."""
+
+KEY_LIFETIME: Final = WHY_STOPPED + b"k"
+"""The question for the node's `Config.key_lifetime`. Former releases answer with an error, or in a group with None."""
 
 _SHARED_ERROR_MODULES: Final = {module.__name__: module for module in (builtins, _errors)}
 """Modules whose exceptions every client has."""
@@ -123,6 +127,8 @@ def ask(machine: StateMachine[Any], kind: int, question: bytes) -> bytes:
     try:
         if kind == APPLICATION:
             return of_result(machine.query(question))
+        if question == KEY_LIFETIME:
+            return of_result(vars(machine)["key_lifetime"])
         if question[:2] == HAS_GROUP:
             kind_of_group, _, name = question[2:].decode().partition("/")
             return of_result(vars(machine)["group_routes"].route(kind_of_group, name) is not None)

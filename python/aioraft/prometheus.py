@@ -230,6 +230,11 @@ _FAMILIES: Final[list[_ScalarFamily | _HistogramFamily]] = [
         lambda it: it.fill,
     ),
     _gauge(
+        "aioraft_idempotency_keys",
+        "Keys of transactions and commands that the node remembers.",
+        lambda _, metrics: metrics.idempotency_keys,
+    ),
+    _gauge(
         "aioraft_state_differs",
         "1 while another node is known to have a different state.",
         lambda status, _: status.difference is not None,

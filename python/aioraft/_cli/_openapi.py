@@ -160,7 +160,8 @@ def _describe_transaction(objects: Mapping[str, Replicated]) -> dict[str, Any]:
         return {"type": "array", "items": {"anyOf": options}, "maxItems": CALLS_MAX}
 
     branch = calls(compares=False)
-    body = _record_schema({"if": calls(compares=True), "then": branch, "else": branch, "key": _TEXT}, [])
+    once = {"key": {**_TEXT, "minLength": 1}, "fingerprint": _TEXT}
+    body = _record_schema({"if": calls(compares=True), "then": branch, "else": branch, **once}, [])
     answer = _record_schema({"succeeded": _FLAG, "results": {"type": "array"}}, ["succeeded", "results"])
     summary = "Make the calls of `then` if all comparisons hold, otherwise those of `else`, all in one step."
     return {**_operation(summary, _json_content(answer)), "requestBody": {"content": _json_content(body)}}

@@ -113,6 +113,8 @@ async def _error_middleware(request: web.Request, handler: Handler) -> web.Strea
         return _error_response(request, 413, error)
     except aioraft.MemoryLimitError as error:
         return _error_response(request, 507, error, error.outcome)
+    except aioraft.KeyReusedError as error:
+        return _error_response(request, 422, error, error.outcome)
     except aioraft.ApplyError as error:
         return _error_response(request, 409, error.__cause__ or error, error.outcome)
     except aioraft.AppliedWithoutResultError as error:

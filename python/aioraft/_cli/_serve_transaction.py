@@ -34,7 +34,8 @@ class _Request(msgspec.Struct, forbid_unknown_fields=True):
     comparisons: Annotated[tuple[_Comparison, ...], _FEW] = msgspec.field(name="if", default=())
     then: Annotated[tuple[_Call, ...], _FEW] = ()
     otherwise: Annotated[tuple[_Call, ...], _FEW] = msgspec.field(name="else", default=())
-    key: str | msgspec.UnsetType = msgspec.UNSET
+    key: Annotated[str, msgspec.Meta(min_length=1)] | msgspec.UnsetType = msgspec.UNSET
+    fingerprint: str = ""
 
 
 def transaction_routes(node: aioraft.Node[Any], objects: Mapping[str, Replicated]) -> web.RouteTableDef:
@@ -50,7 +51,9 @@ def transaction_routes(node: aioraft.Node[Any], objects: Mapping[str, Replicated
             _check(call, objects)
         key = asked.key if isinstance(asked.key, str) else None
         try:
-            return json_response(await node.transact(_run, asked, objects, key=key))
+            return json_response(
+                await node.transact(_run, asked, objects, key=key, fingerprint=asked.fingerprint or None)
+            )
         except aioraft.NotCommittedError as error:
             if isinstance(error.__cause__, ArithmeticError | LookupError | ValueError):  # a command has raised it
                 raise web.HTTPConflict(text=f"{error.__cause__}; nothing was written") from None

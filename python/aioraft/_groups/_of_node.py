@@ -313,6 +313,7 @@ class NodeGroups:
         if self.before_start is not None:
             self.before_start(machine)
         compared = machine if isinstance(machine, Objects) else ComparedMachine(machine)
+        vars(compared)["key_lifetime"] = self.node.config.key_lifetime  # for `_outcomes.ask`
         if self.copies is not None:
             compared.copies.begin_group(f"{group.kind}/{group.name}", self.copies)
         group._replay = compared.replay = self.node._new_replay_check(compared, machine, f"{group.kind}/{group.name}")

@@ -22,7 +22,7 @@ from .._errors import (
     SnapshotError,
 )
 from .._outcomes import WHY_STOPPED, msgpack
-from .._pacing import paced_calls
+from .._pacing import Deadline, paced_calls
 from .._session import Session
 from ..objects._objects import Objects
 from ..objects._replicated import UNATTACHED, Replicated
@@ -174,6 +174,9 @@ class RemoteGroup(Group[S]):
         return ConfigError(
             f"{what}: this process has no copy of {self._display_name}; call query(), or ask a node that has one"
         )
+
+    async def _key_lifetime(self, deadline: Deadline) -> float:
+        return await self._channel().key_lifetime(deadline)
 
     def _channel(self) -> Channel:
         if self._session.channel is None:

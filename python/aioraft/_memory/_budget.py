@@ -74,6 +74,8 @@ class Size(NamedTuple):
 
     rows: int = 0
     content_bytes: int = 0
+    keys: int = 0
+    """The number of idempotency keys."""
 
 
 class Need(NamedTuple):
@@ -138,6 +140,8 @@ class Budget:
         """The logs whose size may have changed since it was counted."""
         self.promises: dict[int, list[tuple[int, float]]] = {}
         """Commands in flight that no task of this node awaits, by their hashes: the bytes and the expiry of each."""
+        self.keys = 0
+        """The idempotency keys of all logs."""
         self.refusals = dict(self.NO_REFUSALS)
         self.turn = asyncio.Lock()
         """Held by the call that waits for room, so that calls keep their order."""
@@ -310,6 +314,7 @@ class Budget:
         growth_bytes = size.content_bytes - before.content_bytes + (size.rows - before.rows) * ROW_BYTES
         if -growth_bytes > UNCHECKED_BYTES:
             _remember(self._recent_sizes, self._loop.time(), self._state_bytes, _FREEING_S)
+        self.keys += size.keys - before.keys
         self._rows += size.rows - before.rows
         self._state_bytes += growth_bytes
         self._common_bytes += growth_bytes if log.is_common else 0

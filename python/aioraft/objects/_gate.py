@@ -36,7 +36,7 @@ class Gate:
         self.applied(())
 
     def size(self) -> Size:
-        sizes = [getattr(it, table)._size() for it in self._targets for table in it._schema().tables]
+        sizes = [Size(*getattr(it, table)._size()) for it in self._targets for table in it._schema().tables]
         return Size(*map(sum, zip(*sizes, self._receipts(), strict=True)))
 
     def applied(self, entries: Sequence[Entry]) -> None:

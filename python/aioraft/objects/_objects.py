@@ -42,7 +42,7 @@ from ._staged_snapshot import StagedSnapshot
 from ._transactions._channels import LocalChannel
 from ._transactions._guarded import call_guarded
 from ._transactions._ledger import Ledger, Step
-from ._transactions._records import COMMIT, GUARDED, Commit, Guarded, Receipt, decoder_of
+from ._transactions._records import COMMIT, GUARDED, UNLIMITED, Commit, Guarded, Receipt, decoder_of
 
 if TYPE_CHECKING:
     from .._core import Core
@@ -59,6 +59,9 @@ T = TypeVar("T", bound=Replicated)
 
 _ALARM_MAX_S: Final = 9e9
 """The latest time at which an object's `wake` can be due, some 285 years: the core counts nanoseconds in 64 bits."""
+
+_KEYS_SWEPT_S: Final = 2.0
+"""Idempotency keys that expire within this time are removed together, so that an idle log needs few entries."""
 
 _log = logging.getLogger("aioraft.objects")
 
@@ -119,6 +122,7 @@ class Objects(StateMachine[Any]):
         self._dispatch_info = {head: _dispatch_info(method) for head, method in self._methods.by_head.items()}
         self._dispatch_info[COMMIT] = self._ledger.apply_commit, decoder_of(tuple[Commit]), (bool, tuple), None
         self._dispatch_info[GUARDED] = self._ledger.apply_guarded, decoder_of(tuple[Guarded]), (Receipt, str), None
+        self._dispatch_info[UNLIMITED] = self._ledger.lift_limit, decoder_of(tuple[()]), (type(None),), None
         self._known_commands = KnownCommands(
             self._methods.versions(), InitialFields(self.targets), LoggedTypes(self.targets)
         )
@@ -300,7 +304,7 @@ class Objects(StateMachine[Any]):
         if any(entry.kind == TIME and entry.data for entry in entries):  # a note can bring initial fields
             return self.targets
         heads = {(data := entry.data)[: data[0] + 1] for entry in entries if entry.kind == OBJECT}
-        heads -= {COMMIT, GUARDED}  # see `decode_step`
+        heads -= {COMMIT, GUARDED, UNLIMITED}  # see `decode_step`
         return {self._methods.by_head[head].target._name for head in heads}
 
     def _update_decoders(self) -> None:
@@ -336,7 +340,6 @@ class Objects(StateMachine[Any]):
         return result
 
     def _receive(self, entry: Entry) -> None:
-        self._ledger.receipts.expire(entry.timestamp)
         if entry.data:
             try:
                 node, asks, report = self._known_commands.receive(entry.data)
@@ -365,6 +368,7 @@ class Objects(StateMachine[Any]):
 
     def _wake(self, entry: Entry) -> None:
         """Call `wake` of the objects whose time has come, in the same order on every node."""
+        self._ledger.receipts.expire(entry.timestamp)
         for name, target in self.targets.items():
             if target._alarm is not None and target._alarm <= entry.timestamp:
                 target._alarm = None
@@ -393,7 +397,8 @@ class Objects(StateMachine[Any]):
 
     def move_alarm(self) -> None:
         """Set the core's alarm to the earliest `wake_at` time of all objects. Called when such a time has changed."""
-        alarm = entry_at = None
+        first_end = self._ledger.receipts.first_end()
+        alarm = entry_at = None if first_end is None else (first_end // _KEYS_SWEPT_S + 1) * _KEYS_SWEPT_S
         for target in self.targets.values():
             if (at := target._alarm) is not None:
                 alarm = at if alarm is None or at < alarm else alarm

@@ -10,6 +10,7 @@ import re
 import types
 import typing
 from collections.abc import Callable, Coroutine, Iterator, Mapping, Sequence
+from contextvars import ContextVar
 from typing import (
     TYPE_CHECKING,
     Annotated,
@@ -51,6 +52,7 @@ if TYPE_CHECKING:
     from ._remote_wait import RemoteWait
 
 __all__ = [
+    "DIRECT_WRITE",
     "GUARDS",
     "UNATTACHED",
     "Command",
@@ -407,7 +409,13 @@ class Guards(NamedTuple):
 
     key: str | None
     holding: Holding | None
+    fingerprint: bytes | None
 
+
+DIRECT_WRITE: Final[ContextVar[Callable[[Replicated, str, tuple[Any, ...], dict[str, Any]], None] | None]] = ContextVar(
+    "aioraft: direct write", default=None
+)
+"""While the function of a transaction runs: checks a command that is not part of that transaction (rule X6)."""
 
 GUARDS: Final = "the guards"
 """The keyword under which `using` passes `Guards`. No argument can have this name."""
@@ -463,12 +471,15 @@ class Command(Generic[P, R]):
                 return raise_paced(target._home.refusal(what))
             if has_own_timeout and timeout is not DEFAULT_TIMEOUT:
                 kwargs["timeout"], timeout = timeout, DEFAULT_TIMEOUT
+            if (check := DIRECT_WRITE.get()) is not None:
+                check(target, name, args, kwargs)
             if kwargs:
-                key, holding = kwargs.pop(GUARDS, (None, None))
+                key, holding, fingerprint = kwargs.pop(GUARDS, (None, None, None))
                 if not has_own_holding and (given := kwargs.pop("holding", None)) is not None:
                     holding = given
                 if key is not None or holding is not None:
-                    return target._home.call_guarded(target, name, args, kwargs, timeout, Guards(key, holding))
+                    guards = Guards(key, holding, fingerprint)
+                    return target._home.call_guarded(target, name, args, kwargs, timeout, guards)
             return caller.command(target, name, args, kwargs, timeout)
 
         method: Any = functools.wraps(self.functions[self.version])(call)

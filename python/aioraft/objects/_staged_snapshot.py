@@ -110,6 +110,8 @@ class StagedSnapshot:
                 case ["transactions", *part]:
                     self.ledger.read(*part)
                     yield
+                case ["unlimited keys"]:
+                    self.ledger.receipts.is_limited = False
                 case ["migrated"]:
                     pass
                 case ["machine", is_single_value]:

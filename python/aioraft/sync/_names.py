@@ -42,6 +42,7 @@ from ..coordination._holders import DEFAULT_TTL, Claim
 from ..objects._blueprint import Blueprint
 from ..objects._hints import fill_in
 from ..objects._replicated import Replicated, find_on
+from ..objects._transactions._run import Keyed
 from ._background_start import start_soon
 from ._blocking import Blocking
 from ._handlers import run_loop
@@ -304,9 +305,12 @@ class Calls(Proxy, Returning[R]):
         key: str | None = None,
         timeout: Timeout = DEFAULT_TIMEOUT,
         holding: Holding | None = None,
+        fingerprint: str | bytes | None = None,
+        name: str | None = None,
     ) -> T:
         """As `aioraft.Node.transact`, for a plain function, which runs on this thread."""
-        run = self._run(lambda calls: calls._begin_run(function, key, timeout, holding))
+        keyed = None if key is None else Keyed.of(key, function, name, fingerprint)
+        run = self._run(lambda calls: calls._begin_run(function, keyed, timeout, holding))
         return cast(T, transact(self._per_process.runner(), run, function, args))
 
     query = blocking(_Calls.query)

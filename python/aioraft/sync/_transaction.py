@@ -7,9 +7,9 @@ import inspect
 from collections.abc import Awaitable, Callable
 from typing import Any, ParamSpec, TypeVar, cast
 
-from .._errors import ConfigError, describe_type
+from .._errors import ConfigError, RaftError, describe_type
 from ..objects._transactions import _transaction
-from ..objects._transactions._run import Run, is_conflict
+from ..objects._transactions._run import Inside, Run, is_conflict
 from ..objects._transactions._transaction import Conflict, split_command
 from ._blocking import CommandCall
 from ._wrapping import Proxy, Runner
@@ -67,7 +67,8 @@ def transact(runner: Runner, run: Run, function: Callable[..., Any], args: tuple
     try:
         while (attempt := runner.thread.call(run.begin)) is not None:
             try:
-                result = function(Transaction(runner, attempt), *args)
+                with Inside(attempt):
+                    result = function(Transaction(runner, attempt), *args)
             except BaseException as error:
                 if not is_conflict(attempt, error):
                     raise
@@ -78,5 +79,8 @@ def transact(runner: Runner, run: Run, function: Callable[..., Any], args: tuple
             if runner.thread.call(run.commit, attempt, result):
                 return result
         return run.first_result
+    except RaftError as error:
+        run.name_direct_writes(error)
+        raise
     finally:
         runner.thread.post(run.close)

@@ -31,6 +31,7 @@ from .._core import CallQueue
 from .._errors import NodeClosedError, RaftError, ReentrantCallError
 from .._moved import CopyMovedError
 from ..coordination import Grant
+from ..objects._replicated import DIRECT_WRITE
 from ._process import KeyedCache, check_threads, is_process_ending, process_state, register_multiprocessing_exit
 
 if TYPE_CHECKING:
@@ -486,6 +487,8 @@ class LoopThread:
         """
         if threading.current_thread() is self._thread:
             return _call_on_loop_thread(function, args)
+        if (check := DIRECT_WRITE.get()) is not None:
+            function = functools.partial(_inside_transaction, check, function)
         call = _Call(self._calls, function, args)
         try:
             if begin is None or not call.begin(begin):
@@ -715,6 +718,13 @@ class _Call:
             raise error
         finally:
             del error  # its traceback holds this frame
+
+
+async def _inside_transaction(check: Any, function: Callable[..., Any], *args: Any) -> Any:
+    """Make a call for a thread that runs the function of a transaction. Contexts do not pass between threads."""
+    DIRECT_WRITE.set(check)
+    result = function(*args)
+    return await result if inspect.iscoroutine(result) else result
 
 
 def _call_on_loop_thread(function: Callable[..., Any], args: tuple[Any, ...]) -> Any:

@@ -91,7 +91,9 @@ def raising(*errors: Exception) -> Work:
 def of(kind: type[aioraft.RaftError]) -> aioraft.RaftError:
     """Return an error of type `kind`. If the constructor takes the outcome, it is "not committed"."""
     sentence = f"node 2 ({PLACE}) does not answer"
-    if issubclass(kind, (aioraft.AppliedWithoutResultError, aioraft.ApplyError, aioraft.Compacted)):
+    if issubclass(
+        kind, (aioraft.AppliedWithoutResultError, aioraft.ApplyError, aioraft.Compacted, aioraft.KeyReusedError)
+    ):
         return kind(sentence, 7)
     if issubclass(kind, (aioraft.FatalError, aioraft.NodeClosedError, aioraft.MembershipError)):
         return kind(sentence, False)

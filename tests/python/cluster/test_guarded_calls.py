@@ -3,9 +3,10 @@
 from __future__ import annotations
 
 import asyncio
+import contextlib
 import dataclasses
 from collections.abc import Awaitable
-from typing import Any
+from typing import Any, cast
 
 import pytest
 
@@ -13,7 +14,8 @@ import aioraft
 from aioraft import using
 from aioraft.objects._transactions import _receipts
 from aioraft.testing import TEST_CONFIG
-from shops import PLACES, ClosedError, Shop, shops
+from shops import PLACES, ClosedError, Shop, make, shops
+from waiting import until
 
 pytestmark = pytest.mark.asyncio
 
@@ -65,8 +67,8 @@ async def test_a_repeated_command_gets_the_outcome_of_the_first(place: str) -> N
             with pytest.raises(aioraft.ApplyError) as raised:
                 await using(shop.till, key="raises").ring(10, "closed")
             assert isinstance(raised.value.__cause__, ClosedError)
-        assert await using(shop.till, key="long").ring(100, "x" * 2000) == "x" * 2000
-        with pytest.raises(aioraft.AppliedWithoutResultError, match="1024 bytes"):
+        assert await using(shop.till, key="long").ring(100, "x" * 70_000) == "x" * 70_000
+        with pytest.raises(aioraft.AppliedWithoutResultError, match="65536 bytes"):
             await using(shop.till, key="long").ring(100)
         assert await shop.till.total() == 111
         with pytest.raises(aioraft.ApplyError):
@@ -76,15 +78,106 @@ async def test_a_repeated_command_gets_the_outcome_of_the_first(place: str) -> N
         assert await shop.mails.size() == 1
 
 
-async def test_keys_are_limited_in_number_and_expire(monkeypatch: pytest.MonkeyPatch) -> None:
+async def pay(t: aioraft.Transaction, shop: Shop, cents: int = 1) -> str:
+    return f"{await t.on(shop.hits).add(cents):<20000}"
+
+
+async def refund(t: aioraft.Transaction, shop: Shop) -> str:
+    return await pay(t, shop, -1)
+
+
+@pytest.mark.parametrize("place", PLACES)
+async def test_a_key_serves_only_repeats_of_its_first_call(place: str) -> None:
+    async with shops(place) as it:
+        shop, transact = it.own, it.own.calls.transact
+        first = await it.other.calls.transact(pay, it.other, key="k", fingerprint="body")
+        await using(it.other.stock, key="k", fingerprint=b"body").increment("ann", 5)
+        assert await transact(pay, shop, 7, key="k", fingerprint=b"body") == first
+        assert await transact(refund, shop, key="k", name="pay") == first
+        assert await using(shop.stock, key="k").increment("ann", 7) == 5
+        for call in (
+            transact(refund, shop, key="k"),
+            transact(pay, shop, key="k", fingerprint="other"),
+            using(shop.stock, key="k").increment("bob"),
+            using(shop.stock, key="k", fingerprint="other").increment("ann"),
+        ):
+            with pytest.raises(aioraft.KeyReusedError, match="was applied") as raised:
+                await call
+            assert raised.value.outcome is aioraft.Outcome.APPLIED_WITHOUT_RESULT
+        for call in (transact(pay, shop, key=""), using(shop.hits, key="").add(), shop.calls.propose(b"1", key="")):
+            with pytest.raises(aioraft.ConfigError, match="key"):
+                await call
+        assert (await shop.hits.value(), await shop.stock.items()) == (1, {"ann": 5})
+
+
+@pytest.mark.parametrize("place", ["client", "client's group"])
+async def test_a_key_lasts_as_long_as_the_node_says(place: str) -> None:
+    async with (
+        shops(place, config=dataclasses.replace(TEST_CONFIG, key_lifetime=86_400)) as it,
+        it.cluster.connect(config=TEST_CONFIG) as client,
+    ):
+        shop = Shop(await client.groups("shops", make).open("a") if "group" in place else client)
+        for seconds, count in ((7200, 1), (86_400, 1), (1, 2)):
+            await shop.calls.transact(pay, shop, key="k")
+            await using(shop.till, key="k").ring(1)
+            with contextlib.suppress(aioraft.AppliedWithoutResultError):
+                await shop.calls.propose(b"1", key="k")
+            assert [await shop.hits.value(), await shop.till.total(), await shop.calls.propose(b"0")] == [count] * 3
+            await it.cluster.advance(seconds)
+
+
+@pytest.mark.parametrize("place", PLACES[:2])
+async def test_a_repeat_gets_its_outcome_after_its_lock_has_ended_and_at_the_memory_limit(place: str) -> None:
+    async with shops(place, config=dataclasses.replace(TEST_CONFIG, max_state_bytes=20_000)) as it:
+        shop = it.own
+        async with shop.calls.lock("a") as grant:
+            await using(shop.hits, key="k", holding=grant).add()
+        assert await using(shop.hits, key="k", holding=grant).add() == 1
+        with pytest.raises(aioraft.MemoryLimitError):
+            for number in range(1000):
+                await using(shop.hits, key=str(number)).add()
+        assert await using(shop.hits, key="k").add() == 1
+
+
+async def test_a_command_whose_entry_comes_in_a_snapshot_gets_its_outcome(monkeypatch: pytest.MonkeyPatch) -> None:
+    async with shops() as it:
+        channel, missed = it.own.calls._channel(), set()
+        propose = channel.propose
+
+        async def miss_result(what: str, *more: Any) -> Any:
+            if what in missed:
+                return await propose(what, *more)
+            missed.add(what)
+            await asyncio.gather(propose(what, *more), return_exceptions=True)
+            raise aioraft.AppliedWithoutResultError("from a snapshot", 1)
+
+        monkeypatch.setattr(channel, "propose", miss_result)
+        assert await using(it.own.hits, key="k").add() == 1
+        with pytest.raises(aioraft.ApplyError):
+            await using(it.own.steps, key="k").set(5, 1)
+
+
+async def test_expired_keys_leave_an_idle_cluster() -> None:
+    async with shops(config=dataclasses.replace(TEST_CONFIG, key_lifetime=1)) as it:
+        node: Any = it.own.calls
+        await using(it.own.hits, key="k").add()
+        node._budget.renew()
+        assert node.metrics().idempotency_keys == 1
+        await until(lambda: not node.metrics().idempotency_keys, "the key is gone")
+
+
+async def test_the_number_of_keys_is_limited_only_beside_a_former_release(monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setattr(_receipts, "_KEYS_MAX", 2)
-    async with shops() as it, it.cluster.connect(config=dataclasses.replace(TEST_CONFIG, key_lifetime=1)) as client:
-        hits = it.own.hits
-        await using(Shop(client).hits, key="a").add()
-        await it.own.mails.put("a second has passed", delay=1)
-        await it.own.mails.get()
-        assert [await using(hits, key=key).add() for key in "aba"] == [2, 3, 2]
-        with pytest.raises(aioraft.NotCommittedError, match="key_lifetime"):
-            await using(hits, key="c").add()
-        with pytest.raises(aioraft.NotCommittedError, match="key_lifetime"):
-            await it.own.calls.transact(lambda t: t.on(hits).add(), key="c")
+    async with shops() as it:
+        hits, node = it.own.hits, cast("Any", it.own.calls)
+        with monkeypatch.context() as beside:
+            beside.setattr(node, "_nodes_below", lambda level: [3] * (level > 5))
+            assert [await using(hits, key=key).add() for key in "aba"] == [1, 2, 1]
+            for call in (using(hits, key="c").add(), node.transact(pay, it.own, key="c")):
+                with pytest.raises(aioraft.NotCommittedError, match="key_lifetime"):
+                    await call
+            with pytest.raises(aioraft.NotCommittedError, match="node 3"):
+                await using(hits, key="c", fingerprint="body").add()
+        await using(hits, key="a").add()
+        await until(lambda: not node._state_machine._ledger.receipts.is_limited, "the limit is lifted")
+        assert [await using(hits, key=key).add() for key in "cde"] == [3, 4, 5]

@@ -285,7 +285,7 @@ async def test_x4_a_slow_transaction_commits_among_quick_ones_of_another_process
 async def test_a_transaction_that_always_conflicts_ends_at_its_deadline() -> None:
     async def spoil(t: Transaction) -> None:
         await increment(t, it.own)
-        await it.own.stock.put("hot", 0)
+        await it.other.stock.put("hot", 0)
 
     async with shops() as it:
         with pytest.raises(TimeoutError):

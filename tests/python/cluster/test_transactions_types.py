@@ -2,7 +2,9 @@
 
 from __future__ import annotations
 
+import contextvars
 import dataclasses
+import functools
 import pathlib
 from typing import Annotated, Any
 
@@ -29,7 +31,8 @@ async def test_x2_verdicts_stay_when_the_type_of_the_keys_changes(
         await (t.on(keys).has(read) if kind is Set else t.on(keys).get(read))
         await t.write(hits.add, 1)
         if changes:
-            await (keys.add(changes.pop()) if kind is Set else keys.put(changes.pop(), 0))
+            write = keys.add if kind is Set else functools.partial(keys.put, value=0)
+            await contextvars.Context().run(write, changes.pop())  # as another task would
             if has_snapshot:
                 await node.snapshot()
 

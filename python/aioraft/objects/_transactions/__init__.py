@@ -1,4 +1,4 @@
-"""Transactions, and commands with a key or a fence. docs/internals.md has their rules, X1 to X5.
+"""Transactions, and commands with a key or a fence. docs/internals.md has their rules, X1 to X6.
 
 A transaction's function runs on the caller. Each run is an *attempt*. It collects *reads*, which say what it has
 looked at, and *steps*: encoded commands of ready-made objects. One entry carries both.
@@ -10,5 +10,6 @@ On a node, `_ledger` applies the entries, by the `_history` of each object and t
 answers reads, and `_admission` checks entries before they are proposed. Steps are tried on a `_draft` of their object.
 
 `_records` has the entries and questions, and `_scopes` says what each method of a ready-made object reads.
+`_marks` tells a repeat from another call with its key.
 `_keys` converts the keys that a build with other types has read.
 """

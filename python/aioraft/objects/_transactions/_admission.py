@@ -2,32 +2,39 @@
 
 from __future__ import annotations
 
-from typing import TYPE_CHECKING, Final
+import asyncio
+import contextlib
+import functools
+from typing import TYPE_CHECKING, Any, Final
 
-from ..._errors import ConfigError, ProposalTooLargeError
+from ..._entries import OBJECT
+from ..._errors import ConfigError, NotCommittedError, ProposalTooLargeError, RaftError
 from ..._memory import ROW_BYTES
 from .._builds import has_unknown_fields
 from .._growth import check_decodable
 from .._headers import split_header
 from .._lookup import check_generation, find_target
-from ._records import COMMIT, READS_MAX, RECEIPTS, RESULT_BYTES_MAX, STEPS_MAX, Commit, Guarded, decoder_of
+from .._values import encoder
+from ._records import COMMIT, KEYS_LEVEL, READS_MAX, RECEIPTS, STEPS_MAX, UNLIMITED, Commit, Guarded, decoder_of
 from ._scopes import ready_made_methods
 
 if TYPE_CHECKING:
     from .._caller import Caller
     from .._methods import Method, Methods
-    from ._ledger import Host, Step
+    from ._ledger import Ledger, Step
 
-__all__ = ["Admission", "own_command_error", "steps_of"]
+__all__ = ["Admission", "fingerprint_error", "own_command_error", "steps_of"]
 
-_RECEIPT_BYTES_MAX: Final = 3 * ROW_BYTES + RESULT_BYTES_MAX
+_RESULT_BYTES: Final = 1024
+"""What the result of a command counts for until it is known."""
 
 
 class Admission:
     """An entry that some member could not apply, or has no memory for, would stop that member."""
 
-    def __init__(self, host: Host, methods: Methods, caller: Caller) -> None:
-        self._host = host
+    def __init__(self, ledger: Ledger, methods: Methods, caller: Caller) -> None:
+        self._ledger, self._host = ledger, ledger.host
+        self._lifting: asyncio.Future[Any] | None = None
         self._methods = methods
         self._caller = caller
 
@@ -45,8 +52,23 @@ class Admission:
             if name != RECEIPTS and (lacking := self._caller.lacking_object(find_target(self._host.targets, name))):
                 return f"node {lacking[0]} has not reported the object {name!r}: start it with this build"
         what = "the transaction" if isinstance(record, Commit) else steps[0][0].signature.what
-        size_bytes = self._caller.gate.check_together(what, steps, 0 if record.key is None else _RECEIPT_BYTES_MAX)
+        size_bytes = self._caller.gate.check_together(what, steps, 0 if record.key is None else self._check_key(record))
         return "earlier commands may take the memory that is left" if size_bytes is None else size_bytes
+
+    def _check_key(self, record: Commit | Guarded) -> int:
+        """Return the bytes of the receipt. The limit on keys is lifted only when it is near: that ends the way back."""
+        former = functools.partial(self._caller.node._nodes_below, KEYS_LEVEL)
+        if self._ledger.receipts.nears_limit and (self._lifting is None or self._lifting.done()) and not former():
+            self._lifting = asyncio.ensure_future(self._lift_limit())
+        if isinstance(record, Commit):
+            return 2 * ROW_BYTES + len(record.result or b"")
+        if record.fingerprint is not None and (nodes := former()):
+            raise fingerprint_error(f"node {nodes[0]}")
+        return 2 * ROW_BYTES + _RESULT_BYTES
+
+    async def _lift_limit(self) -> None:
+        with contextlib.suppress(RaftError):  # the next call with a key tries again
+            await self._caller.core.propose(UNLIMITED + encoder()(()), self._caller.node.config.propose_timeout, OBJECT)
 
     def admit(self, data: bytes, *, is_unchecked: bool = False) -> str | None:
         """Reserve memory for a client's entry, or return why it has to wait. Raises if it is invalid.
@@ -56,7 +78,7 @@ class Admission:
         head, body = split_header(data)
         check_decodable(body, "a transaction")
         record: Commit | Guarded = decoder_of(tuple[Commit] if head == COMMIT else tuple[Guarded])(body)[0]
-        if isinstance(record, Commit) and (len(record.steps) > STEPS_MAX or len(record.reads) > READS_MAX):
+        if isinstance(record, Commit) and (len(record.steps) > STEPS_MAX or len(record.reads) > READS_MAX + 1):
             raise ProposalTooLargeError(f"a transaction has at most {STEPS_MAX} commands and {READS_MAX} reads")
         if isinstance(verdict := self.check_own(record), str):
             return verdict
@@ -95,6 +117,12 @@ class Admission:
 
 def steps_of(record: Commit | Guarded) -> list[bytes]:
     return record.steps if isinstance(record, Commit) else [record.step]
+
+
+def fingerprint_error(who: str) -> NotCommittedError:
+    return NotCommittedError(
+        f"a command with a fingerprint needs a newer aioraft than {who} runs: upgrade every member"
+    )
 
 
 def own_command_error(what: str) -> ConfigError:

@@ -14,6 +14,7 @@ from typing import TYPE_CHECKING, Any, Final
 from ..._entries import OBJECT, wait_for_room
 from ..._errors import ConfigError, NotCommittedError, OutcomeUnknownError, ReadTimeoutError
 from ..._fences import Holding, fence_of
+from ..._key_lifetime import KeyLifetime
 from ..._outcomes import DeclinedError, await_query, error_of, of_error
 from ..._pacing import Deadline
 from .._caller import CHECK_AGAIN_S, not_sent_error
@@ -21,10 +22,10 @@ from .._gate import from_node
 from .._headers import split_header
 from .._stored_types import types_of
 from .._values import encoder
-from ._admission import Admission, steps_of
+from ._admission import Admission, fingerprint_error, steps_of
 from ._lines import Lines
 from ._reader import Reader
-from ._records import COMMIT, GUARDED, Ask, Commit, Decision, Guarded, Read, Reading, Receipt, decoder_of
+from ._records import COMMIT, GUARDED, RECEIPTS, Ask, Commit, Decision, Guarded, Read, Reading, Receipt, decoder_of
 
 if TYPE_CHECKING:
     from ..._config import Config
@@ -86,6 +87,15 @@ class Channel(abc.ABC):
     def follow_generation(self, target: Replicated, sent: int, error: ConfigError) -> None:
         """Raise `error`, unless a read of `target` can be repeated with the node's generation."""
 
+    async def key_lifetime(self, deadline: Deadline) -> float:
+        return self.config.key_lifetime
+
+    async def find_receipt(self, digest: str, mark: bytes, deadline: Deadline) -> Receipt | None:
+        """Return what the first call with a key has left. This read is linearizable."""
+        reading = await self.read(None, (), [Ask(RECEIPTS, 0, digest, mark, ())], deadline)
+        receipt: Receipt | None = reading and decoder_of(Receipt | None)(reading[1][0][1])
+        return receipt
+
     async def _send(self, data: bytes, holding: Holding | None, deadline: Deadline, *, is_unchecked: bool) -> Any:
         core = self.core
         seconds = await wait_for_room(core, deadline.seconds()) if core.full else deadline.seconds()
@@ -98,7 +108,7 @@ class LocalChannel(Channel):
         super().__init__(caller.core, caller.node.config, caller.node._log_id)
         self._caller = caller
         self._targets = ledger.host.targets
-        self.admission = Admission(ledger.host, methods, caller)
+        self.admission = Admission(ledger, methods, caller)
         self._reader = Reader(ledger, self.admission.check_step)
 
     def generation(self, target: Replicated) -> int:
@@ -161,12 +171,16 @@ class RemoteChannel(Channel):
     def __init__(self, remote: Remote, config: Config) -> None:
         super().__init__(remote.core, config, remote.log)
         self._remote = remote
+        self._lifetime = KeyLifetime(remote.core, config.key_lifetime)
         self._agreed: dict[tuple[int, str], Method] = {}
         """The commands whose newest version was admitted before, by `id(object)` and their names."""
         self._by_head: dict[bytes, Method] = {}
 
     def generation(self, target: Replicated) -> int:
         return self._remote.generation(target)
+
+    async def key_lifetime(self, deadline: Deadline) -> float:
+        return await self._lifetime.seconds(deadline)
 
     def follow_generation(self, target: Replicated, sent: int, error: ConfigError) -> None:
         self._remote.follow_generation(target, sent, error)
@@ -200,6 +214,8 @@ class RemoteChannel(Channel):
         return verdict
 
     async def propose(self, what: str, record: Commit | Guarded, holding: Holding | None, deadline: Deadline) -> Any:
+        if isinstance(record, Guarded) and record.fingerprint is not None and self._lifetime.of_node_s is None:
+            raise fingerprint_error("the connected node")
         data = _entry_of(record)
         try:
             _, result = await self._send(data, holding, deadline, is_unchecked=True)
@@ -238,7 +254,10 @@ class RemoteChannel(Channel):
 
 
 def _entry_of(record: Commit | Guarded) -> bytes:
-    return (COMMIT if isinstance(record, Commit) else GUARDED) + encoder()((record,))  # as the arguments of a command
+    """A record is encoded as the arguments of a command."""
+    if isinstance(record, Commit):
+        return COMMIT + encoder()((record,))
+    return GUARDED + encoder()((record[:2] if record.fingerprint is None else record,))
 
 
 async def _pause(what: str, reason: str, seconds: float, deadline: Deadline) -> float:

@@ -15,6 +15,7 @@ from .._values import encoder
 from ._draft import Draft
 from ._history import History, Recent
 from ._keys import converter_of
+from ._marks import NO_MARK, mark_in, mark_of_command
 from ._receipts import Receipts
 from ._records import (
     KEY,
@@ -25,6 +26,7 @@ from ._records import (
     Commit,
     Decision,
     Guarded,
+    Key,
     Read,
     Receipt,
     Verdict,
@@ -52,6 +54,7 @@ class Host(Protocol):
     @property
     def targets(self) -> Mapping[str, Replicated]: ...
     def decode_step(self, data: bytes) -> Step: ...
+    def move_alarm(self) -> None: ...
     def logged_target(self, name: str) -> Replicated: ...
     def before_commands(self, target: Replicated, hook: Callable[[], None]) -> None: ...
 
@@ -85,10 +88,12 @@ class SavedLedger:
         self.favoured: _Favoured | None = None
 
     def read(self, part: str, *content: Any) -> None:
-        if part == "history":
+        if part == "history" and content[0] == RECEIPTS:
+            self.receipts.restore_shards(content[1])
+        elif part == "history":
             self.histories[content[0]] = content[1]
         elif part == "receipts":
-            self.receipts.tables[int(content[0])].extend(*content[1:])
+            self.receipts.restore_rows(*content)
         elif part == "rejected":
             self.rejected.restore(content[0])
         else:
@@ -169,7 +174,7 @@ class Ledger:
         for step in steps:
             self._run(step, entry)
         if commit.key is not None:
-            self.receipts.add(commit.key, entry.timestamp, Receipt(entry.index, commit.result))
+            self._remember(commit.key, mark_in(commit.reads), Receipt(entry.index, commit.result))
         return _APPLIED
 
     def _try_steps(self, steps: list[Step], entry: Entry) -> None:
@@ -188,26 +193,36 @@ class Ledger:
 
     def apply_guarded(self, guarded: Guarded) -> Receipt | str:
         """Apply a command unless its key was used. Return the receipt of the first call, or why there can be none."""
-        entry, key = self.host.entry, guarded.key
+        entry, key, mark = self.host.entry, guarded.key, NO_MARK
+        method, _ = step = self.host.decode_step(guarded.step)
         if key is not None:
-            if (receipt := self.receipts.find(key.digest, entry.timestamp)) is not None:
+            mark = mark_of_command(method, lambda: guarded.step[len(method.head) :], guarded.fingerprint)
+            if (receipt := self.receipts.find(key.digest, entry.timestamp, mark)) is not None:
                 return receipt
             try:
                 self.receipts.make_room(entry.timestamp)
             except NotCommittedError as error:
                 return str(error)
-        method, _ = step = self.host.decode_step(guarded.step)
         try:
             result = method.signature.write(self._run(step, entry))
         except Exception as error:
             # A ready-made command that raises has changed nothing, so its key stays unused. Others may have.
             if key is not None and method.command not in ready_made_methods(method.target.__class__):
                 kept = _if_small(of_error(error)) or of_error(RuntimeError(f"a long {type(error).__name__}"))
-                self.receipts.add(key, entry.timestamp, Receipt(entry.index, None, kept))
+                self._remember(key, mark, Receipt(entry.index, None, kept))
             raise
         if key is not None:
-            self.receipts.add(key, entry.timestamp, Receipt(entry.index, _if_small(result)))
+            self._remember(key, mark, Receipt(entry.index, _if_small(result)))
         return Receipt(entry.index, result)
+
+    def lift_limit(self) -> None:
+        self.receipts.is_limited = False
+
+    def _remember(self, key: Key, mark: bytes, receipt: Receipt) -> None:
+        now, first_end = self.host.entry.timestamp, self.receipts.first_end()
+        self.receipts.add(key, mark, now, receipt)
+        if first_end is None or now + key.lifetime_s < first_end:
+            self.host.move_alarm()
 
     def note_wake(self, target: Replicated) -> None:
         self._woken_at[target._name] = self.host.entry.index
@@ -274,9 +289,8 @@ class Ledger:
             parts.append(("rejected", self.rejected.save()))
         if self._favoured is not None:
             parts.append(("favoured", self._favoured.age, self._favoured.until, list(self._favoured.reads)))
-        tables = [rows.snapshot() for rows in self.receipts.tables]
-        rows = (("receipts", at, *part) for at, table in enumerate(tables) for part in iter(table.read, None))
-        return (encoder()(("transactions", *part)) for part in chain(parts, rows))
+        chunks = (encoder()(("transactions", *part)) for part in chain(parts, self.receipts.save()))
+        return chunks if self.receipts.is_limited else chain([encoder()(("unlimited keys",))], chunks)
 
     def restore(self, saved: SavedLedger) -> None:
         """Called once the objects have the snapshot's state."""

@@ -53,7 +53,7 @@ class Reader:
         name, generation, query, data, earlier = ask
         entry = self._host.entry
         if name == RECEIPTS:
-            return (RECEIPTS, KEY, query), encoder()(self._ledger.receipts.find(query, entry.timestamp)), None
+            return (RECEIPTS, KEY, query), encoder()(self._ledger.receipts.find(query, entry.timestamp, data)), None
         target = find_target(self._host.targets, name)
         check_generation(target, generation)
         self._ledger.history(target)

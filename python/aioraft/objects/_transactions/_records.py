@@ -9,16 +9,22 @@ import hashlib
 from collections.abc import Callable
 from typing import Any, Final, NamedTuple, TypeAlias
 
-from ..._errors import safe_repr
+from ..._entries import check_key
 from .._values import decoder
 
 COMMIT: Final = b"\x01t"
 GUARDED: Final = b"\x01g"
 """The headers of the entries with a `Commit` and with a `Guarded`. No command of an object has so short a header."""
 
+UNLIMITED: Final = b"\x01u"
+"""The header of the entry that lifts the limit on the number of idempotency keys."""
+
+KEYS_LEVEL: Final = 6
+"""The level (rule R1) that has added `UNLIMITED` and `Guarded.fingerprint`."""
+
 STEPS_MAX: Final = 1000
 READS_MAX: Final = 10_000
-RESULT_BYTES_MAX: Final = 1024
+RESULT_BYTES_MAX: Final = 64 << 10
 """Longer results are not kept for a repeated call."""
 
 Read: TypeAlias = tuple[str, int, str | int | None]
@@ -40,13 +46,11 @@ class Key(NamedTuple):
     digest: str
     lifetime_s: float
 
-    @classmethod
-    def of(cls, key: str, namespace: str, lifetime_s: float) -> Key:
-        """Raises TypeError."""
-        if not isinstance(key, str):
-            raise TypeError(f"key = {safe_repr(key)}: it must be a string, such as a request's id; nothing was sent")
-        text = f"{len(namespace)}:{namespace}{key}".encode("utf-8", "surrogatepass")
-        return cls(base64.b85encode(hashlib.blake2b(text, digest_size=16).digest()).decode(), lifetime_s)
+
+def digest_key(key: str, namespace: str) -> str:
+    """Raises TypeError and `ConfigError`."""
+    text = f"{len(namespace)}:{namespace}{check_key(key)}".encode("utf-8", "surrogatepass")
+    return base64.b85encode(hashlib.blake2b(text, digest_size=16).digest()).decode()
 
 
 class Receipt(NamedTuple):
@@ -80,6 +84,8 @@ class Guarded(NamedTuple):
 
     step: bytes
     key: Key | None
+    fingerprint: bytes | None = None
+    """Entries leave out None, so that format 5 reads them."""
 
 
 class Verdict(enum.IntEnum):
@@ -106,7 +112,7 @@ class Ask(NamedTuple):
     query: str | None
     """None for a command."""
     data: bytes
-    """The arguments of the query, or the command as a step."""
+    """The arguments of the query, or the command as a step. For `RECEIPTS`, the mark."""
     earlier: tuple[bytes, ...]
     """The transaction's steps on which the result may depend."""
 

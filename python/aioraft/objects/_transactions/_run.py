@@ -6,9 +6,10 @@ import asyncio
 import contextlib
 import functools
 import inspect
+import re
 import time
 from collections.abc import Awaitable, Callable
-from typing import TYPE_CHECKING, Any, Final, Literal
+from typing import TYPE_CHECKING, Any, Final, Literal, NamedTuple
 
 from ..._errors import (
     AppliedWithoutResultError,
@@ -26,16 +27,30 @@ from ..._moved import CopyMovedError
 from ..._outcomes import error_of
 from ..._pacing import Deadline
 from .._hints import hints_of
+from .._replicated import DIRECT_WRITE
 from .._values import decoder, writer
 from ._guarded import result_of
-from ._records import RECEIPTS, RESULT_BYTES_MAX, Ask, Commit, Decision, Key, Read, Receipt, Verdict, decoder_of
+from ._marks import as_read, digest_fingerprint, mark_of_function
+from ._records import (
+    RECEIPTS,
+    RESULT_BYTES_MAX,
+    Ask,
+    Commit,
+    Decision,
+    Key,
+    Read,
+    Receipt,
+    Verdict,
+    decoder_of,
+    digest_key,
+)
 from ._transaction import Conflict, Transaction, failed_step_error
 
 if TYPE_CHECKING:
     from ._channels import Channel
     from ._lines import Lines, Turn
 
-__all__ = ["Run", "is_conflict", "transact"]
+__all__ = ["Inside", "Keyed", "Run", "is_conflict", "transact"]
 
 _WHAT: Final = "the transaction"
 
@@ -50,10 +65,11 @@ async def transact(run: Run, function: Callable[..., Awaitable[Any]], args: tupl
     try:
         while (transaction := await run.begin()) is not None:
             try:
-                running = function(transaction, *args)
-                if not inspect.isawaitable(running):
-                    raise ConfigError(f"the function returned {describe_type(running)}: define it with `async def`")
-                result = await running
+                with Inside(transaction):
+                    running = function(transaction, *args)
+                    if not inspect.isawaitable(running):
+                        raise ConfigError(f"the function returned {describe_type(running)}: define it with `async def`")
+                    result = await running
             except BaseException as error:
                 if not is_conflict(transaction, error):
                     raise
@@ -61,8 +77,36 @@ async def transact(run: Run, function: Callable[..., Awaitable[Any]], args: tupl
                 if await run.commit(transaction, result):
                     return result
         return run.first_result
+    except RaftError as error:
+        run.name_direct_writes(error)
+        raise
     finally:
         run.close()
+
+
+class Inside:
+    """Marks the context in which the function of a transaction runs."""
+
+    def __init__(self, transaction: Transaction) -> None:
+        self._check = transaction._check_direct_write
+
+    def __enter__(self) -> None:
+        self._token = DIRECT_WRITE.set(self._check)
+
+    def __exit__(self, kind: type[BaseException] | None, *_: object) -> None:
+        if kind is not GeneratorExit:  # an abandoned coroutine is closed in another context
+            DIRECT_WRITE.reset(self._token)
+
+
+class Keyed(NamedTuple):
+    """The idempotency key of a transaction."""
+
+    digest: str
+    mark: bytes
+
+    @classmethod
+    def of(cls, key: str, function: Callable[..., Any], name: str | None, fingerprint: str | bytes | None) -> Keyed:
+        return cls(digest_key(key, ""), mark_of_function(function, name, digest_fingerprint(fingerprint)))
 
 
 def is_conflict(transaction: Transaction, error: BaseException) -> bool:
@@ -77,7 +121,7 @@ class Run:
         self,
         find_channel: Callable[[], Channel],
         function: Callable[..., Any],
-        key: Key | None,
+        key: Keyed | None,
         holding: Holding | None,
         seconds: float | None,
     ) -> None:
@@ -89,7 +133,7 @@ class Run:
         self._attempt: Transaction | None = None
         self._began = self._longest_s = 0.0
         self._age: tuple[int, int] | None = None
-        self._conflicts = 0
+        self._conflicts = self._direct_writes = 0
         self._prefetches = False
         self._turn: tuple[Lines, Read, Turn] | None = None
         self.first_result: Any = None
@@ -100,11 +144,12 @@ class Run:
             expected = [] if self._attempt is None else await self._wait_after(self._attempt)
             channel = self._find_channel()
             self._began = time.monotonic()
+            self._direct_writes += 0 if self._attempt is None else self._attempt._direct_writes
             self._attempt = attempt = Transaction(channel, self._deadline, expected)
             if self._key is not None:
                 # This is a read like any other, so the function never sees the effects of its own first call.
                 try:
-                    found, _ = await attempt._ask(Ask(RECEIPTS, 0, self._key.digest, b"", ()), None)
+                    found, _ = await attempt._ask(Ask(RECEIPTS, 0, self._key.digest, self._key.mark, ()), None)
                 except CopyMovedError:
                     continue
                 if (receipt := decoder_of(Receipt | None)(found)) is not None:
@@ -175,8 +220,12 @@ class Run:
         channel, index = attempt._channel, attempt._index or 0
         needs_favour = self._conflicts >= _CONFLICTS_UNTIL_FAVOUR
         favour_s = min(_FAVOUR_MIN_S + 3 * self._longest_s, _FAVOUR_MAX_S) if needs_favour else 0.0
-        kept = None if self._key is None else _encode_result(self._function, result)
-        commit = Commit(next(channel.numbers), index, [*attempt._reads], attempt._steps, age, favour_s, self._key, kept)
+        reads, key, kept = [*attempt._reads], None, None
+        if self._key is not None:
+            reads.append(as_read(self._key.mark, self._key.digest))
+            key = Key(self._key.digest, await channel.key_lifetime(self._deadline))
+            kept = _encode_result(self._function, result, (channel.config.max_entry_bytes - attempt._step_bytes) // 2)
+        commit = Commit(next(channel.numbers), index, reads, attempt._steps, age, favour_s, key, kept)
         after = index or channel.core.applied
         try:
             decision: Decision | Literal[True] = await channel.propose(_WHAT, commit, self._holding, self._deadline)
@@ -212,17 +261,24 @@ class Run:
             lines, read, turn = self._turn
             lines.leave(read, turn)
 
+    def name_direct_writes(self, error: RaftError) -> None:
+        """The error must not deny the writes that the function has made beside the transaction."""
+        count = self._direct_writes + (0 if self._attempt is None else self._attempt._direct_writes)
+        if count and error.args:
+            message = re.sub(r"nothing was (written|sent)", r"the transaction was not \1", str(error))
+            error.args = f"{message}. Its function has made {count} writes without t.on, which stay", *error.args[1:]
+
     def close(self) -> None:
         self._leave_line()
         if self._attempt is not None:
             self._attempt._has_ended = True
 
 
-def _encode_result(function: Callable[..., Any], result: object) -> bytes | None:
+def _encode_result(function: Callable[..., Any], result: object, room_bytes: int) -> bytes | None:
     """Return the result for later calls with the same key; None unless they would get an equal one."""
     write, read = _codec_of(function)
     with contextlib.suppress(Exception):  # a result may be any object
-        if len(data := write(result)) <= RESULT_BYTES_MAX and read(data) == result:
+        if len(data := write(result)) <= min(RESULT_BYTES_MAX, room_bytes) and read(data) == result:
             return data
     return None
 

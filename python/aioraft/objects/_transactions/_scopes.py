@@ -15,7 +15,7 @@ from ._history import shortened
 from ._keys import plain_key
 from ._records import KEY, PREFIX, SIZE, WHOLE, Read
 
-__all__ = ["keyed_table", "read_of", "ready_made_base", "ready_made_methods"]
+__all__ = ["keyed_table", "may_change", "read_of", "ready_made_base", "ready_made_methods"]
 
 
 @dataclasses.dataclass(frozen=True)
@@ -65,6 +65,22 @@ ready_made_methods: Callable[[Any], frozenset[str]] = functools.cache(_methods_o
 def keyed_table(target: Replicated) -> Any:
     scopes = _SCOPES.get(ready_made_base(target.__class__))
     return None if scopes is None else getattr(target, scopes.table)
+
+
+def may_change(target: Any, command: str, subject: Any, scope: int, key: Any) -> bool:
+    """Whether a command with the first argument `subject` may change a read whose call had the first argument `key`."""
+    base = ready_made_base(target.__class__)
+    if scope not in (KEY, PREFIX) or command == "clear" or command not in ready_made_methods(target.__class__):
+        return True
+    if base is Queue:
+        return command in _SCOPES[Queue].methods and bool(subject == key)
+    if base is Set and command == "pop":
+        return True
+    key = key or "" if scope == PREFIX else shortened(key)
+    if command in ("delete_prefix", "replace"):
+        return str(key).startswith(str(subject)) or (scope == PREFIX and str(subject).startswith(key))
+    written: Any = subject if command == "update" and hasattr(subject, "__len__") else [subject]
+    return any(str(it).startswith(key) if scope == PREFIX else shortened(it) == key for it in written)
 
 
 def read_of(

@@ -14,6 +14,7 @@ from ..._errors import (
     ProposalTimeoutError,
     ProposalTooLargeError,
     ReadTimeoutError,
+    ReentrantCallError,
     describe_type,
 )
 from ..._moved import CopyMovedError
@@ -21,10 +22,10 @@ from .._caller import not_sent_error
 from .._queue import Queue
 from .._raised import revive
 from .._ready_made import Dict, Set
-from .._replicated import Command, CommandCall, Replicated, Signature
+from .._replicated import DIRECT_WRITE, Command, CommandCall, Replicated, Signature
 from ._admission import own_command_error
 from ._records import KEY, PREFIX, READS_MAX, STEPS_MAX, Answer, Ask, Read
-from ._scopes import ready_made_base, ready_made_methods
+from ._scopes import may_change, ready_made_base, ready_made_methods
 
 if TYPE_CHECKING:
     from ..._pacing import Deadline
@@ -66,6 +67,9 @@ class Transaction:
         self._order = asyncio.Lock()
         self._has_conflict = False
         self._has_ended = False
+        self._check_in_outer = DIRECT_WRITE.get()
+        """Set if this transaction was begun inside of another one's function."""
+        self._direct_writes = 0
 
     def on(self, target: T) -> T:
         """Return an object as this transaction sees it, with the transaction's own writes.
@@ -102,6 +106,27 @@ class Transaction:
                 "this transaction: a transaction stays within one group, so put objects that change together into one"
             )
 
+    def _check_direct_write(
+        self, target: Replicated, command: str, args: tuple[Any, ...], kwargs: dict[str, Any]
+    ) -> None:
+        """Refuse a write that would make this attempt conflict: each further attempt would repeat it (rule X6)."""
+        if self._check_in_outer is not None:
+            self._check_in_outer(target, command, args, kwargs)
+        if self._has_ended:
+            return
+        signature = next(iter(target._schema().commands[command].values()))
+        subject = _subject(signature, args, kwargs)
+        for (name, scope, _), key in self._reads.items() if target._home.log == self._channel.log else ():
+            if name == target._name and may_change(target, command, subject, scope, key):
+                raise ReentrantCallError(
+                    f"{signature.what} was not sent: a transaction's function calls it for {name!r}, outside of that "
+                    f"transaction, and it changes what the transaction has read. Write t.on(...).{command}(...), and "
+                    "pass `t` to helpers instead of calling transact again"
+                )
+        self._direct_writes += 1
+        if target._home.log == self._channel.log:  # what was fetched in advance would lack this write
+            self._expected, self._fetched = [], {}
+
     async def _call(
         self, target: Replicated, method: str, wants_result: bool, args: tuple[Any, ...], kwargs: dict[str, Any]
     ) -> Any:
@@ -130,6 +155,8 @@ class Transaction:
     ) -> Any:
         if command not in ready_made_methods(target.__class__):
             raise own_command_error(f"{type(target).__name__}.{command}")
+        if self._check_in_outer is not None:
+            self._check_in_outer(target, command, args, kwargs)
         if command == "take" and ready_made_base(target.__class__) is Queue:
             # A lease is usually numbered by its entry, whose index is not known yet. No log is 2^47 entries
             # long, and JavaScript would round a number above 2^53.

@@ -1,0 +1,52 @@
+# mypy: ignore-errors
+"""`Receipts` against a dict, through snapshots of this format and of format 5."""
+
+import random
+
+import pytest
+
+from aioraft.objects._transactions._ledger import SavedLedger
+from aioraft.objects._transactions._receipts import Receipts
+from aioraft.objects._transactions._records import Key, Receipt, digest_key
+
+MARK, OTHER = b"callbody", b"elsebody"
+
+
+def through_format_5(parts):
+    tables = {}, {}
+    for _, table, keys, values in (part for part in parts if part[0] == "receipts"):
+        tables[table].update(zip(keys, values, strict=True))
+    return [("receipts", at, [*table], [*table.values()]) for at, table in enumerate(tables) if table]
+
+
+@pytest.mark.parametrize("way", ["limited", "unlimited", "format 5"])
+def test_keys_are_kept_for_exactly_their_lifetime(way):
+    draw, receipts, model = random.Random(1), Receipts(), {}
+    digests = [f"a{n % 3}{n:018}" for n in range(60)]
+    for index in range(1, 1000):
+        now, digest = index / 4, draw.choice(digests)
+        model = {it: kept for it, kept in model.items() if kept[0] > now}
+        assert receipts.find(digest, now, MARK) == model.get(digest, (0, None))[1]
+        if digest not in model:
+            key, receipt = Key(digest, draw.choice([1.0, 20.0])), Receipt(index, bytes(draw.randrange(30)))
+            receipts.add(key, MARK, now, receipt)
+            model[digest] = now + key.lifetime_s, receipt
+        if index % 50 == 0:
+            receipts.is_limited, saved = way != "unlimited", SavedLedger()
+            for part in through_format_5(receipts.save()) if way == "format 5" else receipts.save():
+                saved.read(*part)
+            receipts = saved.receipts
+            receipts.expire(now)
+            assert receipts.count == len(model)
+            assert (receipts.find(digest, now, OTHER).error is None) == (way == "format 5")
+    receipts.expire(1000.0)
+    assert receipts.size() == (0, 0, 0)
+
+
+def test_a_key_is_small():
+    receipts = Receipts()
+    for number in range(30_000):
+        receipts.add(Key(digest_key(str(number), ""), 1.0), MARK, 0.0, Receipt(number, b"\xc0"))
+    rows, size_bytes, count = receipts.size()
+    assert (rows, count) == (0, 30_000)
+    assert size_bytes < 110 * count
