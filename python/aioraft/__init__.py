@@ -29,6 +29,8 @@ Start reading at `_node`. `Node` passes most of its work to the core: the class 
 | `_memory` | the process's memory limit; admits commands by the memory of the voters |
 | `_field_docs` | shows the docstrings of fields in `help` |
 | `_fences` | checks `holding=`, and turns it into the fence of a command |
+| `_loops`, `_supervisor`, `_databases` | background loops; how they run a handler; Django's connections around it |
+| `_key_lifetime`, `_doubt` | how long a client's idempotency keys last; repeats a comparison after a migration |
 | `_pacing` | keeps calls from blocking the event loop; cancels the body of an `async with` |
 | `_state_machine` | the base class of an application's state |
 | `_comparison`, `_replay` | compare its copies on different nodes; check that a replay gives the same state |

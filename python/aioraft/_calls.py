@@ -39,6 +39,7 @@ from ._pacing import Deadline, paced_calls, paced_iterator, paces_itself, pause_
 from ._replay import ReplayCheck
 from ._state_machine import StateMachine
 from ._status import Status, from_core, why_no_leader
+from ._supervisor import Handler
 from .coordination._holders import (
     DEFAULT_TTL,
     LISTED_MAX,
@@ -53,8 +54,9 @@ from .coordination._holders import (
 )
 from .coordination._lock import Election, Lock
 from .coordination._presence import Attendance, Presence
+from .coordination._schedules import Cron, Interval, Schedule
 from .coordination._shards import Owner, Shard, Share, find_owner
-from .coordination._timer import Cron, Interval, Missed, Schedule, Timer
+from .coordination._timer import Missed, Timer
 from .objects._objects import Objects
 from .objects._replicated import Replicated
 from .objects._transactions._channels import Channel
@@ -227,6 +229,8 @@ class CoordinationCalls(abc.ABC):
         behind. The first tick is the next matching time after a node first waits for the timer. `expression` may have a
         sixth field, in front, for seconds.
 
+        After an edit of `expression` or `tz`, the next tick is the first one in the future.
+
         If the wall clock was ahead and is set back, the next tick follows the corrected time. After a correction of up
         to a minute, the timer instead waits until the clock has passed the last tick again. Ticks that ran while the
         clock was ahead do not run a second time, unless the node that ran them ended before the correction. A client
@@ -264,7 +268,14 @@ class CoordinationCalls(abc.ABC):
         return Presence(self._claims, self._current_holders, name)
 
     async def share(
-        self, name: str, *, shards: int, run: Callable[[Shard], object], value: object = None, ttl: float = DEFAULT_TTL
+        self,
+        name: str,
+        *,
+        shards: int,
+        run: Callable[[Shard], object],
+        value: object = None,
+        ttl: float = DEFAULT_TTL,
+        time_limit: float | None = None,
     ) -> None:
         """Run this process's part of `shards` shards, until this call is cancelled or the node is closed.
 
@@ -282,10 +293,11 @@ class CoordinationCalls(abc.ABC):
         raises, it is called again after a pause, which grows from 0.1 to 5 seconds. Exceptions are logged and counted.
 
         `shards`: 1 to 4,096. A process with another number waits until the earlier processes have ended.
+        `time_limit`: seconds after which a call of the handler is cancelled, and has failed.
         `value`: what `owner` returns for this process, as for `present`. See `CoordinationCalls` for the rest.
         """
         share, what, group = (
-            Share(self._claims, name, shards, run, value, ttl),
+            Share(self._claims, name, shards, Handler(run, "a shard", time_limit), value, ttl),
             f"the share {name!r}",
             self._log_id.group,
         )

@@ -8,25 +8,28 @@ from __future__ import annotations
 
 import asyncio
 import contextlib
-import inspect
 import logging
+import sys
 import time
 from collections.abc import Awaitable, Callable, Generator, Iterable
 from typing import Any, Final
 
-from ._errors import ConfigError, FatalError, NodeClosedError, RaftError, WrongLoopError, describe_type
+from ._errors import ConfigError, FatalError, NodeClosedError, RaftError, WrongLoopError
 from ._metrics import TaskMetrics
 from ._moved import CopyMovedError
+from ._pacing import acted_for
 from ._rejoining import Rejoining
+from ._supervisor import Handler, HandlerCall, HandlerCounts
 
-__all__ = ["Loops", "Worker", "check_handler", "is_passing", "retry_delay_s", "takes_arguments"]
+__all__ = ["Loops", "Worker", "is_passing", "retry_delay_s"]
 
 _DELAY_FIRST_S: Final = 0.1
 _DELAY_MAX_S: Final = 5.0
 
 _WORK_SHARE: Final = 0.5
 _CLEAN_UP_SHARE: Final = 0.1
-"""The shares of `Config.close_timeout` for work under way, and for its end after a cancellation."""
+_THREAD_SHARE: Final = 0.4
+"""The shares of `Config.close_timeout` for work under way, and then for the end of a task, or of a thread."""
 
 _log: Final = logging.getLogger("aioraft.tasks")
 
@@ -42,20 +45,10 @@ def is_passing(error: RaftError) -> bool:
     return isinstance(error, CopyMovedError) or not isinstance(error, lasting)
 
 
-def takes_arguments(function: Any, count: int) -> bool:
-    """Whether `function` can be called with this many arguments."""
-    try:
-        with contextlib.suppress(ValueError):  # some builtin functions have no signature
-            inspect.signature(function, follow_wrapped=False).bind(*range(count))
-    except TypeError:
-        return False
-    return True
-
-
-def check_handler(handler: Any, argument: str) -> None:
-    """Raise `ConfigError` unless `handler` takes one argument. Its loop would otherwise fail for ever."""
-    if not takes_arguments(handler, 1):
-        raise ConfigError(f"handler = {describe_type(handler)}: it must be a function that takes {argument}")
+def _shielded_from_anyio() -> contextlib.AbstractContextManager[object]:
+    """A cancel scope of anyio repeats its cancellation at each await, which is not meant as a second one."""
+    anyio = sys.modules.get("anyio")
+    return contextlib.nullcontext() if anyio is None else anyio.CancelScope(shield=True)
 
 
 class Worker:
@@ -67,7 +60,7 @@ class Worker:
         self.group = group
         self.is_stopping = False
         self.is_working = False
-        self._is_cancelled = False
+        self.is_cancelled = self._is_on_thread = False
         self._pauses = 0
         self._resumed_at = 0.0
         self.task = asyncio.create_task(self._repeat(step), name=f"aioraft: {what}")
@@ -76,11 +69,6 @@ class Worker:
         while not self.is_stopping:
             try:
                 await self._step_through_removal(step)
-            except asyncio.CancelledError:  # a lost lock lets its own pass if the task's count is too high
-                if self.is_stopping:
-                    raise
-                self._forget_cancellations()
-                await self.pause()
             except NodeClosedError:
                 return
             except RaftError as error:
@@ -89,7 +77,7 @@ class Worker:
                 _log.warning("%s tries again: %s", self.what, error, extra={"aioraft": {"task": self.what}})
                 await self.pause()
             except Exception:  # such as an item that this build cannot decode
-                self._loops.failures += 1
+                self._loops.handlers.failures += 1
                 _log.exception("%s has failed, and goes on", self.what, extra={"aioraft": {"task": self.what}})
                 await self.pause()
 
@@ -102,30 +90,15 @@ class Worker:
             if self.is_stopping or not await rejoining.mends(count):
                 raise
 
-    async def call(self, handler: Callable[..., object], *args: object) -> bool:
-        """Run the handler; return whether it has succeeded. Its exception is logged and counted."""
-        try:
-            if inspect.isawaitable(result := handler(*args)):
-                await result
-        except (Exception, asyncio.CancelledError) as error:
-            task = asyncio.current_task()
-            # A handler also gets a CancelledError from a cancelled future that it awaits.
-            if isinstance(error, asyncio.CancelledError) and task is not None and task.cancelling():
-                raise
-            self._loops.failures += 1
-            _log.exception("the handler of %s has failed", self.what, extra={"aioraft": {"task": self.what}})
-            if self._is_cancelled:  # the exception has replaced the cancellation
-                raise asyncio.CancelledError from error
-            self._forget_cancellations()
-            return False
-        self._forget_cancellations()
-        return True
+    async def call(self, handler: Handler, argument: object, is_lost: Callable[[], bool]) -> bool:
+        """See `HandlerCall.run`."""
+        self._is_on_thread = handler.is_on_thread
+        return await HandlerCall(self._loops.handlers, self.what, handler, is_lost).run(argument)
 
-    def _forget_cancellations(self) -> None:
-        """Before Python 3.13, a `TaskGroup` in which a task has failed can leave its own task `cancelling` for ever."""
-        task = asyncio.current_task()
-        while task is not None and task.cancelling() and not self._is_cancelled:
-            task.uncancel()
+    @property
+    def may_still_finish(self) -> bool:
+        """Whether its work goes on after a cancellation, because that cannot interrupt a thread."""
+        return self.is_working and self._is_on_thread
 
     @contextlib.contextmanager
     def working(self) -> Generator[None, None, None]:
@@ -144,13 +117,13 @@ class Worker:
             self._resumed_at = time.monotonic()
 
     def stop(self) -> None:
-        if not self.is_stopping and not self.is_working and self.task is not asyncio.current_task():
+        if not self.is_stopping and not self.is_working and self.task not in acted_for():
             self.cancel(f"{self.what} is stopped")
         self.is_stopping = True
 
     def cancel(self, reason: str) -> None:
-        if not self._is_cancelled:  # a second cancellation would interrupt the handler's clean-up
-            self._is_cancelled = True
+        if not self.is_cancelled:
+            self.is_cancelled = True
             self.task.cancel(reason)
 
 
@@ -158,12 +131,12 @@ class Loops:
     """The loops of one node or client, in all its groups."""
 
     def __init__(self, close_timeout: float) -> None:
-        self._close_timeout = close_timeout
+        self.close_timeout = close_timeout
         self.workers: set[Worker] = set()
         self.is_closing = False
         self.closing_s = 0.0
         """How much of `Config.close_timeout` the loops have used."""
-        self.failures = 0
+        self.handlers = HandlerCounts()
         self.rejoining = Rejoining()
         self.ended: list[str] = []
         """The names of the application's `tasks=` that have ended before their node."""
@@ -187,8 +160,9 @@ class Loops:
             await asyncio.wait(tasks, return_when=asyncio.FIRST_COMPLETED)
         finally:
             try:
-                await self._stop(workers)
-                await asyncio.wait(tasks)
+                with _shielded_from_anyio():
+                    await self._stop(workers)
+                    await asyncio.wait(tasks)
             finally:
                 self.workers.difference_update(workers)
                 errors = [task.exception() for task in tasks if task.done() and not task.cancelled()]
@@ -203,7 +177,7 @@ class Loops:
         self.is_closing, began = True, time.monotonic()
         if self.workers:
             await self._stop(self.workers)
-            self.closing_s = min(self._close_timeout, self.closing_s + time.monotonic() - began)
+            self.closing_s = min(self.close_timeout, self.closing_s + time.monotonic() - began)
 
     async def close_group(self, group: int) -> None:
         await self._stop(worker for worker in self.workers if worker.group == group)
@@ -213,17 +187,32 @@ class Loops:
         tasks: dict[asyncio.Task[None], Worker] = {}
         for worker in workers:
             worker.stop()
-            if not worker.task.done() and worker.task is not asyncio.current_task():  # a handler may close its node
+            if not worker.task.done() and worker.task not in acted_for():  # a handler may close its node
                 tasks[worker.task] = worker
         if not tasks:
             return
         try:
-            await asyncio.wait(tasks, timeout=self._close_timeout * _WORK_SHARE)
+            await asyncio.wait(tasks, timeout=self.close_timeout * _WORK_SHARE)
         finally:
             for worker in tasks.values():
                 worker.cancel("its time to finish is over")
-        await asyncio.wait(tasks, timeout=self._close_timeout * _CLEAN_UP_SHARE)
+        share = _THREAD_SHARE if any(worker.may_still_finish for worker in tasks.values()) else _CLEAN_UP_SHARE
+        await asyncio.wait(tasks, timeout=self.close_timeout * share)
 
     def metrics(self) -> TaskMetrics:
         """May be called from any thread."""
-        return TaskMetrics(running=len(self.workers), failures=self.failures, ended=len(self.ended))
+        counts = self.handlers
+        return TaskMetrics(
+            running=len(self.workers),
+            failures=counts.failures,
+            hangs=counts.hangs,
+            lost=len(counts.lost),
+            ended=len(self.ended),
+        )
+
+    def why_not_ready(self) -> str | None:
+        if lost := next(iter(self.handlers.lost.values()), None):
+            return f"a handler of {lost} still runs after its work was lost: see the log of aioraft.tasks"
+        if self.ended:
+            return f"the task {self.ended[0]} has ended: see the log of aioraft.tasks, and start this process again"
+        return None

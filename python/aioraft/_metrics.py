@@ -177,6 +177,10 @@ class TaskMetrics:
     """Loops that run at this moment. `consume` counts as its `concurrency`."""
     failures: int = 0
     """How often a handler has raised an exception. Its loop goes on."""
+    hangs: int = 0
+    """Calls of handlers that have reached their `time_limit`, run unusually long, or outlasted their cancellation."""
+    lost: int = 0
+    """Handlers that run at this moment although their lock or lease has ended. `/readyz` fails meanwhile."""
     ended: int = 0
     """The `tasks=` of a web application that have ended before their node. `/readyz` fails then."""
 

@@ -16,8 +16,10 @@ import itertools
 import logging
 import sys
 import time
+import weakref
 from collections import deque
-from collections.abc import AsyncIterator, Callable, Coroutine, Iterable, Iterator
+from collections.abc import AsyncIterator, Callable, Collection, Coroutine, Iterable, Iterator
+from contextvars import ContextVar
 from typing import Any, Final, ParamSpec, TypeVar, cast
 from weakref import WeakKeyDictionary
 
@@ -26,6 +28,8 @@ __all__ = [
     "Body",
     "Deadline",
     "JobQueue",
+    "act_for",
+    "acted_for",
     "paced_call",
     "paced_calls",
     "paced_iterator",
@@ -38,6 +42,22 @@ UNREACHABLE_INDEX: Final = 2**64 - 1
 """An index that no log reaches. So a wait for it ends only when the node ends, with the node's error."""
 
 _log: Final = logging.getLogger("aioraft.locks")
+
+
+_acting: ContextVar[tuple[object, Collection[object]]] = ContextVar("aioraft: acting for", default=(None, ()))
+
+
+def act_for(tasks: Collection[object]) -> None:
+    """Let the current task stand for `tasks`, which hold locks on its behalf. If it closes their node, that must not
+    wait for them.
+    """
+    _acting.set((weakref.ref(cast("object", asyncio.current_task())), tasks))
+
+
+def acted_for() -> Collection[object]:
+    """Return the current task, and those for which it stands."""
+    current, (actor, tasks) = asyncio.current_task(), _acting.get()
+    return (current, *tasks) if callable(actor) and actor() is current else (current,)
 
 
 class Body:
@@ -63,7 +83,7 @@ class Body:
 
     @property
     def is_current_task(self) -> bool:
-        return self._task is asyncio.current_task()
+        return self._task in acted_for()
 
     @property
     def has_ended(self) -> bool:

@@ -351,6 +351,12 @@ _FAMILIES: Final[list[_ScalarFamily | _HistogramFamily]] = [
         lambda _, metrics: [("running", metrics.tasks.running), ("ended", metrics.tasks.ended)],
     ),
     _counter("aioraft_task_failures", "Exceptions in background loops.", lambda metrics: metrics.tasks.failures),
+    _counter("aioraft_task_hangs", "Calls of handlers that did not end in time.", lambda metrics: metrics.tasks.hangs),
+    _gauge(
+        "aioraft_tasks_lost",
+        "Handlers that still run after their lock or lease has ended.",
+        lambda _, metrics: metrics.tasks.lost,
+    ),
     _gauges(
         "aioraft_groups",
         "Groups that this node knows, also those without a copy here.",

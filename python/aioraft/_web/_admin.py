@@ -119,8 +119,7 @@ class Admin:
         if Recorder.of(self._given).is_leaving:
             return text_answer(503, "this process is about to end")
         reason = await why_not_ready(self._node)
-        if reason is None and (ended := self._given._loops.ended):
-            reason = f"the task {ended[0]} has ended: see the log of aioraft.tasks, and start this process again"
+        reason = reason or self._given._loops.why_not_ready()
         return text_answer(200, "ready") if reason is None else text_answer(503, reason)
 
     def _status(self) -> Answer:

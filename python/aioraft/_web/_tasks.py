@@ -11,7 +11,7 @@ from typing import Any, Final, TypeAlias
 
 from .._calls import Calls
 from .._errors import ConfigError, FatalError, NodeClosedError, describe_type
-from .._loops import takes_arguments
+from .._supervisor import takes_arguments
 
 __all__ = ["Task", "check_tasks", "running_tasks"]
 

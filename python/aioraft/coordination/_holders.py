@@ -186,6 +186,10 @@ class Claim:
         logged nor counted in the metrics."""
         self.cause = ""
         """Text for the end of an error message, if a blocked event loop has caused the loss; otherwise empty."""
+        self.is_wanted_back = False
+        """Whether the thread that works under this claim should return, where a task would be cancelled."""
+        self.has_asked_to_end = False
+        """Whether that thread has learned of it. Its work then does not count as finished."""
         self._is_lost = False
         self._watching: asyncio.Future[None] | None = None
 
@@ -201,6 +205,11 @@ class Claim:
         """
         # In this order, because the loop's thread sets `_is_lost` before it clears `is_active`.
         return (self.is_active and self.token != 0 and self.seconds_left() <= 0) or self._is_lost
+
+    def asks_to_end(self) -> bool:
+        """What the application sees as `lost`. A claim that is only wanted back still serves for `holding=`."""
+        self.has_asked_to_end = self.is_wanted_back
+        return self.has_asked_to_end or self.is_lost
 
     def seconds_left(self) -> float:
         return 0.0 if (lease := self.lease) is None else lease.seconds_left()
@@ -514,8 +523,7 @@ class Claims:
         """
         if self._core.stopped is not None:  # raises if called from the wrong thread, before anything changes
             return []
-        task = asyncio.current_task()
-        own = [claim for claim in self._claims.values() if claim.body is not None and claim.body.task is task]
+        own = [claim for claim in self._claims.values() if claim.body is not None and claim.body.is_current_task]
         for claim in own:
             claim.give_up()
         return [claim.what for claim in own]

@@ -12,8 +12,9 @@ from typing import cast
 from .._config import check_timeout
 from .._errors import LockLostError, NodeClosedError
 from .._fences import LogId
-from .._loops import Worker, check_handler
+from .._loops import Worker
 from .._pacing import Body, paced_calls, paced_iterator
+from .._supervisor import Handler
 from ._holders import Claim, Claims, check_name, check_note, check_permits, check_ttl
 
 __all__ = [
@@ -56,7 +57,7 @@ class Grant:
         This compares the lock's lease with the clock, so it is correct in other threads, and while the event loop is
         blocked. Work that cannot be cancelled must check it regularly.
         """
-        return self._claim.is_lost
+        return self._claim.asks_to_end()
 
     def check(self) -> None:
         """Raise `LockLostError` if the lock was lost. Work that cannot be cancelled calls this before each step.
@@ -150,7 +151,7 @@ class Lock:
         # filled it.
         grant = next((grant for grant in reversed(self._grants) if grant._body.is_current_task), self._grants[-1])
         self._grants.remove(grant)
-        was_lost = grant.lost
+        was_lost = grant._claim.is_lost
         was_cancelled = grant._body.leave(kind)
         await grant._claim.release()
         if was_lost and (was_cancelled or kind is None):
@@ -251,20 +252,22 @@ class Election:
         finally:
             self._has_left.set()
 
-    async def run(self, handler: Callable[[Grant], Awaitable[object]]) -> None:
+    async def run(self, handler: Callable[[Grant], Awaitable[object]], *, time_limit: float | None = None) -> None:
         """Call `handler(grant)` whenever this process is elected, until cancelled or the node or client closes.
 
         The handler is cancelled when the leadership is lost or given up, and when the loop ends. If it raises, the
         exception is logged. However it has ended, the next process leads, and this one stands again after a pause.
 
+        `time_limit`: seconds after which a call of the handler is cancelled, and has failed.
+
         Raises `ConfigError`, `FatalError`, and `NodeClosedError` if the node is not running at first.
         """
-        check_handler(handler, "the grant")
+        checked = Handler(handler, "the grant", time_limit)
 
         async def step(worker: Worker) -> None:
             with contextlib.suppress(LockLostError):  # the loss is logged already
                 async with self as grant:
-                    await worker.call(handler, grant)
+                    await worker.call(checked, grant, lambda: grant._claim.is_lost)
             await worker.pause()
 
         loops, group = cast(LogId, self._get_claims().log)

@@ -15,8 +15,8 @@ from typing import Any, Final, cast
 
 from .._core import plan_shards
 from .._errors import ConfigError, LockLostError, LockTimeoutError, RaftError, safe_repr
-from .._loops import Worker, check_handler, retry_delay_s
-from .._pacing import Body
+from .._loops import Worker, retry_delay_s
+from .._supervisor import Handler
 from ._holders import Claim, Claims, LockHolder, Tokens, check_name, check_ttl, holder_from_core
 from ._lock import Grant, Lock
 from ._presence import announce, note_of, value_of
@@ -119,14 +119,13 @@ class Share:
         claims: Callable[[], Claims],
         name: str,
         count: int,
-        handler: Callable[[Shard], object],
+        handler: Handler,
         value: object,
         ttl: float,
     ) -> None:
         """Raises `ConfigError`."""
         if type(count) is not int or not 1 <= count <= _SHARDS_MAX:
             raise ConfigError(f"shards = {safe_repr(count)}: it must be a whole number from 1 to {_SHARDS_MAX}")
-        check_handler(handler, "a shard")
         self._get_claims = claims
         self._members, self._shards = names_of(name)
         self._name, self._count, self._handler = name, count, handler
@@ -134,14 +133,21 @@ class Share:
         self._ttl = check_ttl(ttl)
         self._tasks: dict[int, asyncio.Task[None]] = {}
         """The tasks that take, run or release a shard, the oldest first."""
-        self._running: dict[int, tuple[Shard, Body]] = {}
+        self._running: dict[int, Shard] = {}
         self._given_up: set[int] = set()
-        """`Task.cancelling` would not do: a timeout or a `TaskGroup` in the handler sets it too."""
         self._has_ended_task = asyncio.Event()
         self._other_count: int | None = None
 
     async def take_part(self, worker: Worker) -> None:
         """Join, and run shards until the presence is lost, or its copy of a group moves."""
+        try:
+            await self._stay(worker)
+        finally:
+            # Otherwise the next step joins at once: a handler that is slow to end holds up only its own shard.
+            if worker.is_stopping and self._tasks:
+                await asyncio.wait(self._tasks.values())
+
+    async def _stay(self, worker: Worker) -> None:
         claim, is_over = await announce(self._get_claims(), "share", self._name, self._note, self._ttl)
         following = asyncio.create_task(self._follow(worker, claim))
         following.add_done_callback(lambda _: is_over.set())
@@ -152,7 +158,7 @@ class Share:
             claim.claims.drop(claim)
             following.cancel()
             self._give_up(list(self._tasks))
-            await asyncio.wait([following, *self._tasks.values()])
+            await asyncio.wait([following])
             error = None if following.cancelled() else following.exception()
         if error is not None:
             raise error
@@ -213,13 +219,12 @@ class Share:
 
     def _give_up(self, numbers: list[int]) -> None:
         for number in numbers:
-            if not self._is_ending(number):  # a second cancellation would interrupt the handler's clean-up
+            if not self._is_ending(number):
                 self._given_up.add(number)
-                work = self._running[number][1] if number in self._running else self._tasks[number]
-                work.cancel("the shard goes to another process")
+                self._tasks[number].cancel("the shard goes to another process")
 
     def _is_ending(self, number: int) -> bool:
-        return number in self._given_up or (number in self._running and self._running[number][0].lost)
+        return number in self._given_up or (number in self._running and self._running[number]._claim.is_lost)
 
     async def _is_count_in_use(self) -> bool:
         """If this is true after a grant, a process with another count will find that shard held, and wait for it."""
@@ -240,16 +245,14 @@ class Share:
             await asyncio.sleep(_STEADY_S)
 
     async def _run(self, worker: Worker, shard: Shard) -> None:
-        # Unlike that of a task, the cancellation of a body cannot get lost in `asyncio.wait_for`.
-        number, body, endings = shard.number, Body("a shard"), 0
-        self._running[number] = shard, body
+        number, endings = shard.number, 0
+        self._running[number] = shard
         try:
             while not self._is_ending(number):
                 began = time.monotonic()
-                await worker.call(self._handler, shard)
+                await worker.call(self._handler, shard, lambda: shard._claim.is_lost)
                 if not self._is_ending(number):  # the handler may have caught its cancellation
                     endings = 1 if time.monotonic() > began + _STEADY_S else endings + 1
                     await asyncio.sleep(retry_delay_s(endings))
         finally:
             del self._running[number]
-            body.leave(None)

@@ -1,13 +1,9 @@
-"""`Timer`: ticks for the whole cluster, each of which one node handles. `Interval` and `Cron`: when it ticks.
-
-All times are in nanoseconds.
-"""
+"""`Timer`: ticks for the whole cluster, each of which one node handles. All times are in nanoseconds."""
 
 from __future__ import annotations
 
 import asyncio
 import contextlib
-import datetime
 import functools
 import hashlib
 import itertools
@@ -15,106 +11,26 @@ import time
 import weakref
 from collections.abc import AsyncIterator, Awaitable, Callable
 from types import TracebackType
-from typing import Final, Literal, Protocol, TypeAlias, cast
+from typing import Final, Literal, TypeAlias, cast
 
 from .._errors import (
     AppliedWithoutResultError,
-    ConfigError,
     LockLostError,
     NodeClosedError,
     RaftError,
     ReentrantCallError,
-    safe_repr,
 )
 from .._fences import LogId
-from .._loops import Worker, check_handler
+from .._loops import Worker
 from .._moved import CopyMovedError
 from .._pacing import Body, paced_calls
 from .._skipped_time import calendars, followers, skipped_ns
+from .._supervisor import Handler
 from ._clock import steady_ns
 from ._holders import Claim, Claims, default_note
+from ._schedules import MILLISECOND_NS, SECOND_NS, Schedule
 
-__all__ = ["Cron", "Interval", "Missed", "Schedule", "Tick", "Timer"]
-
-_SECOND_NS: Final = 10**9
-
-
-class Schedule(Protocol):
-    """An endless sequence of ticks, the same on every node."""
-
-    kind: str
-    """Part of the lock's name, so that timers with one name and different kinds of time are independent."""
-    is_replicated: bool
-    """Whether it follows replicated time (the timestamps that leaders write into the log); otherwise the wall clock."""
-    ticks_at_once: bool
-    """Whether the timer ticks as soon as it begins; otherwise it waits for the next scheduled time."""
-
-    def after(self, last: int) -> int:
-        """Return the tick after `last`."""
-        ...
-
-    def newest(self, last: int, now: int) -> int:
-        """Return the newest tick after `last` that is due, or else the next one."""
-        ...
-
-
-class Interval:
-    """A tick every `seconds` seconds, the first one at once."""
-
-    kind = "every"
-    is_replicated = True
-    ticks_at_once = True
-
-    def __init__(self, seconds: float) -> None:
-        self._step = max(1, round(seconds * _SECOND_NS))
-
-    def after(self, last: int) -> int:
-        return last + self._step
-
-    def newest(self, last: int, now: int) -> int:
-        return last + max(1, (now - last) // self._step) * self._step
-
-
-class Cron:
-    """Ticks at the times of a crontab. For daylight saving time, the rules of Debian's cron apply."""
-
-    kind = "cron"
-    is_replicated = False
-    ticks_at_once = False
-
-    def __init__(self, expression: str, tz: datetime.tzinfo) -> None:
-        """Raises `ConfigError`, also if cronsim is not installed."""
-        try:
-            import cronsim
-        except ImportError as error:
-            raise ConfigError("cron() needs the package cronsim: pip install 'aioraft[cron]'") from error
-        self._cronsim = cronsim.CronSim
-        self._expression = expression
-        self._tz = tz
-        try:
-            self.after(time.time_ns())
-        except cronsim.CronSimError as error:
-            raise ConfigError(
-                f"cron({safe_repr(expression)}): {error}; it takes minute, hour, day of the month, month and day of "
-                "the week, such as '*/5 * * * *'"
-            ) from error
-
-    def after(self, last: int) -> int:
-        for found in self._cronsim(self._expression, self._at(last)):
-            tick = round(found.timestamp()) * _SECOND_NS
-            if tick > last:  # in the repeated hour after daylight saving time, cronsim may return a past time
-                return tick
-        raise ConfigError(f"cron({safe_repr(self._expression)}): there is no such day within 50 years")
-
-    def newest(self, last: int, now: int) -> int:
-        # In reverse, cronsim begins with the tick before its argument.
-        found = next(self._cronsim(self._expression, self._at(now + _SECOND_NS), reverse=True), None)
-        newest = 0 if found is None else round(found.timestamp()) * _SECOND_NS
-        return newest if newest > last else self.after(last)
-
-    def _at(self, moment: int) -> datetime.datetime:
-        return datetime.datetime.fromtimestamp(moment // _SECOND_NS, self._tz)
-
+__all__ = ["Missed", "Tick", "Timer"]
 
 Missed: TypeAlias = Literal["skip", "run"]
 """What happens to ticks that no node could take when they were due, or whose node died while it worked: see
@@ -133,7 +49,7 @@ _KEEP_LONG_S: Final = 30 * 86_400.0
 
 # If the last tick is ahead of the wall clock by no more than this, the timer waits for the clock to reach the tick.
 # Small differences between clocks, and small corrections, are normal.
-_AHEAD_MAX_NS: Final = 60 * _SECOND_NS
+_AHEAD_MAX_NS: Final = 60 * SECOND_NS
 
 
 class _Record:
@@ -143,12 +59,13 @@ class _Record:
     If the wall clock is set back, the timer therefore continues in a new record, under another name, until the clock
     has reached that last tick again. Ticks that have run must not run again. So each new tick carries a number,
     `covered_s`: all ticks in that many seconds before the former record's last tick have run. The number is stored in
-    the nanoseconds of the tick's time, which are otherwise 0, because `cron` ticks at whole seconds.
+    the nanoseconds of the tick's time, because `cron` ticks at whole seconds. In the first record they are `marked`.
     """
 
     def __init__(self, claim: Claim) -> None:
         self.claim = claim
         self.last = 0
+        self.has_checked_schedule = False
         self.previous_last = 0
         """The last tick of the former record, if this is a new one."""
 
@@ -190,7 +107,7 @@ class Tick:
     @property
     def lost(self) -> bool:
         """Whether another node may have taken over the timer. It is read from a clock, like `Grant.lost`."""
-        return self._claim.is_lost
+        return self._claim.asks_to_end()
 
     def __repr__(self) -> str:
         return f"<aioraft.Tick {self._timer.name!r} token={self._token} scheduled={self.scheduled}>"
@@ -248,15 +165,17 @@ class Timer(AsyncIterator[Tick]):
     def __repr__(self) -> str:
         return f"<aioraft.Timer {self._name!r}>"
 
-    async def run(self, handler: Callable[[Tick], Awaitable[object]]) -> None:
+    async def run(self, handler: Callable[[Tick], Awaitable[object]], *, time_limit: float | None = None) -> None:
         """Call `handler(tick)` for each tick of this process, until cancelled or the node or client closes.
 
         If the handler raises, the exception is logged, and the tick counts as done. Outages only delay the loop. The
         handler is cancelled if another node takes over. At the end it has half of `Config.close_timeout` to finish.
 
+        `time_limit`: seconds after which a call of the handler is cancelled, and has failed.
+
         Raises `ConfigError`, `FatalError`, and `NodeClosedError` if the node is not running at first.
         """
-        check_handler(handler, "the tick")
+        checked = Handler(handler, "the tick", time_limit, max(self._ttl, _interval_ns(self._schedule) / 1e9))
         if self._has_waiter or self._body is not None:
             raise ReentrantCallError(f"another task uses the timer {self._name!r}: make one for each task")
 
@@ -265,7 +184,7 @@ class Timer(AsyncIterator[Tick]):
                 raise NodeClosedError(f"the node of the timer {self._name!r} is closed")
             with worker.working():
                 async with tick:
-                    await worker.call(handler, tick)
+                    await worker.call(checked, tick, lambda: tick._claim.is_lost)
 
         loops, group = cast(LogId, self._claims.log)
         try:
@@ -318,11 +237,12 @@ class Timer(AsyncIterator[Tick]):
             unfinished = await self._follow_wall_clock()
             if unfinished is not None:
                 return unfinished
+            await self._skip_ticks_before_edit(self._records[0])
             record, due = self._next_due()
-            if await self._is_due_or_sleep(due):
+            if await self._is_due_or_sleep(self._scheduled(due)):
                 token, _ = await self._claim_tick(record, due)
                 if record.last == due:  # claimed: the tick is due by the cluster's time, too
-                    self._record_run(due)
+                    self._record_run(self._scheduled(due))
                     return Tick(self, record.claim, due, token, self._scheduled(due))
 
     async def _open_record(self, lock: str, covered_s: int) -> Tick | None:
@@ -339,8 +259,18 @@ class Timer(AsyncIterator[Tick]):
             return Tick(self, claim, record.last, token, self._scheduled(record.last))
         if not record.last and not self._schedule.ticks_at_once:
             # Record when the timer began. If this node fails, the next holder then knows which ticks were missed.
-            await self._claim_tick(record, self._time() // _SECOND_NS * _SECOND_NS + covered_s, is_done=True)
+            began = self._scheduled(self._time())
+            began = self._schedule.marked(began) if len(self._records) == 1 else began + covered_s
+            await self._claim_tick(record, began, is_done=True)
         return None
+
+    async def _skip_ticks_before_edit(self, record: _Record) -> None:
+        """A time at which this schedule was not in use yet is no missed tick."""
+        schedule, is_new, record.has_checked_schedule = self._schedule, not record.has_checked_schedule, True
+        if is_new and record.last and schedule.is_edited_since(record.last):
+            now = self._now[0] - MILLISECOND_NS if schedule.is_replicated else self._time()
+            if not schedule.is_replicated or schedule.after(record.last) < now:
+                await self._claim_tick(record, schedule.marked(now), is_done=True)
 
     async def _claim_tick(self, record: _Record, at: int, *, is_done: bool = False) -> tuple[int, bool]:
         """Claim the tick `at` if it is due. Return the token of the last claimed tick, and whether it is done.
@@ -362,11 +292,11 @@ class Timer(AsyncIterator[Tick]):
     def _next_due(self) -> tuple[_Record, int]:
         """Return the record in which to claim the next tick, and that tick."""
         for previous, record in reversed(list(itertools.pairwise(self._records))):
-            covered_s = record.last % _SECOND_NS
+            covered_s = record.last % SECOND_NS
             due = self._tick_after(record.last)
-            if due < self._scheduled(previous.last) - covered_s * _SECOND_NS:
+            if due < self._scheduled(previous.last) - covered_s * SECOND_NS:
                 return record, due + covered_s
-        return self._records[0], self._tick_after(self._records[0].last)
+        return self._records[0], self._schedule.marked(self._tick_after(self._records[0].last))
 
     def _tick_after(self, last: int) -> int:
         if not last:
@@ -374,7 +304,7 @@ class Timer(AsyncIterator[Tick]):
         return self._schedule.after(last) if self._runs_missed else self._schedule.newest(last, self._time())
 
     def _scheduled(self, at: int) -> int:
-        return at if self._schedule.is_replicated else at // _SECOND_NS * _SECOND_NS
+        return at if self._schedule.is_replicated else at // SECOND_NS * SECOND_NS
 
     def _time(self) -> int:
         """Return the current time of the schedule, as far as it is known here."""
@@ -414,12 +344,12 @@ class Timer(AsyncIterator[Tick]):
             self._drop_last_record()  # the clock has reached the previous record's last tick
         while self._records[-1].last > self._time() + _AHEAD_MAX_NS:
             previous = self._records[-1].last
-            covered_s = 0 if self._unbroken_run is None else (previous - self._unbroken_run[0]) // _SECOND_NS
+            covered_s = 0 if self._unbroken_run is None else (previous - self._unbroken_run[0]) // SECOND_NS
             self._unbroken_run = None
             lasts = ",".join(str(record.last) for record in self._records)
             suffix = hashlib.blake2b(lasts.encode(), digest_size=8).hexdigest()
             unfinished = await self._open_record(
-                f"{self._schedule.kind}:{self._name}@{suffix}", min(covered_s, _SECOND_NS - 1)
+                f"{self._schedule.kind}:{self._name}@{suffix}", min(covered_s, SECOND_NS - 1)
             )
             self._records[-1].previous_last = previous
             if unfinished is not None:
@@ -522,14 +452,18 @@ def _call_weak(method: weakref.WeakMethod[Callable[[], None]]) -> None:
         bound()
 
 
+def _interval_ns(schedule: Schedule) -> int:
+    due = schedule.after(time.time_ns())
+    return schedule.after(due) - due
+
+
 def _keep_ns(schedule: Schedule, *, runs_missed: bool) -> int:
     """Return how long the cluster remembers the last tick of a timer for which no node waits any more.
 
     One interval after its last tick, an `every` timer ticks at once when a node waits for it again, whether or not the
     cluster remembers that tick. So the cluster may forget the tick then, unless missed ticks must run later.
     """
-    due = schedule.after(time.time_ns())
-    interval = schedule.after(due) - due
+    interval = _interval_ns(schedule)
     if schedule.ticks_at_once and not runs_missed:
         return int(_KEEP_S * 1e9) + interval
     return int(_KEEP_LONG_S * 1e9) + 2 * interval

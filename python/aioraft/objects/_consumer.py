@@ -3,21 +3,28 @@
 from __future__ import annotations
 
 import asyncio
+import contextlib
 import itertools
 import logging
 from collections.abc import Awaitable, Callable
 from typing import Any, Final
 
 from .._errors import ConfigError, RaftError, safe_repr
-from .._loops import Worker, check_handler, is_passing, retry_delay_s
+from .._loops import Worker, is_passing, retry_delay_s
 from .._pacing import Body
 from .._skipped_time import followers
+from .._supervisor import Handler, HandlerError
+from ..coordination._clock import steady
 from ..coordination._holders import check_seconds
 
 __all__ = ["Consumer"]
 
 _CONCURRENCY_MAX: Final = 10_000
 _RETRY_MAX_S: Final = 600.0
+_LEASES_UNTIL_HANG: Final = 10
+
+_LEASE_SHARE: Final = 0.9
+"""The part of a lease that this process counts on. The rest is for the drift of clocks, and for the cancellation."""
 
 _log: Final = logging.getLogger("aioraft.tasks")
 
@@ -34,8 +41,8 @@ class Consumer:
         concurrency: int,
         lease: float,
         retry_after: float,
+        time_limit: float | None,
     ) -> None:
-        check_handler(handler, "the item")
         if type(concurrency) is not int or not 1 <= concurrency <= _CONCURRENCY_MAX:
             raise ConfigError(
                 f"concurrency = {safe_repr(concurrency)}: it must be a whole number from 1 to {_CONCURRENCY_MAX}"
@@ -49,7 +56,7 @@ class Consumer:
         self.loop = asyncio.get_running_loop()
         self.queue = queue
         self.concurrency = concurrency
-        self._handler = handler
+        self._handler = Handler(handler, "the item", time_limit, _LEASES_UNTIL_HANG * self.lease_s)
         self.taken = 0
         self.leases: dict[int, bool] = {}
         """The leases of the jobs under way, and whether their handlers still run."""
@@ -62,27 +69,43 @@ class Consumer:
             del followers[self]
 
     async def _step(self, worker: Worker) -> None:
-        job = await self.queue._get(self.lease_s, None, None)
-        self.taken += 1
-        with worker.working():
+        try:
+            job, asked_at = await self.queue._get(self.lease_s, None, None)
+            self.taken += 1
+            self.leases[job.lease] = False
             try:
-                if await self._handle(worker, job):
-                    await self._finish(job.lease)
-                elif attempt := await self.queue.attempts(job.lease, timeout=None):
-                    delay_s = retry_delay_s(attempt, self._retry_s, max(self._retry_s, _RETRY_MAX_S))
-                    await self.queue.give_back(job.lease, delay_s, timeout=None)
+                with worker.working():
+                    await self._conclude(worker, job, await self._handle(worker, job, asked_at))
             finally:
                 del self.leases[job.lease]
+        except (asyncio.CancelledError, HandlerError):
+            if returning := self.queue._home.unfinished:  # the client may be closed at once after this loop
+                await asyncio.wait(returning, timeout=self.log.home.close_timeout / 10)
+            raise
 
-    async def _handle(self, worker: Worker, job: Any) -> bool:
+    async def _conclude(self, worker: Worker, job: Any, has_succeeded: bool) -> None:
+        if has_succeeded:
+            with contextlib.suppress(TimeoutError):
+                async with asyncio.timeout(self.log.home.close_timeout if worker.is_cancelled else None):
+                    await self._finish(job.lease)
+        elif attempt := await self.queue.attempts(job.lease, timeout=None):
+            delay_s = retry_delay_s(attempt, self._retry_s, max(self._retry_s, _RETRY_MAX_S))
+            await self.queue.give_back(job.lease, delay_s, timeout=None)
+
+    async def _handle(self, worker: Worker, job: Any, asked_at: float) -> bool:
         """Run the handler while the lease lasts; return whether it has succeeded."""
         body = Body("a job")
-        renewing = asyncio.create_task(self._renew(worker.what, job.lease, body))
-        self.leases[job.lease] = True
+        renewing: asyncio.Task[None] | None = None
         try:
-            has_succeeded = await worker.call(self._handler, job.item)
-        except asyncio.CancelledError:
-            if body.leave(asyncio.CancelledError):
+            while steady() > asked_at + 2 * self._renewal_s:  # the lease may have begun that long ago
+                asked_at = steady()
+                if not await self.queue.renew(job.lease, self.lease_s, timeout=None):
+                    return False
+            renewing = asyncio.create_task(self._renew(worker.what, job.lease, asked_at, body))
+            self.leases[job.lease] = True
+            has_succeeded = await worker.call(self._handler, job.item, lambda: body.is_cancelled)
+        except (asyncio.CancelledError, HandlerError) as error:
+            if body.leave(type(error)):
                 return False
             taken: asyncio.Future[Any] = self.loop.create_future()
             taken.set_result(job)
@@ -90,22 +113,34 @@ class Consumer:
             raise
         finally:
             self.leases[job.lease] = False
-            renewing.cancel()
+            if renewing is not None:
+                renewing.cancel()
         body.leave(None)
         return has_succeeded
 
-    async def _renew(self, what: str, lease: int, body: Body) -> None:
-        is_valid = True
+    async def _renew(self, what: str, lease: int, asked_at: float, body: Body) -> None:
+        """Cancel the handler before another process can get its job, by this process's own clock (rule L1). Renewals
+        go on after that: the lease may have outlasted an outage, and a thread cannot be cancelled.
+        """
+
+        def lose() -> None:
+            if not body.is_cancelled:
+                fields = {"aioraft": {"task": what}}
+                _log.warning("the lease of a job of %s has ended: its handler is cancelled", what, extra=fields)
+                body.cancel("the lease of this job has ended")
+
+        is_valid, renewed_at = True, asked_at
         while is_valid:
-            await asyncio.sleep(self._renewal_s)
+            ending = self.loop.call_later(renewed_at + _LEASE_SHARE * self.lease_s - steady(), lose)
             try:
-                is_valid = await self.queue.renew(lease, self.lease_s, timeout=None)
+                await asyncio.sleep(asked_at + self._renewal_s - steady())
+                asked_at = steady()
+                is_valid, renewed_at = await self.queue.renew(lease, self.lease_s, timeout=None), asked_at
             except RaftError as error:
                 is_valid = is_passing(error)
-        _log.warning(
-            "the lease of a job of %s has ended: its handler is cancelled", what, extra={"aioraft": {"task": what}}
-        )
-        body.cancel("the lease of this job has ended")
+            finally:
+                ending.cancel()
+        lose()
 
     async def _finish(self, lease: int) -> None:
         """Repeat `done` until it has an answer, so that the job does not run again."""

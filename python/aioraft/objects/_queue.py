@@ -15,6 +15,7 @@ from .._memory import ROW_BYTES
 from .._outcomes import DeclinedError
 from .._pacing import Deadline
 from .._status import NO_LEADER
+from ..coordination._clock import steady
 from ._consumer import Consumer
 from ._deadlines import Deadlines
 from ._growth import decoded_bytes, grows, handles
@@ -147,7 +148,7 @@ class Queue(Replicated, Generic[T]):
 
         `timeout`: how many seconds to wait for an item; None waits for ever. Raises `ReadTimeoutError`.
         """
-        return await self._get(lease, check_timeout(timeout), DEFAULT_TIMEOUT)
+        return (await self._get(lease, check_timeout(timeout), DEFAULT_TIMEOUT))[0]
 
     async def consume(
         self,
@@ -156,6 +157,7 @@ class Queue(Replicated, Generic[T]):
         concurrency: int = 1,
         lease: float = 30.0,
         retry_after: float = 1.0,
+        time_limit: float | None = None,
     ) -> None:
         """Call `handler(item)` for each item, `concurrency` at a time, until cancelled or the node or client closes.
 
@@ -163,25 +165,28 @@ class Queue(Replicated, Generic[T]):
         back after `retry_after` seconds, doubled with each attempt up to ten minutes. Outages only delay the loop.
 
         The lease is renewed while the handler runs: another consumer gets the item `lease` seconds after this process
-        has died or lost contact. So an item can be handled twice. A handler whose lease has ended is cancelled.
+        has died or lost contact. So an item can be handled twice. A handler whose lease is about to end is cancelled.
+
+        `time_limit`: seconds after which a call of the handler is cancelled, and has failed.
 
         At the end, running handlers have half of `Config.close_timeout` to finish. Then they are cancelled, and their
         items given back. Raises `ConfigError`, `FatalError`, and `NodeClosedError` if the node is not running at first.
         """
-        await Consumer(self, handler, concurrency, lease, retry_after).run()
+        await Consumer(self, handler, concurrency, lease, retry_after, time_limit).run()
 
-    async def _get(self, lease: float, seconds: float | None, take_timeout: Timeout) -> Job[T]:
+    async def _get(self, lease: float, seconds: float | None, take_timeout: Timeout) -> tuple[Job[T], float]:
+        """Also return when the job was asked for, by `steady`. Its lease has not begun before."""
         deadline = Deadline(seconds)
         while True:
             await self._until("_has_ready", deadline.seconds(), "there was no item")
-            taking = asyncio.ensure_future(self._take(lease, take_timeout))
+            asked_at, taking = steady(), asyncio.ensure_future(self._take(lease, take_timeout))
             try:
                 job = await asyncio.shield(taking)
             except asyncio.CancelledError:
                 self._return_later(taking)
                 raise
             if job is not None:
-                return job
+                return job, asked_at
 
     @command(version=2)
     @grows(3, unless=_has_few_leases)

@@ -146,9 +146,9 @@ class Timer(Steps[Tick], of=_timer.Timer):
 
     name = value(_timer.Timer, lambda timer: timer.name)
 
-    def run(self, handler: Callable[[Tick], object]) -> None:
+    def run(self, handler: Callable[[Tick], object], *, time_limit: float | None = None) -> None:
         """As `aioraft.coordination.Timer.run`, for a plain function, which runs on another thread."""
-        run_loop(self, handler, lambda timer, call: timer.run(call))
+        run_loop(self, handler, lambda timer, call: timer.run(call, time_limit=time_limit))
 
 
 class Term(ContextManagerProxy["Term"], of=_leadership.Term):
@@ -205,11 +205,11 @@ class Election(ContextManagerProxy[Grant]):
         """Let another process lead. Raises `LockLostError` if the leadership was lost, but not after `resign`."""
         return self._leave(kind, error, trace)
 
-    def run(self, handler: Callable[[Grant], object]) -> None:
+    def run(self, handler: Callable[[Grant], object], *, time_limit: float | None = None) -> None:
         """As `aioraft.coordination.Election.run`, for a plain function, which runs on another thread. It must return
         when `Grant.lost` becomes true, which also happens when the loop ends.
         """
-        run_loop(self, handler, lambda election, call: election.run(call))
+        run_loop(self, handler, lambda election, call: election.run(call, time_limit=time_limit))
 
     def resign(self) -> None:
         """Give up the leadership, and wait until the body of the `with` has ended, so that the next process can lead.
@@ -331,12 +331,25 @@ class Calls(Proxy, Returning[R]):
     owner = blocking(_Calls.owner)
 
     def share(
-        self, name: str, *, shards: int, run: Callable[[Shard], Any], value: Any = None, ttl: float = DEFAULT_TTL
+        self,
+        name: str,
+        *,
+        shards: int,
+        run: Callable[[Shard], Any],
+        value: Any = None,
+        ttl: float = DEFAULT_TTL,
+        time_limit: float | None = None,
     ) -> None:
         """As `aioraft.Node.share`, with a thread for each shard. `run` must return soon after `shard.lost` has become
         true: until then its shard cannot move.
         """
-        run_loop(self, run, lambda calls, handler: calls.share(name, shards=shards, run=handler, value=value, ttl=ttl))
+        run_loop(
+            self,
+            run,
+            lambda calls, handler: calls.share(
+                name, shards=shards, run=handler, value=value, ttl=ttl, time_limit=time_limit
+            ),
+        )
 
     @overload
     def object(self, kind: type[B], name: str) -> B: ...
@@ -677,13 +690,21 @@ class Queue(Blocking, objects.Queue[T], Generic[T]):
         raise NotImplementedError
 
     def consume(  # type: ignore[override]  # pyright: ignore[reportIncompatibleMethodOverride]
-        self, handler: Callable[[T], object], *, concurrency: int = 1, lease: float = 30.0, retry_after: float = 1.0
+        self,
+        handler: Callable[[T], object],
+        *,
+        concurrency: int = 1,
+        lease: float = 30.0,
+        retry_after: float = 1.0,
+        time_limit: float | None = None,
     ) -> None:
         """As `aioraft.objects.Queue.consume`, for a plain function, which runs on up to `concurrency` other threads."""
         run_loop(
             cast(Proxy, self),
             handler,
-            lambda queue, call: queue.consume(call, concurrency=concurrency, lease=lease, retry_after=retry_after),
+            lambda queue, call: queue.consume(
+                call, concurrency=concurrency, lease=lease, retry_after=retry_after, time_limit=time_limit
+            ),
         )
 
     def wait_for_room(  # type: ignore[override]  # pyright: ignore[reportIncompatibleMethodOverride]

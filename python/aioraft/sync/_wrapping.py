@@ -23,13 +23,14 @@ import re
 import sys
 import threading
 from collections import deque
-from collections.abc import AsyncIterator, Callable, Coroutine, Iterator
+from collections.abc import AsyncIterator, Callable, Collection, Coroutine, Generator, Iterator
 from queue import Empty, SimpleQueue
 from typing import TYPE_CHECKING, Any, ClassVar, Concatenate, Final, Generic, ParamSpec, Protocol, TypeVar, cast
 
 from .._core import CallQueue
 from .._errors import NodeClosedError, RaftError, ReentrantCallError
 from .._moved import CopyMovedError
+from .._pacing import act_for
 from ..coordination import Grant
 from ..objects._replicated import DIRECT_WRITE
 from ._process import KeyedCache, check_threads, is_process_ending, process_state, register_multiprocessing_exit
@@ -316,7 +317,8 @@ class _Body:
             entered.set_result(None)
         while not exit_info.done():
             try:
-                await asyncio.wait([exit_info])
+                with self.runner.thread.waiting_for(self.thread_id, [self._task]):
+                    await asyncio.wait([exit_info])
             except asyncio.CancelledError:
                 # For example, the lock is lost. The body's thread cannot be cancelled: it must use `Grant.lost` or
                 # `Grant.check`.
@@ -468,6 +470,8 @@ class LoopThread:
         self._aclose = aclose
         self._loop: asyncio.AbstractEventLoop | None = None
         self._thread: threading.Thread | None = None
+        self._closing_thread: int | None = None
+        self._waiting: dict[object, tuple[int, Collection[object]]] = {}
         self._closing = asyncio.Event()
         self._calls: set[_Call] = set()
         self._inbox: CallQueue  # the calls that the loop has not started yet; set by `_adopt_loop`
@@ -536,9 +540,19 @@ class LoopThread:
 
         Ctrl-C interrupts the wait, not the closing.
         """
+        self._closing_thread = self._closing_thread or threading.get_ident()
         self.close_soon()
         if self._thread is not None:
             self._thread.join()
+
+    @contextlib.contextmanager
+    def waiting_for(self, thread_id: int, tasks: Collection[object]) -> Generator[None]:
+        """Mark tasks that hold a lock or job until a thread is done. If that thread closes, they are not waited for."""
+        self._waiting[key := object()] = thread_id, tasks
+        try:
+            yield
+        finally:
+            del self._waiting[key]
 
     def close_soon(self) -> None:
         """Begin to close, without waiting."""
@@ -601,6 +615,9 @@ class LoopThread:
 
     async def _run_until_closed(self) -> None:
         await self._closing.wait()
+        act_for(
+            [it for thread, tasks in self._waiting.copy().values() if thread == self._closing_thread for it in tasks]
+        )
         with contextlib.suppress(RaftError):
             await self._aclose()
 

@@ -16,7 +16,7 @@ import pytest
 import aioraft
 from aioraft.coordination import Missed, Tick, _timer
 from aioraft.coordination._holders import Claims
-from aioraft.coordination._timer import Interval
+from aioraft.coordination._schedules import Interval
 from aioraft.testing.plugin import RaftCluster
 from beside import beside, for_ever
 from core_help import DEADLINE, outcome

@@ -19,7 +19,8 @@ import pytest
 import aioraft
 from aioraft.coordination import _clock, _holders
 from aioraft.coordination._holders import Claim, Claims
-from aioraft.coordination._timer import Interval, Timer
+from aioraft.coordination._schedules import Interval
+from aioraft.coordination._timer import Timer
 from stub_core import StubCore, settle
 
 if TYPE_CHECKING:

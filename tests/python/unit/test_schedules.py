@@ -9,7 +9,7 @@ import zoneinfo
 import pytest
 
 import aioraft
-from aioraft.coordination._timer import Cron, Interval
+from aioraft.coordination._schedules import Cron, Interval
 
 
 def at(text: str, tz: datetime.tzinfo = datetime.UTC) -> int:
