@@ -227,7 +227,7 @@ def _encoder() -> Callable[[object], bytes]:
 
 def _lower(value: object) -> object:
     """Return what to encode for a value of a class that msgspec does not know."""
-    from .objects._composite import lower_untyped  # not at the top, because that package imports this module
+    from .objects._lowering import lower_untyped  # not at the top, because that package imports this module
     from .objects._values import raw
 
     return raw()(value.data) if type(value) is Encoded else lower_untyped(value)

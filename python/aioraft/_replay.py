@@ -27,7 +27,11 @@ if TYPE_CHECKING:
     from ._comparison import Digests, StateComparison
     from ._core import Core
 
-__all__ = ["CheckSchedule", "ReplayCheck"]
+__all__ = ["REVISED", "CheckSchedule", "ReplayCheck"]
+
+REVISED: Final = 2**40
+"""Added to the number of a part's type if former releases have another digest for the same commands. A check has these
+parts under a key that those releases ignore, since they would take them for changed types."""
 
 _CHECK_PAUSE_S: Final = 0.5
 """From a change of the state to its check, unless checks take long."""
@@ -195,7 +199,8 @@ class ReplayCheck:
         check = json.loads(stored)
         start = min(self._starts)
         ours, _ = self._digests()
-        theirs: Digests = check.get("parts", {})
+        parts: Digests = check.get("parts", {}) | check.get("revised", {})
+        theirs = {part: it for part, it in parts.items() if part not in ours or ours[part][0] != it[0] + REVISED}
         # The digest of a part changes with its declared type.
         comparable = [part for part in sorted(theirs) if part in ours and ours[part][0] == theirs[part][0]]
         describe = self._machine.copies.describe_part
@@ -272,7 +277,8 @@ class ReplayCheck:
             keep = [start for start in sorted(self._starts) if start < durable][-1:]
             self._starts = {start: at for start, at in self._starts.items() if start >= durable or start in keep}
         check = {
-            "parts": parts,
+            "parts": {part: digest for part, digest in parts.items() if digest[0] < REVISED},
+            "revised": {part: digest for part, digest in parts.items() if digest[0] >= REVISED},
             "complete": self.is_complete and bool(parts),
             "results": {start: self._results_since(start, results) for start in self._starts},
             "spans": {start: round(self._changed_at_s - first_s, 1) for start, first_s in self._first_changes.items()},

@@ -11,6 +11,7 @@
     python tests/formats/make_archive.py transactions-5
     python tests/formats/make_archive.py bookmark-5
     python tests/formats/make_archive.py voters-5
+    python tests/formats/make_archive.py typed-5
 
 Run it before a release whose files differ in any way from the last archive's, with a name that identifies the format.
 Existing archives are never rewritten: `test_formats.py` and `test_cli_round_trip.py` open each of them.
@@ -322,6 +323,10 @@ def main() -> None:
             content, expected = "data", asyncio.run(fill_bookmark(pathlib.Path(home) / "data"))
         elif sys.argv[1].startswith("voters"):
             content, expected = "data", asyncio.run(fill_voters(pathlib.Path(home) / "data"))
+        elif sys.argv[1].startswith("typed"):
+            import typed_archive  # only this archive needs pydantic
+
+            content, expected = "data", asyncio.run(typed_archive.fill(pathlib.Path(home), node_with))
         elif sys.argv[1].startswith("placed"):
             content, expected = "data", asyncio.run(place(pathlib.Path(home)))
         else:

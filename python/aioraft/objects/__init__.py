@@ -17,7 +17,9 @@ objects, and `_waiting` has `Waiters` and `Watch`. `_digests` serves the compari
 and the check of a replay. `_gate` refuses commands for which a voter has no memory, by the estimates of `_growth`.
 
 `_table` has `Table`, and `_deadlines` has `Deadlines`. `_hints` reads annotations, `_shapes` describes the types in
-them, and `_composite` encodes those that msgspec does not. `_raised` brings declared exceptions to clients. When types
+them. Where msgspec does not do, `_lowering` prepares values for it, `_validation` checks arguments, `_mirrors` and
+`_composite` decode, and `_records` makes the instances. `_scalars` and `_offsets` have single types, and `_weights` the
+memory of models. `_raised` brings declared exceptions to clients. When types
 change, `_stored_types` and `_logged_types` know with which shapes the snapshot and the log were written, and
 `_conversion` refuses the values or runs their `_migrations`. `_lookup` finds what a client names. `_losses` and
 `_builds` say what another build cannot hold, by its shapes and `_traits`. `_imported` converts exported values.

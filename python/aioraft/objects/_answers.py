@@ -148,5 +148,5 @@ class Answers:
         signature = target._schema().queries.get(query)
         if signature is None:
             raise unknown_method_error(target, query)
-        check_decodable(arguments, signature.what)
+        check_decodable(arguments, signature.what, signature.surplus)
         return target, signature

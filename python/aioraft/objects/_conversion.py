@@ -11,10 +11,11 @@ from typing import Any, Final, TypeAlias
 
 from .._errors import ConfigError, safe_repr
 from .._state_machine import LOCAL_ERRORS
-from ._composite import Reading, as_key
+from ._composite import Reading
 from ._hints import style_of
+from ._lowering import as_key, revealing_encoder
 from ._migrations import Migrations
-from ._shapes import TAG, UNSET_KEY, Shape, dump, load
+from ._shapes import TAG, UNSET_KEY, VALUE_KEY, Shape, dump, is_labelled, load
 from ._values import checked_decoder, encoder, writer
 
 __all__ = ["Conversion", "TypeChanged", "builtin", "first_version_of", "migrate", "newer_version_message"]
@@ -178,6 +179,9 @@ class Conversion:
             (self.refusals if is_lost and old.kind != "None" else self._doubts).append(_changed(union, new, place))
             return _unchanged
         step = self._plan(old, found, place, is_loose=False)
+        self._has_steps |= union.labels.get(old) != new.labels.get(found)
+        if found in new.labels:
+            return _labelling(step, found, new.labels[found])
         if not new.is_tagged or found.kind != "record" or (union.is_tagged and old.name == found.name):
             return step
         self._has_steps = True
@@ -209,14 +213,21 @@ class Conversion:
             stored: dict[str, Any] = value if _is_map(value) else {}
             if old.kind == "record" and _is_map(value):
                 value = {key: item for key, item in value.items() if key not in (TAG, UNSET_KEY)}
-            value = migrate(value, new.name, new.migrations, range(old.version, new.version), self._checked)
+            value = migrate(
+                value,
+                new.name,
+                new.migrations,
+                range(old.version, new.version),
+                self._checked,
+                is_secret=new.has_secrets,
+            )
             if not _is_map(value):
                 return value
             if UNSET_KEY in stored:  # a new field with its default may be one of these under another name
                 defaults = {it.key: it.default() for it in new.fields if it.default is not None and not it.is_fresh}
                 may_be_unset = [key for key in defaults if key in stored[UNSET_KEY] or key not in stored]
                 value[UNSET_KEY] = [
-                    key for key in may_be_unset if encoder()(value.get(key)) == encoder()(defaults[key])
+                    key for key in may_be_unset if encoder()(value.get(key)) == revealing_encoder()(defaults[key])
                 ]
             return {TAG: new.name} | value if TAG in stored else value
 
@@ -306,9 +317,11 @@ _Place: TypeAlias = tuple[str, Shape | None]
 """Where a value is, such as "Item.count", and the record that has this field."""
 
 
-def migrate(value: Any, name: str, migrations: Migrations, versions: range, checked: set[Any]) -> Any:
+def migrate(
+    value: Any, name: str, migrations: Migrations, versions: range, checked: set[Any], *, is_secret: bool
+) -> Any:
     """Run the migrations from each of `versions` to the next. A function that is not in `checked` runs twice, to find
-    one that would give each node another result, and is added.
+    one that would give each node another result, and is added. If `is_secret`, errors do not show the value.
     """
     for version in versions:
         function = migrations.get(version + 1)
@@ -322,6 +335,8 @@ def migrate(value: Any, name: str, migrations: Migrations, versions: range, chec
         except LOCAL_ERRORS:
             raise
         except Exception as error:
+            if is_secret:
+                raise TypeChanged(f"{what} failed with {type(error).__name__}: correct it") from None
             raise TypeChanged(f"{what} failed with {safe_repr(error)}, for {safe_repr(value)}: correct it") from error
         if not is_stable:
             raise TypeChanged(
@@ -339,7 +354,7 @@ def _encode_result(value: object) -> bytes:
     """Encode what a migration has returned. An instance gets its `TAG`, since it may be the member of a union."""
     kind: Any = type(value)
     if style_of(kind) is None:
-        return encoder()(value)
+        return revealing_encoder()(value)
     data = _writer_of(kind)(value)
     fields = builtin(data)
     return encoder()({TAG: kind.__name__.partition("[")[0], **fields}) if _is_map(fields) else data
@@ -384,6 +399,7 @@ def _counterpart(union: Shape, old: Shape, new: Shape) -> Shape | None:
     if old.kind == "record" and (len(union.records) > 1 or len(new.records) > 1):
         alike = []  # among several records, only the name counts
     for candidates in (
+        [it for it, label in new.labels.items() if label == union.labels.get(old)],
         [it for it in members if it.name == old.name and (old.name or it.kind == old.kind)],
         alike,
         migrated if len(migrated) == 1 else [],
@@ -425,6 +441,23 @@ def _chain(*steps: Step) -> Step:
     return steps[0] if len(steps) == 1 else lambda value: functools.reduce(lambda it, step: step(it), steps, value)
 
 
+def _labelling(step: Step, member: Shape, label: str) -> Step:
+    """Return the step that labels the values of a member. Others are from a build that has the union already."""
+    read = Reading().of(member)
+
+    def labelled(value: Any) -> Any:
+        if is_labelled(value):
+            return value
+        value = step(value)
+        try:
+            read(encoder()(value))
+        except ValueError:
+            return value
+        return {TAG: label, VALUE_KEY: value}
+
+    return labelled
+
+
 def _over_parts(old: Shape, steps: dict[str, Step]) -> Step:
     if not steps:
         return _unchanged
@@ -448,6 +481,9 @@ def _by_member(union: Shape, steps: dict[Shape, Step]) -> Step:
     """Return the step that passes each value to the step of its member."""
 
     def step(value: Any) -> Any:
+        if union.labels and is_labelled(value):
+            member = next((it for it, label in union.labels.items() if label == value[TAG]), None)
+            return value if member is None else steps[member](value[VALUE_KEY])
         kinds = _KINDS_OF_VALUES.get(value.__class__, _KINDS_OF_TEXT)
         members = [it for kind in kinds for it in steps if it.kind == kind]
         if len(members) > 1 and _FAMILIES.get(members[0].kind):

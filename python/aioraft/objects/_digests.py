@@ -2,16 +2,20 @@
 
 from __future__ import annotations
 
+import functools
 from collections.abc import Mapping
 from typing import Any, Final
 from zlib import crc32
 
 from .._comparison import Digests, value_digest
+from .._replay import REVISED
 from .._state_machine import StateMachine
 from ._fields import Fields
+from ._offsets import in_utc
 from ._replicated import Replicated, Schema
+from ._shapes import shape_of
 from ._stored_types import types_of
-from ._values import form
+from ._values import form, has_floats
 
 __all__ = ["ObjectDigests"]
 
@@ -53,9 +57,12 @@ class ObjectDigests:
                 if data is None:
                     is_complete = False
                 else:
-                    digests[f"{name}.{field}"] = _form(schema, field), crc32(data)
+                    digests[f"{name}.{field}"] = _form(schema, field, is_check=is_check), crc32(data)
             for table in schema.tables if fields else ():
-                digests[f"{name}.{table}"] = (_form(schema, table), *getattr(target, table)._digest())
+                digests[f"{name}.{table}"] = (
+                    _form(schema, table, is_check=is_check),
+                    *getattr(target, table)._digest(),
+                )
         if self._own is None:
             return digests, is_complete
         state = self._own.state_digest()
@@ -70,12 +77,25 @@ class ObjectDigests:
             data = write(value)
             if len(data) > _COMPARED_BYTES_MAX:
                 self._sizes[part] = len(data)
-            # A replay begins with a restored value, which has a `float` wherever its type declares one.
-            return write(schema.fields[field](data)) if is_check else data
+            if is_check or _may_gain_floats(schema, field):  # a replay begins with a restored value
+                data = write(schema.fields[field](data))
+            return in_utc(data) if shape_of(schema.hints[field]).has_datetimes else data
         except (TypeError, ValueError, OverflowError):  # then a snapshot fails as well, with an error
             return None
 
 
-def _form(schema: Schema, name: str) -> int:
+@functools.cache
+def _may_gain_floats(schema: Schema, name: str) -> bool:
+    """Whether a restore may turn an `int` in a record of this field into a `float`, as after `price: float = 0`."""
+    records = [shape for shape in shape_of(schema.hints[name]).walk() if shape.style is not None]
+    return name in schema.fields and any(has_floats(record.hint) for record in records)
+
+
+@functools.cache
+def _form(schema: Schema, name: str, *, is_check: bool) -> int:
     """Digests are comparable if this is equal. A migration of the class may change a value and keep its type."""
-    return form(schema.hints[name]) + types_of(schema).version - 1
+    shape = shape_of(schema.hints[name])
+    # Former releases let hooks change stored fields, leave out hidden ones, and tell 0 from 0.0 in comparisons.
+    is_revised = shape.has_hooks or any(part.has_hidden_fields for part in shape.walk())
+    is_revised |= not is_check and _may_gain_floats(schema, name)
+    return form(schema.hints[name]) + types_of(schema).version - 1 + is_revised * REVISED

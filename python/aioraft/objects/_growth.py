@@ -9,6 +9,7 @@ from typing import TYPE_CHECKING, Any, Final, TypeVar
 
 from .._core import weigh_msgpack
 from .._memory import ROW_BYTES, Need, check_spare
+from ._weights import Surplus, no_surplus, surplus_of
 
 if TYPE_CHECKING:
     from ._table import Table
@@ -51,6 +52,7 @@ class Growth:
     has_ttl: bool = False
     unless: Callable[..., bool] | None = None
     handled_bytes: Callable[[Any], int] | None = None
+    surplus: Surplus = no_surplus
 
     @property
     def has_fixed_rows(self) -> bool:
@@ -63,7 +65,8 @@ class Growth:
 
     def need(self, target: object, arguments: bytes) -> Need:
         decoded, _, value_bytes = weigh_msgpack(arguments)
-        transient_bytes = decoded + ENTRY_COPIES * len(arguments)
+        surplus_bytes = self.surplus(arguments)
+        transient_bytes = decoded + surplus_bytes + ENTRY_COPIES * len(arguments)
         if self.handled_bytes is not None:
             transient_bytes += self.handled_bytes(target)
         if not self.rows:
@@ -73,6 +76,7 @@ class Growth:
             header_bytes = {b"\xdc": 3, b"\xdd": 5}.get(arguments[:1], 1)  # of the array of all arguments
             rest = arguments[header_bytes:]
             _, items, value_bytes = weigh_msgpack(rest[_text_bytes(rest) :])
+        value_bytes += surplus_bytes * value_bytes // max(decoded, 1)
         if self.has_ttl and not arguments.endswith(b"\xc0"):  # None
             items *= 2
         return Need(self.most_bytes(len(arguments), items), transient_bytes, value_bytes, can_wait=True)
@@ -121,9 +125,10 @@ def _mark(growth: Growth) -> Callable[[F], F]:
     return mark
 
 
-def growth_of(function: Callable[..., object]) -> Growth:
+def growth_of(function: Callable[..., object], surplus: Surplus = no_surplus) -> Growth:
     """Return a command's mark. Without one, as in the application's classes, it counts as adding nothing."""
-    return _marks.get(inspect.unwrap(function), _NOT_MARKED)
+    mark = _marks.get(inspect.unwrap(function), _NOT_MARKED)
+    return mark if surplus is no_surplus else dataclasses.replace(mark, surplus=surplus)
 
 
 def is_no_longer(table: Table[Any, Any], key: object, value: object) -> bool:
@@ -134,10 +139,13 @@ def is_no_longer(table: Table[Any, Any], key: object, value: object) -> bool:
 
 def decoded_bytes(table: Table[Any, Any]) -> int:
     """Return the memory that all values of a table take, decoded and encoded once more."""
-    return sum(weigh_msgpack(row)[0] + len(row) + ROW_BYTES for key in table if (row := table._find(key)))
+    surplus = surplus_of(table._hint)
+    return sum(
+        weigh_msgpack(row)[0] + surplus(row) + len(row) + ROW_BYTES for key in table if (row := table._find(key))
+    )
 
 
-def check_decodable(arguments: bytes, what: str) -> None:
+def check_decodable(arguments: bytes, what: str, surplus: Surplus = no_surplus) -> None:
     """Raise `MemoryLimitError` if this process has no memory to decode the arguments of the method `what`."""
     if len(arguments) > SMALL_BYTES:
-        check_spare(weigh_msgpack(arguments)[0], f"the arguments of {what}")
+        check_spare(weigh_msgpack(arguments)[0] + surplus(arguments), f"the arguments of {what}")

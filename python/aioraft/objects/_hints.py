@@ -18,12 +18,15 @@ __all__ = [
     "Field",
     "Style",
     "constant",
+    "field_names",
     "fields_of",
     "fill_in",
     "hints_of",
+    "hook_of",
     "is_model",
     "msgspec",
     "parameters",
+    "setter_of",
     "signature_of",
     "style_of",
 ]
@@ -114,6 +117,32 @@ _MARKS: Final[dict[str, Style]] = {
     "__required_keys__": "typed dict",
     "_field_defaults": "named tuple",
 }
+
+
+def hook_of(cls: Any) -> Callable[[Any], object] | None:
+    """Return the application's function that runs once a new record has its fields."""
+    style = style_of(cls)
+    if style != "model":
+        name = {"attrs": "__attrs_post_init__", "dataclass": "__post_init__", "struct": "__post_init__"}.get(
+            style or ""
+        )
+        return None if name is None else getattr(cls, name, None)
+    hook = cls.model_post_init
+    is_pydantics = inspect.unwrap(hook).__qualname__ in ("BaseModel.model_post_init", "init_private_attributes")
+    return None if is_pydantics else lambda model: hook(model, None)
+
+
+def setter_of(cls: type) -> Callable[[Any, str, Any], None]:
+    """Return the function that sets a field of a record, even of a frozen one."""
+    return msgspec().structs.force_setattr if style_of(cls) == "struct" else object.__setattr__
+
+
+def field_names(cls: Any) -> list[str]:
+    """Return the names of a record's fields. Its annotations need not be resolved."""
+    style = style_of(cls)
+    if style in ("dataclass", "attrs"):
+        return [field.name for field in (dataclasses.fields(cls) if style == "dataclass" else cls.__attrs_attrs__)]
+    return [*(cls.model_fields if style == "model" else cls.__struct_fields__ if style == "struct" else cls._fields)]
 
 
 class Field(NamedTuple):

@@ -14,7 +14,7 @@ from typing import Annotated, Any, Final, Literal, NamedTuple, cast
 
 from ._conversion import builtin
 from ._hints import msgspec
-from ._shapes import TAG, UNSET_KEY, Shape
+from ._shapes import TAG, UNSET_KEY, VALUE_KEY, Shape, is_labelled
 from ._values import decoder, encoder
 
 __all__ = ["Loss", "losses"]
@@ -54,6 +54,12 @@ def losses(value: Any, sent: Shape, held: Shape, place: str) -> Iterator[Loss]:
     `value` has builtin types, and `place` names it. A field with the sender's default is no loss: the sender's build
     reads the value as the same without it.
     """
+    if (sent.labels or held.labels) and held.kind != "Any" and is_labelled(value):
+        own, takers = ([it for it, label in union.labels.items() if label == value[TAG]] for union in (sent, held))
+        member = next(iter(own), _ANY)
+        found = [list(losses(value[VALUE_KEY], member, it, place)) for it in takers]
+        yield from min(found, key=len, default=[_misfit(member, held, place)])
+        return
     if sent.kind == "union":
         sent, *others = _candidates(value, sent) or [_ANY]
         sent = min(sent, *others, key=lambda it: len([*losses(value, _ANY, it, place)])) if others else sent

@@ -53,7 +53,7 @@ class Method:
         """Whether the arguments in its entries need migrations."""
         self.signature = signature
         self.head = command_header(target._name, command, self.version)
-        self.growth = growth = growth_of(signature.function)
+        self.growth = growth = growth_of(signature.function, signature.surplus)
         self.short_bytes = SHORT_BYTES if growth.has_fixed_rows else 0
         self.short_growth_bytes = growth.most_bytes(SHORT_BYTES)
         """What an entry of at most `short_bytes` counts for. Most entries are that short."""

@@ -9,10 +9,10 @@ import re
 from collections.abc import Callable, Iterable, Iterator, Mapping
 from typing import Any, Generic, Self, TypeVar, cast
 
-from .._core import Rows
 from ._deadlines import Deadlines
 from ._growth import grows, is_no_longer
 from ._levels import since_level
+from ._offsets import in_utc
 from ._replicated import Local, Replicated, command, query
 from ._shapes import shape_of
 from ._table import Table
@@ -394,7 +394,7 @@ class List(Replicated, Generic[T]):
     def __new__(cls, *args: Any, **kwargs: Any) -> Self:
         """Create an empty list."""
         self = super().__new__(cls)
-        self._items._rows = Rows(is_list=True)  # not in `__init__`, which a subclass need not call
+        self._items._become_list()  # not in `__init__`, which a subclass need not call
         return self
 
     @command
@@ -418,8 +418,8 @@ class List(Replicated, Generic[T]):
         """Add an item in front of the one at `index`; return the new number of items."""
         size = len(self._items)
         index = max(0, index + size) if index < 0 else min(index, size)
-        data, moves_earlier = self._items._encode(item), index < size - index
-        self._items._rows_to_change().insert(self._first + index - moves_earlier, data, moves_earlier=moves_earlier)
+        moves_earlier = index < size - index
+        self._items._insert(self._first + index - moves_earlier, item, moves_earlier=moves_earlier)
         self._first -= moves_earlier
         return len(self._items)
 
@@ -482,7 +482,7 @@ class List(Replicated, Generic[T]):
     def _pop(self, place: int) -> T:
         item, end = self._items[place], self._first + len(self._items)
         moves_earlier = place - self._first < end - place
-        self._items._rows_to_change().cut(place, moves_earlier=moves_earlier)
+        self._items._cut(place, moves_earlier=moves_earlier)
         self._first += moves_earlier
         return item
 
@@ -586,7 +586,8 @@ class Map(Replicated, Generic[K, V]):
     @functools.cached_property
     def _write_key(self) -> Callable[[object], bytes]:
         hint, _ = self._schema().tables["_items"].__args__
-        return encoder() if shape_of(hint).is_native else writer(hint)
+        write = writer(hint)
+        return (lambda key: in_utc(write(key))) if shape_of(hint).has_datetimes else write
 
     def _prepare_load(self, tables: Mapping[str, Table[Any, Any]], *, has_new_types: bool) -> Iterator[None]:
         """Encode the keys again: a key whose class has gained a field would not be found otherwise."""

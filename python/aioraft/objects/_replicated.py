@@ -37,10 +37,20 @@ from .._pacing import raise_paced
 from ._growth import SMALL_BYTES, check_decodable
 from ._headers import ObjectCommand, command_header
 from ._hints import fill_in, hints_of, parameters, signature_of
+from ._offsets import ZONED
 from ._raised import Raises, check_raises
 from ._shapes import shape_of
 from ._table import Table, frozen_state_error
-from ._values import ARGUMENT_LEVELS_MAX, check_encodable, checked_decoder, decoder, encoder, plain_types, writer
+from ._values import (
+    ARGUMENT_LEVELS_MAX,
+    argument_writer,
+    check_encodable,
+    checked_decoder,
+    decoder,
+    plain_types,
+    writer,
+)
+from ._weights import surplus_of
 
 if TYPE_CHECKING:
     import asyncio
@@ -701,14 +711,19 @@ class Signature:
         self.check = _checking(self.decode, arguments)
         """As `decode`, for arguments that are not in the log yet."""
         self.write_arguments = writer(arguments, ARGUMENT_LEVELS_MAX, keeps_unset=True)
+        self._validate_and_write = argument_writer(arguments)
+        self.surplus = surplus_of(arguments)
         self.write = writer(self.hint)
         """Encodes a result."""
         self.read: Callable[[bytes], Any] = decoder(self.hint)
         """Decodes a result; raises ValueError if it has another type."""
         self.plain = plain_types(self.hint)
         """Results of these types need no `copy`."""
-        is_tagged = any(part.is_tagged for part in shape_of(self.hint).walk())
-        self.reply = self._encode_result if is_tagged else self.copy
+        result = shape_of(self.hint)
+        self._needs_its_type = result.has_secrets or any(
+            it.is_tagged or it.labels or it.has_hidden_fields for it in result.walk()
+        )
+        self.reply = self._encode_result if self._needs_its_type or result.has_datetimes else self.copy
         """As `copy`, for a result that a client may get. It may return an `Encoded`."""
 
     def encode(self, args: tuple[Any, ...], kwargs: dict[str, Any]) -> bytes:
@@ -716,9 +731,9 @@ class Signature:
         rest = None if kwargs else self._missing_defaults.get(len(args))
         args = self._bind_arguments(args, kwargs) if rest is None else args + rest
         try:
-            data = self.write_arguments(args)
+            data = self._validate_and_write(args)
             if len(data) > SMALL_BYTES:
-                check_decodable(data, self.what)
+                check_decodable(data, self.what, self.surplus)
             self.check(data)  # check now that the nodes will be able to decode it
         except MemoryLimitError:
             raise
@@ -744,7 +759,9 @@ class Signature:
 
     def _encode_result(self, result: Any) -> Any:
         value = self.copy(result)
-        return Encoded(value, self.write(value))
+        data = self.write(value)
+        # An `Encoded` counts for nothing in the digest of results, which must be that of former releases.
+        return Encoded(value, data) if self._needs_its_type or ZONED.search(data) else value
 
     def _bind_arguments(self, args: tuple[Any, ...], kwargs: dict[str, Any]) -> tuple[Any, ...]:
         """Return all arguments by position, including those given by name and the defaults."""
@@ -769,9 +786,9 @@ class Signature:
 
 def _checking(decode: Callable[[bytes], Sequence[Any]], hint: Any) -> Callable[[bytes], Sequence[Any]]:
     """Return a decoder that also refuses a value without a field whose default would differ between the nodes."""
-    if not (shape_of(hint).is_native and shape_of(hint).has_fresh_defaults):
+    if not (shape_of(hint).is_native and shape_of(hint).has_fresh_defaults) or shape_of(hint).has_hooks:
         return decode
-    encode, decode_slowly = encoder(), checked_decoder(hint)
+    encode, decode_slowly = writer(hint), checked_decoder(hint)
 
     def check(data: bytes) -> Sequence[Any]:
         values = decode(data)

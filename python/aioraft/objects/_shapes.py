@@ -12,6 +12,7 @@ import decimal
 import enum
 import functools
 import json
+import sys
 import types
 import typing
 import uuid
@@ -20,13 +21,17 @@ from collections.abc import Iterator
 from typing import Annotated, Any, Final, Literal, NewType, TypeVar, Union
 
 from .._errors import ConfigError
-from ._hints import Field, Style, fields_of, fill_in, msgspec, style_of
+from ._hints import Field, Style, fields_of, fill_in, hook_of, msgspec, style_of
 from ._migrations import Migrations, label_of, migrations_of
+from ._scalars import Scalar, literal_of, scalar_of, without_enum
 
-__all__ = ["TAG", "UNSET_KEY", "Shape", "Traits", "dump", "form", "is_text_class", "load", "shape_of"]
+__all__ = ["TAG", "UNSET_KEY", "VALUE_KEY", "Shape", "Traits", "dump", "form", "is_labelled", "load", "shape_of"]
 
 TAG: Final = "_type"
 """In a union of several records, each value has the name of its class under this key."""
+
+VALUE_KEY: Final = "_value"
+"""In a union such as `UUID | str`, a value is under this key, beside its label under `TAG`."""
 
 UNSET_KEY: Final = "_unset"
 """A model lists the fields under this key that are not in its `model_fields_set`."""
@@ -70,10 +75,58 @@ class Shape:
     migrations: Migrations = dataclasses.field(default_factory=dict[int, Any])
     is_foreign: bool = False
     """Whether msgspec cannot handle this type itself, whatever its parts are."""
+    scalar: Scalar | None = None
+    validated_as: Any = None
+    """The annotation, if pydantic has a validator for it, as for `PositiveInt`. None for records."""
 
     @property
     def cls(self) -> Any:
-        return typing.get_origin(self.hint) or self.hint
+        hint = self.hint
+        while isinstance(hint, NewType) or typing.get_origin(hint) is Annotated:
+            hint = hint.__supertype__ if isinstance(hint, NewType) else typing.get_args(hint)[0]
+        return typing.get_origin(hint) or hint
+
+    @property
+    def is_set(self) -> bool:
+        return self.kind == "list" and issubclass(self.cls, collections.abc.Set)
+
+    @property
+    def collection(self) -> Any:
+        """The class of the values, if the kind is "list"."""
+        return self.cls if self.cls in (tuple, frozenset) else set if self.is_set else list
+
+    @property
+    def has_extra(self) -> bool:
+        return self.style == "model" and self.cls.model_config.get("extra") == "allow"
+
+    @property
+    def has_hidden_fields(self) -> bool:
+        """Whether msgspec would leave out a field when it encodes this record."""
+        return self.style == "attrs" and any(key.startswith("_") for key in self.parts)
+
+    @functools.cached_property
+    def has_hooks(self) -> bool:
+        """Whether msgspec would run the application's code when it decodes a record in this type."""
+        classes = [shape.cls for shape in self.walk() if shape.style not in (None, "model")]
+        return any(hook_of(cls) or any(it.validator for it in getattr(cls, "__attrs_attrs__", ())) for cls in classes)
+
+    @property
+    def is_native_but_for_hooks(self) -> bool:
+        """Then its records must be read as msgspec would read them, as former releases do."""
+        return self.is_native and self.has_hooks and not self.has_fresh_defaults
+
+    @functools.cached_property
+    def has_datetimes(self) -> bool:
+        return any(shape.kind == "datetime" for shape in self.walk())
+
+    @functools.cached_property
+    def has_secrets(self) -> bool:
+        return any(shape.scalar is not None and shape.scalar.is_secret for shape in self.walk())
+
+    @functools.cached_property
+    def labels(self) -> dict[Shape, str]:
+        """The members of a union that are written with a label, because another member is encoded alike."""
+        return {self.parts[place]: label for place, label in self.detail.get("labels", {}).items()}
 
     @property
     def members(self) -> list[Shape]:
@@ -157,12 +210,9 @@ _PYDANTIC_MARKERS: Final[dict[str, type]] = {
 _WRAPPERS: Final[tuple[Any, ...]] = (Final, typing.Required, typing.NotRequired)
 
 
-def is_text_class(kind: type) -> bool:
-    """Whether `str(value)` encodes a value of this class, and `kind(text)` decodes it: paths, IP addresses and URLs."""
-    names = {(base.__module__.partition(".")[0], base.__name__) for base in kind.__mro__}
-    return not names.isdisjoint(
-        {("pathlib", "PurePath"), ("ipaddress", "_IPAddressBase"), ("pydantic", "_BaseUrl"), ("pydantic_core", "Url")}
-    )
+def is_labelled(value: Any) -> bool:
+    """Whether a value of builtin types has the form of a member of a union with its label."""
+    return issubclass(value.__class__, dict) and bool(value.keys() == {TAG, VALUE_KEY})
 
 
 def shape_of(hint: Any) -> Shape:
@@ -193,13 +243,16 @@ class _Reader:
         if origin in _WRAPPERS and arguments:
             return self.read(arguments[0])
         if type(origin).__name__ == "TypeAliasType":  # made by the statement `type`
+            if (origin.__module__, origin.__name__) == ("pydantic.types", "JsonValue"):
+                return Shape("Any", is_foreign=True, validated_as=hint)
             return self.read(fill_in(origin.__value__, dict(zip(origin.__type_params__, arguments, strict=False))))
         if isinstance(hint, TypeVar):
             return self.read(fill_in(hint, {}))
         if origin in (Union, types.UnionType):
             return self._read_union(hint)
         if origin is Literal:
-            return Shape("literal", detail={"values": sorted(map(repr, arguments))}, hint=hint)
+            values, scalar = sorted(repr(without_enum(it)) for it in arguments), literal_of(arguments)
+            return Shape("literal", detail={"values": values}, hint=hint, is_foreign=bool(scalar), scalar=scalar)
         if origin in _SCALARS:
             return Shape(_SCALARS[origin], hint=hint)
         if origin in _CONTAINERS:
@@ -210,6 +263,9 @@ class _Reader:
         shape = self.read(hint)
         if shape.style is None and shape.kind != "union":  # the shape of a record is shared
             shape.hint = shape.hint if shape.parts or shape.is_foreign or shape.name else alias  # keeps `msgspec.Meta`
+            marks = [type(it).__module__.partition(".")[0] for it in getattr(alias, "__metadata__", ())]
+            if "pydantic" in sys.modules and not {"pydantic", "annotated_types"}.isdisjoint(marks):
+                shape.validated_as = alias
             if migrations := migrations_of(alias):
                 shape.name, shape.version, shape.migrations = name, max(migrations), migrations
         return shape
@@ -217,8 +273,15 @@ class _Reader:
     def _read_union(self, hint: Any) -> Shape:
         declared = [member for member in typing.get_args(hint) if member is not msgspec().UnsetType]
         members = dict.fromkeys(member for it in declared for member in self.read(it).members)
-        ordered = sorted(members, key=lambda member: (member.kind, member.name))
-        return Shape("union", parts={str(place): member for place, member in enumerate(ordered)}, hint=hint)
+        ordered = sorted(members, key=lambda member: (member.kind, member.name, _label(member)))
+        union = Shape("union", parts={str(place): member for place, member in enumerate(ordered)}, hint=hint)
+        for builtin in (str, int, bytes):
+            alike = {place: _label(it) for place, it in union.parts.items() if builtin in _encodings(it)}
+            if len(set(alike.values())) > 1:
+                union.detail.setdefault("labels", {}).update({place: it for place, it in alike.items() if it})
+        encodings = {builtin for member in ordered for builtin in _encodings(member)}
+        union.is_foreign = bool(union.detail) or encodings >= {str, bytes}
+        return union
 
     def _read_container(self, hint: Any, kind: str, arguments: tuple[Any, ...]) -> Shape:
         if kind == "tuple" and (... in arguments or not hasattr(hint, "__args__")):
@@ -235,9 +298,11 @@ class _Reader:
             return _named(Shape("enum", detail={"values": values}, hint=hint), cls)
         if cls.__module__.startswith("pydantic.") and cls.__name__ in _PYDANTIC_MARKERS:
             actual = _PYDANTIC_MARKERS[cls.__name__]
-            return Shape(_SCALARS[actual], hint=actual, is_foreign=True)
-        if is_text_class(cls):
-            return Shape("text", hint=hint, is_foreign=True)
+            return Shape(_SCALARS[actual], hint=actual, is_foreign=True, validated_as=hint)
+        if (scalar := scalar_of(cls)) is not None:
+            kind = "text" if scalar.stored is str else _SCALARS[scalar.stored]
+            validated_as = hint if cls.__module__.startswith("pydantic.") else None
+            return Shape(kind, hint=hint, is_foreign=True, scalar=scalar, validated_as=validated_as)
         style = style_of(cls)
         if style is None:
             return Shape("other", hint=hint)
@@ -261,6 +326,32 @@ class _Reader:
             shape.detail["defaults"] = {key: _text_of(value) for key, value in constant}
         shape.parts.update({field.key: self.read(field.hint) for field in fields})
         return shape
+
+
+def _encodings(shape: Shape) -> set[type]:
+    """Return which of `str`, `int` and `bytes` stand for the values of a type."""
+    if shape.kind in ("enum", "literal"):
+        return {{"'": str, '"': str}.get(it[0], int) for it in _reprs(shape) if it[0] in "'\"-0123456789"}
+    if shape.kind in ("str", "text", "UUID", "Decimal", "datetime", "date", "time", "timedelta"):
+        return {str}
+    return {int} if shape.kind == "int" else {bytes} if shape.kind == "bytes" else set()
+
+
+def _reprs(shape: Shape) -> list[str]:
+    return [repr(member.value) for member in shape.cls] if shape.kind == "enum" else shape.detail["values"]
+
+
+def _label(member: Shape) -> str:
+    """Return what tells a member of a union from those that are encoded alike. The builtin type itself has none."""
+    if member.scalar is not None:
+        return str((member.scalar.classes[0] if member.kind == "literal" else member.cls).__name__)
+    return (
+        member.name
+        if member.kind == "enum"
+        else ""
+        if member.kind in ("str", "int", "bytes", "literal")
+        else member.kind
+    )
 
 
 def _text_of(value: object) -> str:

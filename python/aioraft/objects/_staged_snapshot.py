@@ -165,7 +165,9 @@ class _ObjectReader:
             return
         self._check_known(name, table, self._target._schema().tables)
         self._upgrade.check_whole(table, () if self.may_drop else values)
-        self._tables[table]._restore(*self._upgrade.rows(table, keys, values))
+        self._tables[table]._restore(
+            *self._upgrade.rows(table, keys, values), has_new_type=not self._upgrade.keeps_rows(table)
+        )
 
     def prepare_load(self) -> Iterator[None]:
         return self._target._prepare_load(self._tables, has_new_types=not self._upgrade.is_same)

@@ -174,6 +174,10 @@ class Upgrade:
             keys = [read(of_keys.convert(encoder()(key))) for key in keys]
         return keys, [*map(of_values.convert, values)] if of_values.is_needed else values
 
+    def keeps_rows(self, table: str) -> bool:
+        """Whether that build is known to have this table, with the same type of values."""
+        return table in self._keys and repr(dump(self._state[table], {})) == repr(dump(self._own.state[table], {}))
+
     def builtin(self, name: str, data: bytes) -> Any:
         """Return a field, or a value of a table, as the migration of the object's class gets it."""
         return self._of_state(name, is_key=False, is_loose=True).migrated(data)
@@ -245,7 +249,10 @@ class Upgrade:
             return values
         tables: dict[str, Any] = {table: {} for table in self.tables}
         own = self._own
-        result: Any = migrate(tables | values, own.name, own.migrations, range(self.version, version), set())
+        is_secret = any(shape.has_secrets for shape in own.state.values())
+        result: Any = migrate(
+            tables | values, own.name, own.migrations, range(self.version, version), set(), is_secret=is_secret
+        )
         if type(result) is not dict:
             raise TypeChanged(f"a migration of {own.name} must return a dict of its fields and tables: correct it")
         return cast("dict[str, Any]", result)

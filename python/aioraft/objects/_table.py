@@ -6,12 +6,13 @@ import copy
 from collections.abc import Callable, Iterator, MutableMapping
 from itertools import islice
 from typing import Any, Final, TypeVar
-from zlib import crc32
 
 from .._core import RowParts, Rows
 from .._errors import ConfigError
+from ._offsets import UtcDigest, UtcListDigest, in_utc, row_number
+from ._shapes import shape_of
 from ._transactions._history import History
-from ._values import can_nest_deeply, decoder, has_floats, writer
+from ._values import decoder, has_floats, writer
 
 __all__ = ["Table", "frozen_state_error"]
 
@@ -59,13 +60,15 @@ class Table(MutableMapping[K, V]):
 
     __slots__ = (
         "_has_floats",
+        "_hint",
         "_history",
         "_home",
+        "_is_list",
         "_keys_version",
-        "_needs_reencoding",
         "_read",
         "_rows",
         "_staged",
+        "_utc_digest",
         "_write",
     )
 
@@ -78,7 +81,10 @@ class Table(MutableMapping[K, V]):
         self._home: Any = _UNFROZEN
         self._read: Callable[[bytes], V] = decoder(Any)
         self._write = writer(Any)
-        self._has_floats = self._needs_reencoding = False
+        self._hint: Any = Any
+        self._has_floats = self._is_list = False
+        self._utc_digest: UtcDigest | UtcListDigest | None = None
+        """Set if the values have datetimes."""
         self._keys_version = 0  # counts additions and removals of keys
 
     def __getitem__(self, key: K) -> V:
@@ -93,6 +99,8 @@ class Table(MutableMapping[K, V]):
         data = self._encode(value) if self._has_floats else self._write(value)
         if self._home.is_frozen:
             raise frozen_state_error("a Table")
+        if self._utc_digest is not None:
+            self._utc_digest.put(self._rows, key, data)
         if is_new := self._rows.put(key, data):
             self._keys_version += 1
         if self._history is not None:
@@ -101,6 +109,8 @@ class Table(MutableMapping[K, V]):
     def __delitem__(self, key: K) -> None:
         if self._home.is_frozen and key in self:
             raise frozen_state_error("a Table")
+        if self._utc_digest is not None:
+            self._utc_digest.put(self._rows, key, None)
         if not self._rows.remove(key):
             raise KeyError(key)
         self._keys_version += 1
@@ -125,6 +135,7 @@ class Table(MutableMapping[K, V]):
 
     def clear(self) -> None:
         self._rows = self._rows_to_change().emptied()
+        self._utc_digest = self._new_utc_digest()
         if self._history is not None:
             self._history.mark_all(self._home.entry)
 
@@ -144,7 +155,7 @@ class Table(MutableMapping[K, V]):
 
     def _encode(self, value: V) -> bytes:
         data = self._write(value)
-        # A restore turns an `int` into a declared `float`. Do the same, so that all replicas have the same digest.
+        # Store an `int` as the declared `float`, as a replica does that has read the value from a restored field.
         return self._reencode(data) if self._has_floats and type(value) is not float else data
 
     def _rows_to_change(self) -> Rows:
@@ -153,6 +164,29 @@ class Table(MutableMapping[K, V]):
             raise frozen_state_error("a Table")
         self._keys_version += 1
         return self._rows
+
+    def _become_list(self) -> None:
+        """Make the keys of this empty table consecutive positions, for `_insert` and `_cut`."""
+        self._rows, self._is_list = Rows(is_list=True), True
+
+    def _insert(self, place: int, value: V, *, moves_earlier: bool) -> None:
+        data, rows, digest = self._encode(value), self._rows_to_change(), self._utc_digest
+        if isinstance(digest, UtcListDigest) and (twin := digest.twin_for(rows, data)) is not None:
+            twin.insert(place, in_utc(data), moves_earlier=moves_earlier)
+        rows.insert(place, data, moves_earlier=moves_earlier)
+
+    def _cut(self, place: int, *, moves_earlier: bool) -> None:
+        self._rows_to_change().cut(place, moves_earlier=moves_earlier)
+        if (twin := self._twin()) is not None:
+            twin.cut(place, moves_earlier=moves_earlier)
+
+    def _twin(self) -> Rows | None:
+        return self._utc_digest.twin if isinstance(self._utc_digest, UtcListDigest) else None
+
+    def _new_utc_digest(self) -> UtcDigest | UtcListDigest | None:
+        if not shape_of(self._hint).has_datetimes:
+            return None
+        return UtcListDigest() if self._is_list else UtcDigest()
 
     def _sorted_keys(self, prefix: str, after: str | None = None, limit: int | None = None) -> list[str]:
         """Return the first `limit` keys after `after` that begin with `prefix`. It visits no other keys."""
@@ -168,7 +202,9 @@ class Table(MutableMapping[K, V]):
 
     def _size(self) -> tuple[int, int]:
         """Return the number of rows, and their bytes. A restore must not look like memory that is lost to the state."""
-        return self._rows.size() if self._staged is None else max(self._rows.size(), self._staged._size())
+        rows, size_bytes = self._rows.size()
+        size = rows, size_bytes if self._twin() is None else 2 * size_bytes
+        return size if self._staged is None else max(size, self._staged._size())
 
     # Snapshots
 
@@ -178,9 +214,9 @@ class Table(MutableMapping[K, V]):
 
     def _attach(self, home: Any, hint: Any) -> None:
         """Attach the table to `home`, with values of the type `hint`. It refuses changes while `home.is_frozen`."""
-        self._home = home
+        self._home, self._hint = home, hint
         self._has_floats = hint is not Any and has_floats(hint)
-        self._needs_reencoding = self._has_floats or (hint is not Any and can_nest_deeply(hint))
+        self._utc_digest = self._new_utc_digest()
         self._read, self._write = decoder(hint), writer(hint)
 
     def _snapshot(self) -> Iterator[tuple[list[Any], list[bytes]]]:
@@ -191,17 +227,25 @@ class Table(MutableMapping[K, V]):
         """Return an empty table of the same type, whose rows `_take_staged` will take."""
         staged = copy.copy(self)
         staged._rows, staged._home, staged._history = self._rows.emptied(), _UNFROZEN, None
+        staged._utc_digest = self._new_utc_digest()
         self._staged = staged
         return staged
 
     def _take_staged(self) -> None:
         if self._staged is not None:
-            self._rows, self._staged = self._staged._rows, None
+            self._rows, self._utc_digest, self._staged = self._staged._rows, self._staged._utc_digest, None
             self._keys_version += 1
 
-    def _restore(self, keys: list[K], values: list[bytes]) -> None:
-        """Add rows. A snapshot repeats those of an object that is registered under several names."""
-        self._rows.extend(keys, [*map(self._reencode, values)] if self._needs_reencoding else values)
+    def _restore(self, keys: list[K], values: list[bytes], *, has_new_type: bool = False) -> None:
+        """Add rows. A snapshot repeats those of an object that is registered under several names.
+
+        Unless `has_new_type`, they keep their bytes: the replicas that have not restored have the same ones.
+        """
+        if has_new_type and (self._has_floats or any(it.style or it.is_set for it in shape_of(self._hint).walk())):
+            values = [*map(self._reencode, values)]
+        if self._utc_digest is not None:
+            self._utc_digest.extend(self._rows, keys, values)
+        self._rows.extend(keys, values)
 
     def _digest(self) -> tuple[int, int]:
         """Return a digest of the rows, which depends neither on their order nor on the process.
@@ -210,11 +254,11 @@ class Table(MutableMapping[K, V]):
         number, a hash of its key. So if two tables differ in one row, the difference of their second numbers, divided
         by that of their first numbers, is the number of that row.
         """
-        return self._rows.digest()
+        return self._rows.digest() if self._utc_digest is None else self._utc_digest.of(self._rows)
 
     def _key_of(self, number: int) -> K | None:
         """Return the key of the row with this number, if it is among the first `_SEARCH_ROWS_MAX` rows."""
-        return next((key for key in islice(self, _SEARCH_ROWS_MAX) if _row_number(key) == number), None)
+        return next((key for key in islice(self, _SEARCH_ROWS_MAX) if row_number(key) == number), None)
 
     def _reencode(self, data: bytes) -> bytes:
         """Encode a value again by its current type, which may have a new field, or declare `float` for an `int`."""
@@ -222,8 +266,3 @@ class Table(MutableMapping[K, V]):
             return self._write(self._read(data))
         except (TypeError, ValueError, OverflowError):  # keep it: a command that reads it will get the error
             return data
-
-
-def _row_number(key: str | int) -> int:
-    """Return a hash of a key, which is nearly always different for two rows. `Rows` computes the same one."""
-    return crc32(str(key).encode("utf-8", "surrogatepass"))

@@ -1,5 +1,5 @@
 """The codec of replicated objects. It encodes arguments, results and state as MessagePack, for the log and for
-snapshots, by the types that a class declares. msgspec does the work, except for the types in `_composite`.
+snapshots, by the types that a class declares. msgspec does the work, with help from `_lowering` and `_mirrors`.
 
 `writer` also limits how deeply values are nested. msgspec recurses until the stack is full, and `apply` has less stack
 left than the code that proposes a command. So that code could encode a value that `apply` cannot. Such a value would
@@ -12,18 +12,21 @@ import enum
 import functools
 import importlib
 import types
-from collections.abc import Callable, Iterable, Iterator, Set
+from collections.abc import Callable, Iterable, Iterator
 from typing import TYPE_CHECKING, Any, Final, Union, cast, get_args, get_origin
 
 from .._errors import ConfigError
-from ._composite import Lowering, Reading, lower_untyped, native_decoder
+from ._composite import Reading, native_decoder
 from ._hints import is_model, msgspec
-from ._shapes import form, shape_of
+from ._lowering import Lower, LoweredKey, Lowering, encoder, lower_untyped, unchanged
+from ._mirrors import mirrored_decoder
+from ._shapes import Shape, form, shape_of
+from ._validation import Validation
 
 __all__ = [
     "ARGUMENT_LEVELS_MAX",
     "PLAIN",
-    "can_nest_deeply",
+    "argument_writer",
     "check_encodable",
     "checked_decoder",
     "decoder",
@@ -40,18 +43,16 @@ PLAIN: Final[frozenset[type]] = frozenset({bool, bytes, float, int, str, type(No
 """Immutable types whose values are the same after encoding and decoding. So results of these types need no copy."""
 
 
-@functools.cache
-def encoder() -> Callable[[object], bytes]:
-    """Return the function that encodes a value. It raises an exception if the value cannot be encoded."""
-    encode: Callable[[object], bytes] = msgspec().msgpack.Encoder(enc_hook=lower_untyped).encode
-    return encode
-
-
 def decoder(hint: Any) -> Callable[[bytes], Any]:
     """Return the function that decodes a value of the type `hint`. It raises ValueError if the value has another
     type.
     """
-    return native_decoder(hint) if shape_of(hint).is_native else Reading().of(shape_of(hint))
+    shape = shape_of(hint)
+    return native_decoder(hint) if shape.is_native and not shape.has_hooks else _mirrored_decoder(shape)
+
+
+_mirrored_decoder: Final = functools.lru_cache(1024)(mirrored_decoder)
+"""Shared, because every table of every group asks for one."""
 
 
 def checked_decoder(hint: Any) -> Callable[[bytes], Any]:
@@ -69,8 +70,28 @@ def raw() -> type[Any]:
 
 def check_encodable(hint: Any, what: str, *, sets: bool = False) -> None:
     """Raise `ConfigError`, about `what`, if the codec cannot encode a type, or if it contains a set, whose order
-    differs between nodes. `sets` allows sets.
+    differs between nodes. `sets` allows sets. The fields of records may always have them.
     """
+    root = shape_of(hint)
+    try:
+        _check_supported(hint, what)
+    except ConfigError:
+        fields = [(it, field) for it in root.walk() for field in it.fields]
+        # The smallest type that fails is the cause.
+        for record, field in sorted(fields, key=lambda it: len([*it[0].parts[it[1].key].walk()])):
+            _check_supported(field.hint, f"{record}.{field.name}")
+        raise
+    if not sets and _has_bare_set(root):
+        raise ConfigError(
+            f"{what} holds a set, whose order differs between nodes: use dict[..., None], a list, or a Table"
+        )
+
+
+def _has_bare_set(shape: Shape) -> bool:
+    return shape.style is None and (shape.is_set or any(map(_has_bare_set, shape.parts.values())))
+
+
+def _check_supported(hint: Any, what: str) -> None:
     inspect = msgspec().inspect
     try:
         found = list(_native_parts(hint))
@@ -84,30 +105,6 @@ def check_encodable(hint: Any, what: str, *, sets: bool = False) -> None:
                 f"{what} holds a {part.cls.__name__}, which the codec cannot write: use builtin types, dataclasses, "
                 "pydantic models, named tuples or msgspec.Struct; for other state, see Replicated.save"
             )
-    has_sets = any(isinstance(part, (inspect.SetType, inspect.FrozenSetType)) for part in found) or any(
-        shape.kind == "list" and issubclass(shape.cls, Set) for shape in shape_of(hint).walk()
-    )
-    if has_sets and not sets:
-        raise ConfigError(
-            f"{what} holds a set, whose order differs between nodes: use dict[..., None], a list, or a Table"
-        )
-
-
-def can_nest_deeply(hint: Any) -> bool:
-    """Whether values of a type can be nested to any depth.
-
-    True for all classes: a class can contain itself, and msgspec also encodes the fields that a subclass adds.
-    """
-    inspect = msgspec().inspect
-    kinds = (
-        inspect.AnyType,
-        inspect.DataclassType,
-        inspect.NamedTupleType,
-        inspect.RawType,
-        inspect.StructType,
-        inspect.TypedDictType,
-    )
-    return not shape_of(hint).is_native or any(isinstance(part, kinds) for part in _native_parts(hint))
 
 
 def has_floats(hint: Any) -> bool:
@@ -158,14 +155,35 @@ _NON_CONTAINER_BYTES: Final = bytes({*range(256)} - {*range(0x80, 0xA0), *range(
 
 def writer(hint: Any, levels_max: int = _LEVELS_MAX, *, keeps_unset: bool = False) -> Callable[[object], bytes]:
     """Return the function that encodes values of the type `hint`. It raises TypeError for more than `levels_max`
-    levels, on every node alike. Types that cannot be nested to any depth need no check: for them it is `encoder()`
-    itself.
+    levels, on every node alike. Types that cannot be nested to any depth need no check.
 
     With `keeps_unset`, a pydantic model keeps its `model_fields_set`. Otherwise equal models are encoded alike.
     """
+    return _writer(hint, Lowering(keeps_unset=keeps_unset).of(shape_of(hint)), levels_max)
+
+
+def argument_writer(hint: Any) -> Callable[[object], bytes]:
+    """As `writer`, for what the application passes to a call: see `_validation`."""
+    shape = shape_of(hint)
+    return _writer(hint, Validation(shape).of(shape), ARGUMENT_LEVELS_MAX)
+
+
+def _has_fixed_depth(root: Shape) -> bool:
+    """Whether a type has no class that msgspec encodes itself, and neither contains itself nor takes any value."""
+    level = {root}
+    for _ in range(ARGUMENT_LEVELS_MAX // 2):
+        if any(it.kind in ("Any", "other") or it.has_extra or (it.style and it.is_native) for it in level):
+            return False
+        level = {part for shape in level for part in shape.parts.values()}
+        if not level:
+            return True
+    return False
+
+
+def _writer(hint: Any, lower: Lower, levels_max: int) -> Callable[[object], bytes]:
     encode = encoder()
-    if not can_nest_deeply(hint):
-        return encode
+    if _has_fixed_depth(shape_of(hint)):
+        return encode if lower is unchanged else lambda value: encode(lower(value))
     probe = _nested_lists(2 * levels_max)  # twice as deep as the limit: tests whether enough stack is left
 
     def write(value: object) -> bytes:
@@ -180,9 +198,8 @@ def writer(hint: Any, levels_max: int = _LEVELS_MAX, *, keeps_unset: bool = Fals
             encode(probe)  # raises RecursionError if the stack was nearly full before: then the value is not at fault
         raise TypeError(f"nested deeper than {levels_max} levels")
 
-    if shape_of(hint).is_native:
+    if lower is unchanged:
         return write
-    lower = Lowering(keeps_unset=keeps_unset).of(shape_of(hint))
 
     def lower_and_write(value: object) -> bytes:
         try:
@@ -228,6 +245,8 @@ def _fields(value: Any) -> Iterable[Any]:
     """Return the values in an object that the codec encodes."""
     if isinstance(value, raw()):
         return [decoder(Any)(value)]
+    if isinstance(value, LoweredKey):
+        return [value.lowered]
     if isinstance(value, enum.Enum):
         return [value.value]
     if is_model(value.__class__):

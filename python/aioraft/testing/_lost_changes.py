@@ -13,10 +13,11 @@ from collections.abc import Callable
 from typing import Any, Final
 
 from .._errors import ConfigError, safe_repr
+from ..objects._lowering import revealing_encoder
 from ..objects._objects import Objects
 from ..objects._replicated import Replicated
 from ..objects._table import Table
-from ..objects._values import PLAIN, encoder
+from ..objects._values import PLAIN
 
 __all__ = ["LostChange", "find_lost_changes"]
 
@@ -39,7 +40,7 @@ _copies: Final = contextvars.ContextVar[_Copies | None]("copies", default=None)
 
 def _encoded(value: object) -> bytes:
     try:
-        return encoder()(value)
+        return revealing_encoder()(value)
     except (TypeError, ValueError, OverflowError, RecursionError):  # the node reports this where it matters
         return b""
 

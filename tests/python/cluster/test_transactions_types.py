@@ -51,16 +51,15 @@ class Doubling:
         self.number *= 2
 
 
-async def test_x3_a_value_that_cannot_be_stored_once_it_is_decoded_fails_all_commands(tmp_path: pathlib.Path) -> None:
+async def test_x3_no_hook_changes_a_value_between_its_check_and_its_commit(tmp_path: pathlib.Path) -> None:
     async def write(t: Transaction) -> None:
         await t.on(values).put("small", Doubling(1))
         await t.on(values).put("large", Doubling(2**62))
 
     values = Dict[Doubling]()
     async with node_with(tmp_path, values=values) as node:
-        with pytest.raises(aioraft.NotCommittedError):
-            await node.transact(write)
-        assert await values.size() == 0
+        await node.transact(write)
+        assert await values.items() == {"small": Doubling(1), "large": Doubling(2**62)}
 
 
 async def test_a_lease_survives_json_and_is_not_granted_twice(

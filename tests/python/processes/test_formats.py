@@ -12,6 +12,7 @@ import pytest
 
 import aioraft
 import make_archive
+import typed_archive
 from aioraft import _core
 from aioraft.objects import Dict, List
 from make_archive import Gift, Item
@@ -189,6 +190,20 @@ async def test_stored_objects_open_and_take_a_migration(name: str, has_types: bo
     if has_types:
         with pytest.raises(aioraft.FatalError, match=r"Item.count is gone"):
             await read("renamed", record(name=str, amount=(int, 0)))
+
+
+@pytest.mark.asyncio
+async def test_typed_values_of_a_killed_node_open_whole_and_keep_their_digests(tmp_path: pathlib.Path) -> None:
+    data_dir, expected = unpacked(make_archive.HERE / "typed-5.tar.gz", tmp_path)
+    objects = typed_archive.objects()
+    async with make_archive.node_with(data_dir, **objects):  # it checks its replay
+        for name, (_, value) in typed_archive.VALUES.items():
+            assert await objects[name].items() == {"in the snapshot": value, "in the log": value}
+        assert await objects["stock"].items() == {"bolt": typed_archive.Stock(7), "nut": typed_archive.Stock(8)}
+        assert (await objects["carts"].get("ann")).total == 5
+        ours, theirs = typed_archive.digests(objects), expected["digests"]
+    assert ours.pop("carts._items")[0] != theirs.pop("carts._items")[0]  # they have a hook, and are not compared
+    assert ours == theirs
 
 
 @pytest.mark.asyncio

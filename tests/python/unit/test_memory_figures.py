@@ -2,7 +2,6 @@
 
 from __future__ import annotations
 
-import dataclasses
 import datetime
 import json
 import pathlib
@@ -219,7 +218,7 @@ ADD_NOTHING = {
 def test_every_other_ready_made_command_is_marked(kind: type[aioraft.Replicated]) -> None:
     for command, versions in kind()._schema().commands.items():
         for signature in versions.values():
-            is_marked = any(dataclasses.astuple(dataclasses.replace(growth_of(signature.function), copies=0)))
+            is_marked = growth_of(signature.function) != growth_of(print)
             assert is_marked == (command not in ADD_NOTHING), command
 
 

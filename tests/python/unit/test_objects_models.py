@@ -178,11 +178,12 @@ class Ticket:
 
 
 @pytest.mark.parametrize("hint", [Ticket, Order])
-def test_an_argument_that_leaves_a_factory_to_the_nodes_is_not_sent(hint: Any) -> None:
+def test_an_argument_that_leaves_a_factory_to_the_nodes_is_refused_by_them(hint: Any) -> None:
     kind: Any = Dict[hint]
-    kind.put.encode("it", "a", {"name": "a", "id": uuid.uuid4()})
+    put = kind()._schema().commands["put"][1]
+    put.read_arguments(put.encode(("a", {"name": "a"}), {}))  # a caller that has the type runs the factory
     with pytest.raises(TypeError, match=r"`id`, whose default would differ between nodes - at `value`"):
-        kind.put.encode("it", "a", {"name": "a"})
+        put.read_arguments(encoder()(("a", {"name": "a"}, None)))
 
 
 class Desk(aioraft.Replicated):
@@ -240,17 +241,17 @@ def test_models_can_be_nested_as_deeply_as_other_values() -> None:
         Desk.add.encode("it", order)
 
 
-class WithSet(pydantic.BaseModel):
-    lines: frozenset[Line]
+class Wave(pydantic.BaseModel):
+    phases: list[complex]
 
 
-class WithSecret(pydantic.BaseModel):
-    password: pydantic.SecretStr
+class Vague(pydantic.BaseModel):
+    line: Line | dict[str, int]
 
 
 @pytest.mark.parametrize(
     ("hint", "says"),
-    [(WithSet, "holds a set"), (WithSecret, "holds a SecretStr"), (Line | dict[str, int], "cannot be told apart")],
+    [(set[Line], "holds a set"), (Box[Wave], "Wave.phases holds a complex"), (Vague, "Vague.line: .* told apart")],
 )
 def test_what_could_not_be_read_back_is_refused_at_once(hint: Any, says: str) -> None:
     with pytest.raises(aioraft.ConfigError, match=says):

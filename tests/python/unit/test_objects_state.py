@@ -319,7 +319,7 @@ def test_an_argument_that_may_be_too_deep_for_a_node_is_not_sent() -> None:
     for value in (nested(101), {"a": [*wide, nested(99)]}, itself, written, Listed.DEEP):
         with pytest.raises(TypeError, match=r"Dict\.put: nested deeper than 100 levels; nothing was sent"):
             Dict[Any].put.encode("it", "a", value)
-    with pytest.raises(TypeError, match=r"Store\.add: nested deeper than 100 levels"):
+    with pytest.raises(TypeError, match=r"Store\.add: Marked\.mark would be lost"):
         Store.add.encode("it", Marked("bolt", [], nested(500)))
 
 

@@ -80,7 +80,7 @@ class Admission:
     def _decode(self, data: bytes) -> Step:
         method = self._method(data)
         arguments = data[len(method.head) :]
-        check_decodable(arguments, method.signature.what)
+        check_decodable(arguments, method.signature.what, method.signature.surplus)
         return method, method.signature.read_arguments(arguments)
 
     def _method(self, data: bytes) -> Method:

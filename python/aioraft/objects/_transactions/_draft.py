@@ -46,6 +46,7 @@ class Draft:
         for name in self._fields:  # all are immutable
             own[name] = real[name]
         for name, table in self._tables.items():
+            table._utc_digest = None
             # The copy of a list shares its blocks with the original.
             table._rows = copy.deepcopy(real[name]._rows) if self._base is List else _DraftRows(real[name]._rows)
         if self._base is Queue:
@@ -121,6 +122,9 @@ class _DraftTable(Table[Any, Any]):
 
     if TYPE_CHECKING:
         _rows: Any
+
+    def _new_utc_digest(self) -> None:
+        """A draft has no digest, also after `clear`."""
 
     def __iter__(self) -> Iterator[Any]:
         return (key for key, _ in self._rows.items_under(""))

@@ -293,7 +293,7 @@ def _may_fail(method: Method, arguments: Sequence[Any]) -> bool:
     target: Any = method.target
     if method.command != "put" or arguments[-1] is not None or ready_made_base(target.__class__) is not Dict:
         return True
-    target._items._write(arguments[1])  # a validator may have changed it since the caller encoded it
+    target._items._write(arguments[1])  # the caller may have left a field to its default
     return False
 
 

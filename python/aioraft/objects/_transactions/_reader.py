@@ -62,7 +62,7 @@ class Reader:
             called, signature = method.command, method.signature
         elif query in (queries := target._schema().queries):
             called, signature = query, queries[query]
-            check_decodable(data, signature.what)
+            check_decodable(data, signature.what, signature.surplus)
             arguments = signature.read_arguments(data)
             if not earlier:
                 return _run(signature, target, arguments, read_of(target, called, arguments, ()))

@@ -1,0 +1,70 @@
+"""Classes that msgspec does not know, and whose values are stored as one string, number or `bytes`."""
+
+from __future__ import annotations
+
+import enum
+import operator
+from collections.abc import Callable
+from typing import Any, Final, NamedTuple
+
+__all__ = ["Scalar", "literal_of", "scalar_of", "without_enum"]
+
+
+class Scalar(NamedTuple):
+    """How the values of such a class are stored."""
+
+    classes: tuple[type, ...]
+    """The classes of the values."""
+    stored: Any
+    """The builtin type that stands for them."""
+    lower: Callable[[Any], Any]
+    make: Callable[[Any], Any]
+    """Reverses `lower`. Raises ValueError."""
+    is_secret: bool = False
+
+
+_TEXTS: Final = frozenset(
+    {
+        ("pathlib", "PurePath"),
+        ("ipaddress", "_IPAddressBase"),
+        ("pydantic", "_BaseUrl"),
+        ("pydantic", "_BaseMultiHostUrl"),
+        ("pydantic_core", "Url"),
+        ("pydantic_core", "MultiHostUrl"),
+    }
+)
+
+
+def scalar_of(cls: type) -> Scalar | None:
+    """Return how a class is stored, if it is one of these. They are known by name: pydantic is not imported."""
+    for base in cls.__mro__:
+        match base.__module__.partition(".")[0], base.__name__:
+            case name if name in _TEXTS:
+                return Scalar((cls,), str, str, cls)
+            case "pydantic", "IPvAnyAddress" | "IPvAnyInterface" | "IPvAnyNetwork":  # they make values of other classes
+                return Scalar((cls("127.0.0.1").__class__, cls("::1").__class__), str, str, cls)
+            case "pydantic", "SecretStr" | "SecretBytes":
+                stored = str if base.__name__ == "SecretStr" else bytes
+                return Scalar((cls,), stored, operator.methodcaller("get_secret_value"), cls, is_secret=True)
+            case "pydantic", "ByteSize":
+                return Scalar((cls,), int, int, cls)
+            case _:
+                pass
+    return None
+
+
+def literal_of(choices: tuple[Any, ...]) -> Scalar | None:
+    """Return how a `Literal` is stored, if it names members of enums."""
+    enums = tuple(type(choice) for choice in choices if isinstance(choice, enum.Enum))
+
+    def make(stored: object) -> Any:
+        fitting = [it for it in choices if type(value := without_enum(it)) is type(stored) and value == stored]
+        if len(fitting) != 1:
+            raise ValueError(f"Expected exactly one of {', '.join(map(repr, choices))}")
+        return fitting[0]
+
+    return Scalar(enums, Any, without_enum, make) if enums else None
+
+
+def without_enum(value: Any) -> Any:
+    return value.value if isinstance(value, enum.Enum) else value

@@ -1,0 +1,220 @@
+"""Lowers the arguments of a call, on the caller. It refuses an instance that would be read as something else, and
+validates builtin types as the declared type. An instance is not validated again.
+"""
+
+from __future__ import annotations
+
+import contextlib
+import enum
+import functools
+import importlib
+import inspect
+from collections.abc import Callable
+from typing import Any, Final
+
+from ._composite import Reading, at_step, placed
+from ._hints import field_names, hook_of, style_of
+from ._lowering import Lower, Lowering, classes_of, encoder, unchanged
+from ._records import bare_maker
+from ._shapes import TAG, UNSET_KEY, VALUE_KEY, Shape, is_labelled
+
+__all__ = ["Validation"]
+
+_RESERVED_KEYS: Final = frozenset({TAG, UNSET_KEY})
+
+
+class Validation(Lowering):
+    """Its functions raise ValueError with the place of the fault, or whatever the application's validators raise."""
+
+    def __init__(self, root: Shape) -> None:
+        super().__init__(keeps_unset=True)
+        records = [shape for shape in root.walk() if shape.style is not None]
+        self._in_records = {part for record in records for part in record.walk()}
+
+    def of(self, shape: Shape) -> Lower:
+        if shape.kind == "enum":
+            return functools.partial(_check_enum, shape)
+        lower = super().of(shape)
+        if not self._has_validator(shape):
+            return lower
+        try:
+            validate = _validator(shape.validated_as)
+        except importlib.import_module("pydantic").PydanticUserError:  # it contains a class that pydantic does not know
+            return lower
+        instances = () if shape.scalar is None else shape.scalar.classes
+        return lambda value: lower(value if isinstance(value, instances) else validate(value))
+
+    def _has_validator(self, shape: Shape) -> bool:
+        return shape.validated_as is not None and shape not in self._in_records
+
+    def _has_work(self, shape: Shape) -> bool:
+        return bool(shape.style) or shape.kind == "enum" or self._has_validator(shape) or super()._has_work(shape)
+
+    def _part(self, shape: Shape, key: str) -> Lower:
+        lower = super()._part(shape, key)
+        step = f".{key}" if shape.style else f"[{key}]"
+
+        def lower_part(value: Any) -> Any:
+            try:
+                return lower(value)
+            except ValueError as error:
+                raise placed(error, step) from None
+
+        return lower if lower is unchanged or shape.kind in ("list", "dict") else lower_part
+
+    def _record(self, shape: Shape, *, as_builtin: bool) -> Lower:
+        lower, cls, admit = super()._record(shape, as_builtin=as_builtin), shape.cls, self._admission(shape)
+        if shape.style in ("model", "typed dict"):  # the first asks `_admission` itself, and the second has no class
+            return lower
+        return lambda value: lower(value if type(value) is cls else admit(value))
+
+    def _admission(self, record: Shape) -> Callable[[Any], Any]:
+        # Made when it is first needed, so after the functions for the record's fields.
+        creator = functools.cache(lambda: self._creator(record))
+
+        def admit(value: Any) -> Any:
+            instance = creator()(value) if style_of(value.__class__) is None else value
+            _check_instance(record, instance)
+            return instance
+
+        return admit
+
+    def _creator(self, shape: Shape) -> Callable[[Any], Any]:
+        """Return the function that makes a record from builtin types, with its validators, hook and factories."""
+        if hasattr(shape.cls, "__pydantic_validator__"):
+            validate, is_root = _validator(shape.hint), getattr(shape.cls, "__pydantic_root_model__", False)
+
+            def create_by_pydantic(value: Any) -> Any:
+                if value.__class__ is dict and value.get(TAG) == shape.name:
+                    value = {key: item for key, item in value.items() if key != TAG}
+                is_wrapped = is_root and value.__class__ is dict and [*value] == ["root"]
+                return validate(value["root"] if is_wrapped else value)
+
+            return create_by_pydantic
+        parts = {key: (self._part(shape, key), Reading().of(part)) for key, part in shape.parts.items()}
+        make, hook = bare_maker(shape), hook_of(shape.cls)
+
+        def create(value: Any) -> Any:
+            given, values = _given_fields(shape, value), dict[str, Any]()
+            for field in shape.fields:
+                if field.key in given:
+                    lower, read = parts[field.key]
+                    values[field.name] = at_step(read, encoder()(lower(given[field.key])), f".{field.key}")
+                elif field.default is not None:
+                    values[field.name] = field.default()
+                else:
+                    raise ValueError(f"Object missing required field `{field.key}`")
+            record = make(values, (), None)
+            if shape.style == "attrs":
+                importlib.import_module("attr").validate(record)
+            if hook is not None:
+                hook(record)
+            return record
+
+        return create
+
+    def _member(self, union: Shape, member: Shape) -> Lower:
+        lower = super()._member(union, member)
+        if not union.labels or classes_of(member) != (dict,):
+            return lower
+
+        def lower_dict(value: Any) -> Any:
+            if is_labelled(value):
+                raise ValueError(f"a dict of `{TAG}` and `{VALUE_KEY}` would be read as another member of `{union}`")
+            return lower(value)
+
+        return lower_dict
+
+    def _no_member(self, union: Shape) -> Lower:
+        records = {member: self._member(union, member) for member in union.members if member.style is not None}
+        takes_all = any(member.kind == "Any" for member in union.members)
+
+        def lower_builtin(value: Any) -> Any:
+            cls = value.__class__
+            if style_of(cls) is not None and records and not takes_all:
+                raise ValueError(f"Expected `{union}`, got `{cls.__name__}`")
+            kind = "record" if issubclass(cls, dict) else "row" if issubclass(cls, (list, tuple)) else None
+            candidates = [record for record in records if record.kind == kind]
+            if not candidates or takes_all:
+                return value
+            if len(candidates) > 1:
+                candidates = [record for record in candidates if _may_be(record, value)]
+            if len(candidates) == 1:
+                return records[candidates[0]](value)
+            fitting: list[Any] = []
+            for record in candidates:
+                with contextlib.suppress(TypeError, ValueError):
+                    fitting.append(records[record](value))
+            if len(fitting) != 1:
+                raise ValueError(
+                    f"Expected `{union}`, got an object that fits {'several' if fitting else 'none'} of them: pass an "
+                    f"instance, or the name of its class under the key `{TAG}`"
+                )
+            return fitting[0]
+
+        return lower_builtin
+
+
+def _may_be(record: Shape, value: Any) -> bool:
+    if record.kind == "row":
+        return True
+    if TAG in value:
+        return bool(value[TAG] == record.name)
+    if "tag" in record.detail:
+        return bool(value.get(record.detail["tag"][0]) == record.detail["tag"][1])
+    aliases = [field.validation_alias for field in getattr(record.cls, "model_fields", {}).values()]
+    return all(key in record.parts or key in aliases for key in value)
+
+
+def _given_fields(shape: Shape, value: Any) -> dict[str, Any]:
+    """Return the fields in the dict or list that stands for a record, by their keys."""
+    tag = dict([shape.detail["tag"]] if "tag" in shape.detail else [])
+    keys, is_map = [*tag, *shape.parts], shape.kind == "record"
+    if not issubclass(value.__class__, dict if is_map else (list, tuple)):
+        raise ValueError(f"Expected `{'object' if is_map else 'array'}`, got `{value.__class__.__name__}`")
+    if not is_map and len(value) > len(keys):
+        raise ValueError(f"Expected `array` of at most length {len(keys)}, got {len(value)}")
+    given: dict[str, Any] = value if is_map else dict(zip(keys, value, strict=False))
+    if any(given.get(key, name) != name for key, name in tag.items()):
+        raise ValueError(f"Expected `{shape}`, got the tag of another class")
+    is_closed = shape.style == "struct" and shape.cls.__struct_config__.forbid_unknown_fields
+    if is_closed and (unknown := [key for key in given if key not in keys]):
+        raise ValueError(f"Object contains unknown field `{unknown[0]}`")
+    return given
+
+
+def _check_enum(shape: Shape, value: Any) -> Any:
+    if type(value) is not shape.cls and isinstance(value, enum.Enum):
+        raise ValueError(f"Expected `{shape}`, got `{type(value).__name__}`")
+    return value
+
+
+def _check_instance(shape: Shape, value: Any) -> None:
+    cls = value.__class__
+    if not issubclass(cls, classes_of(shape)):
+        raise ValueError(f"Expected `{shape}`, got `{cls.__name__}`")
+    declared, extra = field_names(shape.cls), getattr(value, "__pydantic_extra__", None) or ()
+    for name in (*field_names(cls), *(() if shape.has_extra else extra)):
+        if name not in declared:
+            raise ValueError(f"{cls.__name__}.{name} would be lost in `{shape}`: declare `{shape} | {cls.__name__}`")
+    for key in extra:
+        if key in declared or key in _RESERVED_KEYS:
+            raise ValueError(f"the extra key `{key}` of {shape} is the name of a field, or reserved: remove it")
+
+
+def _validator(hint: Any) -> Callable[[Any], Any]:
+    """Return pydantic's validation of a type. Its errors do not show the input, which may be a secret."""
+    pydantic = importlib.import_module("pydantic")
+    run = pydantic.TypeAdapter(hint).validate_python
+    # Fields are stored under their names, so those count beside the aliases. That needs pydantic 2.11.
+    options = {"by_name": True} if "by_name" in inspect.signature(run).parameters else {}
+
+    def validate(value: object) -> Any:
+        try:
+            return run(value, **options)
+        except pydantic.ValidationError as error:
+            first = error.errors()[0]
+        path = "".join(f"[{step}]" if isinstance(step, int) else f".{step}" for step in first["loc"])
+        raise ValueError(f"{first['msg']} - at `${path}`")
+
+    return validate
