@@ -7,7 +7,6 @@ from __future__ import annotations
 import datetime
 import decimal
 import functools
-import operator
 import uuid
 from collections.abc import Iterator
 from typing import Annotated, Any, Final, Literal, NamedTuple, cast
@@ -98,7 +97,7 @@ def _fits(value: Any, held: Shape) -> bool:
     if held.kind == "enum":
         values = held.detail["values"].values()
         if held.traits.get("is_flag") and type(value) is int:
-            return not value & ~functools.reduce(operator.or_, map(int, values), 0)
+            return not value & ~sum(map(int, values))
         return repr(value) in values
     try:
         _scalar_decoder(held.kind, *held.traits.get("limits", {}).items())(encoder()(value))

@@ -117,7 +117,7 @@ class Objects(StateMachine[Any]):
             target._adopt_by(self, name)
             object.__setattr__(target, "_checked", target._schema().checked)  # `__new__` lacked the type parameters
             for table, hint in target._schema().tables.items():
-                getattr(target, table)._attach(self, hint)
+                getattr(target, table)._attach(self, hint, is_own=target._schema().is_own(table))
         self._methods = Methods(self.targets)
         self._dispatch_info = {head: _dispatch_info(method) for head, method in self._methods.by_head.items()}
         self._dispatch_info[COMMIT] = self._ledger.apply_commit, decoder_of(tuple[Commit]), (bool, tuple), None

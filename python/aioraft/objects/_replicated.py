@@ -896,6 +896,11 @@ class Schema:
             elif isinstance(value, Query):
                 self.queries[name] = Signature(value.function, known, what, value.raises)
 
+    def is_own(self, name: str) -> bool:
+        """Whether a class of the application declares this attribute, and no ready-made one."""
+        ready_made = [base for base in self.cls.__mro__ if base.__module__.startswith("aioraft.")]
+        return not any(name in inspect.get_annotations(base) for base in ready_made)
+
     def begin(self, target: Replicated) -> None:
         """Give a new object its tables, and the default values that its class declares."""
         for name in self.tables:
@@ -938,7 +943,7 @@ class Schema:
         # restored a snapshot would behave differently, because there each field has its own.
         table: Table[Any, Any] = rows if isinstance(value, Table) and rows._is_new() else Table()
         if target._home is not UNATTACHED:
-            table._attach(target._home, self.tables[name])
+            table._attach(target._home, self.tables[name], is_own=self.is_own(name))
         table.update(dict(rows))  # encodes the values by the declared type
         return table
 

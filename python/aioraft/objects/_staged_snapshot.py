@@ -168,7 +168,9 @@ class _ObjectReader:
         self._check_known(name, table, self._target._schema().tables)
         self._upgrade.check_whole(table, () if self.may_drop else values)
         self._tables[table]._restore(
-            *self._upgrade.rows(table, keys, values), has_new_type=not self._upgrade.keeps_rows(table)
+            *self._upgrade.rows(table, keys, values),
+            has_new_type=not self._upgrade.keeps_rows(table),
+            is_former=self._upgrade.is_of_former_release,
         )
 
     def prepare_load(self) -> Iterator[None]:

@@ -85,7 +85,7 @@ class StoredTypes:
         stored: Any = _WITHOUT_TYPES if described is None else decoder(Any)(described)
         seen: list[Shape] = []
         sections = [{name: load(dumped, seen) for name, dumped in section.items()} for section in stored["shapes"]]
-        no_traits: Any = [{}] * len(sections)
+        no_traits = [dict[str, Any]()] * len(sections)
         for section, traits in zip(sections, stored.get("traits", no_traits), strict=True):
             for name, shape in section.items():
                 add_traits(shape, traits.get(name, {}))
@@ -133,6 +133,7 @@ class Upgrade:
         stored = self._stored = stored_types(described)
         self.is_same = stored.form == stored_types(own.described).form or (described is None and own.generation == 0)
         self._state, self._keys, self._arguments = stored.state, stored.keys, stored.named_arguments
+        self.is_of_former_release = not stored.has_all_arguments
         self.version = stored.version
         """The version of the object's own class in that build."""
         self.migrates_object = self.version < own.version

@@ -9,6 +9,7 @@ from typing import Any, Final, TypeVar
 
 from .._core import RowParts, Rows
 from .._errors import ConfigError
+from ._derived import deriver_of
 from ._offsets import UtcDigest, UtcListDigest, in_utc, row_number
 from ._shapes import shape_of
 from ._transactions._history import History
@@ -59,6 +60,7 @@ class Table(MutableMapping[K, V]):
     """
 
     __slots__ = (
+        "_derive",
         "_has_floats",
         "_hint",
         "_history",
@@ -82,6 +84,7 @@ class Table(MutableMapping[K, V]):
         self._read: Callable[[bytes], V] = decoder(Any)
         self._write = writer(Any)
         self._hint: Any = Any
+        self._derive: Callable[[bytes], bytes] | None = None
         self._has_floats = self._is_list = False
         self._utc_digest: UtcDigest | UtcListDigest | None = None
         """Set if the values have datetimes."""
@@ -97,6 +100,8 @@ class Table(MutableMapping[K, V]):
         if type(key) is not str and type(key) is not int:
             raise TypeError(f"a key of a Table is a str or an int, not {type(key).__name__}")
         data = self._encode(value) if self._has_floats else self._write(value)
+        if self._derive is not None:
+            data = self._derive(data)
         if self._home.is_frozen:
             raise frozen_state_error("a Table")
         if self._utc_digest is not None:
@@ -212,8 +217,12 @@ class Table(MutableMapping[K, V]):
         """Whether the table is not attached to a node yet."""
         return self._home is _UNFROZEN
 
-    def _attach(self, home: Any, hint: Any) -> None:
-        """Attach the table to `home`, with values of the type `hint`. It refuses changes while `home.is_frozen`."""
+    def _attach(self, home: Any, hint: Any, *, is_own: bool = False) -> None:
+        """Attach the table to `home`, with values of the type `hint`. It refuses changes while `home.is_frozen`.
+
+        `is_own`: a class of the application declares it.
+        """
+        self._derive = deriver_of(shape_of(hint)) if is_own else None
         self._home, self._hint = home, hint
         self._has_floats = hint is not Any and has_floats(hint)
         self._utc_digest = self._new_utc_digest()
@@ -236,13 +245,17 @@ class Table(MutableMapping[K, V]):
             self._rows, self._utc_digest, self._staged = self._staged._rows, self._staged._utc_digest, None
             self._keys_version += 1
 
-    def _restore(self, keys: list[K], values: list[bytes], *, has_new_type: bool = False) -> None:
+    def _restore(
+        self, keys: list[K], values: list[bytes], *, has_new_type: bool = False, is_former: bool = False
+    ) -> None:
         """Add rows. A snapshot repeats those of an object that is registered under several names.
 
         Unless `has_new_type`, they keep their bytes: the replicas that have not restored have the same ones.
         """
         if has_new_type and (self._has_floats or any(it.style or it.is_set for it in shape_of(self._hint).walk())):
             values = [*map(self._reencode, values)]
+        if is_former and self._derive is not None:  # as a restore by that release does
+            values = [*map(self._derive, values)]
         if self._utc_digest is not None:
             self._utc_digest.extend(self._rows, keys, values)
         self._rows.extend(keys, values)

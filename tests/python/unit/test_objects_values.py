@@ -295,3 +295,24 @@ def test_the_memory_gate_counts_what_decoded_models_take(fields, item):
     finally:
         tracemalloc.stop()
     assert peak_bytes <= extend.growth.need(target, data).transient_bytes - 6 * len(data) <= 2.5 * peak_bytes
+
+
+@pytest.mark.parametrize(
+    ("hook", "total"),
+    [
+        (lambda self: setattr(self, "total", sum(it for it in self.prices)), 5),
+        (lambda self: setattr(self, "total", self.total + sum(self.prices)), 0),
+        (lambda self: setattr(self, "total", self.prices and datetime.date.today().year or 0), 0),  # noqa: RUF021
+        (lambda self: setattr(self, "total", hash(str(self.prices)) if self.prices else 0), 0),
+    ],
+)
+def test_a_command_stores_a_derived_field_if_every_replica_derives_the_same(hook, total):
+    kind = dataclasses.make_dataclass(
+        "Cart", [("prices", list[int]), ("total", int)], namespace={"__post_init__": hook}
+    )
+    own = type("Carts", (aioraft.Replicated,), {"__annotations__": {"rows": Table[str, kind]}})()
+    ready_made, cart = aioraft.objects.Dict[kind](), kind([], 0)
+    aioraft.objects.Objects({"own": own, "ready-made": ready_made})
+    cart.prices.append(5)
+    own.rows["a"] = ready_made._items["a"] = cart
+    assert (own.rows["a"].total, ready_made._items["a"].total) == (total, 0)
