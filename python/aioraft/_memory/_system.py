@@ -48,17 +48,26 @@ def limits() -> list[Limit]:
 
 
 class _CgroupFiles(NamedTuple):
-    limit: str
+    limits: tuple[str, ...]
     usage: str
     reclaimable: tuple[str, ...]
     """The figures in `memory.stat` that count as usage, but which the kernel frees before it kills a process."""
+    kernel_usage: str | None = None
+    """Version 1 has one figure for all kernel memory. Only its caches of file names and inodes grow large, and they are
+    reclaimable, so none of it counts."""
 
 
 _CGROUP_FILES: Final = {
     "cgroup": _CgroupFiles(
-        "memory.limit_in_bytes", "memory.usage_in_bytes", ("total_active_file", "total_inactive_file")
+        ("memory.limit_in_bytes",),
+        "memory.usage_in_bytes",
+        ("total_active_file", "total_inactive_file"),
+        "memory.kmem.usage_in_bytes",
     ),
-    "cgroup2": _CgroupFiles("memory.max", "memory.current", ("active_file", "inactive_file", "slab_reclaimable")),
+    # Above `memory.high`, the kernel throttles a process so much that its node seems to hang.
+    "cgroup2": _CgroupFiles(
+        ("memory.max", "memory.high"), "memory.current", ("active_file", "inactive_file", "slab_reclaimable")
+    ),
 }
 """By the type of the file system: versions 1 and 2."""
 
@@ -67,12 +76,21 @@ def cgroup_limits(process: str, machine_bytes: int) -> Iterator[Limit]:
     """Yield the limits below `machine_bytes` of a process's cgroup and its ancestors. `process` is its folder in
     /proc.
     """
-    for folder, files in _cgroup_folders(process):
-        limit_bytes = _read_number(f"{folder}/{files.limit}")
-        if 0 < limit_bytes < machine_bytes:
-            figures = (line.split() for line in (read_kernel_file(f"{folder}/memory.stat") or "").splitlines())
-            reclaimable = sum(int(line[1]) for line in figures if len(line) == 2 and line[0] in files.reclaimable)
+    for folder, files, hides_ancestors in _cgroup_folders(process):
+        found = [_read_number(f"{folder}/{name}") for name in files.limits]
+        if hides_ancestors:  # as on ECS, where the task has the limit, and its containers have none
+            found.append(_read_figures(folder).get("hierarchical_memory_limit", 0))
+        if limit_bytes := min((it for it in found if 0 < it < machine_bytes), default=0):
+            figures = _read_figures(folder)
+            reclaimable = sum(figures.get(name, 0) for name in files.reclaimable)
+            if files.kernel_usage is not None:
+                reclaimable += _read_number(f"{folder}/{files.kernel_usage}")
             yield Limit(limit_bytes, max(0, _read_number(f"{folder}/{files.usage}") - reclaimable))
+
+
+def _read_figures(folder: pathlib.PurePath) -> dict[str, int]:
+    lines = (line.partition(" ") for line in (read_kernel_file(f"{folder}/memory.stat") or "").splitlines())
+    return {name: int(text) for name, _, text in lines if text.isdecimal()}
 
 
 def _read_number(path: str) -> int:
@@ -82,14 +100,16 @@ def _read_number(path: str) -> int:
 
 
 @functools.cache
-def _cgroup_folders(process: str) -> list[tuple[pathlib.PurePath, _CgroupFiles]]:
-    """Return the folders of the process's memory cgroup, and of those ancestors that are mounted."""
+def _cgroup_folders(process: str) -> list[tuple[pathlib.PurePath, _CgroupFiles, bool]]:
+    """Return the folders of the process's memory cgroup, and of those ancestors that are mounted. The flag is set
+    for the topmost one of version 1, whose `memory.stat` has the tightest limit of the further ancestors.
+    """
     paths: dict[str, pathlib.PurePath] = {}
     for line in (read_kernel_file(f"{process}/cgroup") or "").splitlines():
         controllers, _, path = line.partition(":")[2].partition(":")
         if not controllers or "memory" in controllers.split(","):
             paths["cgroup" if controllers else "cgroup2"] = pathlib.PurePath(path)
-    found: list[tuple[pathlib.PurePath, _CgroupFiles]] = []
+    found: list[tuple[pathlib.PurePath, _CgroupFiles, bool]] = []
     for line in (read_kernel_file(f"{process}/mountinfo") or "").splitlines():
         mount, _, system = line.partition(" - ")
         match mount.split(), system.split():
@@ -97,7 +117,10 @@ def _cgroup_folders(process: str) -> list[tuple[pathlib.PurePath, _CgroupFiles]]
                 if kind == "cgroup2" or "memory" in options.split(","):
                     # In a container, the mount often begins at the container's own cgroup.
                     own = paths[kind].relative_to(root) if paths[kind].is_relative_to(root) else pathlib.PurePath()
-                    found += [(mounted_at / folder, _CGROUP_FILES[kind]) for folder in (own, *own.parents)]
+                    found += [
+                        (mounted_at / folder, _CGROUP_FILES[kind], kind == "cgroup" and not folder.parts)
+                        for folder in (own, *own.parents)
+                    ]
             case _:
                 pass
     return found

@@ -60,6 +60,26 @@ def test_cgroup_v1_is_found_on_a_host_and_in_a_container(tmp_path: pathlib.Path,
     assert list(cgroup_limits(f"{tmp_path}/proc", MACHINE_BYTES)) == [Limit(1000, 400)]
 
 
+@pytest.mark.parametrize(("most", "high"), [("max", 800), (1000, 800), (800, 1000), (800, "max")])
+def test_cgroup_v2_has_the_lower_of_its_two_limits(tmp_path: pathlib.Path, most: object, high: object) -> None:
+    write(tmp_path, {"proc/cgroup": "0::/", "proc/mountinfo": f"2 1 0:2 / {tmp_path}/cg rw - cgroup2 cgroup2 rw"})
+    write(tmp_path / "cg", {"memory.max": most, "memory.high": high, "memory.current": 300})
+    assert list(cgroup_limits(f"{tmp_path}/proc", MACHINE_BYTES)) == [Limit(800, 300)]
+
+
+def test_cgroup_v1_has_the_limit_of_a_hidden_ancestor_and_counts_no_kernel_caches(tmp_path: pathlib.Path) -> None:
+    files = {
+        "proc/cgroup": "4:memory:/ecs/task/app",
+        "proc/mountinfo": f"2 1 0:2 /ecs/task/app {tmp_path}/cg rw - cgroup cgroup rw,memory",
+        "cg/memory.limit_in_bytes": 9223372036854771712,  # no limit
+        "cg/memory.usage_in_bytes": 900,
+        "cg/memory.kmem.usage_in_bytes": 500,
+        "cg/memory.stat": "hierarchical_memory_limit 1000\ntotal_inactive_file 100",
+    }
+    write(tmp_path, files)
+    assert list(cgroup_limits(f"{tmp_path}/proc", MACHINE_BYTES)) == [Limit(1000, 300)]
+
+
 @pytest.mark.skipif(sys.platform != "linux", reason="only Linux enforces these limits")
 @pytest.mark.parametrize(("name", "figures"), [("RLIMIT_DATA", "VmData: VmStk:"), ("RLIMIT_AS", "VmSize:")])
 def test_an_rlimit_is_compared_with_what_the_kernel_counts_for_it(
