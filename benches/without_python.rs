@@ -98,6 +98,7 @@ fn tuning() -> Tuning {
         admin_from: AdminFrom::Localhost,
         absence_timeout: Duration::from_secs(300),
         release_locks_on_exit: true,
+        join_only: false,
     }
 }
 

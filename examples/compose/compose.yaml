@@ -47,6 +47,8 @@ services:
     deploy: {replicas: 0}
     # Each container has a host name of its own, under which the others reach it.
     entrypoint: ["sh", "-c", "exec aioraft serve --config /etc/aioraft/node.toml --name $$(hostname)"]
+    # Its volume ends with it.
+    environment: {AIORAFT_SERVE_CONFIG_LEAVE_ON_CLOSE: "true"}
     volumes: ["./node.toml:/etc/aioraft/node.toml:ro", "/data"]
 
 volumes:

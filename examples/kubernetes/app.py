@@ -63,7 +63,7 @@ def make_node(state: Dictionary, environment: dict[str, str]) -> aioraft.Node[st
         zone=environment.get("ZONE") or None,
         forget_after=3600,
         # Nothing is encrypted: networkpolicy.yaml lets only these pods connect.
-        config=aioraft.Config(insecure=True),
+        config=aioraft.Config(insecure=True, join_only=environment.get("JOIN_ONLY") == "true"),
     )
 
 

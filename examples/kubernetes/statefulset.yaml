@@ -91,6 +91,8 @@ spec:
             # The first BOOTSTRAP_EXPECT of the seeds form the cluster. Change neither when you scale the set.
             - {name: SEEDS, value: "kv-0.kv:7400,kv-1.kv:7400,kv-2.kv:7400"}
             - {name: BOOTSTRAP_EXPECT, value: "3"}
+            # Change this to "true" once the pods have been ready: then pods on empty volumes never found a second cluster.
+            - {name: JOIN_ONLY, value: "false"}
             # A name, because the pod's IP address changes with each restart.
             - {name: ADVERTISE, value: "$(POD_NAME).kv:7400"}
             # The IP address, because the name may not be published yet. With IPv6: "[$(POD_IP)]:7400".

@@ -24,6 +24,7 @@ Start reading at `_node`. `Node` passes most of its work to the core: the class 
 | `_session` | how a client, or a process without a copy of a group, uses a node that has one |
 | `_calls`, `_changes` | the methods that `Node`, `Client` and `Group` share; those of `Node` that change the members |
 | `_config`, `_start` | settings, and checks of arguments; how a node binds its address and gets its id |
+| `_one_cluster` | how nodes with the same seeds avoid a second cluster |
 | `_policy`, `_forgotten`, `_rejoining` | `voters=`; how a removed node joins anew at its start, and while it runs |
 | `_entries`, `_leadership`, `_status`, `_metrics` | turn the core's futures and raw data into the results of methods |
 | `_memory` | the process's memory limit; admits commands by the memory of the voters |

@@ -73,6 +73,13 @@ class Config:
     """How long the cluster remembers an idempotency key. For a client, the longer of its own and its node's counts."""
     close_timeout: float = 5.0
     """How long `aclose()` waits for pending calls; half of that is for the transfer of leadership."""
+    join_only: bool = False
+    """The node never founds a cluster: with an empty data directory, it waits for an existing one. Set this once your
+    cluster exists. Otherwise founders that have all lost their disks form a second one if the first cannot reach
+    them."""
+    leave_on_close: bool = False
+    """Every close is one with `leave=True`, for nodes whose disks end with them. Nodes whose address is in `seeds`
+    ignore this, because a stopped cluster starts again from them."""
     release_locks_on_exit: bool = True
     """If this process is killed, its locks are released at once, not after their `ttl`. The leader must see the exit,
     so it must run on the same Linux machine, as the same user and in the same PID namespace. A client's exit must be
@@ -162,7 +169,7 @@ class Config:
         _check_int_field(self, "max_clients", least=0, most=1_000_000)
         _check_int_field(self, "max_clients_per_address", least=0, most=1_000_000)
         _check_seconds_field(self, "handshake_timeout", least=0.1, most=600)
-        for flag in ("release_locks_on_exit", "insecure"):
+        for flag in ("join_only", "leave_on_close", "release_locks_on_exit", "insecure"):
             if not isinstance(getattr(self, flag), bool):
                 raise ConfigError(f"Config.{flag} = {safe_repr(getattr(self, flag))}: it must be True or False")
         if self.tls is not None and not isinstance(self.tls, TLS):

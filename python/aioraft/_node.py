@@ -10,6 +10,7 @@ import os
 import shutil
 import socket
 import time
+import weakref
 from collections.abc import Callable, Iterable, Mapping, Sequence
 from typing import Any, Never, Required, TypeVar, Unpack, overload
 
@@ -173,8 +174,10 @@ class Node(ReplicaCalls[R], ChangesMembers):
         - `voters`: the cluster keeps this many voters. Its other members follow, and replace a voter that closes or
           stays away (docs/scaling.md). The same on all nodes.
         - `zone`: where this node runs. Voters, and the copies of each group, are spread over zones.
-        - `priority`: the healthy voter with the highest one leads; 1 by default. With 0 a node only votes.
-        - `forget_after`: seconds after which an unreachable member is removed. The same on all nodes.
+        - `priority`: the healthy voter with the highest one leads; 1 by default. With 0 a node only votes. With
+          `voters`, higher priorities get the votes first.
+        - `forget_after`: seconds after which an unreachable member is removed; a voter only if it has been replaced.
+          The same on all nodes.
         - `cluster`: the name of the cluster. Nodes of another cluster are refused.
         """
         super().__init__(config)
@@ -197,7 +200,7 @@ class Node(ReplicaCalls[R], ChangesMembers):
             own_address = self._members[self._id]
         elif id is None and members is None:
             self._seeds = check_seeds(
-                name, seeds, bootstrap_expect, advertise=advertise, listen=listen, cluster=cluster, tls=self._config.tls
+                name, seeds, bootstrap_expect, advertise=advertise, listen=listen, cluster=cluster, config=self._config
             )
             self._id, self._members = 0, {}  # set by `_start_core`
             own_address = advertise = self._seeds.advertise
@@ -210,11 +213,14 @@ class Node(ReplicaCalls[R], ChangesMembers):
         self._advertise = advertise
         self._client_socket = None if client_socket is None else check_socket_path("client_socket", client_socket)
         self._metadata = check_metadata(metadata)
-        if policy := check_policy(metadata, voters=voters, zone=zone, priority=priority, forget_after=forget_after):
+        is_seed = self._seeds is not None and self._seeds.is_seed
+        if policy := check_policy(
+            metadata, voters=voters, zone=zone, priority=priority, forget_after=forget_after, is_seed=is_seed
+        ):
             self._metadata = check_metadata({**(metadata or {}), **policy})
         self._hands_over = voters is not None
-        self._leaves = False
-        self._joins_anew = voters is not None or forget_after is not None
+        self._leaves = self._leaves_on_close = self._config.leave_on_close and not is_seed
+        self._joins_anew = voters is not None or forget_after is not None or self._leaves_on_close
         if self._metadata is not None and self._seeds is not None:
             if "name" in self._metadata:
                 raise ConfigError('the key "name" in metadata is reserved for the value of name=: leave it out')
@@ -222,6 +228,7 @@ class Node(ReplicaCalls[R], ChangesMembers):
         self._is_starting = False
         self._checks: CheckSchedule | None = None
         self._members_check: asyncio.Task[None] | None = None
+        self._reminders: asyncio.Task[None] | None = None
         self._event_loop: asyncio.AbstractEventLoop | None = None  # for aioraft.testing
         self._is_memory_meant = False  # set by aioraft.testing
         self._faults: Faults | None = None  # set by aioraft.testing
@@ -259,7 +266,7 @@ class Node(ReplicaCalls[R], ChangesMembers):
         - `bootstrap_expect`: if there is no cluster yet, the first `bootstrap_expect` seeds form it once they are all
           connected. They may restart meanwhile. Use 1 only for trials: a node that has lost its disk and reaches no
           other one would found a second cluster. The default is 3. With a single seed and no `bootstrap_expect`, the
-          node only joins, and the seed may be a DNS name for all members.
+          node only joins, and the seed may be a DNS name for all members. `Config.join_only` forbids founding.
         - `advertise`: the address under which other nodes reach this one. By default it is the seed whose host name, or
           the first label of it, is `name`.
 
@@ -297,7 +304,7 @@ class Node(ReplicaCalls[R], ChangesMembers):
         if self._blueprint is None:  # the application's state machine cannot be reset, as `start` will say
             return
         super()._renew()
-        self._leaves = False
+        self._leaves = self._leaves_on_close
         self._reset_state(self._blueprint)
 
     def _reset_state(self, blueprint: Blueprint) -> None:
@@ -344,6 +351,8 @@ class Node(ReplicaCalls[R], ChangesMembers):
         if self._seeds is None and not self._members.keys() <= self.members().keys():
             check = warn_of_missing_members(self._core, self._id, self._members, self.members)
             self._members_check = asyncio.create_task(check)  # it ends with the node, at the latest
+        if self._seeds is not None and not self._closing:
+            self._reminders = asyncio.create_task(self._seeds.remind_founders(weakref.WeakMethod(self.status)))
         if self._joins_anew and self._seeds is not None and self._blueprint is not None and not self._closing:
             self._loops.rejoining.watch(self._core, functools.partial(self._join_anew, self._seeds, self._blueprint))
 
@@ -356,6 +365,7 @@ class Node(ReplicaCalls[R], ChangesMembers):
         """Continue as a new member, with the objects, groups and loops that the application holds."""
         handles: list[Any] = []
         while True:
+            seeds.also_ask(it.address for it in self.members().values())
             await self._core.close(0)
             if self._checks is not None:
                 self._checks.close(0)
@@ -506,6 +516,8 @@ class Node(ReplicaCalls[R], ChangesMembers):
 
     def _close_core(self, seconds: float) -> asyncio.Future[None] | None:
         began = time.monotonic()
+        if self._reminders is not None:
+            self._reminders.cancel()
         if self._checks is not None:
             self._checks.close(seconds / 10)
         return super()._close_core(max(0.0, seconds - (time.monotonic() - began)))

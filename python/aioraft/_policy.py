@@ -16,7 +16,14 @@ __all__ = ["PolicySettings", "check_policy", "hand_over"]
 
 _log = logging.getLogger("aioraft.node")
 
-_KEYS = ("aioraft.voters", "aioraft.zone", "aioraft.priority", "aioraft.forget_after", "aioraft.departure")
+_KEYS = (
+    "aioraft.voters",
+    "aioraft.zone",
+    "aioraft.priority",
+    "aioraft.forget_after",
+    "aioraft.seed",
+    "aioraft.departure",
+)
 _VOTERS_MAX = 15
 _PRIORITY_MAX = 1_000_000
 _FORGET_AFTER_MAX_S = 1e9
@@ -30,7 +37,13 @@ class PolicySettings(TypedDict, total=False):
 
 
 def check_policy(
-    metadata: Mapping[str, str] | None, *, voters: object, zone: object, priority: object, forget_after: object
+    metadata: Mapping[str, str] | None,
+    *,
+    voters: object,
+    zone: object,
+    priority: object,
+    forget_after: object,
+    is_seed: bool,
 ) -> dict[str, str]:
     """Return what these arguments add to the application's `metadata`. Raises `ConfigError`."""
     for key in _KEYS:
@@ -51,7 +64,8 @@ def check_policy(
             f"forget_after = {safe_repr(forget_after)}: it must be a positive number of seconds, such as 3600; leave "
             "it out to forget no member"
         )
-    values = zip(_KEYS, (voters, zone, priority, forget_after), strict=False)
+    seed = 1 if is_seed and voters is not None else None
+    values = zip(_KEYS, (voters, zone, priority, forget_after, seed), strict=False)
     return {key: str(value) for key, value in values if value is not None}
 
 

@@ -17,15 +17,18 @@ import logging
 import os
 import secrets
 import socket
-from collections.abc import Callable, Collection, Mapping, Sequence
+import weakref
+from collections.abc import Callable, Collection, Iterable, Mapping, Sequence
 from typing import Any, cast
 
 from ._admin import AdminError, Kind
-from ._config import TLS, canonical_host, check_reachable, is_loopback, is_short_text, parse_address
+from ._config import Config, canonical_host, check_reachable, is_loopback, is_short_text, parse_address
 from ._core import AdminClient, Core, listeners, recorded
 from ._errors import ConfigError, RaftError, safe_repr
 from ._forgotten import finish_setting_aside, is_retired, set_aside
 from ._leadership import wait_until_leader_known
+from ._one_cluster import OneCluster, lone_directory_error
+from ._status import Status
 
 __all__ = [
     "Place",
@@ -239,13 +242,18 @@ class Place:
 class Seeds:
     """Asks the seeds for a node's place in the cluster."""
 
-    def __init__(self, name: str, seeds: list[str], expect: int, advertise: str, cluster: str, tls: TLS | None) -> None:
+    def __init__(self, name: str, seeds: list[str], expect: int, advertise: str, cluster: str, config: Config) -> None:
         self.name = name
         self.advertise = advertise
         self._cluster = cluster
-        self._tls = tls
+        self._config = config
+        self._tls = config.tls
+        self._one_cluster = OneCluster(cluster, config.tls, advertise)
         self._founders = dict(enumerate(seeds[:expect], start=1))
         self._other_seeds = [seed for seed in seeds if not _is_same_address(seed, advertise)]
+        self.is_seed = len(self._other_seeds) < len(seeds)
+        self._members: list[str] = []
+        """Addresses of members, which are asked too: the cluster may have lost all its seeds."""
         self._cluster_exists = False
         """Whether some seed belongs to a formed cluster, which has not given this node a place yet."""
         self._last_errors: dict[str, str] = {}
@@ -257,7 +265,7 @@ class Seeds:
         """
         if joins_anew and data_dir is not None:
             await self._set_aside_if_removed(data_dir)
-        stored = None if data_dir is None else await asyncio.to_thread(self._recorded_place, data_dir)
+        stored = None if data_dir is None else await self._recorded_place(data_dir)
         if stored is not None and stored.is_final:
             return stored
         # A node whose cluster was never formed has not voted, so its id may change. The directory keeps its `identity`,
@@ -279,7 +287,7 @@ class Seeds:
             await wait_until_leader_known(core)
             return None
         leader_wait = asyncio.create_task(wait_until_leader_known(core))
-        joining = asyncio.create_task(self._join(place.identity))
+        joining = asyncio.create_task(self._join(place.identity, is_listening=True))
         try:
             await asyncio.wait([leader_wait, joining], return_when=asyncio.FIRST_COMPLETED)
             if not leader_wait.done() and (new_place := await joining).id != place.id:
@@ -289,6 +297,26 @@ class Seeds:
             return None
         finally:
             await _cancel_and_wait([leader_wait, joining])
+
+    def also_ask(self, members: Iterable[str | None]) -> None:
+        """Ask at these addresses as at the seeds."""
+        for address in filter(None, members):
+            with contextlib.suppress(ConfigError):  # it is from the network
+                if not _is_same_address(address, self.advertise) and address not in self._members:
+                    self._members.append(address)
+
+    async def remind_founders(self, status: weakref.WeakMethod[Callable[[], Status]]) -> None:
+        """While this node votes and no founder is connected, tell them of the cluster (rule M5). The core dials only
+        members, and a founder may return after its removal. `status` is weak so that a dropped node still ends.
+        """
+        founders = list(self._founders.values())
+        if not founders or self._founder_id() is not None:
+            return
+        while (read := status()) is not None:
+            now, read = read(), None
+            if now.votes and not any(it.connected and it.address in founders for it in now.peers):
+                await self._one_cluster.announce(now.id, founders)
+            await asyncio.sleep(min(self._config.election_timeout, 1))  # less than founders listen
 
     async def _set_aside_if_removed(self, data_dir: str) -> None:
         """Ask the seeds before the log is replayed: afterwards, the state machine could not begin again."""
@@ -310,7 +338,8 @@ class Seeds:
     async def _addresses(self) -> list[str]:
         """Return the addresses to ask. The name of a seed that is not a founder may stand for several nodes."""
         resolved = await asyncio.gather(*map(self._resolve, self._other_seeds))
-        return [it for it in dict.fromkeys(itertools.chain(*resolved)) if not _is_same_address(it, self.advertise)]
+        addresses = dict.fromkeys(itertools.chain(*resolved, self._members))
+        return [it for it in addresses if not _is_same_address(it, self.advertise)]
 
     async def _resolve(self, seed: str) -> list[str]:
         if self._tls is not None or seed in self._founders.values():  # a certificate is checked against the name
@@ -326,15 +355,27 @@ class Seeds:
 
     def _founder_place(self, identity: int) -> Place | None:
         """Return this node's place among the founders, if it is one of them."""
-        for node_id, address in self._founders.items():
-            if _is_same_address(address, self.advertise):
-                if len(self._founders) == 1:
-                    _log.info("%s", f"{self.name!r} will form cluster {self._cluster!r} alone: bootstrap_expect = 1")
-                return Place(node_id, self.name, dict(self._founders), identity, is_new=True, is_final=False)
-        return None
+        if (node_id := self._founder_id()) is None:
+            return None
+        if len(self._founders) == 1 and not self._config.join_only:
+            _log.info("%s", f"{self.name!r} will form cluster {self._cluster!r} alone: bootstrap_expect = 1")
+        return Place(node_id, self.name, dict(self._founders), identity, is_new=True, is_final=False)
 
-    def _recorded_place(self, data_dir: str) -> Place | None:
-        found = recorded(data_dir)
+    def _founder_id(self) -> int | None:
+        return next((it for it, address in self._founders.items() if _is_same_address(address, self.advertise)), None)
+
+    async def _admit_lone_directory(self, data_dir: str) -> None:
+        """Rule M6: of several such directories only that of the first founder serves, even in a partition, because
+        each waits until the founders before it have turned out to be empty.
+        """
+        own = self._founder_id() or 0
+        if self._founders and not own:
+            raise lone_directory_error(data_dir, "it is not among the seeds that found the cluster")
+        before = [at for it, at in self._founders.items() if it < own or (it > own and self._config.join_only)]
+        await self._one_cluster.admit_lone_directory(data_dir, self._addresses, before)
+
+    async def _recorded_place(self, data_dir: str) -> Place | None:
+        found = await asyncio.to_thread(recorded, data_dir)
         if found is None:
             return None
         if found["cluster"] != self._cluster:
@@ -342,12 +383,14 @@ class Seeds:
                 f"data_dir = {safe_repr(data_dir)}: it belongs to cluster {found['cluster']!r}, not to "
                 f"{self._cluster!r}: check cluster= and data_dir="
             )
+        if len(found["founders"]) == 1 and not found["peers"]:
+            await self._admit_lone_directory(data_dir)
         node_id = found["id"]
         members = self._founders if node_id in self._founders else self._members_with_self(node_id, self._founders)
         is_final = found["stage"] != "unformed"
         return Place(node_id, self.name, dict(members), int(found["identity"], 16), is_new=False, is_final=is_final)
 
-    async def _join(self, identity: int) -> Place:
+    async def _join(self, identity: int, *, is_listening: bool = False) -> Place:
         """Ask the seeds repeatedly, until a cluster gives a place to the data directory with this `identity`."""
         delays = itertools.chain(_RETRY_DELAYS_S, itertools.repeat(_RETRY_DELAYS_S[-1]))
         clock = asyncio.get_running_loop().time
@@ -363,6 +406,8 @@ class Seeds:
                     "%s", f"{self.name!r} has not joined cluster {self._cluster!r} yet, still asking: {answers}"
                 )
             await asyncio.sleep(next(delays))
+            if is_listening:
+                self.also_ask([await self._one_cluster.member_that_reached(self.advertise)])
         return place
 
     async def _ask_all(self, identity: int) -> Place | None:
@@ -396,6 +441,7 @@ class Seeds:
 
     def _record_refusal(self, seed: str, error: AdminError) -> None:
         self._cluster_exists |= error.kind in _FORMED_CLUSTER_ERRORS
+        self.also_ask([error.leader_address])
         self._last_errors[seed] = str(error)
         if (refusal := (seed, error.kind)) not in self._logged:
             self._logged.add(refusal)
@@ -415,7 +461,7 @@ def founder_count(seeds: object, given: int | None) -> int | None:
 
 
 def check_seeds(
-    name: object, seeds: object, expect: object, *, advertise: str | None, listen: object, cluster: str, tls: TLS | None
+    name: object, seeds: object, expect: object, *, advertise: str | None, listen: object, cluster: str, config: Config
 ) -> Seeds:
     missing = [
         what for what, given in (("name", name), ("seeds", seeds), ("bootstrap_expect", expect)) if given is None
@@ -442,13 +488,13 @@ def check_seeds(
                 f"seeds[{position}] = {safe_repr(seed)} is listed twice: each node has an address of its own"
             )
     if only_joins:
-        return Seeds(name, listed, 0, advertise or _address_of_this_host(listed[0], listen), cluster, tls)
+        return Seeds(name, listed, 0, advertise or _address_of_this_host(listed[0], listen), cluster, config)
     if not isinstance(expect, int) or isinstance(expect, bool) or not 1 <= expect <= len(listed):
         raise ConfigError(
             f"bootstrap_expect = {safe_repr(expect)}: it must say how many of the seeds form the cluster, from 1 to "
             f"{len(listed)}, the same on every node; 3 is usual"
         )
-    return Seeds(name, listed, expect, _own_address(name, listed, advertise), cluster, tls)
+    return Seeds(name, listed, expect, _own_address(name, listed, advertise), cluster, config)
 
 
 def _as_list(seeds: object) -> list[str]:

@@ -177,6 +177,14 @@ pub enum Mutant {
     KeepLostVoters,
     /// Voters are chosen without regard to their zones.
     IgnoreZones,
+    /// Votes do not return to seeds and to higher priorities.
+    VotesNeverReturn,
+    /// A closing seed hands its vote over without waiting for the other members (rule V4).
+    SeedsCloseAtOnce,
+    /// Founders form a cluster although a member of one has reached them (rule M5).
+    FoundBesideCluster,
+    /// Founders form a cluster before a living one has had the time to reach them (rule M5).
+    FoundWithoutListening,
     /// A leader stays although a voter has a higher priority.
     IgnorePriority,
     /// A disconnected member is removed before `forget_after` has passed.
@@ -290,7 +298,7 @@ pub enum Mutant {
 #[cfg(feature = "mutants")]
 impl Mutant {
     /// All bugs.
-    pub const ALL: [Self; 130] = [
+    pub const ALL: [Self; 134] = [
         Self::AcknowledgeBeforeFsync,
         Self::AnswerEmptyReadyAtOnce,
         Self::PersistOutOfOrder,
@@ -362,6 +370,10 @@ impl Mutant {
         Self::CloseWithoutHandOver,
         Self::KeepLostVoters,
         Self::IgnoreZones,
+        Self::VotesNeverReturn,
+        Self::SeedsCloseAtOnce,
+        Self::FoundBesideCluster,
+        Self::FoundWithoutListening,
         Self::IgnorePriority,
         Self::ForgetAtOnce,
         Self::SkipTimeForPeers,

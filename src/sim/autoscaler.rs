@@ -1,5 +1,5 @@
 //! Runs in which the cluster chooses its voters. Machines join by name, and are later shut down or lost for good. No
-//! operator changes a role.
+//! operator changes a role. In some runs the seeds return, after a stop of everything or on empty disks.
 
 use std::collections::BTreeSet;
 use std::time::Duration;
@@ -7,12 +7,13 @@ use std::time::Duration;
 use fastrand::Rng;
 
 use super::clock::{MS, SECOND};
+use super::machine::StorageImage;
 use super::network::MachineId;
 use super::operator::FIRST_TOKEN;
 use super::plan::{pick, Crash, Fault, Plan, PlannedChange, ScheduledFault, Since, Target};
 use super::world::{ScheduledEvent, World};
 use crate::engine::membership::Metadata;
-use crate::engine::policy::{Departure, FORGET_AFTER_KEY, PRIORITY_KEY, VOTERS_KEY, ZONE_KEY};
+use crate::engine::policy::{Departure, FORGET_AFTER_KEY, PRIORITY_KEY, SEED_KEY, VOTERS_KEY, ZONE_KEY};
 use crate::engine::{NodeId, Token};
 use crate::port::Request;
 
@@ -28,6 +29,8 @@ pub struct Scaling {
     machines: Vec<(usize, u64)>,
     /// Whether absent members are forgotten before the run ends.
     forgets: bool,
+    /// How many machines are seeds.
+    seeds: usize,
 }
 
 impl Scaling {
@@ -37,7 +40,8 @@ impl Scaling {
         let forget_after_s = if self.forgets { 12 } else { 3600 };
         let values = [VOTERS as u64, zone as u64, priority, forget_after_s];
         let keys = [VOTERS_KEY, ZONE_KEY, PRIORITY_KEY, FORGET_AFTER_KEY];
-        keys.into_iter().zip(values).map(|(key, value)| (key.to_owned(), value.to_string())).collect()
+        let seed = (machine < self.seeds).then_some((SEED_KEY, 1));
+        keys.into_iter().zip(values).chain(seed).map(|(key, value)| (key.to_owned(), value.to_string())).collect()
     }
 }
 
@@ -78,7 +82,32 @@ impl Plan {
         }
         let scheduled = |(at_ms, fault)| ScheduledFault { since: Since::Beginning, at: at_ms * MS, fault };
         self.faults = faults.into_iter().map(scheduled).collect();
-        self.scaling = Some(Scaling { machines, forgets: rng.bool() });
+        let seeds = if self.edition >= 38 { self.nodes } else { 0 };
+        self.scaling = Some(Scaling { machines, forgets: rng.bool(), seeds });
+    }
+
+    /// The cluster grows as in [`Self::draw_scaling`]. Then all machines are shut down, and only the seeds keep their
+    /// disks and return. Or only the seeds are shut down, and return with or without their disks.
+    pub(super) fn draw_returning_seeds(&mut self, rng: &mut Rng) {
+        self.draw_scaling(rng);
+        self.faults.retain(|it| !matches!(it.fault, Fault::ScaleIn { .. }));
+        self.scaling.iter_mut().for_each(|scaling| scaling.forgets = false);
+        let (all, seeds) = (self.machines(), self.nodes);
+        let (stopped, has_disk) =
+            *pick(rng, &[(all, true), (all, true), (seeds, false), (seeds, false), (seeds, true)]);
+        let within = *pick(rng, &[MS, self.tuning.election_timeout.as_nanos() as u64 / 2]);
+        let mut add = |at, fault| self.faults.push(ScheduledFault { since: Since::Beginning, at, fault });
+        for machine in 0..stopped {
+            add(26 * SECOND + rng.u64(0..within), Fault::ScaleIn { machine, departure: Some(Departure::Closes) });
+        }
+        for machine in 0..seeds {
+            add(38 * SECOND + rng.u64(0..within), Fault::SeedReturns { machine, has_disk });
+            if !has_disk {
+                // So late that the founders have had the time to form a cluster.
+                let ask = PlannedChange::JoinByName { machine };
+                add(43 * SECOND, Fault::Change { at: Target::LeaderOr(seeds), ask, timeout: None, twice: false });
+            }
+        }
     }
 }
 
@@ -110,6 +139,19 @@ impl World {
         self.send_request(machine, Request::Close { drain: Duration::from_secs(1) });
     }
 
+    /// See [`Fault::SeedReturns`].
+    pub(super) fn return_seed(&mut self, machine: MachineId, has_disk: bool) {
+        let seed = &mut self.machines[machine];
+        if seed.should_run || seed.process.is_some() {
+            return;
+        }
+        (seed.should_run, seed.is_written_off) = (true, !has_disk);
+        if !has_disk {
+            seed.storage.restore_image(StorageImage::default());
+        }
+        self.start_at(machine, self.now);
+    }
+
     /// In what the cluster differs from its policy at the end of a run.
     pub(super) fn unmet_policy(&self) -> Option<String> {
         let (scaling, newest) = (self.plan.scaling.as_ref()?, self.newest_members());
@@ -130,10 +172,18 @@ impl World {
         let wrong = self.machines.iter().enumerate().find(|(machine, it)| {
             it.node != 0 && members.contains_key(&it.node) == (may_be_gone(*machine) && !it.should_run)
         });
+        let is_seed = |id: &NodeId| self.machines[..scaling.seeds].iter().any(|it| it.node == *id);
+        let rank = |id: &NodeId| settings(id).map(|(_, priority)| (priority.max(1), is_seed(id)));
+        // An arbiter cannot take the place of a voter that has to lead.
+        let mut learners = running.iter().filter(|id| !voters.contains(id) && settings(id).is_some_and(|it| it.1 > 0));
+        let passed_over =
+            learners.find(|id| voters.iter().any(|it| zones(&[*it]) == zones(&[**id]) && rank(it) < rank(id)));
         if voters.len() != VOTERS || voters.iter().any(|id| !running.contains(id)) {
             Some(format!("the voters are {voters:?}, while {running:?} run"))
         } else if zones(voters) != zones(&running) {
             Some(format!("the voters are in the zones {:?} of {:?}", zones(voters), zones(&running)))
+        } else if let Some(id) = passed_over {
+            Some(format!("the voters are {voters:?}, although node {id} comes before one of them in its zone"))
         } else if Some(scaling.machines[leader].1) != highest {
             Some(format!("machine {leader} leads, although a voter has the priority {highest:?}"))
         } else {

@@ -143,6 +143,8 @@ pub enum MachineEvent<'a> {
     MemoryUsage { sizes: &'a crate::engine::EngineSizes, open_calls: usize },
     /// A leader's record of its followers in this term. Its own log ends at `last`.
     FollowerProgress { term: u64, last: u64, peers: &'a [crate::engine::FollowerIndexes] },
+    /// The node has stored the identities of its cluster's founders.
+    Founders(&'a crate::engine::formation::Identities),
     /// The process or its application was paused, and continues now.
     Resumed,
     /// The node works in an idle run that has settled (`costs::SETTLED`).

@@ -83,6 +83,7 @@ fn fault_name(fault: Fault) -> &'static str {
         | Fault::Move { .. }
         | Fault::MoveAll { .. }
         | Fault::LoseQuorum { .. }
+        | Fault::SeedReturns { .. }
         | Fault::ScaleIn { .. } => "changed members",
     }
 }

@@ -29,6 +29,7 @@ impl World {
                 });
             }
             Fault::ScaleIn { machine, departure } => self.scale_in(machine, departure),
+            Fault::SeedReturns { machine, has_disk } => self.return_seed(machine, has_disk),
             Fault::SkipTime { target, by } => self.skip_time(self.resolve(target), by),
             Fault::Burst { target, calls } => self.burst(target, calls),
             Fault::Load { .. } => self.continue_load(number),

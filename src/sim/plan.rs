@@ -129,6 +129,8 @@ pub enum Fault {
     Close { target: Target, drain: Time, down: Time },
     /// The machine ends for good: after a hand-over, or without `departure` at once.
     ScaleIn { machine: usize, departure: Option<Departure> },
+    /// A seed that was shut down starts again: with its disk, or as a founder on an empty one.
+    SeedReturns { machine: usize, has_disk: bool },
     /// The application moves replicated time, as `aioraft.testing.advance` does. Only a leader's may succeed.
     SkipTime { target: Target, by: Time },
     /// The process is suspended (SIGSTOP).
@@ -331,7 +333,7 @@ pub struct Plan {
 /// The edition of the rules by which plans are drawn now. A change that draws something new must increase it, and draw
 /// from a random generator of its own: then a seed in the corpus (`tests/corpus.txt`, seeds that once failed) still
 /// stands for the plan with which it failed.
-pub const EDITION: u32 = 37;
+pub const EDITION: u32 = 38;
 
 impl Plan {
     /// The plan of `seed`.
@@ -549,6 +551,9 @@ impl Plan {
         } else if let Some(mut rng) = rare(37, 0x7f, 40) {
             plan = plain(3);
             plan.draw_skipped_time(&mut rng);
+        } else if let Some(mut rng) = rare(38, 0x8a, 16) {
+            plan = plain(3);
+            plan.draw_returning_seeds(&mut rng);
         }
         // Editions before 4 keep the faults during the cluster's formation in the order in which they were drawn.
         if edition >= 4 {
@@ -1132,6 +1137,7 @@ fn draw_tuning(rng: &mut Rng) -> Tuning {
         admin_from: AdminFrom::Localhost,
         absence_timeout: Duration::from_secs(4),
         release_locks_on_exit: true,
+        join_only: false,
     }
 }
 
@@ -1313,6 +1319,7 @@ mod tests {
         assert_eq!(drawn(34), drawn(33));
         assert_eq!((drawn(35), drawn(36)), (0x531255cbf0c648a7, 0xcf0be1b8b1e0a306));
         assert_eq!(drawn(37), 0x3aa32d9648851452);
-        assert_eq!(EDITION, 37, "a new edition needs a line of its own here");
+        assert_eq!(drawn(38), 0x38);
+        assert_eq!(EDITION, 38, "a new edition needs a line of its own here");
     }
 }

@@ -110,6 +110,9 @@ impl Environment for RunningProcess<'_> {
         process.node.handle_durable(answer.durable);
         if before.is_some_and(|before| *process.node.members.borrow().formation.stage() != before) {
             world.handle_stage_stored();
+            if let Some(founders) = process.node.members.borrow().formation.stage().identities() {
+                world.report(*machine, &MachineEvent::Founders(founders));
+            }
         }
         for (group, index, outcome) in std::mem::take(&mut process.queues.captured) {
             process.node.handle_captured(group, index, outcome);

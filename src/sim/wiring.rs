@@ -89,10 +89,11 @@ impl World {
     /// An attempt to dial has failed, or a connection has ended: schedules the next attempt after a pause.
     fn redial(&mut self, pid: ProcessId, peer: NodeId, attempt_duration: Time) {
         let jitter = self.rng.f64() / 2.0 + 0.5;
+        let most = if self.plan.edition >= 38 { self.plan.tuning.redial_max().as_nanos() as Time } else { REDIAL_MAX };
         let Some(process) = self.process(pid) else { return };
         let entry = process.network.peers.entry(peer).or_default();
         entry.is_dialling = true;
-        entry.pause = (2 * entry.pause).clamp(REDIAL_MIN, REDIAL_MAX);
+        entry.pause = (2 * entry.pause).clamp(REDIAL_MIN, most);
         let pause = entry.pause as f64 * jitter;
         let at = self.now + attempt_duration + pause as Time;
         self.schedule(at, ScheduledEvent::Dial(pid, peer));
@@ -476,6 +477,7 @@ impl World {
 /// Checks a peer's hello message. Returns whether this node has durably recorded this start of the peer. Until then,
 /// the node must not answer.
 fn check_hello(process: &Process, ours: &Hello, theirs: &Hello) -> Result<bool, Refusal> {
+    process.network.gate.notice(theirs);
     check_peer_hello(ours, theirs)?;
     process.network.gate.admit(theirs)?;
     Ok(process.node.members.borrow().is_start_durable(theirs.from))

@@ -12,6 +12,9 @@
 //! and B could form a cluster and commit entries. If B's disk is then wiped, C, which had only connected to A before,
 //! could form a cluster with the new B, and outvote A.
 //!
+//! That does not help if all founders have lost their disks. So a founder can *hold back*, and then none of them takes
+//! the first step (rule M5, `node::founding`).
+//!
 //! Members that are added later are in the log ([`super::membership`]). Such a member enters the stage *Formed* when a
 //! formed peer lists it as a member, with its identity. From then on, the membership decides which nodes can connect.
 //! The founders' set still identifies the cluster.
@@ -91,6 +94,8 @@ pub struct FormationReport {
     pub membership: Option<Membership>,
     /// The sender is a voter: see [`Formation::check`].
     pub is_voter: bool,
+    /// The sender founds no cluster for now.
+    pub holds_back: bool,
 }
 
 #[derive(Clone, PartialEq, prost::Message)]
@@ -107,13 +112,15 @@ struct WireReport {
     membership: Option<StoredMembership>,
     #[prost(bool, tag = "6")]
     votes: bool,
+    #[prost(bool, tag = "7")]
+    holds_back: bool,
 }
 
 impl FormationReport {
     /// The report of a node whose cluster still has its founders as members.
     pub fn new(identity: Identity, members: String, stage: FormationStage) -> Self {
         let membership = matches!(stage, FormationStage::Formed(_)).then(|| founded(&stage));
-        Self { identity, members, stage, membership, is_voter: true }
+        Self { identity, members, stage, membership, is_voter: true, holds_back: false }
     }
 
     /// Encodes the report for the network.
@@ -126,6 +133,7 @@ impl FormationReport {
             identities,
             membership: self.membership.as_ref().map(Membership::to_stored),
             votes: self.is_voter,
+            holds_back: self.holds_back,
         };
         prost::Message::encode_to_vec(&report)
     }
@@ -143,7 +151,7 @@ impl FormationReport {
             return None;
         }
         let (identity, is_voter) = (decode_identity(report.identity)?, report.votes);
-        Some(Self { identity, members: report.members, stage, membership, is_voter })
+        Some(Self { identity, members: report.members, stage, membership, is_voter, holds_back: report.holds_back })
     }
 }
 
@@ -212,6 +220,7 @@ pub struct Formation {
     membership: Membership,
     /// This node is a voter.
     is_voter: bool,
+    holds_back: bool,
     reports: BTreeMap<NodeId, FormationReport>,
 }
 
@@ -221,7 +230,8 @@ impl Formation {
         let (membership, reports) = (founded(&stage), BTreeMap::new());
         let is_voter = membership.members.contains_key(&id);
         let configured = Self::members_text(&members);
-        let mut formation = Self { id, identity, members, configured, stage, membership, is_voter, reports };
+        let mut formation =
+            Self { id, identity, members, configured, stage, membership, is_voter, holds_back: false, reports };
         formation.reports.insert(id, formation.report());
         formation
     }
@@ -240,7 +250,13 @@ impl Formation {
             stage: self.stage.clone(),
             membership: is_formed.then(|| self.membership.without_metadata()),
             is_voter: self.is_voter,
+            holds_back: self.holds_back,
         }
+    }
+
+    /// Sets whether this node refuses to found a cluster. It can still join one. Returns whether that is a change.
+    pub fn hold_back(&mut self, holds_back: bool) -> bool {
+        std::mem::replace(&mut self.holds_back, holds_back) != holds_back
     }
 
     /// Records a durable change of the members, and whether this node is a voter now.
@@ -442,6 +458,8 @@ impl Formation {
             }
             // There is a cluster that this node will join, so it does not found another.
             FormationStage::Unformed if self.reports.values().any(|report| report.membership.is_some()) => None,
+            // The other founders wait too: with a stored set, they could not join the cluster that one of them finds.
+            FormationStage::Unformed if self.holds_back || reports().any(|report| report.holds_back) => None,
             FormationStage::Unformed => {
                 // A peer that has stored a set has connected to all founders. `check` has made sure that this node is
                 // in the set.

@@ -16,12 +16,14 @@ pub const ZONE_KEY: &str = "aioraft.zone";
 pub const PRIORITY_KEY: &str = "aioraft.priority";
 /// The key of the seconds after which an absent member is removed.
 pub const FORGET_AFTER_KEY: &str = "aioraft.forget_after";
+/// The key of a member whose address is among its seeds. Older releases take it for the application's.
+pub const SEED_KEY: &str = "aioraft.seed";
 /// The key of the member's [`Departure`].
 pub const DEPARTURE_KEY: &str = "aioraft.departure";
 
 /// Whether this key of a member's metadata belongs to the policy.
 pub fn is_key(key: &str) -> bool {
-    [VOTERS_KEY, ZONE_KEY, PRIORITY_KEY, FORGET_AFTER_KEY, DEPARTURE_KEY].contains(&key)
+    [VOTERS_KEY, ZONE_KEY, PRIORITY_KEY, FORGET_AFTER_KEY, SEED_KEY, DEPARTURE_KEY].contains(&key)
 }
 
 /// The part of `metadata` that belongs to the policy.
@@ -62,6 +64,11 @@ impl Member {
     /// Its priority as a leader.
     pub fn priority(&self) -> u64 {
         self.metadata.get(PRIORITY_KEY).and_then(|text| text.parse().ok()).unwrap_or(1)
+    }
+
+    /// Whether it is a seed: one of the nodes with which the cluster starts again after a stop.
+    pub fn is_seed(&self) -> bool {
+        self.metadata.contains_key(SEED_KEY)
     }
 
     /// The time after which it wants absent members to be removed.

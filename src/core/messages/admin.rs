@@ -381,7 +381,7 @@ pub struct Problem {
     /// The reason for operators, and what to do: one sentence.
     #[prost(string, tag = "2")]
     pub reason: String,
-    /// The node to ask instead ([`ProblemKind::NotLeader`]); 0 if none is known.
+    /// The node to ask instead ([`ProblemKind::NotLeader`], [`ProblemKind::Forming`]); 0 if none is known.
     #[prost(uint64, tag = "3")]
     pub leader: NodeId,
     /// The address at which the answering node reaches `leader`.

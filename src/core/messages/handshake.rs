@@ -229,6 +229,9 @@ pub trait Gate {
     /// `to` is only the id that it claims to have.
     fn hello(&self, to: NodeId) -> Hello;
 
+    /// Sees the Hello of a node before it is checked, so also one that was meant for an earlier node at this address.
+    fn notice(&self, _hello: &Hello) {}
+
     /// Whether the other side may connect to this node.
     ///
     /// # Errors

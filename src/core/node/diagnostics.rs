@@ -6,6 +6,9 @@ use crate::engine::{GroupId, NodeId};
 impl Node {
     /// Why the cluster is not formed yet.
     pub fn why_not_formed(&self, routes: &dyn Routes) -> String {
+        if let Some(restraint) = self.restraint() {
+            return format!("the cluster is not formed yet: {restraint}");
+        }
         let missing = self.members.borrow().formation.missing_founders();
         let missing = missing.into_iter().filter(|peer| *peer != self.id).map(|peer| {
             let reason = self

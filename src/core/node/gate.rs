@@ -13,6 +13,7 @@ use crate::engine::formation::{ClusterMismatch, Formation, FormationReport, Iden
 use crate::engine::level::{self, Level};
 use crate::engine::membership::Membership;
 use crate::engine::{GroupId, NodeId};
+use crate::messages::wire::printable;
 use crate::messages::{self, Addresses, DurableState, Hello, Refusal, RefusalCode, Role, Source};
 use crate::mutants::{self, Mutant};
 use crate::node::AdminFrom;
@@ -34,6 +35,8 @@ pub struct Members {
     pub level_in_use: Level,
     /// The stage of forming the cluster, and the members.
     pub formation: Formation,
+    /// The id and address of the last member of a formed cluster that has reached this node (rule M5).
+    pub(super) living_member: Option<(NodeId, String)>,
     /// What this node's disk held when it started.
     durable_state: DurableState,
     /// Each write of the node record has a number. `last_submitted_write` is the last write passed to the log, and
@@ -68,6 +71,7 @@ impl Members {
             max_entry_bytes: 0,
             groups: BTreeSet::new(),
             level_in_use: level::FIRST,
+            living_member: None,
             durable_state,
             last_submitted_write: 0,
             last_durable_write: 0,
@@ -326,6 +330,13 @@ impl messages::Gate for Gate {
             process: None,
             found_batches: record.found_batches.clone(),
             levels,
+        }
+    }
+
+    fn notice(&self, hello: &Hello) {
+        let mut members = self.members.borrow_mut();
+        if hello.lineage != 0 && hello.cluster == members.record.cluster {
+            members.living_member = Some((hello.from, printable(&hello.advertise)));
         }
     }
 

@@ -200,11 +200,12 @@ impl Node {
         if self.tick_departures() {
             return;
         }
+        let departure = self.departure_to_announce(routes);
         let changes = {
             let (members, Self { replica, settings, .. }) = (self.members.borrow(), &*self);
             let (name, metadata) = (settings.name.as_ref(), settings.metadata.as_ref());
             let is_connected = |id| routes.is_connected(id);
-            let (engine, departure) = (&replica.engine, self.roles.departure);
+            let engine = &replica.engine;
             AutoChanges { engine, members: &members, name, metadata, departure, is_connected: &is_connected }.next()
         };
         let Some(changes) = changes else { return self.follow_policy() };

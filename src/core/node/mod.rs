@@ -13,6 +13,7 @@
 //! | `group_clients` | which group each client uses |
 //! | `replies` | completes messages to clients with results and addresses |
 //! | `events` | events of the network |
+//! | `founding` | whether this node may found a cluster |
 //! | [`gate`] | which nodes and tools may connect |
 //! | [`identity`] | the node record: what a data directory stores about its node, such as its boot number |
 //! | `records` | when the node record is written |
@@ -45,6 +46,7 @@ pub mod auto_changes;
 mod clients;
 mod diagnostics;
 mod events;
+mod founding;
 pub mod gate;
 mod group_clients;
 pub mod groups;
@@ -146,6 +148,7 @@ pub struct Node {
     /// The members, and what this node remembers of them. `gate::Gate` shares it.
     pub members: Rc<RefCell<Members>>,
     now: ClockReading,
+    started_at: Duration,
     outputs: VecDeque<Output>,
     records: Records,
     changes: PendingChanges,
@@ -221,7 +224,6 @@ impl Node {
         now: ClockReading,
     ) -> Self {
         replica.application = Application::Open(cursor);
-        let next = members.borrow().formation.next_stage();
         replica.engine.handle_levels(members.borrow().record.levels.clone());
         replica.engine.protect_locks_through(members.borrow().record.lingering_boot);
         let mut node = Self {
@@ -231,6 +233,7 @@ impl Node {
             polled: Vec::new(),
             members,
             now,
+            started_at: now.uptime,
             outputs: VecDeque::new(),
             records: Records::new(now.uptime),
             changes: PendingChanges::default(),
@@ -243,6 +246,9 @@ impl Node {
             closing: Closing::default(),
             reporting: Reporting { is_status_changed: true, log_limiter: LogLimiter::default() },
         };
+        let holds_back = node.restraint().is_some();
+        node.members.borrow_mut().formation.hold_back(holds_back);
+        let next = node.members.borrow().formation.next_stage();
         node.store_stage(next);
         if node.settings.checks_replays {
             node.replica.announce_replay(&mut node.outputs);

@@ -86,6 +86,9 @@ impl Node {
     /// Handles a peer's report: its stage of forming the cluster, and the members that it knows.
     pub(super) fn handle_report(&mut self, peer: NodeId, report: &[u8]) {
         let Some(report) = FormationReport::decode(report) else { return };
+        if !self.members.borrow().formation.is_formed() {
+            self.continue_founding();
+        }
         let outcome = self.members.borrow_mut().formation.handle_report(peer, report.clone());
         match outcome {
             Ok(next) => {
@@ -116,6 +119,7 @@ impl Node {
     }
 
     pub(super) fn tick_formation(&mut self, routes: &dyn Routes) {
+        self.continue_founding();
         let now = self.now.uptime;
         if now.saturating_sub(self.records.reported_at) > REPORT_INTERVAL {
             self.records.reported_at = now;

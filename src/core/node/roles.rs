@@ -3,11 +3,13 @@
 //! here until the cluster can do without it.
 
 mod choice;
+mod linger;
 
 use std::collections::BTreeMap;
 use std::time::Duration;
 
 use self::choice::{Health, Step, View};
+use self::linger::Linger;
 use super::members::OWN;
 use super::{Node, Replica, Routes};
 use crate::engine::membership::Member;
@@ -32,6 +34,8 @@ pub(super) struct Roles {
     sample_at: Duration,
     /// The earliest time of the next transfer for a priority. One that fails holds up proposals.
     transfer_at: Duration,
+    /// Set while this node puts off the announcement of its departure.
+    linger: Option<Linger>,
     /// Set once the application has begun to close this node.
     pub departure: Option<Departure>,
     /// The calls that wait for the hand-over, with their deadlines.
@@ -41,6 +45,7 @@ pub(super) struct Roles {
 impl Node {
     /// See [`Request::HandOver`](crate::port::Request::HandOver).
     pub(super) fn begin_hand_over(&mut self, token: Token, departure: Departure, deadline_ns: u64) {
+        self.begin_to_linger(deadline_ns);
         self.roles.departure = self.roles.departure.max(Some(departure));
         self.roles.waiting.push((token, deadline_ns));
     }
@@ -96,6 +101,15 @@ impl Node {
         Some(View { membership, voters: conf.voters, leader, health, replace_after })
     }
 
+    /// A node asks to join. If the cluster is full, forgets members that have closed, so that a later request succeeds.
+    pub(super) fn make_room(&mut self) {
+        let changes = self.view(|_| true).map(|view| view.changes_for_room()).unwrap_or_default();
+        if !changes.is_empty() && self.replica.internal_calls.may_begin(self.now.uptime) {
+            tracing::info!(node = self.id, ?changes, "the cluster is full, and forgets members that have closed");
+            self.request_internal_change(changes, true, self.internal_deadline_ns());
+        }
+    }
+
     /// On the leader: requests the next step that the policy asks for.
     pub(super) fn follow_policy(&mut self) {
         let (engine, now) = (&self.replica.engine, self.now.uptime);
@@ -104,10 +118,11 @@ impl Node {
         }
         let Some(view) = self.view(|id| engine.has_replicated(id, self.roles.commits[0])) else { return };
         let pause = view.replace_after;
+        let founders = self.members.borrow().formation.stage().identities().map_or(0, BTreeMap::len);
         let step = view
             .step_for_voters()
             .or_else(|| view.step_for_priority().filter(|_| now >= self.roles.transfer_at))
-            .or_else(|| view.step_for_removal(now >= self.roles.followed_at + pause));
+            .or_else(|| view.step_for_removal(now >= self.roles.followed_at + pause, founders));
         match step {
             Some(Step::Change(changes)) => {
                 tracing::info!(node = self.id, ?changes, "the leader changes the roles of members");

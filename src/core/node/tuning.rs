@@ -48,6 +48,8 @@ pub struct Tuning {
     /// Whether the locks of this process are released once it has exited: by other nodes on this machine (rule L3), or
     /// by this node when it restarts.
     pub release_locks_on_exit: bool,
+    /// Whether the node never founds a cluster (rule M5).
+    pub join_only: bool,
 }
 
 /// From where operators' tools may connect.
@@ -77,6 +79,11 @@ impl Tuning {
     /// `max_unapplied_bytes`. The application must then wake the node, so that it delivers more entries.
     pub fn has_room_again(&self, before: usize, left: usize) -> bool {
         (left..before).contains(&(self.max_unapplied_bytes / 2))
+    }
+
+    /// The longest pause between two attempts to dial a peer.
+    pub fn redial_max(&self) -> Duration {
+        (2 * self.election_timeout).clamp(Duration::from_millis(100), Duration::from_secs(2))
     }
 
     /// The time between two ticks.
@@ -115,6 +122,7 @@ pub fn short_timeouts() -> Tuning {
         admin_from: AdminFrom::Localhost,
         absence_timeout: Duration::from_secs(300),
         release_locks_on_exit: true,
+        join_only: false,
     }
 }
 

@@ -156,6 +156,7 @@ impl NetworkOptions {
             client_backlog_bytes_max: 2 * frame_bytes_for(largest),
             handshake_timeout: tuning.handshake_timeout,
             sends_process_mark: tuning.release_locks_on_exit,
+            redial_max: tuning.redial_max(),
             now: clock::now,
             keepalive_interval: (tuning.election_timeout / 2).clamp(KEEPALIVE_INTERVAL_MIN, KEEPALIVE_INTERVAL_MAX),
             client_connections_max: tuning.max_clients,

@@ -45,6 +45,7 @@ impl Settings {
                 admin_from: admin_from(config)?,
                 absence_timeout: seconds(config, "absence_timeout")?,
                 release_locks_on_exit: config.getattr("release_locks_on_exit")?.extract()?,
+                join_only: config.getattr("join_only")?.extract()?,
             },
             tls: Some(config.getattr("tls")?).filter(|tls| !tls.is_none()).as_ref().map(tls_files).transpose()?,
             max_pending_proposals: config.getattr("max_pending_proposals")?.extract()?,

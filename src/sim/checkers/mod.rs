@@ -12,6 +12,7 @@
 //! | `digests`, `commits`, `time` | equal state on all replicas, `commits()`, and the timestamps of entries |
 //! | `pace` | those timestamps are neither early nor late |
 //! | `members`, `incarnations`, `sessions` | membership changes, `aioraft recover`, and clients' sessions after it |
+//! | `one_cluster` | founders on empty disks form no second cluster |
 //! | `locks`, `fences`, `groups` | locks and timers, commands under them, and the Raft groups besides the cluster's own log |
 //! | `shards` | every process is present, and runs its part of the shards |
 //! | `backups` | a backup has everything that was applied before its request |
@@ -47,6 +48,7 @@ mod logs;
 mod matching;
 mod members;
 mod moves;
+mod one_cluster;
 mod outcomes;
 mod pace;
 mod policy;
@@ -196,6 +198,7 @@ impl Checkers {
     pub fn new(plan: &Plan) -> Self {
         let checkers: Vec<(&str, Box<dyn Checker>)> = vec![
             ("no node stops by itself", Box::new(stops::Stops)),
+            ("there is one cluster", Box::new(one_cluster::OneCluster::new(plan))),
             ("election safety", Box::<election::Election>::default()),
             ("leader append-only", Box::<append_only::AppendOnly>::default()),
             ("a leader knows its followers", Box::<followers::Followers>::default()),

@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import asyncio
+import dataclasses
 import pathlib
 import socket
 from collections.abc import AsyncIterator
@@ -16,42 +17,16 @@ import aioraft.sync
 from aioraft._cli._serve_settings import read_settings
 from aioraft._core import AdminClient, recorded
 from aioraft._forgotten import finish_setting_aside, is_retired
+from aioraft._settings import make_config, parse_environment
 from aioraft.objects import Counter
-from machines import Adder
-from processes import reserved_addresses
+from sites import CONFIG, Site, open_site, voters
 from waiting import until
-
-CONFIG = aioraft.Config(election_timeout=0.2, heartbeat_interval=0.02, propose_timeout=30, close_timeout=20)
-
-
-class Site:
-    """Starts nodes whose names are their numbers."""
-
-    def __init__(self, addresses: list[str], folder: pathlib.Path) -> None:
-        self.addresses, self.folder = addresses, folder
-        self.nodes: list[aioraft.Node[int]] = []
-
-    def settings(self, number: int) -> dict[str, Any]:
-        place = {"name": str(number), "seeds": self.addresses[:3], "advertise": self.addresses[number]}
-        return {**place, "data_dir": self.folder / str(number), "state_machine": Adder(), "config": CONFIG}
-
-    async def start(self, *numbers: int, **settings: Any) -> list[aioraft.Node[int]]:
-        nodes = [aioraft.Node.join(**self.settings(number) | settings) for number in numbers]
-        self.nodes += nodes
-        await asyncio.gather(*(node.start() for node in nodes))
-        return nodes
 
 
 @pytest_asyncio.fixture
 async def site(tmp_path: pathlib.Path) -> AsyncIterator[Site]:
-    with reserved_addresses(6) as addresses:
-        site = Site(list(addresses.values()), tmp_path)
+    async with open_site(tmp_path) as site:
         yield site
-        await asyncio.gather(*(node.aclose() for node in site.nodes))
-
-
-def voters(node: aioraft.Node[int]) -> str:
-    return "".join(sorted(it.metadata.get("name", "?") for it in node.members().values() if it.votes))
 
 
 @pytest.mark.asyncio
@@ -86,15 +61,77 @@ async def test_a_forgotten_node_joins_anew_and_keeps_its_files(site: Site, caplo
     first, _, last = await site.start(0, 1, 2, voters=3, forget_after=0.5)
     await last.propose(b"5")
     await last.aclose()
+    await site.start(4, forget_after=0.5, voters=3)
     await until(lambda: 3 not in first.members(), "it is forgotten")
     seed = AdminClient(site.addresses[0], cluster="default", tls=None)
     assert not await is_retired(seed, "2", 3, founder=7), "another cluster of this name has no say"
     (again,) = await site.start(2, voters=3)
-    assert (again.id, await again.propose(b"1")) == (4, 6)
+    assert (again.id, await again.propose(b"1")) == (5, 6)
     await until(lambda: voters(first) == "012", "it votes again")
     (kept,) = (site.folder / "2").glob("forgotten-3-*")
     assert (recorded(str(kept)) or {})["id"] == 3
     assert str(kept) in caplog.text
+
+
+@pytest.mark.asyncio
+@pytest.mark.parametrize("count", [3, pytest.param(None, marks=pytest.mark.nightly)])
+async def test_v1_a_voter_without_a_replacement_is_not_forgotten(site: Site, count: int | None) -> None:
+    first, second, last = await site.start(0, 1, 2, voters=count, forget_after=0.2)
+    await last.aclose()
+    await first.add_learner(9, site.addresses[5])
+    await until(lambda: 9 not in first.members(), "a member that has been away for less time is forgotten")
+    await second.aclose()
+    await site.start(2, voters=count)
+    assert (await first.propose(b"1"), list(first.members())) == (1, [1, 2, 3])
+    await site.start(1, voters=count)
+
+
+@pytest.mark.asyncio
+async def test_votes_return_to_seeds_and_to_higher_priorities(site: Site) -> None:
+    first, _, seed, extra = await site.start(0, 1, 2, 3, voters=3)
+    await seed.aclose()
+    await until(lambda: voters(first) == "013", "the seed is replaced")
+    await site.start(2, voters=3, priority=0)
+    await until(lambda: voters(first) == "012", "the seed votes again, also as an arbiter")
+    await extra.aclose()
+    (extra,) = await site.start(3, voters=3, priority=10)
+    await until(lambda: first.status().leader == extra.id, "the highest priority leads")
+
+
+@pytest.mark.asyncio
+async def test_v4_the_seeds_alone_start_again_after_a_stop_of_everything(site: Site) -> None:
+    config = dataclasses.replace(CONFIG, election_timeout=0.5)
+    seeds = await site.start(0, 1, 2, voters=3, config=config)
+    await site.start(3, 4, 5, voters=3, priority=2, config=config)
+    await until(lambda: voters(seeds[0]) == "345", "the higher priorities vote")
+    kinds = [node.groups("counts", Counter, replicas=3) for node in site.nodes]
+    assert (await (await kinds[-1].open("a")).state.add(), await seeds[0].propose(b"1")) == (1, 1)
+    await asyncio.gather(*(node.aclose() for node in site.nodes))
+    seeds = await site.start(0, 1, 2, voters=3)
+    kinds = [node.groups("counts", Counter, replicas=3) for node in seeds]
+    assert (await (await kinds[0].open("a")).state.add(), await seeds[0].propose(b"1")) == (2, 2)
+
+
+@pytest.mark.asyncio
+async def test_a_closed_member_makes_room_for_a_new_one(site: Site) -> None:
+    first, closed = await site.start(0, 3, bootstrap_expect=1, voters=1)
+    await closed.aclose()
+    for absent in range(3, 65):
+        await first.add_learner(absent, site.addresses[5])
+    assert len(first.members()) == 64
+    await site.start(4, bootstrap_expect=1, voters=1)
+    assert set(first.members()) == {1, *range(3, 66)}
+
+
+@pytest.mark.asyncio
+async def test_with_leave_on_close_all_but_the_seeds_leave(site: Site) -> None:
+    environment = {"AIORAFT_SERVE_CONFIG_LEAVE_ON_CLOSE": "true", "AIORAFT_SERVE_CONFIG_ELECTION_TIMEOUT": "0.3"}
+    config = make_config(parse_environment(environment)["config"], {})
+    first, seed, extra = await site.start(0, 1, 3, bootstrap_expect=1, voters=1, config=config)
+    await seed.aclose()
+    await extra.aclose()
+    await until(lambda: extra.id not in first.members(), "it has left")
+    assert seed.id in first.members()
 
 
 def test_setting_aside_continues_after_a_crash(tmp_path: pathlib.Path) -> None:

@@ -122,10 +122,11 @@ async def test_a_zone_is_lost_and_comes_back(tmp_path: pathlib.Path) -> None:
 
 async def test_a_process_that_is_suspended_until_it_is_forgotten_joins_anew(tmp_path: pathlib.Path) -> None:
     async with checked_fleet(tmp_path) as fleet:
+        await fleet.start(3)  # a voter is forgotten only if it has a replacement
         for _ in range(2):
             await fleet.settle()
             fleet.running[0].send_signal(signal.SIGSTOP)
-            await until(lambda: fleet.acknowledged[-1]["size"] == 2, "it is forgotten")
+            await until(lambda: fleet.acknowledged[-1]["size"] == 3, "it is forgotten")
             fleet.running[0].send_signal(signal.SIGCONT)
-            await until(lambda: fleet.last[1]["size"] == 3, "it has joined")
+            await until(lambda: fleet.last[1]["size"] == 4, "it has joined")
     assert len(list(tmp_path.glob("*/forgotten-*"))) == 2

@@ -29,6 +29,9 @@ from waiting import until
 
 pytestmark = pytest.mark.asyncio
 
+LISTENING_S = 2.5 * TEST_CONFIG.election_timeout
+"""How long founders listen for a living cluster before they form one."""
+
 
 class Cluster:
     """Nodes app-0, app-1 and so on, the first three of which are the seeds."""
@@ -506,9 +509,9 @@ async def test_founders_that_lose_power_at_any_moment_found_one_cluster(
     cluster = Cluster(tmp_path, addresses)
     processes = [Process(cluster.settings(number)) for number in range(3)]
     async with killed_on_exit(processes):
-        for _ in range(6):
+        for _ in range(rounds(3, nightly=6)):
             await asyncio.gather(*(process.start() for process in processes))
-            await asyncio.sleep(random.uniform(0, 0.4))  # deliberately a random moment
+            await asyncio.sleep(LISTENING_S + random.uniform(0, 0.4))  # deliberately a random moment
             await asyncio.gather(*(process.kill() for process in processes))
         await asyncio.gather(*(process.start() for process in processes))
         said = [[await process.read_message() for _ in range(2)] for process in processes]
@@ -526,7 +529,7 @@ async def test_a_disk_that_is_lost_during_formation_never_makes_two_clusters(
         processes = [Process(cluster.settings(number)) for number in range(3)]
         async with killed_on_exit(processes):
             await asyncio.gather(*(process.start() for process in processes))
-            await asyncio.sleep(random.uniform(0, 0.4))  # deliberately a random moment
+            await asyncio.sleep(LISTENING_S + random.uniform(0, 0.4))  # deliberately a random moment
             await asyncio.gather(*(process.kill() for process in processes))
             lost = random.randrange(3)
             shutil.rmtree(cluster.directory(lost), ignore_errors=True)

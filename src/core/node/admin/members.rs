@@ -9,7 +9,8 @@ use crate::engine::group_table::Group;
 use crate::engine::membership::{self, decode_changes, is_guarded, Change, Metadata};
 use crate::engine::{policy, GroupId, NodeId};
 use crate::messages::admin::clients::{ClientConnection, ClientList, ListedClient};
-use crate::messages::admin::{Join, Joined, Member, MemberList, Problem, ProblemKind};
+use crate::messages::admin::{Join, Joined, Member, MemberList, Problem};
+use crate::messages::wire::printable;
 use crate::node::auto_changes::{running_member_named, NAME_KEY};
 use crate::node::{Node, Replica, Routes};
 
@@ -18,6 +19,9 @@ use crate::node::{Node, Replica, Routes};
 const FORMER_ID_KEY: &str = "former_id";
 /// The answer if so. `python/aioraft/_forgotten.py` looks for these words.
 const WAS_REMOVED: &str = "this id is retired";
+/// A request to join with this key and no address only says that the member of this id, whose address is the request's
+/// name, has a cluster (rule M5).
+const MEMBER_ID_KEY: &str = "member_id";
 
 impl Node {
     /// Requests the membership changes that an operator has sent.
@@ -37,7 +41,12 @@ impl Node {
 
     /// Requests that a new node is added.
     pub(super) fn join(&mut self, request: ToolRequest, join: &Join, routes: &dyn Routes) -> Result<(), Problem> {
+        if let Some(Ok(id)) = join.metadata.get(MEMBER_ID_KEY).filter(|_| join.address.is_empty()).map(|id| id.parse())
+        {
+            self.members.borrow_mut().living_member = Some((id, printable(&join.name)));
+        }
         let change = self.check_join(join, routes)?;
+        self.make_room();
         tracing::info!(node = self.id, "{:?} at {} asks to join the cluster", join.name, join.address);
         let token = self.admin_calls.begin(request.caller, Purpose::Join);
         self.change_members(token, &[change], false, request.deadline_ns, routes);
@@ -65,7 +74,7 @@ impl Node {
     fn check_join(&self, join: &Join, routes: &dyn Routes) -> Result<Change, Problem> {
         let members = self.members.borrow();
         if !members.formation.is_formed() {
-            return Err(Problem::new(ProblemKind::Forming, self.why_not_formed(routes)));
+            return Err(self.forming_problem(routes));
         }
         let identity = <[u8; 16]>::try_from(join.identity.as_slice()).map_or(0, Identity::from_be_bytes);
         if let Some(id) = join.metadata.get(FORMER_ID_KEY).filter(|_| join.address.is_empty()) {

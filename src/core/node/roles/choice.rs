@@ -1,14 +1,19 @@
 //! Which members should vote, lead, and be forgotten: pure functions of the members and their health.
 
 use std::cmp::Reverse;
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
 
-use crate::engine::membership::{Change, Member, Membership, CHANGES_MAX};
+use crate::engine::membership::{Change, Member, Membership, CHANGES_MAX, MEMBERS_MAX};
 use crate::engine::policy::Departure;
 use crate::engine::NodeId;
 use crate::mutants::{self, Mutant};
 use crate::node::auto_changes::NAME_KEY;
+
+/// The fewest voters that tolerate a failure.
+const TOLERANT_VOTERS: usize = 3;
+/// How many places a full cluster frees at once, because a rollout starts several nodes together.
+const ROOM: usize = 8;
 
 /// A member, as one node sees it.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -66,18 +71,37 @@ impl View<'_> {
 
     /// The change that begins the removal of a member that is gone. A connected member is never forgotten, however far
     /// it is behind. Without `trusts_absence`, no member is forgotten for its absence alone.
-    pub fn step_for_removal(&self, trusts_absence: bool) -> Option<Step> {
+    pub fn step_for_removal(&self, trusts_absence: bool, founders: usize) -> Option<Step> {
+        // Rule V1. With `voters=`, a replaced voter is a learner by now. Without it every new member votes, so a voter
+        // counts as replaced while there are more than at the beginning.
+        let has_spare_voter =
+            self.agreed(Member::wanted_voters).is_none() && self.voters.len() > founders.max(TOLERANT_VOTERS);
         let forget_after = self.agreed(Member::forget_after).filter(|_| trusts_absence);
         let (id, _) = self.members().find(|(id, member)| {
             let Some(away) = self.away(*id) else { return false };
             let has_ended = member.departure() == Some(Departure::Leaves) || self.is_superseded(*id, member);
-            has_ended && !self.voters.contains(id)
-                || forget_after.is_some_and(|limit| away >= limit || mutants::on(Mutant::ForgetAtOnce))
+            let is_overdue = forget_after.is_some_and(|limit| away >= limit || mutants::on(Mutant::ForgetAtOnce));
+            match self.voters.contains(id) {
+                true => is_overdue && has_spare_voter,
+                false => is_overdue || has_ended,
+            }
         })?;
         Some(Step::Change(vec![Change::Leave(id)]))
     }
 
-    /// The members that should vote. They are spread over as many zones as possible. Within that, voters stay.
+    /// The changes that begin to remove closed learners from a full cluster: the longest absent first, and seeds last.
+    pub fn changes_for_room(&self) -> Vec<Change> {
+        if self.membership.members.len() < MEMBERS_MAX {
+            return Vec::new();
+        }
+        let closed = self.members().filter(|(id, member)| member.departure().is_some() && !self.voters.contains(id));
+        let closed = closed.filter_map(|(id, member)| Some((member.is_seed(), Reverse(self.away(id)?), id)));
+        let count = (self.members().count() + ROOM).saturating_sub(MEMBERS_MAX);
+        BTreeSet::from_iter(closed).into_iter().take(count).map(|(.., id)| Change::Leave(id)).collect()
+    }
+
+    /// The members that should vote. They are spread over as many zones as possible. Within that, higher priorities
+    /// come first, then seeds, and then voters stay.
     pub fn chosen_voters(&self) -> Vec<NodeId> {
         let wanted = self.agreed(Member::wanted_voters).unwrap_or(self.voters.len());
         let zones = self.membership.zones();
@@ -95,7 +119,19 @@ impl View<'_> {
                 let leaves_no_leader = chosen.is_empty() && member.priority() == 0;
                 let neighbours = if mutants::on(Mutant::IgnoreZones) { 0 } else { zones.neighbours(*id, &chosen) };
                 let (is_new, is_away) = (!self.voters.contains(id), self.away(*id).is_some());
-                (leaves_no_leader, neighbours, is_new, is_away, Reverse(member.priority()), *id != self.leader, *id)
+                // An arbiter has priority 0 so that it does not lead, and is still meant to vote.
+                let rank =
+                    (!mutants::on(Mutant::VotesNeverReturn)).then(|| (member.priority().max(1), member.is_seed()));
+                (
+                    leaves_no_leader,
+                    neighbours,
+                    Reverse(rank),
+                    is_new,
+                    is_away,
+                    Reverse(member.priority()),
+                    *id != self.leader,
+                    *id,
+                )
             });
             let Some((at, _)) = best else { break };
             chosen.push(candidates.remove(at).0);

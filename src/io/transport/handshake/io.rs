@@ -270,6 +270,7 @@ fn check_dialled_id(peer: NodeId, theirs: &Hello) -> Result<(), Refusal> {
 
 async fn check_node(ours: &Hello, theirs: &HandshakeOffer, peers: &Peers) -> Result<u8, Refusal> {
     let gate = &peers.gate;
+    gate.notice(&theirs.hello);
     let version = theirs.common_version()?;
     check_peer_hello(ours, &theirs.hello)?;
     gate.admit(&theirs.hello)?;

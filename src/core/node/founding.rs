@@ -1,0 +1,63 @@
+//! Whether a node may found a cluster (rule M5).
+//!
+//! Founders on empty disks cannot tell a first start from the loss of all their disks. But a cluster that lives on
+//! other members dials their addresses. So a founder with a name first listens for longer than a dialer pauses, and
+//! never founds a cluster once a member of one has reached it. It names that member to all nodes that ask to join.
+
+use super::{Node, Routes};
+use crate::engine::NodeId;
+use crate::messages::admin::{Problem, ProblemKind};
+use crate::mutants::{self, Mutant};
+
+/// Why a node founds no cluster.
+#[derive(Debug, thiserror::Error)]
+pub(super) enum Restraint {
+    #[error(
+        "a cluster of this name runs at {0}, so this node joins it and founds none; for a new cluster, end all members \
+         of that one, and start this node again"
+    )]
+    ClusterExists(String),
+    #[error(
+        "this node has join_only=True, and waits for an existing cluster; leave that out for the first start of a new \
+         cluster"
+    )]
+    JoinOnly,
+    #[error("this node first listens for an existing cluster")]
+    Listens,
+}
+
+impl Node {
+    pub(super) fn restraint(&self) -> Option<Restraint> {
+        let tuning = &self.settings.tuning;
+        let listens = self.settings.name.is_some()
+            && self.now.uptime < self.started_at + tuning.redial_max() * 5 / 4
+            && !mutants::on(Mutant::FoundWithoutListening);
+        match self.living_member() {
+            Some((_, address)) => Some(Restraint::ClusterExists(address)),
+            None if tuning.join_only => Some(Restraint::JoinOnly),
+            None => listens.then_some(Restraint::Listens),
+        }
+    }
+
+    /// A node without a name cannot ask to join, so it has no use for one.
+    fn living_member(&self) -> Option<(NodeId, String)> {
+        let is_used = self.settings.name.is_some() && !mutants::on(Mutant::FoundBesideCluster);
+        self.members.borrow().living_member.clone().filter(|_| is_used)
+    }
+
+    /// Applies [`Self::restraint`], and takes the next step of the formation that it allows.
+    pub(super) fn continue_founding(&mut self) {
+        let holds_back = self.restraint().is_some();
+        if self.members.borrow_mut().formation.hold_back(holds_back) {
+            self.report_formation(self.other_members());
+            let next = self.members.borrow().formation.next_stage();
+            self.store_stage(next);
+        }
+    }
+
+    /// The answer of a node without a cluster to a request to join.
+    pub(super) fn forming_problem(&self, routes: &dyn Routes) -> Problem {
+        let (leader, leader_address) = self.living_member().unwrap_or_default();
+        Problem { leader, leader_address, ..Problem::new(ProblemKind::Forming, self.why_not_formed(routes)) }
+    }
+}

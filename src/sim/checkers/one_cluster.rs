@@ -1,0 +1,28 @@
+//! Under an autoscaler, all nodes belong to the cluster of the same founders (rule M5).
+
+use super::{Checker, EventContext, Verdict};
+use crate::engine::formation::Identities;
+use crate::event::MachineEvent;
+use crate::plan::Plan;
+
+pub struct OneCluster {
+    /// Other plans give nodes wrong lists of members, with which they may form a cluster of their own.
+    applies: bool,
+    founders: Option<Identities>,
+}
+
+impl OneCluster {
+    pub fn new(plan: &Plan) -> Self {
+        Self { applies: plan.scaling.is_some(), founders: None }
+    }
+}
+
+impl Checker for OneCluster {
+    fn on_event(&mut self, _: &EventContext, event: &MachineEvent) -> Verdict {
+        let MachineEvent::Founders(founders) = *event else { return Ok(()) };
+        match self.applies && self.founders.get_or_insert_with(|| founders.clone()) != founders {
+            true => Err("it founds a second cluster".into()),
+            false => Ok(()),
+        }
+    }
+}
