@@ -119,10 +119,10 @@ async def test_a_directory_of_an_earlier_format_opens(archive: pathlib.Path, tmp
 async def test_a_directory_of_a_later_format_is_refused_with_the_reason(tmp_path: pathlib.Path) -> None:
     data_dir, _ = unpacked(NEWEST, tmp_path)
     path = data_dir / "FORMAT"
-    words, _, number = path.read_text().rpartition(" ")
-    path.write_text(f"{words} {int(number) + 1}\n")
+    words, _, _ = path.read_text().rpartition(" ")
+    path.write_text(f"{words} 7\n")
     before = {path: path.read_bytes() for path in data_dir.rglob("*") if path.is_file()}
-    reason = f"has format {int(number) + 1}, and this aioraft reads formats up to {int(number)}: upgrade this node"
+    reason = "has format 7, and this aioraft reads formats up to 6: upgrade this node"
     with pytest.raises(aioraft.FatalError, match=reason):
         await make_archive.node(data_dir, make_archive.Stock()).start()
     with pytest.raises(aioraft.RaftError, match=reason):
