@@ -1319,7 +1319,7 @@ mod tests {
         assert_eq!(drawn(34), drawn(33));
         assert_eq!((drawn(35), drawn(36)), (0x531255cbf0c648a7, 0xcf0be1b8b1e0a306));
         assert_eq!(drawn(37), 0x3aa32d9648851452);
-        assert_eq!(drawn(38), 0x38);
+        assert_eq!(drawn(38), 0x515f474cc4d89b08);
         assert_eq!(EDITION, 38, "a new edition needs a line of its own here");
     }
 }

@@ -178,8 +178,9 @@ fn deliberate_bugs_are_found() {
 #[test]
 fn m5_v4_seeds_return_to_their_cluster_and_get_its_votes() {
     let returns = |plan: &Plan| plan.faults.iter().any(|it| matches!(it.fault, crate::plan::Fault::SeedReturns { .. }));
-    let plans = || (1..).map(Plan::new).filter(returns);
-    let failed = plans().take(rounds(3, 100) as usize).filter_map(|it| Some((it.seed, run(&it, false).violation?)));
+    let plans = |seeds| (1..=seeds).map(Plan::new).filter(returns);
+    let failed =
+        plans(u64::MAX).take(rounds(3, 100) as usize).filter_map(|it| Some((it.seed, run(&it, false).violation?)));
     assert_eq!(failed.collect::<Vec<_>>(), []);
     for (mutant, checker) in [
         (Mutant::FoundBesideCluster, "there is one cluster"),
@@ -188,7 +189,8 @@ fn m5_v4_seeds_return_to_their_cluster_and_get_its_votes() {
         (Mutant::VotesNeverReturn, "the cluster follows its policy"),
     ] {
         set_mutant(Some(mutant));
-        let is_found = plans().take(60).filter_map(|it| run(&it, false).violation).any(|it| it.checker == checker);
+        let is_found =
+            plans(SEEDS_PER_MUTANT).filter_map(|it| run(&it, false).violation).any(|it| it.checker == checker);
         set_mutant(None);
         assert!(is_found, "{mutant:?}");
     }

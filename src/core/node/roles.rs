@@ -34,7 +34,7 @@ pub(super) struct Roles {
     sample_at: Duration,
     /// The earliest time of the next transfer for a priority. One that fails holds up proposals.
     transfer_at: Duration,
-    /// Set while this node puts off the announcement of its departure.
+    /// How long this node puts off the announcement of its departure.
     linger: Option<Linger>,
     /// Set once the application has begun to close this node.
     pub departure: Option<Departure>,

@@ -15,8 +15,8 @@ const SIGNAL_ELECTION_TIMEOUTS: u32 = 2;
 /// For how many election timeouts a seed waits for the votes of closing members.
 const VOTE_ELECTION_TIMEOUTS: u32 = 10;
 
-/// Until when a seed waits for the other members.
-#[derive(Clone, Copy)]
+/// Until when a seed waits for the other members. The default does not wait.
+#[derive(Clone, Copy, Default)]
 pub(super) struct Linger {
     /// For them to begin to close.
     for_signals: Duration,
@@ -25,10 +25,10 @@ pub(super) struct Linger {
 }
 
 impl Node {
-    /// Call this before the departure is set. At least half of the time until the deadline is left for the hand-over.
+    /// Only the first call counts. At least half of the time until the deadline is left for the hand-over.
     pub(super) fn begin_to_linger(&mut self, deadline_ns: u64) {
         let is_seed = self.settings.metadata.as_ref().is_some_and(|it| it.contains_key(SEED_KEY));
-        if is_seed && self.roles.departure.is_none() && !mutants::on(Mutant::SeedsCloseAtOnce) {
+        if is_seed && self.roles.linger.is_none() && !mutants::on(Mutant::SeedsCloseAtOnce) {
             let (now, election_timeout) = (self.now.uptime, self.settings.tuning.election_timeout);
             let left = Duration::from_nanos(deadline_ns.saturating_sub(self.now.clock.boottime_ns));
             self.roles.linger = Some(Linger {
@@ -40,8 +40,13 @@ impl Node {
 
     /// The departure that the log should have for this node.
     pub(in crate::node) fn departure_to_announce(&mut self, routes: &dyn Routes) -> Option<Departure> {
-        self.roles.linger = self.roles.linger.filter(|linger| self.waits_for_others(*linger, routes));
-        self.roles.departure.filter(|it| *it == Departure::Leaves || self.roles.linger.is_none())
+        let departure = self.roles.departure?;
+        self.begin_to_linger(u64::MAX);
+        if departure == Departure::Closes && self.roles.linger.is_some_and(|it| self.waits_for_others(it, routes)) {
+            return None;
+        }
+        self.roles.linger = Some(Linger::default()); // an announcement is never taken back
+        Some(departure)
     }
 
     fn waits_for_others(&self, linger: Linger, routes: &dyn Routes) -> bool {
