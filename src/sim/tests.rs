@@ -178,9 +178,8 @@ fn deliberate_bugs_are_found() {
 #[test]
 fn m5_v4_seeds_return_to_their_cluster_and_get_its_votes() {
     let returns = |plan: &Plan| plan.faults.iter().any(|it| matches!(it.fault, crate::plan::Fault::SeedReturns { .. }));
-    let plans = |seeds| (1..=seeds).map(Plan::new).filter(returns);
-    let failed =
-        plans(u64::MAX).take(rounds(3, 100) as usize).filter_map(|it| Some((it.seed, run(&it, false).violation?)));
+    let scaled = (1..).map(Plan::new).filter(|plan| plan.scaling.is_some());
+    let failed = scaled.take(rounds(3, 200) as usize).filter_map(|it| Some((it.seed, run(&it, false).violation?)));
     assert_eq!(failed.collect::<Vec<_>>(), []);
     for (mutant, checker) in [
         (Mutant::FoundBesideCluster, "there is one cluster"),
@@ -189,8 +188,8 @@ fn m5_v4_seeds_return_to_their_cluster_and_get_its_votes() {
         (Mutant::VotesNeverReturn, "the cluster follows its policy"),
     ] {
         set_mutant(Some(mutant));
-        let is_found =
-            plans(SEEDS_PER_MUTANT).filter_map(|it| run(&it, false).violation).any(|it| it.checker == checker);
+        let plans = (1..=SEEDS_PER_MUTANT).map(Plan::new).filter(returns);
+        let is_found = plans.filter_map(|it| run(&it, false).violation).any(|it| it.checker == checker);
         set_mutant(None);
         assert!(is_found, "{mutant:?}");
     }

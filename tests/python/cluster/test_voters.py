@@ -58,11 +58,13 @@ async def test_a_new_zone_gets_a_vote_and_the_highest_priority_leads(site: Site)
 
 @pytest.mark.asyncio
 async def test_a_forgotten_node_joins_anew_and_keeps_its_files(site: Site, caplog: pytest.LogCaptureFixture) -> None:
-    first, _, last = await site.start(0, 1, 2, voters=3, forget_after=0.5)
+    first, _, last = await site.start(0, 1, 2, voters=3)
     await last.propose(b"5")
     await last.aclose()
-    await site.start(4, forget_after=0.5, voters=3)
+    (replacement,) = await site.start(4, forget_after=0.5, voters=3)
     await until(lambda: 3 not in first.members(), "it is forgotten")
+    await replacement.aclose(leave=True)  # with its setting, a node that starts slowly would be forgotten again
+    await until(lambda: len(first.members()) == 2, "it has left")
     seed = AdminClient(site.addresses[0], cluster="default", tls=None)
     assert not await is_retired(seed, "2", 3, founder=7), "another cluster of this name has no say"
     (again,) = await site.start(2, voters=3)
