@@ -15,7 +15,7 @@ from typing import Literal
 
 import pydantic
 
-from aioraft.objects._values import argument_writer, decoder, writer
+from aioraft._codec._values import argument_writer, decoder, writer
 
 
 class Line(pydantic.BaseModel):

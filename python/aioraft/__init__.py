@@ -39,16 +39,19 @@ Start reading at `_node`. `Node` passes most of its work to the core: the class 
 | `_snapshots`, `_outcomes` | called by the core: take and restore snapshots; encode results for clients |
 | `_errors`, `_admin`, `_moved` | the public exceptions; those of operators' requests, and of a copy that has moved |
 
-From the first release on, a public class must stay in its module, because pickles name the module.
-
 Importing this package loads only the extension module and `_importing`, which loads `_public` when the first public
 name is used. `_public` has all public names.
 """
 
+import sys as _sys
+
 from . import _core as _core  # raises ImportError if it is missing or does not support this Python
+from ._former.modules import MovedModules as _MovedModules
 from ._importing import lazy_exports as _lazy_exports
 
 __version__ = "0.1.0"
+
+_sys.meta_path.append(_MovedModules())
 
 TYPE_CHECKING = False  # type checkers treat it as True, and `typing` need not be imported for it
 if TYPE_CHECKING:

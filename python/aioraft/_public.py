@@ -1,11 +1,13 @@
 """All public names of `aioraft`. `aioraft.__getattr__` loads this module when the first of them is used."""
 
-from ._calls import Calls
-from ._changes import AddLearner, Change, Demote, MemberInfo, MembershipChange, Promote, Remove, UpdateMember
-from ._client import Client, connect
+from ._cluster._calls import Calls
+from ._cluster._changes import AddLearner, Change, Demote, MemberInfo, MembershipChange, Promote, Remove, UpdateMember
+from ._cluster._client import Client, connect
+from ._cluster._groups import ClientGroups, Group, Groups
+from ._cluster._node import Node
+from ._cluster._workers import Worker
 from ._config import DEFAULT_TIMEOUT, TLS, Config, DefaultTimeout, Timeout
 from ._core import Entry
-from ._entries import Commits, Data
 from ._errors import (
     AppliedWithoutResultError,
     ApplyError,
@@ -37,11 +39,14 @@ from ._errors import (
     TransferTimeoutError,
     WrongLoopError,
 )
-from ._fences import Holding
 from ._field_docs import explain_fields
-from ._groups import ClientGroups, Group, Groups
-from ._leadership import Leadership, LeadershipChanges, Leading, Term
-from ._metrics import (
+from ._log._fences import Holding
+from ._log._leadership import Leadership, LeadershipChanges, Leading, Term
+from ._state_machine import SnapshotData, StateMachine
+from ._transactions._guarded import using
+from ._transactions._transaction import Transaction
+from ._wire._entries import Commits, Data
+from ._wire._metrics import (
     ClientMetrics,
     GroupMetrics,
     Histogram,
@@ -55,14 +60,19 @@ from ._metrics import (
     SnapshotProgress,
     TaskMetrics,
 )
-from ._node import Node
-from ._state_machine import SnapshotData, StateMachine
-from ._status import GroupCounts, GroupHealth, GroupInfo, GroupOrder, MemoryStatus, PeerState, PeerStatus, Role, Status
-from ._workers import Worker
+from ._wire._status import (
+    GroupCounts,
+    GroupHealth,
+    GroupInfo,
+    GroupOrder,
+    MemoryStatus,
+    PeerState,
+    PeerStatus,
+    Role,
+    Status,
+)
 from .coordination import Shard
 from .objects import Replicated, command, migration, query
-from .objects._transactions._guarded import using
-from .objects._transactions._transaction import Transaction
 
 __all__ = [
     "DEFAULT_TIMEOUT",

@@ -30,11 +30,10 @@ import threading
 from collections.abc import AsyncGenerator, AsyncIterator, Callable, Generator, Iterable
 from typing import Any, Final, TypeVar, cast, overload
 
-from ._calls import Calls
+from ._cluster._calls import Calls
+from ._cluster._node import Node
 from ._config import warn_if_milliseconds
 from ._errors import RaftError, safe_repr
-from ._node import Node
-from ._status import Status
 from ._system import signals
 from ._web._admin import Admin
 from ._web._messages import SLOW_READER_S, Request
@@ -43,6 +42,7 @@ from ._web._recorder import Recorder
 from ._web._refusals import RETRY_AFTER_S, refusal_for
 from ._web._shutdown import SIGNALS, GracefulShutdown, hand_over, interruptible, running
 from ._web._tasks import Task, check_tasks, running_tasks
+from ._wire._status import Status
 
 try:
     from aiohttp import (

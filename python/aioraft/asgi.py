@@ -18,7 +18,7 @@ import urllib.parse
 from collections.abc import AsyncGenerator, AsyncIterator, Awaitable, Callable, Iterable, MutableMapping
 from typing import Any, TypeAlias, TypeVar
 
-from ._calls import Calls
+from ._cluster._calls import Calls
 from ._config import warn_if_milliseconds
 from ._errors import RaftError
 from ._web._admin import Admin

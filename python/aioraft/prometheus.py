@@ -15,12 +15,12 @@ import os
 from collections.abc import Callable, Iterable, Iterator
 from typing import Any, Final, TypeAlias
 
-from ._calls import Calls
-from ._client import Client
+from ._cluster._calls import Calls
+from ._cluster._client import Client
+from ._cluster._workers import Worker
 from ._errors import RaftError
-from ._metrics import Histogram, Metrics
-from ._status import GroupHealth, MemoryStatus, Status
-from ._workers import Worker
+from ._wire._metrics import Histogram, Metrics
+from ._wire._status import GroupHealth, MemoryStatus, Status
 
 try:
     from prometheus_client.metrics_core import (

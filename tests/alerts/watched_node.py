@@ -16,8 +16,8 @@ from typing import Any, NamedTuple
 import prometheus_client
 
 import aioraft
-from aioraft import _comparison
 from aioraft._memory import _system
+from aioraft._replica import _comparison
 from aioraft.prometheus import RaftCollector
 
 

@@ -9,11 +9,11 @@ import os
 from typing import Any
 from unittest import mock
 
-from aioraft.objects._transactions import _channels
-from aioraft.objects._transactions._history import History
-from aioraft.objects._transactions._ledger import Ledger
-from aioraft.objects._transactions._records import KEY, PREFIX, Commit
-from aioraft.objects._transactions._transaction import Transaction
+from aioraft._replica._ledger import Ledger
+from aioraft._transactions import _channels
+from aioraft._transactions._transaction import Transaction
+from aioraft._wire._transactions import KEY, PREFIX, Commit
+from aioraft.objects._history import History
 
 VARIABLE = "CHAOS_BREAKS"
 """Names the bug. A node needs it before it replays its log."""

@@ -15,8 +15,8 @@ import msgspec
 import pydantic
 
 import aioraft
+from aioraft._replica._digests import ObjectDigests
 from aioraft.objects import Dict
-from aioraft.objects._digests import ObjectDigests
 
 Colour = enum.Enum("Colour", {"RED": "red", "BLUE": "blue"})
 Right = enum.Flag("Right", "READ WRITE ADMIN")

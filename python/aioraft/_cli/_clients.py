@@ -9,7 +9,7 @@ import sys
 from collections.abc import Iterator, Mapping, Sequence
 from typing import TYPE_CHECKING, NamedTuple, TypedDict, cast
 
-from aioraft._admin import AdminError
+from aioraft._wire._admin import AdminError
 from aioraft.coordination._holders import (
     holder_from_core,
 )

@@ -10,17 +10,17 @@ from collections.abc import AsyncGenerator, Callable, Sequence
 from typing import TYPE_CHECKING, Any, TypeVar
 
 from aioraft import _core
-from aioraft._admin import AdminError
 from aioraft._config import TLS, check_cluster
 from aioraft._errors import ConfigError, NodeClosedError, Outcome, RaftError
+from aioraft._wire._admin import AdminError
 
 from ._command import CommandError, ExitStatus
 from ._parser import check_argument, node_address, seconds
 
 if TYPE_CHECKING:
-    from aioraft._client import Client
+    from aioraft._cluster._client import Client
+    from aioraft._cluster._groups import Group
     from aioraft._config import Config
-    from aioraft._groups import Group
 
 __all__ = [
     "add_cluster_arguments",
@@ -206,7 +206,7 @@ def _parse_cluster(text: str) -> str:
 
 def client_addresses(text: str) -> list[str]:
     """Parse the addresses of nodes, with commas between them."""
-    from aioraft._client import _check_addresses  # only clients need this module and its imports
+    from aioraft._cluster._client import _check_addresses  # only clients need this module and its imports
 
     return check_argument(lambda: _check_addresses([part.strip() for part in text.split(",")]))
 
@@ -221,7 +221,7 @@ async def connect_client(
     """
     import asyncio  # only clients need it
 
-    from aioraft._client import connect
+    from aioraft._cluster._client import connect
 
     client = connect(arguments.nodes, cluster=arguments.cluster, config=config)
     if is_stale:
@@ -253,8 +253,8 @@ async def connect_client(
 
 async def open_group(client: Client, group: tuple[str, str], make: Callable[[], T], *, creates: bool) -> Group[T]:
     """Open the group of `--group`. Raises CommandError if there is none, unless the command `creates` it."""
-    from aioraft._entries import OBJECT  # only clients need these
-    from aioraft._outcomes import HAS_GROUP, msgpack
+    from aioraft._wire._entries import OBJECT  # only clients need these
+    from aioraft._wire._outcomes import HAS_GROUP, msgpack
 
     kind, name = group
     if not creates:

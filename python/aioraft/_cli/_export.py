@@ -91,8 +91,8 @@ class _BackupObjects:
         """`now_ns` is the backup's replicated time. Raises `CommandError` if the backup has no replicated objects; its
         message begins with `error_prefix`.
         """
-        from aioraft._snapshots import OBJECTS_MAGIC
-        from aioraft.objects._values import decoder
+        from aioraft._codec._values import decoder
+        from aioraft._replica._snapshots import OBJECTS_MAGIC
 
         decode = decoder(Any)
         first_chunk = next(chunks, b"")

@@ -10,7 +10,7 @@ from collections.abc import Callable, Iterator, Sequence
 from typing import TYPE_CHECKING, NamedTuple, cast
 
 from aioraft._errors import format_bytes
-from aioraft._status import ORDERS, GroupInfo, GroupRow, group_info_from_core
+from aioraft._wire._status import ORDERS, GroupInfo, GroupRow, group_info_from_core
 
 from ._command import CommandError, ExitStatus, Subcommand
 from ._connect import add_node_arguments, call_cluster, parse_group

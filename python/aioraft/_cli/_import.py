@@ -18,7 +18,7 @@ import sys
 from collections.abc import AsyncGenerator, Callable, Iterable, Iterator
 from typing import Any, Final, cast
 
-from aioraft import _client
+from aioraft._cluster import _client
 from aioraft._config import Config
 from aioraft._errors import AppliedWithoutResultError, ConfigError, Outcome, ProposalTooLargeError, RaftError
 

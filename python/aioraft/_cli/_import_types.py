@@ -17,7 +17,7 @@ __all__ = ["Choices", "check_types", "convert_lines", "exported_types"]
 
 def exported_types(kind: str, described: bytes | None) -> Record | None:
     """Return the shapes of an object's keys and values. None if they are builtin types, which have no versions."""
-    from aioraft.objects._shapes import dump
+    from aioraft._codec._shapes import dump
     from aioraft.objects._stored_types import stored_types
 
     command, parts = KINDS[kind].typed
@@ -29,7 +29,7 @@ def exported_types(kind: str, described: bytes | None) -> Record | None:
 
 def check_types(kind: str, types: object) -> Record:
     """Return what `exported_types` has returned. Raises ValueError for anything else."""
-    from aioraft.objects._shapes import load
+    from aioraft._codec._shapes import load
 
     try:
         for key in KINDS[kind].typed[1]:
@@ -55,9 +55,9 @@ class Line(Protocol):
 
 async def convert_lines(target: Any, kind: str, lines: Sequence[Line], choices: Choices) -> None:
     """Give lines with the same `types` their values in the nodes' present form. Raises `LineError`."""
-    from aioraft.objects._conversion import builtin
-    from aioraft.objects._imported import Exported
-    from aioraft.objects._values import encoder
+    from aioraft._codec._conversion import builtin
+    from aioraft._codec._values import encoder
+    from aioraft._replica._imported import Exported
 
     command, parts = KINDS[kind].typed
     types = None if choices.migrates is False else lines[0].types

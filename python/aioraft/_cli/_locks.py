@@ -9,7 +9,7 @@ import sys
 from collections.abc import Iterator
 from typing import TYPE_CHECKING, TypeAlias, cast
 
-from aioraft._admin import AdminError
+from aioraft._wire._admin import AdminError
 from aioraft.coordination._holders import (
     LockHolder,
     holder_from_core,

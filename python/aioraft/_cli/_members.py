@@ -10,9 +10,9 @@ import sys
 from collections.abc import Iterable, Iterator
 from typing import TYPE_CHECKING, TypeAlias, TypedDict, cast
 
-from aioraft._admin import AdminError
 from aioraft._errors import format_bytes
-from aioraft._status import MemoryStatus, failures_tolerated
+from aioraft._wire._admin import AdminError
+from aioraft._wire._status import MemoryStatus, failures_tolerated
 
 from ._command import CommandError, ExitStatus, Subcommand
 from ._connect import add_group_argument, add_node_arguments, call_cluster, exit_status_of_admin

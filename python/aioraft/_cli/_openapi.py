@@ -10,9 +10,9 @@ from typing import Any, Final, cast
 import msgspec
 
 import aioraft
+from aioraft._codec._values import plain_types
 from aioraft.objects import Job, Replicated
 from aioraft.objects._replicated import Signature
-from aioraft.objects._values import plain_types
 
 __all__ = [
     "CALLS_MAX",

@@ -6,7 +6,7 @@ import argparse
 from collections.abc import Callable
 from typing import TYPE_CHECKING, TypeVar
 
-from aioraft._admin import AdminError
+from aioraft._wire._admin import AdminError
 
 from ._connect import admin_client_factory
 

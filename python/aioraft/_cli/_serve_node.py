@@ -17,7 +17,7 @@ from typing import Any, Never
 from aiohttp import web
 
 import aioraft
-from aioraft._start import bind
+from aioraft._cluster._start import bind
 from aioraft._system import signals
 from aioraft.aiohttp import hand_over
 

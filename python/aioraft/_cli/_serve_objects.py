@@ -8,11 +8,11 @@ from typing import Any, Final, cast
 import msgspec
 from aiohttp import web
 
+from aioraft._codec._values import plain_types
 from aioraft._core import weigh_json
 from aioraft._memory import check_spare
 from aioraft.objects import Dict, Replicated
 from aioraft.objects._replicated import Signature
-from aioraft.objects._values import plain_types
 
 from ._content import to_json
 from ._kinds import make_served

@@ -11,9 +11,7 @@ from collections.abc import Iterable, Mapping
 from typing import Any, Final, Literal, cast
 
 import aioraft
-from aioraft._config import is_loopback, parse_address
-from aioraft._errors import safe_repr
-from aioraft._settings import (
+from aioraft._cluster._settings import (
     ALL_SECTIONS,
     SECTIONS,
     VARIABLE_PREFIX,
@@ -23,6 +21,8 @@ from aioraft._settings import (
     node_arguments,
     parse_environment,
 )
+from aioraft._config import is_loopback, parse_address
+from aioraft._errors import safe_repr
 
 from ._kinds import KINDS
 

@@ -21,8 +21,8 @@ from collections.abc import Callable, Container, Iterable
 from typing import TYPE_CHECKING, Final, NamedTuple, Protocol
 
 from .._errors import MemoryLimitError, RaftError, format_bytes
-from .._pacing import UNREACHABLE_INDEX
-from .._status import MemoryStatus
+from .._runtime._pacing import UNREACHABLE_INDEX
+from .._wire._status import MemoryStatus
 from ._process import UNCHECKED_BYTES, Gauge
 
 if TYPE_CHECKING:

@@ -8,7 +8,7 @@ from typing import Final, NamedTuple
 
 from .._config import Config
 from .._errors import MemoryLimitError, format_bytes
-from .._status import reserve_bytes
+from .._wire._status import reserve_bytes
 from . import _system
 
 __all__ = ["UNCHECKED_BYTES", "Gauge", "Reading", "check_spare", "fit_to_memory", "is_half_used"]

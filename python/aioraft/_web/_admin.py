@@ -9,13 +9,13 @@ import functools
 from collections.abc import Iterable
 from typing import Any, Final
 
-from .._calls import Calls
+from .._cluster._calls import Calls
+from .._cluster._workers import Worker
 from .._errors import (
     ConfigError,
     RaftError,
     safe_repr,
 )
-from .._workers import Worker
 from ._commands import COMMANDS, answer_command, check_token, has_token
 from ._files import FILES, answer_file, answer_page
 from ._lists import answer_groups, answer_locks, answer_metrics

@@ -11,8 +11,9 @@ import warnings
 from collections.abc import Awaitable, Callable, Mapping
 from typing import Any, Final, cast
 
-from .._calls import Calls
-from .._changes import AddLearner, Change, Demote, Promote, Remove, UpdateMember
+from .._cluster._calls import Calls
+from .._cluster._changes import AddLearner, Change, Demote, Promote, Remove, UpdateMember
+from .._cluster._node import Node
 from .._config import caller_stacklevel
 from .._errors import (
     ConfigError,
@@ -22,7 +23,6 @@ from .._errors import (
     TransferError,
     safe_repr,
 )
-from .._node import Node
 from ._messages import IS_CLIENT_MESSAGE, Answer, Request, json_answer, text_answer
 
 __all__ = ["BODY_MAX", "COMMANDS", "answer_command", "check_token", "has_token", "strip_token"]

@@ -7,13 +7,13 @@ import types
 from collections.abc import Mapping
 from typing import Any, Final, cast
 
-from .._calls import Calls
+from .._cluster._calls import Calls
+from .._cluster._node import Node
 from .._errors import (
     ConfigError,
     RaftError,
 )
-from .._node import Node
-from .._status import GroupOrder
+from .._wire._status import GroupOrder
 from ._messages import IS_CLIENT_MESSAGE, Answer, json_answer, text_answer
 from ._report import all_holders, holder_as_dict, with_holder_text
 

@@ -13,7 +13,7 @@ import re
 import urllib.parse
 from typing import Any, Final
 
-from .._calls import Calls
+from .._cluster._calls import Calls
 from .._errors import (
     RaftError,
 )

@@ -15,12 +15,12 @@ import weakref
 from collections.abc import AsyncIterator, Callable, Iterable
 from typing import Any, Final
 
-from .._calls import Calls
+from .._cluster._calls import Calls
 from .._errors import (
     RaftError,
 )
-from .._leadership import Leadership, LeadershipChanges
-from .._metrics import Histogram, Metrics
+from .._log._leadership import Leadership, LeadershipChanges
+from .._wire._metrics import Histogram, Metrics
 from ._report import lock_holders, report, with_holder_text
 
 __all__ = ["Recorder"]

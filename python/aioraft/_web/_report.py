@@ -8,13 +8,13 @@ from collections.abc import Iterable
 from typing import Any, Final
 
 from .. import __version__
-from .._calls import Calls
+from .._cluster._calls import Calls
+from .._cluster._node import Node
 from .._errors import (
     RaftError,
     ReadTimeoutError,
 )
-from .._node import Node
-from .._status import Status, describe_disconnected_peers, why_no_leader
+from .._wire._status import Status, describe_disconnected_peers, why_no_leader
 from ..coordination._holders import LockHolder, holder_from_core
 
 __all__ = ["all_holders", "holder_as_dict", "lock_holders", "report", "why_not_ready", "with_holder_text"]

@@ -18,9 +18,9 @@ from collections.abc import AsyncGenerator, Callable
 from types import FrameType
 from typing import Any, Final
 
-from .._calls import Calls
+from .._cluster._calls import Calls
+from .._cluster._node import Node
 from .._errors import ConfigError, FatalError, NodeClosedError, RaftError, RemovedError
-from .._node import Node
 from .._system import signals
 from ._recorder import Recorder
 

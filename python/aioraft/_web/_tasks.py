@@ -9,9 +9,9 @@ import logging
 from collections.abc import AsyncGenerator, Awaitable, Callable, Iterable
 from typing import Any, Final, TypeAlias
 
-from .._calls import Calls
+from .._background._supervisor import takes_arguments
+from .._cluster._calls import Calls
 from .._errors import ConfigError, FatalError, NodeClosedError, describe_type
-from .._supervisor import takes_arguments
 
 __all__ = ["Task", "check_tasks", "running_tasks"]
 

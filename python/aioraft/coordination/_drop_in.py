@@ -12,7 +12,7 @@ from ._holders import DEFAULT_TTL
 from ._lock import Lock
 
 if TYPE_CHECKING:
-    from .._calls import CoordinationCalls
+    from .._cluster._calls import CoordinationCalls
 
 __all__ = ["DistributedLock", "LeaderElection", "LeaderTask", "LeadershipChecker"]
 

@@ -35,6 +35,7 @@ from collections import OrderedDict
 from collections.abc import Callable, Iterable, Iterator
 from typing import TYPE_CHECKING, Any, Final, TypeAlias
 
+from .._background._rejoining import Rejoining
 from .._core import ClaimNumbers, lease_check_pause, lease_initial_margin, lease_length, lease_renewal_due
 from .._errors import (
     AppliedWithoutResultError,
@@ -48,11 +49,10 @@ from .._errors import (
     RaftError,
     safe_repr,
 )
-from .._metrics import LockMetrics
-from .._moved import CopyMovedError
-from .._pacing import Body, JobQueue
-from .._rejoining import Rejoining
-from .._status import NO_LEADER
+from .._runtime._pacing import Body, JobQueue
+from .._wire._metrics import LockMetrics
+from .._wire._moved import CopyMovedError
+from .._wire._status import NO_LEADER
 from . import _clock
 
 if TYPE_CHECKING:

@@ -9,12 +9,12 @@ from collections.abc import AsyncIterator, Awaitable, Callable
 from types import TracebackType
 from typing import cast
 
+from .._background._loops import Worker
+from .._background._supervisor import Handler
 from .._config import check_timeout
 from .._errors import LockLostError, NodeClosedError
-from .._fences import LogId
-from .._loops import Worker
-from .._pacing import Body, paced_calls, paced_iterator
-from .._supervisor import Handler
+from .._log._fences import LogId
+from .._runtime._pacing import Body, paced_calls, paced_iterator
 from ._holders import Claim, Claims, check_name, check_note, check_permits, check_ttl
 
 __all__ = [

@@ -13,7 +13,7 @@ from typing import Any, Final
 
 from .._config import check_timeout
 from .._errors import ConfigError, FatalError, NodeClosedError, ProposalError, ReentrantCallError, describe_type
-from .._pacing import paced_calls, paced_iterator
+from .._runtime._pacing import paced_calls, paced_iterator
 from ._holders import Claim, Claims, LockHolder, check_name, check_ttl, default_note
 
 __all__ = ["Attendance", "Presence", "PresenceChanges", "Present", "announce", "note_of", "value_of"]

@@ -13,10 +13,10 @@ import time
 from collections.abc import Awaitable, Callable
 from typing import Any, Final, cast
 
+from .._background._loops import Worker, retry_delay_s
+from .._background._supervisor import Handler
 from .._core import plan_shards
 from .._errors import ConfigError, LockLostError, LockTimeoutError, RaftError, safe_repr
-from .._loops import Worker, retry_delay_s
-from .._supervisor import Handler
 from ._holders import Claim, Claims, LockHolder, Tokens, check_name, check_ttl, holder_from_core
 from ._lock import Grant, Lock
 from ._presence import announce, note_of, value_of

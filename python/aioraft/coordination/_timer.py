@@ -13,6 +13,9 @@ from collections.abc import AsyncIterator, Awaitable, Callable
 from types import TracebackType
 from typing import Final, Literal, TypeAlias, cast
 
+from .._background._loops import Worker
+from .._background._skipped_time import calendars, followers, skipped_ns
+from .._background._supervisor import Handler
 from .._errors import (
     AppliedWithoutResultError,
     LockLostError,
@@ -20,12 +23,9 @@ from .._errors import (
     RaftError,
     ReentrantCallError,
 )
-from .._fences import LogId
-from .._loops import Worker
-from .._moved import CopyMovedError
-from .._pacing import Body, paced_calls
-from .._skipped_time import calendars, followers, skipped_ns
-from .._supervisor import Handler
+from .._log._fences import LogId
+from .._runtime._pacing import Body, paced_calls
+from .._wire._moved import CopyMovedError
 from ._clock import steady_ns
 from ._holders import Claim, Claims, default_note
 from ._schedules import MILLISECOND_NS, SECOND_NS, Schedule

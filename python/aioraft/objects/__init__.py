@@ -29,15 +29,28 @@ change, `_stored_types` and `_logged_types` know with which shapes the snapshot 
 keeps current on the node. A client waits through `_remote_wait`, and `_client_waits` stands in for it on the node.
 """
 
+import importlib as _importlib
+import typing as _typing
+
+from .._codec._migrations import migration
 from ._deadlines import Deadlines
-from ._migrations import migration
-from ._objects import Objects, ObjectsMismatch
 from ._query_watch import wait_until, watch_query
 from ._queue import Job, Queue
 from ._ready_made import Counter, Dict, List, Map, Set
 from ._replicated import Command, Local, Query, QueryCall, Replicated, command, query
 from ._table import Table
 from ._waiting import Update, Waiters, Watch
+
+if _typing.TYPE_CHECKING:
+    from .._replica._objects import Objects, ObjectsMismatch
+else:
+
+    def __getattr__(name: str) -> object:
+        """The replica is built on this package, so its public classes are loaded when they are used."""
+        if name not in ("Objects", "ObjectsMismatch"):
+            raise AttributeError(f"module {__name__!r} has no attribute {name!r}")
+        return getattr(_importlib.import_module("aioraft._replica._objects"), name)
+
 
 __all__ = [
     "Command",

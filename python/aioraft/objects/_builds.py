@@ -5,8 +5,8 @@ from __future__ import annotations
 from collections.abc import Iterable, Iterator, Sequence
 from typing import TYPE_CHECKING, Any
 
-from ._conversion import builtin
-from ._losses import Loss, losses
+from .._codec._conversion import builtin
+from .._codec._losses import Loss, losses
 from ._stored_types import Described, generation_of, stored_types, types_of, upgrade_of
 
 if TYPE_CHECKING:

@@ -9,11 +9,11 @@ import logging
 from collections.abc import Awaitable, Callable
 from typing import Any, Final
 
+from .._background._loops import Worker, is_passing, retry_delay_s
+from .._background._skipped_time import followers
+from .._background._supervisor import Handler, HandlerError
 from .._errors import ConfigError, RaftError, safe_repr
-from .._loops import Worker, is_passing, retry_delay_s
-from .._pacing import Body
-from .._skipped_time import followers
-from .._supervisor import Handler, HandlerError
+from .._runtime._pacing import Body
 from ..coordination._clock import steady
 from ..coordination._holders import check_seconds
 

@@ -7,9 +7,9 @@ import inspect
 from collections.abc import Callable
 from typing import TYPE_CHECKING, Any, Final, TypeVar
 
+from .._codec._weights import Surplus, no_surplus, surplus_of
 from .._core import weigh_msgpack
 from .._memory import ROW_BYTES, Need, check_spare
-from ._weights import Surplus, no_surplus, surplus_of
 
 if TYPE_CHECKING:
     from ._table import Table

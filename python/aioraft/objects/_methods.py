@@ -5,8 +5,8 @@ from __future__ import annotations
 from collections.abc import Mapping
 from typing import TYPE_CHECKING, Any, TypeAlias
 
+from .._wire._headers import command_header
 from ._growth import SHORT_BYTES, growth_of
-from ._headers import command_header
 from ._stored_types import GENERATION, types_of
 
 if TYPE_CHECKING:

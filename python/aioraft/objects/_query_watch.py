@@ -11,14 +11,13 @@ from typing import TYPE_CHECKING, Any, ParamSpec, TypeVar, cast, overload
 
 from .._config import check_timeout
 from .._errors import NodeClosedError, ReadTimeoutError, safe_repr
-from .._outcomes import DeclinedError
-from .._pacing import paced_call
+from .._runtime._pacing import paced_call
+from .._wire._outcomes import DeclinedError, digest_of
 from ._replicated import Query, QueryCall, Replicated
-from ._results import digest_of
 from ._waiting import wait_or_move
 
 if TYPE_CHECKING:
-    from ._objects import Objects
+    from .._replica._objects import Objects
 
 __all__ = ["split_query", "wait_until", "watch_query"]
 

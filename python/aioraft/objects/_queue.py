@@ -12,14 +12,14 @@ from .._config import DEFAULT_TIMEOUT, Timeout, check_timeout
 from .._core import ReadyItems
 from .._errors import RaftError, ReadTimeoutError
 from .._memory import ROW_BYTES
-from .._outcomes import DeclinedError
-from .._pacing import Deadline
-from .._status import NO_LEADER
+from .._runtime._pacing import Deadline
+from .._wire._levels import since_level
+from .._wire._outcomes import DeclinedError
+from .._wire._status import NO_LEADER
 from ..coordination._clock import steady
 from ._consumer import Consumer
 from ._deadlines import Deadlines
 from ._growth import decoded_bytes, grows, handles
-from ._levels import since_level
 from ._replicated import Local, Replicated, command, query
 from ._table import Table
 from ._turns import Turns

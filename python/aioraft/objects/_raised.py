@@ -9,10 +9,10 @@ import typing
 from collections.abc import Iterator
 from typing import Any, TypeAlias
 
+from .._codec._values import decoder, writer
 from .._errors import ConfigError, RemoteError, safe_repr
-from .._outcomes import declare_error
 from .._state_machine import LOCAL_ERRORS
-from ._values import decoder, writer
+from .._wire._outcomes import declare_error
 
 __all__ = ["Raises", "check_raises", "revive"]
 

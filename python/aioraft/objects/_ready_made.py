@@ -9,14 +9,14 @@ import re
 from collections.abc import Callable, Iterable, Iterator, Mapping
 from typing import Any, Generic, Self, TypeVar, cast
 
+from .._codec._offsets import in_utc
+from .._codec._shapes import shape_of
+from .._codec._values import encoder, plain_types, writer
+from .._wire._levels import since_level
 from ._deadlines import Deadlines
 from ._growth import grows, is_no_longer
-from ._levels import since_level
-from ._offsets import in_utc
 from ._replicated import Local, Replicated, command, query
-from ._shapes import shape_of
 from ._table import Table
-from ._values import encoder, plain_types, writer
 from ._waiting import DELETED, Changes, Cursor, Update, Watch
 
 __all__ = ["Counter", "Dict", "List", "Map", "Set"]

@@ -29,20 +29,10 @@ from typing import (
     overload,
 )
 
-from .._config import DEFAULT_TIMEOUT, Timeout
-from .._core import Entry
-from .._errors import ConfigError, MemoryLimitError, NodeClosedError, RaftError, describe_type, safe_repr
-from .._fences import Holding, LogId
-from .._outcomes import Encoded
-from .._pacing import raise_paced
-from ._growth import SMALL_BYTES, check_decodable
-from ._headers import ObjectCommand, command_header
-from ._hints import fill_in, hints_of, parameters, signature_of
-from ._offsets import ZONED
-from ._raised import Raises, check_raises
-from ._shapes import shape_of
-from ._table import Table, frozen_state_error
-from ._values import (
+from .._codec._hints import fill_in, hints_of, parameters, signature_of
+from .._codec._offsets import ZONED
+from .._codec._shapes import shape_of
+from .._codec._values import (
     ARGUMENT_LEVELS_MAX,
     argument_writer,
     check_encodable,
@@ -51,15 +41,25 @@ from ._values import (
     plain_types,
     writer,
 )
-from ._weights import surplus_of
+from .._codec._weights import surplus_of
+from .._config import DEFAULT_TIMEOUT, Timeout
+from .._core import Entry
+from .._errors import ConfigError, MemoryLimitError, NodeClosedError, RaftError, describe_type, safe_repr
+from .._log._fences import Holding, LogId
+from .._runtime._pacing import raise_paced
+from .._wire._headers import ObjectCommand, command_header
+from .._wire._outcomes import Encoded
+from ._growth import SMALL_BYTES, check_decodable
+from ._raised import Raises, check_raises
+from ._table import Table, frozen_state_error
 
 if TYPE_CHECKING:
     import asyncio
     from collections.abc import Callable
 
     from .._core import Core
+    from .._log._remote_wait import RemoteWait
     from ..sync import _blocking as blocking
-    from ._remote_wait import RemoteWait
 
 __all__ = [
     "DIRECT_WRITE",

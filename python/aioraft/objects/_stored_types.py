@@ -8,12 +8,12 @@ import functools
 from collections.abc import Iterable
 from typing import TYPE_CHECKING, Any, Final, TypeAlias, cast
 
-from ._conversion import Conversion, TypeChanged, builtin, first_version_of, migrate, newer_version_message
-from ._losses import losses
-from ._migrations import migrations_of
-from ._shapes import Shape, dump, load, shape_of
-from ._traits import add_traits, traits_in
-from ._values import decoder, encoder
+from .._codec._conversion import Conversion, TypeChanged, builtin, first_version_of, migrate, newer_version_message
+from .._codec._losses import losses
+from .._codec._migrations import migrations_of
+from .._codec._shapes import Shape, dump, load, shape_of
+from .._codec._traits import add_traits, traits_in
+from .._codec._values import decoder, encoder
 
 if TYPE_CHECKING:
     from ._replicated import Schema

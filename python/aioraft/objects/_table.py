@@ -7,13 +7,13 @@ from collections.abc import Callable, Iterator, MutableMapping
 from itertools import islice
 from typing import Any, Final, TypeVar
 
+from .._codec._derived import deriver_of
+from .._codec._offsets import UtcDigest, UtcListDigest, in_utc, row_number
+from .._codec._shapes import shape_of
+from .._codec._values import decoder, has_floats, writer
 from .._core import RowParts, Rows
 from .._errors import ConfigError
-from ._derived import deriver_of
-from ._offsets import UtcDigest, UtcListDigest, in_utc, row_number
-from ._shapes import shape_of
-from ._transactions._history import History
-from ._values import decoder, has_floats, writer
+from ._history import History
 
 __all__ = ["Table", "frozen_state_error"]
 

@@ -13,11 +13,11 @@ from collections import Counter, OrderedDict, deque
 from collections.abc import AsyncIterator, Awaitable, Mapping, MutableMapping
 from typing import TYPE_CHECKING, Any, Final, Generic, TypeVar
 
-from .._entries import epoch_of
 from .._errors import FatalError, NodeClosedError
-from .._moved import CopyMovedError
-from .._outcomes import DeclinedError
-from .._pacing import paced_call
+from .._runtime._pacing import paced_call
+from .._wire._entries import epoch_of
+from .._wire._moved import CopyMovedError
+from .._wire._outcomes import DeclinedError
 
 if TYPE_CHECKING:
     from ._replicated import Connection, Replicated

@@ -13,7 +13,7 @@ from typing import (
 
 from .._config import Timeout
 from .._errors import ConfigError
-from .._fences import Holding
+from .._log._fences import Holding
 
 __all__ = ["Blocking", "CommandCall", "QueryCall"]
 

@@ -11,10 +11,10 @@ import threading
 from collections.abc import Awaitable, Callable, Collection
 from typing import Any, TypeAlias
 
-from .._databases import clean_up
+from .._background._databases import clean_up
+from .._background._supervisor import Handler, refuse_unrun
 from .._errors import ConfigError, LockLostError, NodeClosedError, ReadTimeoutError
-from .._pacing import acted_for
-from .._supervisor import Handler, refuse_unrun
+from .._runtime._pacing import acted_for
 from ._wrapping import Proxy
 
 __all__ = ["run_loop"]

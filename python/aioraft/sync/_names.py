@@ -27,22 +27,25 @@ from typing import (
     overload,
 )
 
-from .. import _calls, _client, _entries, _groups, _leadership, _node, _workers, objects
-from .._changes import ChangesMembers
+from .. import objects
+from .._cluster import _calls, _client, _groups, _node, _workers
+from .._cluster._changes import ChangesMembers
+from .._cluster._node import _ById, _ByName, _JoinSettings
+from .._cluster._start import founder_count
+from .._codec._hints import fill_in
 from .._config import DEFAULT_TIMEOUT, Config, Timeout
 from .._core import Entry
-from .._entries import Data
 from .._errors import ConfigError, NodeClosedError, RaftError, safe_repr
-from .._fences import Holding
-from .._node import _ById, _ByName, _JoinSettings
-from .._start import founder_count
+from .._log import _leadership
+from .._log._fences import Holding
+from .._replica._blueprint import Blueprint
 from .._state_machine import StateMachine
+from .._transactions._run import Keyed
+from .._wire import _entries
+from .._wire._entries import Data
 from ..coordination import Grant, Shard, _lock, _presence, _timer
 from ..coordination._holders import DEFAULT_TTL, Claim
-from ..objects._blueprint import Blueprint
-from ..objects._hints import fill_in
 from ..objects._replicated import Replicated, find_on
-from ..objects._transactions._run import Keyed
 from ._background_start import start_soon
 from ._blocking import Blocking
 from ._handlers import run_loop
@@ -486,7 +489,7 @@ class Worker(Client):
 
 
 class _ReplicaCalls(Calls[R]):
-    """As `aioraft._calls.ReplicaCalls`."""
+    """As `aioraft._cluster._calls.ReplicaCalls`."""
 
     snapshot = blocking(_Node.snapshot)
     transfer_leader = blocking(_Node.transfer_leader)

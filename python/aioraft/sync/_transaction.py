@@ -8,9 +8,9 @@ from collections.abc import Awaitable, Callable
 from typing import Any, ParamSpec, TypeVar, cast
 
 from .._errors import ConfigError, RaftError, describe_type
-from ..objects._transactions import _transaction
-from ..objects._transactions._run import Inside, Run, is_conflict
-from ..objects._transactions._transaction import Conflict, split_command
+from .._transactions import _transaction
+from .._transactions._run import Inside, Run, is_conflict
+from .._transactions._transaction import Conflict, split_command
 from ._blocking import CommandCall
 from ._wrapping import Proxy, Runner
 

@@ -29,8 +29,8 @@ from typing import TYPE_CHECKING, Any, ClassVar, Concatenate, Final, Generic, Pa
 
 from .._core import CallQueue
 from .._errors import NodeClosedError, RaftError, ReentrantCallError
-from .._moved import CopyMovedError
-from .._pacing import act_for
+from .._runtime._pacing import act_for
+from .._wire._moved import CopyMovedError
 from ..coordination import Grant
 from ..objects._replicated import DIRECT_WRITE
 from ._process import KeyedCache, check_threads, is_process_ending, process_state, register_multiprocessing_exit

@@ -14,12 +14,12 @@ from collections.abc import Awaitable, Callable, Generator, Iterable, Mapping
 from types import TracebackType
 from typing import TYPE_CHECKING, Any, Final, Generic, TypeVar
 
-from .._client import Client
+from .._cluster._client import Client
+from .._cluster._groups import Groups, RemoteGroup
+from .._cluster._node import Node
 from .._config import Config
 from .._core import Faults
 from .._errors import FatalError, LockLostError, NodeClosedError, RaftError
-from .._groups import Groups, RemoteGroup
-from .._node import Node
 from .._state_machine import StateMachine
 from ..coordination import Present
 from ..coordination._shards import names_of, parse_shard

@@ -8,10 +8,10 @@ import time
 from collections.abc import Callable, Coroutine
 from typing import Any, Final, NamedTuple, TypeVar
 
+from .._background._loops import Loops
+from .._background._skipped_time import followers
 from .._errors import RaftError
-from .._fences import LogId
-from .._loops import Loops
-from .._skipped_time import followers
+from .._log._fences import LogId
 from ..coordination._timer import Timer
 from ..objects._consumer import Consumer
 

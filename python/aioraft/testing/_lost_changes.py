@@ -12,12 +12,12 @@ import gc
 from collections.abc import Callable
 from typing import Any, Final
 
+from .._codec._lowering import revealing_encoder
+from .._codec._values import PLAIN
 from .._errors import ConfigError, safe_repr
-from ..objects._lowering import revealing_encoder
-from ..objects._objects import Objects
+from .._replica._objects import Objects
 from ..objects._replicated import Replicated
 from ..objects._table import Table
-from ..objects._values import PLAIN
 
 __all__ = ["LostChange", "find_lost_changes"]
 

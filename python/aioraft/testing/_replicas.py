@@ -11,11 +11,11 @@ from collections.abc import Iterable, Sequence
 from typing import Any, Final, TypeVar
 
 from .._core import Entry
-from .._entries import APPLICATION, OBJECT, TIME
-from .._snapshots import _as_bytes, _as_iterator
+from .._replica._objects import Objects
+from .._replica._snapshots import _as_bytes, _as_iterator
 from .._state_machine import StateMachine, has_batch, has_snapshot
-from ..objects._headers import ObjectCommand, split_header
-from ..objects._objects import Objects
+from .._wire._entries import APPLICATION, OBJECT, TIME
+from .._wire._headers import ObjectCommand, split_header
 from ._clocks import Clock, Clocks
 from ._lost_changes import LostChange, find_lost_changes
 from ._sets import reorder_sets

@@ -14,8 +14,8 @@ from typing import Any, Final, Generic, TypeVar
 
 from .._core import Entry, World
 from .._errors import RaftError, safe_repr
+from .._replica._objects import Objects
 from .._state_machine import StateMachine, already_claimed_error, check_state_machine, has_snapshot
-from ..objects._objects import Objects
 from ._clocks import Clock, Clocks
 from ._replicas import AgreementChecker, Disagreement, Record, Replica, as_command
 from ._round_trips import check_snapshots

@@ -5,9 +5,9 @@ from __future__ import annotations
 from collections.abc import Callable, Mapping
 from typing import TypeAlias, TypeVar
 
+from .._replica._blueprint import Blueprint
+from .._replica._objects import Objects
 from .._state_machine import StateMachine, check_factory, claim
-from ..objects._blueprint import Blueprint
-from ..objects._objects import Objects
 from ..objects._replicated import Replicated
 
 __all__ = ["GivenGroups", "GivenObjects", "state_factory"]

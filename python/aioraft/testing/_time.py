@@ -2,7 +2,7 @@
 
 The leader of each log proposes one entry that moves replicated time and renews the claims and sessions of the live
 processes. No clock of the machine changes, so deadlines of calls and Raft's timeouts are not affected. `cron` follows
-the wall clock, and adds the skipped time to it (`aioraft._skipped_time`).
+the wall clock, and adds the skipped time to it (`aioraft._background._skipped_time`).
 """
 
 from __future__ import annotations
@@ -14,12 +14,12 @@ from collections.abc import Callable, Iterable
 from typing import TYPE_CHECKING, Any
 
 from .. import _core
-from .._calls import Calls
+from .._background._loops import Loops
+from .._background._skipped_time import calendars
+from .._cluster._calls import Calls
+from .._cluster._groups._copy import LocalGroup
+from .._cluster._node import Node
 from .._errors import ConfigError, NotCommittedError, ReentrantCallError, describe_type
-from .._groups._copy import LocalGroup
-from .._loops import Loops
-from .._node import Node
-from .._skipped_time import calendars
 from ..coordination._holders import check_seconds
 from ._followers import POLL_S, Followers, on_loop
 

@@ -18,7 +18,7 @@ pub struct Restoring {
     /// The snapshot.
     pub file: Arc<dyn SnapshotFile>,
     chunks: Option<Py<Chunks>>,
-    /// The result of `aioraft._snapshots.restore`, between two steps.
+    /// The result of `aioraft._replica._snapshots.restore`, between two steps.
     steps: Option<Py<PyIterator>>,
 }
 
@@ -28,7 +28,7 @@ impl Restoring {
         Self { file, chunks: None, steps: None }
     }
 
-    /// Returns whether this was the last step. `snapshots` is `aioraft._snapshots`.
+    /// Returns whether this was the last step. `snapshots` is `aioraft._replica._snapshots`.
     pub fn step(&mut self, snapshots: &Bound<'_, PyModule>, machine: &Py<PyAny>) -> PyResult<bool> {
         let py = snapshots.py();
         let mut steps = match self.steps.take() {
@@ -50,7 +50,7 @@ impl Restoring {
 }
 
 /// An iterator over the chunks of a snapshot. It reads each chunk from the file when it is needed. Private: see
-/// `aioraft._snapshots`.
+/// `aioraft._replica._snapshots`.
 #[pyclass(frozen, module = "aioraft._core")]
 pub struct Chunks(Mutex<ReadState>);
 

@@ -10,8 +10,8 @@ use super::state::PendingOutcome;
 use crate::engine::LOCK_LOST_REASON;
 use crate::port::{Exclusion, Failure, Fatal, COPY_MOVED_REASON};
 
-import_exception!(aioraft._moved, CopyMovedError);
-import_exception!(aioraft._outcomes, DeclinedError);
+import_exception!(aioraft._wire._moved, CopyMovedError);
+import_exception!(aioraft._wire._outcomes, DeclinedError);
 import_exception!(aioraft._errors, RaftError);
 import_exception!(aioraft._errors, ConfigError);
 import_exception!(aioraft._errors, FatalError);

@@ -17,8 +17,8 @@ from typing import Any
 import pytest
 
 import aioraft
+from aioraft._log._remote import Poll
 from aioraft.objects import Dict
-from aioraft.objects._remote import Poll
 from aioraft.testing import TEST_CONFIG
 from aioraft.testing.plugin import RaftCluster
 from machines import Adder, Kept, Stopping

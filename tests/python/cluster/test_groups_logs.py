@@ -13,7 +13,7 @@ from typing import Any
 import pytest
 
 import aioraft
-from aioraft import _replay
+from aioraft._replica import _replay
 from aioraft.testing.plugin import RaftCluster
 from machines import Adder
 from waiting import until

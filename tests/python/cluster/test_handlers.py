@@ -17,7 +17,7 @@ import pytest
 
 import aioraft
 import aioraft.sync
-from aioraft import _supervisor
+from aioraft._background import _supervisor
 from aioraft.objects import Counter, Queue
 from aioraft.testing import TEST_CONFIG, Cluster
 from processes import DEADLINE_S

@@ -22,11 +22,11 @@ import aioraft.sync
 from aioraft import MemoryLimitError
 from aioraft._cli._command import ExitStatus
 from aioraft._memory import _budget, _system
+from aioraft._transactions._channels import _entry_of
 from aioraft._web._refusals import refusal_for
 from aioraft._web._report import report
+from aioraft._wire._transactions import Guarded
 from aioraft.objects import Counter, Dict, List, Map, Objects, Queue, Set, Table
-from aioraft.objects._transactions._channels import _entry_of
-from aioraft.objects._transactions._records import Guarded
 from aioraft.prometheus import RaftCollector
 from aioraft.testing import TEST_CONFIG, Cluster
 from typed import Typed
@@ -298,7 +298,7 @@ async def test_clients_get_the_error_and_older_ones_its_base_class(monkeypatch: 
 
         with pytest.raises(MemoryLimitError):
             await asyncio.to_thread(put_from_a_thread)
-        monkeypatch.setattr("aioraft.objects._remote.from_node", lambda error: error)
+        monkeypatch.setattr("aioraft._log._remote.from_node", lambda error: error)
         monkeypatch.delattr("aioraft._errors.MemoryLimitError")
         with pytest.raises(aioraft.NotCommittedError, match="max_state_bytes"):
             await keys.put("a", VALUE)

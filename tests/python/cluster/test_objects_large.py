@@ -10,8 +10,9 @@ from typing import Any
 import pytest
 
 import aioraft
-from aioraft._replay import ReplayCheck
-from aioraft.objects import Dict, List, Objects, _staged_snapshot
+from aioraft._replica import _staged_snapshot
+from aioraft._replica._replay import ReplayCheck
+from aioraft.objects import Dict, List, Objects
 from aioraft.testing import TEST_CONFIG, Cluster
 
 pytestmark = pytest.mark.asyncio

@@ -12,7 +12,8 @@ from typing import Any
 import pytest
 
 import aioraft
-from aioraft import _core, _replay
+from aioraft import _core
+from aioraft._replica import _replay
 from aioraft.objects import Dict
 from banks import FORMER, POISON, Ledger, bank_class, checks_are_stored
 from machines import Adder, Kept

@@ -11,7 +11,7 @@ import pytest
 import pytest_asyncio
 
 import aioraft
-from aioraft._loops import Worker
+from aioraft._background._loops import Worker
 from aioraft.coordination._shards import Share
 from aioraft.testing import Cluster
 from beside import beside

@@ -15,9 +15,9 @@ import pytest_asyncio
 import aioraft
 import aioraft.sync
 from aioraft._cli._serve_settings import read_settings
+from aioraft._cluster._forgotten import finish_setting_aside, is_retired
+from aioraft._cluster._settings import make_config, parse_environment
 from aioraft._core import AdminClient, recorded
-from aioraft._forgotten import finish_setting_aside, is_retired
-from aioraft._settings import make_config, parse_environment
 from aioraft.objects import Counter
 from sites import CONFIG, Site, open_site, voters
 from waiting import until

@@ -12,9 +12,9 @@ import pytest
 import pytest_asyncio
 
 import aioraft
-from aioraft._outcomes import DeclinedError
+from aioraft._log._remote_wait import RemoteWait
+from aioraft._wire._outcomes import DeclinedError
 from aioraft.objects import Dict, Objects, Queue, _turns, _waiting, wait_until, watch_query
-from aioraft.objects._remote_wait import RemoteWait
 from aioraft.testing import Cluster
 from beside import beside
 from processes import DEADLINE_S

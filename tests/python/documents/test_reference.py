@@ -11,8 +11,8 @@ import pytest
 
 import aioraft
 import reference
+from aioraft._cluster._settings import SECTIONS, parse_environment
 from aioraft._field_docs import explain_fields
-from aioraft._settings import SECTIONS, parse_environment
 
 
 @pytest.mark.parametrize("page", reference.PAGES)

@@ -21,8 +21,8 @@ from aioraft._cli import main
 from aioraft._cli._command import ExitStatus as Status
 from aioraft._cli._content import records
 from aioraft._cli._import import _Line
+from aioraft._log._remote import Remote
 from aioraft.objects import Counter, Dict, List, Map, Objects, Queue, Set
-from aioraft.objects._remote import Remote
 from aioraft.testing.plugin import RaftCluster
 from documents import blocks
 from machines import Kept

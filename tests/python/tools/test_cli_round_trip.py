@@ -13,9 +13,9 @@ import pytest
 import make_archive
 from aioraft._cli._command import ExitStatus as Status
 from aioraft._cli._export import _BackupObjects
-from aioraft._snapshots import OBJECTS_MAGIC
+from aioraft._codec._values import decoder, encoder
+from aioraft._replica._snapshots import OBJECTS_MAGIC
 from aioraft.objects import Counter, Dict, List, Map, Objects, Queue, Set
-from aioraft.objects._values import decoder, encoder
 from aioraft.testing.plugin import RaftCluster
 from replicas import alone, snapshot
 from typed import Typed

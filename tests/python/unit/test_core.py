@@ -21,7 +21,7 @@ import pytest
 
 import aioraft
 from aioraft._core import Core
-from aioraft._status import from_core
+from aioraft._wire._status import from_core
 from core_help import (
     DEADLINE,
     LOOPS,

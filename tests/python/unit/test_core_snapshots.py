@@ -22,7 +22,7 @@ import pytest
 
 import aioraft
 from aioraft._core import Core
-from aioraft._entries import Commits
+from aioraft._wire._entries import Commits
 from core_help import (
     DEADLINE,
     LOOPS,

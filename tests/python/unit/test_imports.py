@@ -44,7 +44,7 @@ def test_no_modules_import_each_other_in_a_circle() -> None:
             elif isinstance(node, ast.ImportFrom):
                 base = importlib.util.resolve_name("." * node.level + (node.module or ""), package)
                 graph[module] |= {name if (name := f"{base}.{it.name}") in graph else base for it in node.names}
-    assert "aioraft._calls" in graph["aioraft._node"]
+    assert "aioraft._cluster._calls" in graph["aioraft._cluster._node"]
     graphlib.TopologicalSorter(graph).prepare()  # its error names a circle
 
 
@@ -54,6 +54,8 @@ def test_the_import_loads_neither_asyncio_nor_anything_else_that_takes_long() ->
         "aioraft",
         "aioraft._core",
         "aioraft._core._raw",
+        "aioraft._former",
+        "aioraft._former.modules",
         "aioraft._importing",
         "atexit",
         "types",
@@ -63,7 +65,7 @@ def test_the_import_loads_neither_asyncio_nor_anything_else_that_takes_long() ->
 def test_pytest_loads_no_node_where_no_test_uses_one() -> None:
     found = loaded_by("import aioraft.testing.plugin", after="import pytest")
     assert not [name for name in found if not name.startswith("aioraft")]
-    assert "aioraft._node" not in found
+    assert "aioraft._cluster._node" not in found
 
 
 @pytest.mark.parametrize("command", ["status", "inspect"])
@@ -72,12 +74,12 @@ def test_a_command_for_operators_loads_neither_a_node_nor_asyncio(command: str) 
     run = f"from aioraft import _cli; _cli.main(['{command}'])"
     found = loaded_by(f"import contextlib\nwith contextlib.suppress(SystemExit): {run}")
     assert {"aioraft._cli", "argparse"} <= set(found)
-    assert not {"asyncio", "aioraft._public", "aioraft._node", "aioraft._client"} & set(found)
+    assert not {"asyncio", "aioraft._public", "aioraft._cluster._node", "aioraft._cluster._client"} & set(found)
 
 
 def test_a_node_loads_no_third_party_package() -> None:
     found = loaded_by("import aioraft; aioraft.Node")
-    assert {"aioraft._node", "asyncio"} <= set(found)
+    assert {"aioraft._cluster._node", "asyncio"} <= set(found)
     assert not {"aiohttp", "argparse", "cronsim", "msgspec", "prometheus_client", "pytest", "rich"} & set(found)
 
 

@@ -14,10 +14,10 @@ import pydantic
 import pytest
 
 import aioraft
-from aioraft._entries import OBJECT, TIME
-from aioraft._snapshots import OBJECTS_MAGIC
+from aioraft._codec._values import decoder, encoder
+from aioraft._replica._snapshots import OBJECTS_MAGIC
+from aioraft._wire._entries import OBJECT, TIME
 from aioraft.objects import Dict, Map, Objects, ObjectsMismatch, Queue, Set, Table
-from aioraft.objects._values import decoder, encoder
 from records import BOLT, Item, doubled, migrated, record
 from replicas import snapshot
 

@@ -11,7 +11,8 @@ from typing import Any
 
 import pytest
 
-from aioraft.objects import Dict, List, Objects, Queue, Table, _staged_snapshot
+from aioraft._replica import _staged_snapshot
+from aioraft.objects import Dict, List, Objects, Queue, Table
 from heap import kept_bytes
 from replicas import Replicas, alone, snapshot
 

@@ -10,9 +10,9 @@ import pydantic
 import pytest
 
 import aioraft
-from aioraft._entries import OBJECT, TIME
+from aioraft._codec._values import decoder, encoder
+from aioraft._wire._entries import OBJECT, TIME
 from aioraft.objects import Dict, Objects, ObjectsMismatch
-from aioraft.objects._values import decoder, encoder
 from records import Item, doubled, migrated, record
 from replicas import snapshot
 

@@ -19,8 +19,8 @@ import pydantic
 import pytest
 
 import aioraft
+from aioraft._codec._values import decoder, encoder, form, writer
 from aioraft.objects import Dict, Job, Local, Map, Objects, Queue, Table
-from aioraft.objects._values import decoder, encoder, form, writer
 from replicas import alone
 
 T = TypeVar("T")

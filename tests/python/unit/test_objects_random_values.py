@@ -17,9 +17,9 @@ import msgspec
 import pydantic
 import pytest
 
+from aioraft._codec._hints import field_names, setter_of, style_of
+from aioraft._codec._values import checked_decoder, writer
 from aioraft.objects import Dict
-from aioraft.objects._hints import field_names, setter_of, style_of
-from aioraft.objects._values import checked_decoder, writer
 from replicas import alone
 
 Kind = enum.StrEnum("Kind", "MAIL REPORT")

@@ -14,8 +14,8 @@ import pytest
 import pytest_asyncio
 
 import aioraft
+from aioraft._wire._headers import command_header
 from aioraft.objects import Counter, Dict, Job, List, Map, Objects, Queue, Set, _waiting
-from aioraft.objects._headers import command_header
 from aioraft.objects._table import Table
 from aioraft.testing import Cluster
 from replicas import Replicas, alone, snapshot

@@ -14,13 +14,13 @@ import pydantic
 import pytest
 
 import aioraft
+from aioraft._codec._composite import Reading
+from aioraft._codec._losses import losses
+from aioraft._codec._shapes import shape_of
+from aioraft._codec._values import decoder, encoder, writer
+from aioraft._replica._digests import ObjectDigests
 from aioraft.objects import Dict, List, Map, Objects, Table
-from aioraft.objects._composite import Reading
-from aioraft.objects._digests import ObjectDigests
-from aioraft.objects._losses import losses
 from aioraft.objects._methods import Methods
-from aioraft.objects._shapes import shape_of
-from aioraft.objects._values import decoder, encoder, writer
 from replicas import alone, snapshot
 
 AT = datetime.datetime.fromisoformat("2027-01-01T00:30:00+09:00")

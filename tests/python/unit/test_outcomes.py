@@ -1,4 +1,4 @@
-"""aioraft._outcomes: how nodes encode results and exceptions for clients, and how clients decode them."""
+"""aioraft._wire._outcomes: how nodes encode results and exceptions for clients, and how clients decode them."""
 
 from __future__ import annotations
 
@@ -8,8 +8,8 @@ from typing import Any
 import pytest
 
 import aioraft
-from aioraft import _outcomes
-from aioraft._entries import OBJECT
+from aioraft._wire import _outcomes
+from aioraft._wire._entries import OBJECT
 from machines import Adder
 
 

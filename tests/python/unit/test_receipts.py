@@ -5,9 +5,9 @@ import random
 
 import pytest
 
-from aioraft.objects._transactions._ledger import SavedLedger
-from aioraft.objects._transactions._receipts import Receipts
-from aioraft.objects._transactions._records import Key, Receipt, digest_key
+from aioraft._replica._ledger import SavedLedger
+from aioraft._replica._receipts import Receipts
+from aioraft._wire._transactions import Key, Receipt, digest_key
 
 MARK, OTHER = b"callbody", b"elsebody"
 

@@ -12,7 +12,8 @@ import pytest
 
 import aioraft
 import aioraft.sync
-from aioraft import _node, coordination, objects
+from aioraft import coordination, objects
+from aioraft._cluster import _node
 from aioraft.sync import _names as _objects
 from aioraft.sync import _wrapping
 

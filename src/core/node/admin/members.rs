@@ -17,7 +17,7 @@ use crate::node::{Node, Replica, Routes};
 /// A request to join with this key and no address only asks whether that id was removed. Its identity is a founder's,
 /// which tells clusters of one name apart. It needs no majority and no operator's rights, and older releases refuse it.
 const FORMER_ID_KEY: &str = "former_id";
-/// The answer if so. `python/aioraft/_forgotten.py` looks for these words.
+/// The answer if so. `python/aioraft/_cluster/_forgotten.py` looks for these words.
 const WAS_REMOVED: &str = "this id is retired";
 /// A request to join with this key and no address only says that the member of this id, whose address is the request's
 /// name, has a cluster (rule M5).

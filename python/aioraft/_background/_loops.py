@@ -1,0 +1,218 @@
+"""`Loops`: the background loops of a node or client, such as `Queue.consume`, and how they end.
+
+A loop repeats a *step* in one or several tasks, its `Worker`s. A step waits for something to do, and calls the
+application's *handler*. Neither an outage nor an exception of the handler ends the loop.
+"""
+
+from __future__ import annotations
+
+import asyncio
+import contextlib
+import logging
+import sys
+import time
+from collections.abc import Awaitable, Callable, Generator, Iterable
+from typing import Any, Final
+
+from .._errors import ConfigError, FatalError, NodeClosedError, RaftError, WrongLoopError
+from .._runtime._pacing import acted_for
+from .._wire._metrics import TaskMetrics
+from .._wire._moved import CopyMovedError
+from ._rejoining import Rejoining
+from ._supervisor import Handler, HandlerCall, HandlerCounts
+
+__all__ = ["Loops", "Worker", "is_passing", "retry_delay_s"]
+
+_DELAY_FIRST_S: Final = 0.1
+_DELAY_MAX_S: Final = 5.0
+
+_WORK_SHARE: Final = 0.5
+_CLEAN_UP_SHARE: Final = 0.1
+_THREAD_SHARE: Final = 0.4
+"""The shares of `Config.close_timeout` for work under way, and then for the end of a task, or of a thread."""
+
+_log: Final = logging.getLogger("aioraft.tasks")
+
+
+def retry_delay_s(failures: int, first_s: float = _DELAY_FIRST_S, max_s: float = _DELAY_MAX_S) -> float:
+    """Return the pause after this many failures in a row. It doubles with each."""
+    return min(max_s, first_s * 2.0 ** min(max(failures - 1, 0), 64))
+
+
+def is_passing(error: RaftError) -> bool:
+    """Whether the call that has raised `error` may succeed later."""
+    lasting = (FatalError, NodeClosedError, ConfigError, WrongLoopError)
+    return isinstance(error, CopyMovedError) or not isinstance(error, lasting)
+
+
+def _shielded_from_anyio() -> contextlib.AbstractContextManager[object]:
+    """A cancel scope of anyio repeats its cancellation at each await, which is not meant as a second one."""
+    anyio = sys.modules.get("anyio")
+    return contextlib.nullcontext() if anyio is None else anyio.CancelScope(shield=True)
+
+
+class Worker:
+    """One task of a loop. When the loop is stopped, the task is cancelled at once, unless it is `working`."""
+
+    def __init__(self, loops: Loops, what: str, group: int, step: Callable[[Worker], Awaitable[object]]) -> None:
+        self._loops = loops
+        self.what = what
+        self.group = group
+        self.is_stopping = False
+        self.is_working = False
+        self.is_cancelled = self._is_on_thread = False
+        self._pauses = 0
+        self._resumed_at = 0.0
+        self.task = asyncio.create_task(self._repeat(step), name=f"aioraft: {what}")
+
+    async def _repeat(self, step: Callable[[Worker], Awaitable[object]]) -> None:
+        while not self.is_stopping:
+            try:
+                await self._step_through_removal(step)
+            except NodeClosedError:
+                return
+            except RaftError as error:
+                if not is_passing(error):
+                    raise
+                _log.warning("%s tries again: %s", self.what, error, extra={"aioraft": {"task": self.what}})
+                await self.pause()
+            except Exception:  # such as an item that this build cannot decode
+                self._loops.handlers.failures += 1
+                _log.exception("%s has failed, and goes on", self.what, extra={"aioraft": {"task": self.what}})
+                await self.pause()
+
+    async def _step_through_removal(self, step: Callable[[Worker], Awaitable[object]]) -> None:
+        rejoining = self._loops.rejoining
+        count = rejoining.count
+        try:
+            await step(self)
+        except (FatalError, NodeClosedError):
+            if self.is_stopping or not await rejoining.mends(count):
+                raise
+
+    async def call(self, handler: Handler, argument: object, is_lost: Callable[[], bool]) -> bool:
+        """See `HandlerCall.run`."""
+        self._is_on_thread = handler.is_on_thread
+        return await HandlerCall(self._loops.handlers, self.what, handler, is_lost).run(argument)
+
+    @property
+    def may_still_finish(self) -> bool:
+        """Whether its work goes on after a cancellation, because that cannot interrupt a thread."""
+        return self.is_working and self._is_on_thread
+
+    @contextlib.contextmanager
+    def working(self) -> Generator[None, None, None]:
+        """Mark work that may finish when the loop is stopped. The step must return after it."""
+        self.is_working = True
+        try:
+            yield
+        finally:
+            self.is_working = False
+
+    async def pause(self) -> None:
+        """Wait before another attempt. The pauses grow while they follow each other closely."""
+        if not self.is_stopping:
+            self._pauses = 1 if time.monotonic() > self._resumed_at + _DELAY_MAX_S else self._pauses + 1
+            await asyncio.sleep(retry_delay_s(self._pauses))
+            self._resumed_at = time.monotonic()
+
+    def stop(self) -> None:
+        if not self.is_stopping and not self.is_working and self.task not in acted_for():
+            self.cancel(f"{self.what} is stopped")
+        self.is_stopping = True
+
+    def cancel(self, reason: str) -> None:
+        if not self.is_cancelled:
+            self.is_cancelled = True
+            self.task.cancel(reason)
+
+
+class Loops:
+    """The loops of one node or client, in all its groups."""
+
+    def __init__(self, close_timeout: float) -> None:
+        self.close_timeout = close_timeout
+        self.workers: set[Worker] = set()
+        self.is_closing = False
+        self.closing_s = 0.0
+        """How much of `Config.close_timeout` the loops have used."""
+        self.handlers = HandlerCounts()
+        self.rejoining = Rejoining()
+        self.ended: list[str] = []
+        """The names of the application's `tasks=` that have ended before their node."""
+        self.addresses: list[str] = []
+        """Those that a client was given. `aioraft.testing` finds the clients of a cluster by them."""
+        self.test_time: Any = None  # a node's `ClusterTime`, set by aioraft.testing
+
+    async def run(
+        self, what: str, group: int, step: Callable[[Worker], Awaitable[object]], concurrency: int = 1
+    ) -> None:
+        """Repeat `step` in `concurrency` tasks, until this call is cancelled, or the node or the group is closed.
+
+        `what` names the loop in the log. A step that raises a passing error is repeated after a pause.
+        """
+        if self.is_closing:
+            raise NodeClosedError(f"{what} was not started: its node or client is closed", False)
+        workers = [Worker(self, what, group, step) for _ in range(concurrency)]
+        tasks = [worker.task for worker in workers]
+        self.workers.update(workers)
+        try:
+            await asyncio.wait(tasks, return_when=asyncio.FIRST_COMPLETED)
+        finally:
+            try:
+                with _shielded_from_anyio():
+                    await self._stop(workers)
+                    await asyncio.wait(tasks)
+            finally:
+                self.workers.difference_update(workers)
+                errors = [task.exception() for task in tasks if task.done() and not task.cancelled()]
+        for error in errors:
+            if error is not None:
+                raise error
+
+    async def close(self) -> None:
+        """Stop all loops, while their node still works and holds its locks. Without loops, this does not yield."""
+        if any(worker.task.get_loop() is not asyncio.get_running_loop() for worker in list(self.workers)):
+            raise WrongLoopError("this node or client runs in another event loop: close it from that loop")
+        self.is_closing, began = True, time.monotonic()
+        if self.workers:
+            await self._stop(self.workers)
+            self.closing_s = min(self.close_timeout, self.closing_s + time.monotonic() - began)
+
+    async def close_group(self, group: int) -> None:
+        await self._stop(worker for worker in self.workers if worker.group == group)
+
+    async def _stop(self, workers: Iterable[Worker]) -> None:
+        """Let work under way finish, and cancel what takes too long. If this is cancelled, so is the work."""
+        tasks: dict[asyncio.Task[None], Worker] = {}
+        for worker in workers:
+            worker.stop()
+            if not worker.task.done() and worker.task not in acted_for():  # a handler may close its node
+                tasks[worker.task] = worker
+        if not tasks:
+            return
+        try:
+            await asyncio.wait(tasks, timeout=self.close_timeout * _WORK_SHARE)
+        finally:
+            for worker in tasks.values():
+                worker.cancel("its time to finish is over")
+        share = _THREAD_SHARE if any(worker.may_still_finish for worker in tasks.values()) else _CLEAN_UP_SHARE
+        await asyncio.wait(tasks, timeout=self.close_timeout * share)
+
+    def metrics(self) -> TaskMetrics:
+        """May be called from any thread."""
+        counts = self.handlers
+        return TaskMetrics(
+            running=len(self.workers),
+            failures=counts.failures,
+            hangs=counts.hangs,
+            lost=len(counts.lost),
+            ended=len(self.ended),
+        )
+
+    def why_not_ready(self) -> str | None:
+        if lost := next(iter(self.handlers.lost.values()), None):
+            return f"a handler of {lost} still runs after its work was lost: see the log of aioraft.tasks"
+        if self.ended:
+            return f"the task {self.ended[0]} has ended: see the log of aioraft.tasks, and start this process again"
+        return None

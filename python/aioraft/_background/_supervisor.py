@@ -1,0 +1,206 @@
+"""`HandlerCall`: the one way in which a loop runs the application's handler (rule L7).
+
+The handler gets a task and a context of its own, so nothing that it does to them reaches its loop. The loop's task
+keeps the lock or lease until the handler has ended, and passes its own cancellations on.
+"""
+
+from __future__ import annotations
+
+import asyncio
+import contextlib
+import dataclasses
+import inspect
+import logging
+import signal
+import traceback
+from collections.abc import Callable
+from typing import Any, Final
+
+from .._errors import ConfigError, describe_type, safe_repr
+from .._runtime._pacing import Body, act_for
+from ._databases import clean_up_async, has_databases
+
+__all__ = ["Handler", "HandlerCall", "HandlerCounts", "HandlerError", "refuse_unrun", "takes_arguments"]
+
+_GRACE_S: Final = 1.0
+"""From the first cancellation of lost work to the second. It may run beside its successor meanwhile."""
+
+_CLEAN_GRACE_S: Final = 5.0
+"""The same while this process still has the lock or lease."""
+
+_REPEAT_S: Final = 0.1
+
+_log: Final = logging.getLogger("aioraft.tasks")
+
+
+class HandlerError(ConfigError):
+    """No call of this handler can do its work. That ends its loop, and uses up no attempt."""
+
+
+def takes_arguments(function: Any, count: int) -> bool:
+    """Whether `function` can be called with this many arguments."""
+    try:
+        with contextlib.suppress(ValueError):  # some builtin functions have no signature
+            inspect.signature(function, follow_wrapped=False).bind(*range(count))
+    except TypeError:
+        return False
+    return True
+
+
+def refuse_unrun(result: object) -> None:
+    """Raise `HandlerError` if a handler has returned work instead of doing it."""
+    if inspect.iscoroutine(result):
+        result.close()
+        raise HandlerError("aioraft.sync runs a plain function: define it without `async` and `await`")
+    if inspect.isgenerator(result) or inspect.isasyncgen(result):
+        raise HandlerError("the handler has returned a generator, whose body does not run: define it without `yield`")
+
+
+class Handler:
+    """A function of the application, with its limits in seconds."""
+
+    def __init__(
+        self, function: Callable[[Any], object], takes: str, time_limit: float | None, hangs_after: float | None = None
+    ) -> None:
+        """Raises `ConfigError`. Without a `time_limit`, a call is reported once it has run for `hangs_after`."""
+        if not takes_arguments(function, 1):
+            raise ConfigError(f"handler = {describe_type(function)}: it must be a function that takes {takes}")
+        if time_limit is not None and not (type(time_limit) in (int, float) and time_limit > 0):
+            raise ConfigError(f"time_limit = {safe_repr(time_limit)}: it must be a number of seconds above 0, or None")
+        self.function = function
+        self.time_limit = time_limit
+        self.hangs_after = time_limit or hangs_after
+        self.is_on_thread = hasattr(function, "runs_on_thread")
+
+
+@dataclasses.dataclass
+class HandlerCounts:
+    """What the handlers of a node or client have done wrong."""
+
+    failures: int = 0
+    hangs: int = 0
+    lost: dict[HandlerCall, str] = dataclasses.field(default_factory=dict["HandlerCall", str])
+    """The calls that go on although their lock or lease has ended, with the names of their loops."""
+
+
+class HandlerCall:
+    def __init__(self, counts: HandlerCounts, what: str, handler: Handler, is_lost: Callable[[], bool]) -> None:
+        """`is_lost` says whether another process may have the work by now."""
+        self._counts, self._what, self._handler, self._is_lost = counts, what, handler, is_lost
+        self._loop = asyncio.get_running_loop()
+        self._body: Body | None = None
+        self._timer: asyncio.TimerHandle | None = None
+        self._stopped_at: float | None = None
+        self._repeats = 0
+        self._hangs = self._is_late = False
+        self.error: BaseException | None = None
+        """What the handler has raised."""
+
+    async def run(self, argument: object) -> bool:
+        """Return whether the handler has returned, once it has ended. A failure is logged and counted.
+
+        If this call is cancelled, so is the handler. Should that return all the same, its work counts as done.
+        """
+        task = self._loop.create_task(self._guard(argument, asyncio.current_task()), name=f"handler of {self._what}")
+        if self._handler.hangs_after is not None:
+            self._timer = self._loop.call_later(self._handler.hangs_after, self._on_overdue)
+        cancelled: asyncio.CancelledError | None = None
+        try:
+            while not task.done():
+                try:
+                    await asyncio.wait([task])
+                except asyncio.CancelledError as error:
+                    cancelled = error
+                    # One without a reason is not aioraft's. An ending event loop cancels the handler itself.
+                    self._stop(str(error), is_cancelled=not error.args and task.cancelling() > 0)
+        finally:
+            if self._timer is not None:
+                self._timer.cancel()
+            self._counts.lost.pop(self, None)
+        self.error = asyncio.CancelledError() if task.cancelled() or task.exception() else task.result()
+        return self.error is None or self._fail(self.error, cancelled)
+
+    async def _guard(self, argument: object, supervisor: asyncio.Task[Any] | None) -> BaseException | None:
+        """Return what the handler has raised. A SystemExit that left this task would end the event loop."""
+        if self._stopped_at is not None:
+            return asyncio.CancelledError()
+        act_for([supervisor])
+        self._body = Body("a handler")
+        try:
+            if not self._handler.is_on_thread and has_databases():
+                await clean_up_async()
+            result = self._handler.function(argument)
+            if inspect.isawaitable(result):
+                result = await result
+            while inspect.iscoroutine(result):  # an `await` is missing after `return`
+                result = await result
+            refuse_unrun(result)
+        except BaseException as error:
+            if _ends_the_process(error):
+                raise
+            return error
+        finally:
+            self._body.leave(None)
+        return None
+
+    def _fail(self, error: BaseException, cancelled: asyncio.CancelledError | None) -> bool:
+        if isinstance(error, HandlerError):
+            raise error
+        if cancelled is None or not isinstance(error, asyncio.CancelledError):
+            self._counts.failures += 1
+            self._report(logging.ERROR, "has failed", error)
+        if cancelled is not None:
+            raise cancelled
+        return False
+
+    def _on_overdue(self) -> None:
+        if self._handler.time_limit is None:
+            self._count_hang(f"has run for {self._handler.hangs_after:g} s: if it may hang, give it a time_limit")
+        else:
+            self._is_late = True
+            self._count_hang(f"has reached its time_limit of {self._handler.time_limit:g} s, and is cancelled")
+            self._stop("the handler has reached its time_limit")
+
+    def _stop(self, reason: str, *, is_cancelled: bool = False) -> None:
+        if self._stopped_at is None:
+            self._stopped_at = self._loop.time()
+            if self._timer is not None:
+                self._timer.cancel()
+            if self._body is not None:
+                if not is_cancelled:
+                    self._body.cancel(reason)
+                self._timer = self._loop.call_later(_GRACE_S, self._insist, self._body.task, self._stopped_at)
+
+    def _insist(self, task: asyncio.Task[Any], stopped_at: float) -> None:
+        """Cancel the handler again and again. It may have caught its cancellation, or an error may have replaced it."""
+        if task.done():
+            return
+        self._timer = self._loop.call_later(_REPEAT_S, self._insist, task, stopped_at)
+        is_lost = self._is_lost()
+        if not (is_lost or self._is_late) and self._loop.time() < stopped_at + _CLEAN_GRACE_S:
+            return
+        if not self._repeats:
+            self._count_hang("has not ended after its cancellation, and is cancelled again")
+        elif is_lost and self not in self._counts.lost:
+            self._counts.lost[self] = self._what
+            self._report(logging.ERROR, "still runs, and another process may have its work: restart this process")
+        self._repeats += 1
+        task.cancel("the handler's time to clean up is over")
+
+    def _count_hang(self, problem: str) -> None:
+        self._counts.hangs += not self._hangs
+        self._hangs = True
+        self._report(logging.WARNING, problem)
+
+    def _report(self, level: int, problem: str, error: BaseException | None = None) -> None:
+        fields = {"aioraft": {"task": self._what}}
+        _log.log(level, "the handler of %s %s", self._what, problem, exc_info=error, extra=fields)
+
+
+def _ends_the_process(error: BaseException) -> bool:
+    """Whether this is no failure of the handler: a signal's handler raises its exception in whatever code runs."""
+    if not isinstance(error, SystemExit):
+        return isinstance(error, KeyboardInterrupt | GeneratorExit)
+    installed = [signal.getsignal(number) for number in signal.valid_signals()]
+    codes = {getattr(getattr(it, "func", it), "__code__", None) for it in installed}
+    return any(frame.f_code in codes for frame, _ in traceback.walk_tb(error.__traceback__))

@@ -1,0 +1,1 @@
+"""Nodes, clients, groups and workers: how they start, find their members, and close."""

@@ -1,0 +1,261 @@
+"""`Client`, with which a process uses a cluster without being one of its nodes; `connect` makes one."""
+
+from __future__ import annotations
+
+import asyncio
+import dataclasses
+import time
+from collections.abc import Callable, Iterable, Mapping
+from typing import TYPE_CHECKING, Any, Final, TypeVar
+
+from .. import _core
+from .._config import Config, check_cluster, check_socket_path, check_timeout, parse_address
+from .._errors import ConfigError, NodeClosedError, RaftError, ReadTimeoutError, safe_repr
+from .._runtime._pacing import Deadline, paced_calls
+from .._transactions._channels import Channel
+from .._wire import _outcomes
+from .._wire._metrics import Metrics
+from ..coordination._holders import check_seconds
+from ..objects._replicated import Replicated
+from ._calls import Calls
+from ._session import Session
+
+__all__ = ["Client", "connect"]
+
+if TYPE_CHECKING:
+    from ._groups import ClientGroups, RemoteGroup
+
+S = TypeVar("S")
+T = TypeVar("T", bound=Replicated)
+
+_UNIX_PREFIX: Final = "unix:"
+_ADDRESS_HINT: Final = "it must be 'host:port' or 'unix:/path/of.sock', or several of them"
+
+
+def connect(
+    addresses: str | Iterable[str],
+    *,
+    objects: Mapping[str, Replicated] | None = None,
+    session_ttl: float = 60.0,
+    cluster: str = "default",
+    config: Config | None = None,
+    timeout: float | None = None,
+) -> Client:
+    """Return a client of the cluster that has nodes at `addresses`. Use it with `async with`.
+
+    ```python
+    async with aioraft.connect("unix:/run/app.sock", timeout=10) as client:
+        left = await client.propose(b'["bolt", 5]')
+    ```
+
+    - `addresses`: one or several addresses of nodes: "host:port" as in their `members`, or "unix:/path" for the
+      `client_socket` of a node on this machine. The client uses the first node that answers, and another one if that
+      fails, so name several.
+    - `objects`: replicated objects by their names, with the same classes as on the nodes. They are optional:
+      `Counter.on(client, "hits")` also returns an object that is not given here.
+    - `session_ttl`: seconds without contact after which the cluster ends the session of this client, 5 or more.
+    - `cluster`: the name of the cluster, as on its nodes.
+    - `config`: the deadlines, limits, `tls` and `release_locks_on_exit`. Other fields have no effect on a client.
+    - `timeout`: seconds after which `async with` raises `ReadTimeoutError` if the client is not connected. Connecting
+      needs a leader. None waits for ever, so scripts and tools should give a timeout. The client logs what it waits
+      for.
+
+    Raises `ConfigError`, and ImportError without msgspec.
+    """
+    return Client(addresses, objects=objects, session_ttl=session_ttl, cluster=cluster, config=config, timeout=timeout)
+
+
+@paced_calls
+class Client(Calls[Any]):
+    """Uses a cluster from a process that is not one of its nodes. Made by `connect`; `Calls` describes its methods.
+
+    The client is connected to one node, called its host, which proposes for it and answers its queries. If the host
+    fails, the client uses another node and all calls continue there: proposals are still applied exactly once, watches
+    and `commits()` continue without a gap, and locks are kept. The client learns the members' addresses from the nodes,
+    so it keeps working if all nodes are replaced, one after another.
+
+    If the client has no contact with the cluster for `session_ttl`, its session ends: pending proposals raise
+    `OutcomeUnknownError`, whose message says so, and locks are lost. The client then continues with a new session.
+
+    The client gets the results of `apply` and `query` as builtin types, such as lists instead of tuples. They are
+    encoded by msgspec: install the extra `client`, on the nodes as well.
+
+    A result can be 127 MiB long. For a longer one, a query raises ValueError, and a proposal raises an `ApplyError`
+    whose cause is that ValueError. The arguments of a query can be 4 MiB longer than the node's
+    `Config.max_entry_bytes`: longer ones raise `ProposalTooLargeError`.
+    """
+
+    def __init__(
+        self,
+        addresses: str | Iterable[str],
+        *,
+        objects: Mapping[str, Replicated] | None = None,
+        session_ttl: float = 60.0,
+        cluster: str = "default",
+        config: Config | None = None,
+        timeout: float | None = None,
+    ) -> None:
+        """See `connect`."""
+        _outcomes.msgpack()  # raises now, not at the first result, if msgspec is missing
+        super().__init__(config)
+        self._addresses = self._loops.addresses = _check_addresses(addresses)
+        self._session_ttl = check_seconds("session_ttl", session_ttl, least=5, most=86_400)
+        self._cluster = check_cluster(cluster)
+        self._timeout = check_timeout(timeout)
+        self._session = Session(
+            self._config, self._cluster, self._session_ttl, {} if objects is None else objects, self._log_id
+        )
+        self._groups: list[ClientGroups[Any]] = []
+
+    async def start(self) -> None:
+        """Connect to a node. `async with` does this.
+
+        While the client reaches no node, it tries again and logs a warning. After the `timeout` of `connect` it raises
+        `ReadTimeoutError`. Raises `ConfigError` if the nodes are of another cluster, or of a version that cannot talk
+        to this one. If the call fails or is cancelled, it leaves nothing open; make a new client then.
+        """
+        if self._closing:
+            raise NodeClosedError(f"{self._display_name} is closed: connect() makes another one")
+        if self._running is not None:
+            raise RaftError(f"{self._display_name} has been started already: start it once, or use `async with` alone")
+        core = self._running = self._session.make_core(self._addresses)
+        try:
+            await self._connect(core)
+            self._address = self._session.attach(core)
+        except BaseException:
+            self._closing = True
+            await self._session.abandon(core)
+            raise
+
+    def _renew(self) -> None:
+        super()._renew()
+        self._loops.addresses = self._addresses
+        former = self._session.remote
+        self._session = Session(self._config, self._cluster, self._session_ttl, {}, self._log_id)
+        self._session.remote.inherit(former)
+        for groups in self._groups:
+            vars(groups).update(vars(type(groups)(self, self._addresses, groups._kind, groups._make)))
+
+    def _start_for_stale_queries(self) -> asyncio.Future[str]:
+        """Begin to connect, and allow stale queries of objects at once: a node answers them without a majority.
+
+        The returned future ends when the client has a session, or cannot get one.
+        """
+        core = self._running = self._session.make_core(self._addresses)
+        started = core.start()
+        started.add_done_callback(lambda done: done.cancelled() or done.exception())
+        self._session.attach(core)
+        return started
+
+    async def _connect(self, core: _core.Core) -> None:
+        try:
+            async with asyncio.timeout(self._timeout):
+                await core.start()
+        except TimeoutError as error:
+            raise ReadTimeoutError(
+                f"{self._display_name} was not connected within {self._timeout:g} s: "
+                f"{core.obstacle or 'no node has answered'}"
+            ) from error
+
+    async def aclose(self) -> None:
+        """Release locks, let pending calls end, and close the session, so that others can take the locks at once.
+
+        The code under locks, elections and ticks is cancelled, and has half of `Config.close_timeout` to end. If it
+        runs longer, its lock stays held until its `ttl` is over, or a node sees this process exit
+        (`Config.release_locks_on_exit`). Calls that are still pending after the whole timeout raise `NodeClosedError`;
+        calls to groups do so after half of it. `aclose` may be called again. If it is cancelled, it stops waiting, but
+        the client closes. For a task that holds a lock itself, see `Node.aclose`.
+        """
+        own_locks, began = self._release_own_locks(), time.monotonic()
+        self._session.remote.has_ended = True
+        try:
+            await self._loops.close()
+            self._has_left_groups = True
+            if self._groups:
+                from ._groups import close_all
+
+                own_locks += await close_all(self._open_groups())
+        except BaseException:  # the client closes even if this call is cancelled
+            self._close_core(self._config.close_timeout)
+            raise
+        closed = await self._begin_to_close(time.monotonic() - began)
+        if closed is not None:
+            await closed
+        self._raise_if_lost(own_locks)
+
+    def _open_groups(self) -> list[RemoteGroup[Any]]:
+        return [group for groups in self._groups for group in groups._connections.all_open()]
+
+    @property
+    def id(self) -> int:
+        """The id of the client's session, as in `Leader.id`. It changes when the session expires."""
+        return self.status().id
+
+    @property
+    def objects(self) -> Mapping[str, Replicated]:
+        """The replicated objects that were used so far, by their names."""
+        return self._session.remote.targets
+
+    def groups(self, kind: str, make: Callable[[], S]) -> ClientGroups[S]:
+        """Return the groups of this kind, as with `Node.groups`.
+
+        ```python
+        rooms = client.groups("rooms", Room)
+        lobby = await rooms.open("lobby")
+        await lobby.state.say("hello")
+        ```
+
+        `make` is the same as on the nodes, and determines the class of `Group.state`. The data stays on the nodes.
+        Another call with the same arguments returns the same object, with its connections. Raises `ConfigError`.
+        """
+        from ._groups import ClientGroups  # needed only by programs with groups
+
+        for groups in self._groups:
+            if (groups._kind, groups._make) == (kind, make):
+                return groups
+        created = ClientGroups(self, self._addresses, kind, make)
+        self._groups.append(created)
+        return created
+
+    def metrics(self) -> Metrics:
+        """Return counters and measurements of this client's calls. Otherwise as `Node.metrics`."""
+        # Metrics of peers are for nodes only. A client's `status` has peers just to show which node the client uses.
+        return dataclasses.replace(super().metrics(), peers=())
+
+    def __repr__(self) -> str:
+        return f"<aioraft.Client of {self._cluster!r}: {self._repr_state()}>"
+
+    @property
+    def _display_name(self) -> str:
+        return f"the client of {' and '.join(self._addresses)}"
+
+    async def _key_lifetime(self, deadline: Deadline) -> float:
+        return await self._channel().key_lifetime(deadline)
+
+    def _channel(self) -> Channel:
+        if self._session.channel is None:
+            raise self._not_running_error()
+        return self._session.channel
+
+    def _find_object(self, kind: type[T], name: str) -> Replicated:
+        return self._session.remote.find(kind, name)
+
+    async def _query(self, question: bytes, seconds: float | None, *, stale: bool) -> Any:
+        return await self._session.query(self._running_core(), question, seconds, stale=stale)
+
+
+def _check_addresses(addresses: str | Iterable[str]) -> list[str]:
+    is_single = isinstance(addresses, str) or not isinstance(addresses, Iterable)
+    checked = [_check_address(address) for address in ([addresses] if is_single else addresses)]
+    if not checked:
+        raise ConfigError(f"addresses = {safe_repr(addresses)}: {_ADDRESS_HINT}")
+    return checked
+
+
+def _check_address(address: object) -> str:
+    if not isinstance(address, str) or address.startswith("/"):
+        raise ConfigError(f"addresses = {safe_repr(address)}: {_ADDRESS_HINT}")
+    if address.startswith(_UNIX_PREFIX):
+        return _UNIX_PREFIX + check_socket_path("the address after 'unix:'", address.removeprefix(_UNIX_PREFIX))
+    parse_address("addresses", address)
+    return address

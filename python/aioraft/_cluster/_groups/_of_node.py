@@ -1,0 +1,438 @@
+"""`Groups`: a node's groups of one kind. `NodeGroups` has all kinds, and follows the cluster's table of groups."""
+
+from __future__ import annotations
+
+import asyncio
+import contextlib
+import functools
+import logging
+from collections.abc import Callable, Iterator
+from typing import TYPE_CHECKING, Any, Final, Generic, TypeVar
+
+from ... import _core
+from ..._config import DEFAULT_TIMEOUT, Timeout, check_text, is_utf8, resolve_timeout
+from ..._errors import (
+    AppliedWithoutResultError,
+    ConfigError,
+    FatalError,
+    NodeClosedError,
+    safe_repr,
+)
+from ..._replica._compared_machine import ComparedMachine
+from ..._replica._comparison import StateComparison
+from ..._replica._objects import Objects
+from ..._runtime._pacing import JobQueue, paced_calls
+from ..._state_machine import has_batch, has_snapshot
+from ..._wire._metrics import GroupMetrics
+from ..._wire._status import ORDERS, GroupInfo, GroupOrder, group_info_from_core
+from ...coordination._holders import Leftovers
+from ._copy import LocalGroup
+from ._group import Group, HomeNode, make_state
+from ._handle import Handle
+from ._remote import Connections, RemoteGroup, close_all
+from ._table import check_group_id, outcome_timeout, remove_group
+
+if TYPE_CHECKING:
+    from ..._core import Core
+    from ..._replica._replay import ReplayCheck
+
+__all__ = ["Groups", "NodeGroups", "check_kind"]
+
+S = TypeVar("S")
+
+_REPLICAS_MAX: Final = 64
+
+_SESSION_TTL_S: Final = 60.0
+"""The time to live of a node's session with a remote group. No lease in that group may be longer."""
+
+_log = logging.getLogger("aioraft.groups")
+
+
+@paced_calls
+class Groups(Generic[S]):
+    """The groups of one kind on a node, by their names. Made by `Node.groups`."""
+
+    def __init__(self, node_groups: NodeGroups, kind: str, make: Callable[[], S], replicas: int) -> None:
+        """See `Node.groups`."""
+        self._node_groups = node_groups
+        self._kind = kind
+        self._make = make
+        self._replicas = replicas
+        self._routes = node_groups.routes
+        self._connections = Connections(node_groups.node, _SESSION_TTL_S, kind, make)
+        self._open: dict[str, LocalGroup[S]] = {}
+        self._handles: dict[str, Handle[S]] = {}
+        self._uninitialized_ids: dict[str, int] = {}
+        """The ids of groups whose state is not made yet, by their names. States are made a few at a time, because a
+        node may start with thousands of groups."""
+        self._failed: dict[str, Exception] = {}
+
+    async def open(self, name: str, *, timeout: Timeout = DEFAULT_TIMEOUT) -> Group[S]:
+        """Return the group called `name`. If there is none, create it.
+
+        Any number of processes may call this at the same time: the group is created once.
+
+        If this node has no copy of the group, the result uses the copies of other nodes. Connecting to them needs the
+        group's leader. The result stays usable when copies move.
+
+        `timeout`: seconds, by default `Config.propose_timeout`; None waits for ever.
+
+        Raises:
+        - `ConfigError`: the name is not valid, there are too many groups (10,000), or `make` has raised.
+        - `OutcomeUnknownError` (also a TimeoutError): the deadline passed; the group may be created. Call `open` again.
+        - `NotCommittedError`: this would be the cluster's first group, and a member runs a release without groups.
+        - `FatalError`: the node has stopped, or the replay of its copy gives another state than it had.
+        - `NodeClosedError`.
+        """
+        self._check_name(name)
+        seconds = resolve_timeout(timeout, self._node_groups.node.config.propose_timeout)
+        again = f"{self._kind} {name!r} may still be created: call open() again"
+        async with outcome_timeout(seconds, again, lambda: self._connections.obstacle(name)):
+            while True:
+                core = self._node_groups.core  # raises if the node has ended, also for a group that exists
+                if self._replicas:
+                    await self._node_groups.catch_up()
+                if (group := await self._find(name)) is not None:
+                    if (replay := group._nearest._replay) is not None and not replay.is_passed:
+                        await _wait_for_replay(replay)
+                    return group
+                if (error := self._failed.get(name)) is not None:
+                    cause = error.__cause__ or error
+                    raise ConfigError(f"{self._kind} {name!r} has no state on this node: {error}") from cause
+                with contextlib.suppress(AppliedWithoutResultError):
+                    check_group_id(await core.create(self._kind, name, self._replicas))
+
+    async def remove(self, name: str, *, force: bool = False, timeout: Timeout = DEFAULT_TIMEOUT) -> None:
+        """Remove the group called `name` with its whole state, on all nodes. Does nothing if there is none.
+
+        Once this returns, no later call to the group succeeds, on any node. That needs a majority of the group's
+        copies. Pending calls to it raise `FatalError`. On another node, `open` may still return the removed group for a
+        moment. Its calls raise `FatalError`: call `open` again.
+
+        A later `open` creates a new group without any state. Its indexes and fencing tokens are higher than those of
+        the removed group. A lock that was held at the removal stays taken until its `ttl` has passed.
+
+        `force`: do not wait for the group's majority, because it is lost for good. Copies that are only cut off go on
+        acknowledging writes, which are lost, and granting locks that a new group of this name grants too. Locks that
+        were held are free in the new group at once.
+
+        `timeout`: seconds, by default `Config.propose_timeout`; None waits for ever.
+
+        Raises:
+        - `OutcomeUnknownError` (also a TimeoutError): the deadline passed. The group may still be removed, as soon as
+          it has a majority again.
+        - `NotCommittedError`: the members that it names must be upgraded first.
+        - `ConfigError`, `NodeClosedError`, `FatalError`.
+        """
+        self._check_name(name)
+        seconds = resolve_timeout(timeout, self._node_groups.node.config.propose_timeout)
+        await remove_group(self._node_groups.core, self._kind, name, seconds, force=force)
+
+    def __getitem__(self, name: str) -> Group[S]:
+        """Return the group called `name`. Raises KeyError if this node has no copy of it."""
+        if (group := self._get(name)) is None or group._copy is None:
+            raise KeyError(name)
+        return group
+
+    def __iter__(self) -> Iterator[str]:
+        """Iterate over the names of all groups of this kind that this node knows."""
+        return iter([name for _, name, _ in self._routes.of_kind(self._kind) if name not in self._failed])
+
+    def __len__(self) -> int:
+        return max(0, self._routes.count(self._kind) - len(self._failed))  # another thread may see a removal half done
+
+    def __contains__(self, name: object) -> bool:
+        if not isinstance(name, str) or not is_utf8(name) or name in self._failed:
+            return False
+        return self._routes.route(self._kind, name) is not None
+
+    def __repr__(self) -> str:
+        return f"<aioraft.Groups {self._kind!r}: {len(self)}>"
+
+    def _check_name(self, name: object) -> None:
+        check_text("the name of a group", name)
+
+    def _get(self, name: str) -> Handle[S] | None:
+        """Return the handle of a group, unless that needs a new connection."""
+        self._make_state(name)
+        if (handle := self._handles.get(name)) is not None and handle.is_open:
+            return handle
+        return self._new_handle(self._open[name]) if name in self._open else None
+
+    def _new_handle(self, route: LocalGroup[S] | RemoteGroup[S]) -> Handle[S]:
+        handle = self._handles[route.name] = Handle(self._node_groups.node, self, route)
+        handle._on_change()
+        return handle
+
+    async def _find(self, name: str) -> Handle[S] | None:
+        """Return the handle of a group, or None if there is no such group."""
+        if (route := self._routes.route(self._kind, name)) is None:
+            return None
+        group_id, is_remote, is_here_first = route
+        if (handle := self._get(name)) is not None or not is_remote:
+            return handle
+        remote = await self._connections.get(name, group_id, self._addresses(is_here_first))
+        if remote is None or self._routes.name_of(remote.group_id) is None:
+            return None
+        handle = self._handles.get(name)
+        return handle if handle is not None and handle.is_open else self._new_handle(remote)
+
+    def _staying_copy(self, handle: Group[S]) -> LocalGroup[S] | None:
+        """Return this node's copy of a handle's group, unless it is moving away."""
+        route, copy = self._routes.route(self._kind, handle.name), self._open.get(handle.name)
+        stays = route is not None and route[:2] == (handle._group_id, False)
+        return copy if stays and copy is not None and not copy.has_moved else None
+
+    def _session_for(self, handle: Group[S]) -> RemoteGroup[S]:
+        """Return a session in a handle's group. Its calls wait until it is connected."""
+        route = self._routes.route(self._kind, handle.name)
+        if route is None or route[0] != handle._group_id:
+            raise FatalError("the group was removed, with its state", False)
+        return self._connections.get_at_once(handle.name, handle._group_id, self._addresses(route[2]))
+
+    def _on_change(self, name: str) -> None:
+        if (handle := self._handles.get(name)) is not None and handle.is_open:
+            handle._on_change()
+
+    def _addresses(self, is_here_first: bool) -> list[str]:
+        node = self._node_groups.node
+        addresses = [peer.address for peer in node.status().peers]
+        if is_here_first and (own := node.members().get(node.id)) is not None:
+            addresses.insert(0, own.address)
+        return [address for address in addresses if address]
+
+    def _add_copy(self, group_id: int, name: str) -> Callable[[], None]:
+        """Record that this node has got a copy of a group. Return the job that makes its state."""
+        self._uninitialized_ids[name] = group_id
+        return functools.partial(self._make_state, name)
+
+    def _all_open(self) -> list[Group[S]]:
+        return [*self._open.values(), *self._remote()]
+
+    def _remote(self) -> list[RemoteGroup[S]]:
+        return self._connections.all_open()
+
+    def _make_state(self, name: str) -> None:
+        """Make the state of a group, unless that was done."""
+        group_id = self._uninitialized_ids.pop(name, None)
+        if group_id is None:
+            return
+        try:
+            group = LocalGroup(self._node_groups, group_id, self._kind, name, make_state(self._make))
+            self._open[name] = self._node_groups.start(group, group_id)
+            self._on_change(name)
+        except (NodeClosedError, FatalError):
+            pass  # the node has ended: its next call raises the error
+        except Exception as error:
+            self._failed[name] = error
+            _log.exception("%s %r has no state on this node: %s", self._kind, name, error)
+
+    def _forget(self, name: str) -> None:
+        if self._open.pop(name, None) is not None and self._node_groups.copies is not None:
+            self._node_groups.copies.forget_group(f"{self._kind}/{name}")
+        self._uninitialized_ids.pop(name, None)
+        self._failed.pop(name, None)
+
+
+class NodeGroups:
+    """All groups of a node, of all kinds."""
+
+    def __init__(self, node: HomeNode) -> None:
+        self.node = node
+        self._core: _core.Groups | None = None
+        self._slices: JobQueue | None = None
+        self._kinds: dict[str, Groups[Any]] = {}
+        self.routes = _core.GroupRoutes()
+        """This node's view of the cluster's table of groups."""
+        self.leftovers: dict[int, Leftovers] = {}
+        """For the groups in which this node has used locks, by their ids."""
+        self._has_caught_up = False
+        self.copies: StateComparison | None = None
+        """The comparison of the node's own state, once the node starts."""
+        self.before_start: Callable[[object], None] | None = None
+        """Gets the state machine of each copy. Set by `aioraft.testing`."""
+
+    def attach(self, core: Core) -> None:
+        """Called by the node once it runs."""
+        self._core = _core.Groups(core)
+        self._slices = JobQueue(asyncio.get_running_loop())
+        self._core.follow(self._on_group_changed, self._on_rebuilt)
+        for kind, groups in self._kinds.items():
+            self._core.offer(kind, groups._replicas)
+
+    @property
+    def core(self) -> _core.Groups:
+        self.node._running_core()
+        if self._core is None:
+            raise self.node._not_running_error()
+        return self._core
+
+    async def catch_up(self) -> None:
+        """Wait until this node's table of groups is current; only the first call waits. Otherwise `open` could return a
+        copy that moved to another node while this one was down, and calls to that copy would fail.
+        """
+        if not self._has_caught_up:
+            await self.node._core.read_barrier(None)
+            self._has_caught_up = True
+
+    def of_kind(self, kind: str, make: Callable[[], S], replicas: int | None) -> Groups[S]:
+        """See `Node.groups`."""
+        check_kind(kind, make, replicas)
+        if kind in self._kinds:
+            raise ConfigError(f"groups({kind!r}) was called before: reuse what that call returned")
+        groups = self._kinds[kind] = Groups(self, kind, make, replicas or 0)
+        if self._core is not None:
+            with contextlib.suppress(NodeClosedError, FatalError):
+                self._core.offer(kind, groups._replicas)
+        known = self.routes.of_kind(kind)
+        self._make_states([groups._add_copy(group_id, name) for group_id, name, has_copy in known if has_copy])
+        return groups
+
+    def inherit(self, former: NodeGroups) -> None:
+        """Take over the `Groups` of a closed node, which the application still has, without their copies."""
+        self._kinds = dict(former._kinds)
+        for kind, groups in self._kinds.items():
+            vars(groups).update(vars(Groups(self, kind, groups._make, groups._replicas)))
+
+    def handles(self) -> list[Handle[Any]]:
+        """Return those that the application has not closed."""
+        return [it for groups in self._kinds.values() for it in groups._handles.values() if not it._route._closing]
+
+    def continue_handles(self, handles: list[Handle[Any]]) -> None:
+        """Make the `handles` of a removed node usable, once it has joined anew and caught up."""
+        for handle in handles:
+            with contextlib.suppress(FatalError):  # the group was removed meanwhile
+                handle._continue_on_new_member()
+                # If the application has opened the group again by now, the former handle stays with its session.
+                if self._kinds[handle.kind]._handles.setdefault(handle.name, handle) is handle:
+                    handle._on_change()
+
+    def start(self, group: LocalGroup[S], group_id: int) -> LocalGroup[S]:
+        """Start this node's copy of `group`: its state applies the log."""
+        machine = group._state_machine
+        if self.before_start is not None:
+            self.before_start(machine)
+        compared = machine if isinstance(machine, Objects) else ComparedMachine(machine)
+        vars(compared)["key_lifetime"] = self.node.config.key_lifetime  # for `_outcomes.ask`
+        if self.copies is not None:
+            compared.copies.begin_group(f"{group.kind}/{group.name}", self.copies)
+        group._replay = compared.replay = self.node._new_replay_check(compared, machine, f"{group.kind}/{group.name}")
+        core = group._running = self.core.open(
+            group_id,
+            group._display_name,
+            compared,
+            has_batch(machine),
+            has_snapshot(machine),
+        )
+        group._address = self.node.address
+        if group._replay is not None:
+            group._replay.attach(core)
+        if isinstance(machine, Objects):
+            machine.attach(group, core)
+        compared.copies.attach(core)
+        return group
+
+    async def list_groups(
+        self, kind: str | None, search: str, order: GroupOrder, limit: int
+    ) -> tuple[list[GroupInfo], int]:
+        """See `Node.list_groups`. Also return how many groups match, regardless of `limit`."""
+        if kind is not None:
+            check_text("kind", kind)
+        if search != "":
+            check_text("search", search)
+        if order not in ORDERS:
+            raise ConfigError(f"order = {safe_repr(order)}: it must be 'name', 'size' or 'rate'")
+        if not isinstance(limit, int) or isinstance(limit, bool) or not 1 <= limit <= 1_000_000:
+            raise ConfigError(f"limit = {safe_repr(limit)}: it must be a whole number from 1 to 1000000")
+        rows, total = await self.core.table(kind or "", search, order, limit)
+        return [group_info_from_core(row, self.node.id) for row in rows], total
+
+    def leftovers_of(self, group_id: int) -> Leftovers:
+        numbers_for_copy = functools.partial(self.routes.claims_for_copy, group_id)
+        return self.leftovers.setdefault(group_id, Leftovers(numbers_for_copy))
+
+    def is_on_all_nodes(self, kind: str) -> bool:
+        return not self._kinds[kind]._replicas
+
+    def why_stopped(self, group_id: int) -> str | None:
+        """Return why this node's copy of a group has stopped, if it has."""
+        group = self._copy_of(group_id) if 0 <= group_id < 2**64 else None  # a client has sent the id
+        error = None if group is None else group._core.stopped
+        return None if error is None else f"on node {self.node.id}, {error}"
+
+    def metrics(self) -> tuple[GroupMetrics, ...]:
+        """Return the metrics for each kind of group. Any thread may call this."""
+
+        def metrics_of(groups: Groups[Any]) -> GroupMetrics:
+            led = sum(group._leads() for group in list(groups._open.values()))
+            return GroupMetrics(kind=groups._kind, known=len(groups), led=led)
+
+        return tuple(metrics_of(groups) for groups in list(self._kinds.values()))
+
+    def __iter__(self) -> Iterator[Group[Any]]:
+        """Iterate over the groups that this node uses."""
+        return iter([group for groups in self._kinds.values() for group in groups._all_open()])
+
+    async def close_remote(self) -> list[str]:
+        """End the connections to groups on other nodes; return the calling task's locks that are lost as a result."""
+        remote = [group for groups in self._kinds.values() for group in groups._remote()]
+        if not remote:
+            return []
+
+        return await close_all(remote)
+
+    def _make_states(self, jobs: list[Callable[[], None]]) -> None:
+        if self._slices is not None:
+            self._slices.add(jobs)
+
+    def _on_group_changed(
+        self, group_id: int, kind: str | None, name: str | None, has_copy: bool, is_leaving: bool
+    ) -> None:
+        """Called by the core when a group was created or removed, or when its copy moves here or away."""
+        if kind is None or name is None:
+            self.leftovers.pop(group_id, None)
+            if (removed := self.routes.remove(group_id)) is not None and removed[0] in self._kinds:
+                self._kinds[removed[0]]._forget(removed[1])
+                self._kinds[removed[0]]._handles.pop(removed[1], None)
+            return
+        must_open = self.routes.record(group_id, kind, name, has_copy, is_leaving)
+        if (groups := self._kinds.get(kind)) is None:
+            return
+        if must_open:
+            self._make_states([groups._add_copy(group_id, name)])
+        elif must_open is not None:
+            groups._forget(name)
+        groups._on_change(name)
+
+    def _on_rebuilt(self, group_id: int) -> None:
+        """Called by the core when a failed copy has got the state of a healthy one (rule G9)."""
+        if (copy := self._copy_of(group_id)) is not None and copy.can_be_rebuilt:
+            _log.warning("this node's failed copy of %s continues with the state of a healthy one", copy._display_name)
+            groups = self._kinds[copy.kind]
+            groups._forget(copy.name)
+            self._make_states([groups._add_copy(group_id, copy.name)])
+
+    def _copy_of(self, group_id: int) -> LocalGroup[Any] | None:
+        found = self.routes.name_of(group_id)
+        return self._kinds[found[0]]._open.get(found[1]) if found is not None and found[0] in self._kinds else None
+
+
+async def _wait_for_replay(replay: ReplayCheck) -> None:
+    """Raise `FatalError` if the replay gives another state. If the copy ends for another reason, its calls say so."""
+    try:
+        await replay.wait()
+    except FatalError:
+        if replay.has_failed:
+            raise
+
+
+def check_kind(kind: str, make: Callable[[], object], replicas: int | None) -> None:
+    """Raise `ConfigError` for wrong arguments of `Node.groups`."""
+    check_text("kind", kind)
+    if not callable(make):
+        raise ConfigError(f"make = {safe_repr(make)}: it must return the state of a new group, as a class does")
+    if replicas is not None and (type(replicas) is not int or not 1 <= replicas <= _REPLICAS_MAX):
+        raise ConfigError(
+            f"replicas = {safe_repr(replicas)}: it must be a whole number from 1 to {_REPLICAS_MAX}, or None for a "
+            "copy on every node"
+        )

@@ -1,0 +1,277 @@
+"""`RemoteGroup`: a group of which this process has no copy. Nodes that have one propose its commands and answer its
+queries.
+"""
+
+from __future__ import annotations
+
+import asyncio
+import contextlib
+import time
+from collections.abc import Callable, Mapping
+from typing import TYPE_CHECKING, Any, Final, Generic, Never, TypeVar
+from weakref import WeakValueDictionary
+
+from ..._errors import (
+    ConfigError,
+    FatalError,
+    LockLostError,
+    NodeClosedError,
+    RaftError,
+    SnapshotError,
+)
+from ..._replica._objects import Objects
+from ..._runtime._pacing import Deadline, paced_calls
+from ..._transactions._channels import Channel
+from ..._wire._entries import OBJECT
+from ..._wire._outcomes import WHY_STOPPED, msgpack
+from ...objects._replicated import UNATTACHED, Replicated
+from .._calls import ReplicaCalls
+from .._session import Session
+from ._group import STATE, Group, Home, check_state, make_state
+
+if TYPE_CHECKING:
+    from ..._core import Core
+    from .._changes import MemberInfo
+
+__all__ = ["Connections", "RemoteGroup", "close_all"]
+
+S = TypeVar("S")
+T = TypeVar("T", bound=Replicated)
+
+_OBSTACLE_POLL_S: Final = 0.1
+"""How often a connection that is not established yet checks why."""
+
+_SWEEP_THRESHOLD_MIN: Final = 16
+"""`Connections._sweep` looks for ended connections only if there are at least this many."""
+
+
+@paced_calls
+class RemoteGroup(Group[S]):
+    """A group of which this process has no copy, or only one that is moving away."""
+
+    def __init__(
+        self,
+        home: Home,
+        session_ttl: float,
+        kind: str,
+        name: str,
+        group_id: int,
+        state: S,
+        forget: Callable[[RemoteGroup[S]], None],
+    ) -> None:
+        """The group uses the thread and credentials of `home`, a node or client. It calls `forget` when it closes."""
+        super().__init__(home, group_id, kind, name, state)
+        self._home = home
+        self._session_ttl = session_ttl  # the session's end frees all its locks, so no lease may be longer
+        self._forget = forget
+        self.obstacle: str | None = None
+        """Why `connect` has not ended, if a copy of the group has stopped."""
+        objects: Mapping[str, Replicated] = {STATE: state} if isinstance(state, Replicated) else {}
+        if isinstance(state, Objects):
+            objects = state.targets
+            for target in objects.values():
+                target._home = UNATTACHED  # they belong to the session instead
+        self._session = Session(self._config, self._cluster, session_ttl, objects, self._log_id)
+
+    async def connect(self, addresses: list[str]) -> None:
+        """Open a session in the group, on one of the nodes at `addresses`."""
+        core = self._make_core(addresses)
+        try:
+            await self._start(core)
+            self._address = self._session.attach(core)
+        except BaseException:
+            self._closing = True
+            await self._session.abandon(core)
+            raise
+
+    def begin_to_connect(self, addresses: list[str]) -> None:
+        """As `connect`, without waiting: calls wait for the session instead, and raise its errors."""
+        core = self._make_core(addresses)
+        core.start().cancel()
+        self._address = self._session.attach(core)
+
+    def _make_core(self, addresses: list[str]) -> Core:
+        self._running = self._session.make_core(addresses, (self._home._core, self._group_id, self._display_name))
+        return self._running
+
+    async def _start(self, core: Core) -> None:
+        """Wait for the session. Meanwhile find out whether it waits for copies that have stopped."""
+        asking = asyncio.create_task(self._find_obstacle(core))
+        try:
+            await core.start()
+        finally:
+            asking.cancel()
+
+    async def _find_obstacle(self, core: Core) -> None:
+        while True:
+            await asyncio.sleep(_OBSTACLE_POLL_S)
+            if "has stopped" in (core.obstacle or ""):
+                self.obstacle = core.obstacle
+                if not isinstance(self._home, ReplicaCalls):
+                    with contextlib.suppress(RaftError, ValueError):  # the first release does not know the question
+                        question = WHY_STOPPED + b"%d" % self._group_id
+                        _, answer = await self._home._core.query(question, OBJECT, True, None)
+                        self.obstacle = msgpack().decode(answer) or self.obstacle
+                return
+
+    @property
+    def is_open(self) -> bool:
+        return self._running is not None and self._running.stopped is None and not self._closing
+
+    async def aclose(self) -> None:
+        """Release locks, let pending calls end, and close the session. `open` connects again."""
+        began = time.monotonic()
+        try:
+            await self._loops.close_group(self._group_id)
+        finally:
+            await self._close(time.monotonic() - began)
+
+    async def close_with_home(self) -> None:
+        """Close as `aclose` does, within half of `Config.close_timeout`. The node or client needs the other half."""
+        self._is_process_ending = self._home._is_process_ending
+        await self._close((self._config.close_timeout + self._loops.closing_s) / 2)
+
+    async def _close(self, spent_s: float) -> None:
+        own_locks = self._release_own_locks()
+        self._forget(self)
+        closed = await self._begin_to_close(spent_s)
+        if closed is not None:
+            await closed
+        self._raise_if_lost(own_locks)
+
+    @property
+    def state(self) -> S:
+        if not isinstance(self._state, Replicated):
+            raise self._no_copy_error("state")
+        return self._state
+
+    @property
+    def state_machine(self) -> Never:
+        raise self._no_copy_error("state_machine")
+
+    @property
+    def group_id(self) -> int:
+        """The id of the group in its cluster."""
+        return self._group_id
+
+    @property
+    def objects(self) -> Mapping[str, Replicated]:
+        return self._session.remote.targets
+
+    @property
+    def id(self) -> int:
+        """The id of this process's session in the group."""
+        return self.status().id
+
+    def members(self) -> dict[int, MemberInfo]:
+        raise self._no_copy_error("members()")
+
+    async def snapshot(self, *, timeout: float | None = None) -> int:
+        self._running_core()
+        raise SnapshotError(f"this process has no copy of {self._display_name}: call snapshot() on a node that has one")
+
+    def _no_copy_error(self, what: str) -> ConfigError:
+        return ConfigError(
+            f"{what}: this process has no copy of {self._display_name}; call query(), or ask a node that has one"
+        )
+
+    async def _key_lifetime(self, deadline: Deadline) -> float:
+        return await self._channel().key_lifetime(deadline)
+
+    def _channel(self) -> Channel:
+        if self._session.channel is None:
+            raise self._not_running_error()
+        return self._session.channel
+
+    def _find_object(self, kind: type[T], name: str) -> Replicated:
+        return self._session.remote.find(kind, name)
+
+    async def _query(self, question: bytes, seconds: float | None, *, stale: bool) -> Any:
+        return await self._session.query(self._running_core(), question, seconds, stale=stale)
+
+
+class Connections(Generic[S]):
+    """The connections of a node or client to the remote groups of one kind."""
+
+    def __init__(self, home: Home, session_ttl: float, kind: str, make: Callable[[], S]) -> None:
+        """The connections use the thread and credentials of `home`, a node or client."""
+        self._home = home
+        self._ttl = session_ttl
+        self._kind = kind
+        self._make = make
+        self._open: dict[str, RemoteGroup[S]] = {}
+        self._opening: WeakValueDictionary[str, asyncio.Lock] = WeakValueDictionary()
+        self._sweep_at = _SWEEP_THRESHOLD_MIN
+        self._obstacles: dict[str, str] = {}
+
+    def obstacle(self, name: str) -> str | None:
+        """Return why the last attempt to connect to a group was given up, if a copy had stopped."""
+        return self._obstacles.get(name)
+
+    def get_open(self, name: str) -> RemoteGroup[S] | None:
+        """Return the group of this name if there is a connection to it."""
+        group = self._open.get(name)
+        if group is not None and not group.is_open:
+            self.forget(group)
+            return None
+        return group
+
+    def forget(self, group: RemoteGroup[S]) -> None:
+        if self._open.get(group.name) is group:
+            del self._open[group.name]
+
+    async def get(self, name: str, group_id: int, addresses: list[str]) -> RemoteGroup[S] | None:
+        """Return a connection to the group `name`, or None if the group was removed.
+
+        An open connection is used again unless its group's id is lower than `group_id`.
+        """
+        async with self._opening.setdefault(name, asyncio.Lock()):
+            group = self.get_open(name)
+            if group is None or group.group_id < group_id:  # a lower id belongs to a removed or lost group
+                group = self._new(name, group_id)
+                self._obstacles.pop(name, None)
+                try:
+                    await group.connect(addresses)
+                except FatalError:
+                    self._home._running_core()  # raises if it was the node or client that has ended
+                    return None
+                except asyncio.CancelledError:
+                    if group.obstacle is not None:
+                        self._obstacles[name] = f"{group._display_name} cannot be used: {group.obstacle}"
+                    raise
+                if self._home._has_left_groups:  # nothing else would end this session, or release its locks
+                    await group.close_with_home()
+                    raise NodeClosedError(f"{group._display_name} cannot be opened: its node or client is closing")
+                self._sweep()
+                self._open[name] = group
+            return group
+
+    def get_at_once(self, name: str, group_id: int, addresses: list[str]) -> RemoteGroup[S]:
+        """As `get`, but the result may still be connecting."""
+        group = self.get_open(name)
+        if group is None or group.group_id != group_id:
+            group = self._new(name, group_id)
+            group.begin_to_connect(addresses)
+            self._sweep()
+            self._open[name] = group
+        return group
+
+    def _new(self, name: str, group_id: int) -> RemoteGroup[S]:
+        state = make_state(self._make)
+        check_state(state)
+        return RemoteGroup(self._home, self._ttl, self._kind, name, group_id, state, self.forget)
+
+    def _sweep(self) -> None:
+        """Forget ended connections, such as to removed groups, each time the number of connections has doubled."""
+        if len(self._open) >= self._sweep_at:
+            self._open = {group.name: group for group in self.all_open()}
+            self._sweep_at = max(2 * len(self._open), _SWEEP_THRESHOLD_MIN)
+
+    def all_open(self) -> list[RemoteGroup[S]]:
+        return [group for group in self._open.values() if group.is_open]
+
+
+async def close_all(groups: list[RemoteGroup[Any]]) -> list[str]:
+    """Close connections before the node or client ends; return the calling task's locks that are lost as a result."""
+    results = await asyncio.gather(*(group.close_with_home() for group in groups), return_exceptions=True)
+    return [str(error) for error in results if isinstance(error, LockLostError)]

@@ -1,0 +1,676 @@
+"""`Node`: one member of a cluster."""
+
+from __future__ import annotations
+
+import asyncio
+import contextlib
+import dataclasses
+import functools
+import os
+import shutil
+import socket
+import time
+import weakref
+from collections.abc import Callable, Iterable, Mapping, Sequence
+from typing import Any, Never, Required, TypeVar, Unpack, overload
+
+from .._config import Config, check_cluster, check_data_dir, check_id, check_members, check_reachable, check_socket_path
+from .._core import Core, Faults
+from .._errors import ConfigError, NodeClosedError, RaftError, RemovedError, WrongLoopError
+from .._memory import Budget, fit_to_memory
+from .._replica._blueprint import Blueprint
+from .._replica._compared_machine import ComparedMachine
+from .._replica._objects import Objects
+from .._replica._replay import CheckSchedule, ReplayCheck
+from .._runtime._pacing import paced_calls
+from .._state_machine import (
+    StateMachine,
+    claim,
+    has_batch,
+    has_make_durable,
+    has_snapshot,
+    is_durable,
+    read_durable_applied,
+)
+from .._wire._metrics import Metrics
+from .._wire._status import GroupInfo, GroupOrder
+from ..objects._replicated import Replicated
+from ._calls import ReplicaCalls, wait_uninterrupted
+from ._changes import ChangesMembers, check_metadata
+from ._groups import Group, Groups, NodeGroups
+from ._policy import PolicySettings, check_policy, hand_over
+from ._start import (
+    Place,
+    Seeds,
+    bind,
+    check_listen,
+    check_seeds,
+    founder_count,
+    log_listening,
+    log_memory_storage,
+    log_no_compaction,
+    warn_of_missing_members,
+)
+from ._workers import Worker
+
+__all__ = ["Node"]
+
+R = TypeVar("R")
+S = TypeVar("S")
+
+
+class _Settings(PolicySettings, total=False):
+    """Arguments of every `Node`, except its state machine and those that identify it."""
+
+    data_dir: Required[str | os.PathLike[str] | None]
+    objects: Mapping[str, Replicated] | None
+    listen: str | socket.socket | None
+    advertise: str | None
+    client_socket: str | os.PathLike[str] | None
+    metadata: Mapping[str, str] | None
+    cluster: str
+    config: Config | None
+
+
+class _ById(_Settings):
+    id: int
+    members: Mapping[int, str]
+
+
+class _ByName(_Settings):
+    name: str
+    seeds: Sequence[str]
+    bootstrap_expect: int
+
+
+class _OnlyById(_ById, total=False):
+    name: None
+    seeds: None
+    bootstrap_expect: None
+
+
+class _OnlyByName(_ByName, total=False):
+    id: None
+    members: None
+
+
+class _JoinSettings(_Settings, total=False):
+    name: Required[str]
+    seeds: Required[Sequence[str]]
+    bootstrap_expect: int | None
+
+
+@paced_calls
+class Node(ReplicaCalls[R], ChangesMembers):
+    """One member of a cluster, inside this process. `R` is what its state machine's `apply` returns.
+
+    ```python
+    async with aioraft.Node(id=1, members=members, data_dir="data", state_machine=Stock()) as node:
+        left = await node.propose(b'["bolt", 5]')
+    ```
+
+    A `Node` can be started only once. Consensus runs on a separate thread and does not wait for the event loop.
+
+    More methods are described in the base classes: `Calls` has those that a `Client` has too, `ReplicaCalls` those that
+    need a copy of the log, `ChangesMembers` those that change the members of the cluster, and `CoordinationCalls` has
+    locks, elections and timers.
+    """
+
+    @overload
+    def __init__(self, *, state_machine: StateMachine[R], **settings: Unpack[_OnlyById]) -> None: ...
+    @overload
+    def __init__(self, *, state_machine: StateMachine[R], **settings: Unpack[_OnlyByName]) -> None: ...
+    @overload
+    def __init__(self: Node[Never], *, state_machine: None = ..., **settings: Unpack[_OnlyById]) -> None: ...
+    @overload
+    def __init__(self: Node[Never], *, state_machine: None = ..., **settings: Unpack[_OnlyByName]) -> None: ...
+    def __init__(
+        self,
+        *,
+        id: int | None = None,
+        members: Mapping[int, str] | None = None,
+        name: str | None = None,
+        seeds: Sequence[str] | None = None,
+        bootstrap_expect: int | None = None,
+        data_dir: str | os.PathLike[str] | None,
+        state_machine: StateMachine[R] | None = None,
+        objects: Mapping[str, Replicated] | None = None,
+        listen: str | socket.socket | None = None,
+        advertise: str | None = None,
+        client_socket: str | os.PathLike[str] | None = None,
+        metadata: Mapping[str, str] | None = None,
+        voters: int | None = None,
+        zone: str | None = None,
+        priority: int | None = None,
+        forget_after: float | None = None,
+        cluster: str = "default",
+        config: Config | None = None,
+    ) -> None:
+        """Check the arguments; nothing is opened before `start`. Raises `ConfigError`.
+
+        A node needs `id` and `members`, or else `name`, `seeds` and `bootstrap_expect`: `join` describes these three.
+
+        - `id`: this node's key in `members`. Never use an id with a second data directory, even if the first is lost.
+        - `members`: the address, "host:port", of every member by its id. The first nodes of a cluster need the same
+          `members`. Later the log records the members, and the addresses given here are tried as well. Listing more
+          nodes adds none, and logs a warning. A new node for an existing cluster lists itself and existing members, and
+          waits until it is added (`add_learner`). Host names are resolved again at each reconnect. In a test with one
+          node, port 0 lets the system choose.
+        - `data_dir`: a directory for this node only, created if it is missing. None keeps the log in memory, for tests
+          and demos: when the node stops, its data is lost. The other members then refuse its id, because it no longer
+          knows its votes and what it has acknowledged.
+        - `state_machine`: a new instance, for this node only. Leave it out if you use only replicated objects, locks,
+          elections and timers. Then install `aioraft[objects]`.
+        - `objects`: replicated objects by their names, the same on all nodes: see `Replicated`.
+        - `listen`: where to accept connections, if not at the node's address in `members`: "host:port" (port 0 lets
+          the system choose), or a bound TCP socket, which the node takes over and closes.
+        - `advertise`: the address under which other nodes reach this one, if not the one in `members`.
+        - `client_socket`: the path of a Unix socket for clients on this machine, which use
+          `aioraft.connect("unix:/its/path")`. Processes of the same user can connect, and those of the directory's
+          group if the directory has the set-group-ID bit.
+        - `metadata`: facts about this node, such as `{"http": "http://10.0.0.1:8080"}`, which `status()` and
+          `members()` return on all nodes. The node publishes these facts at its start, and again whenever another
+          node has changed them. With None, only `update_member` changes them. 4 KiB at most.
+        - `voters`: the cluster keeps this many voters. Its other members follow, and replace a voter that closes or
+          stays away (docs/scaling.md). The same on all nodes.
+        - `zone`: where this node runs. Voters, and the copies of each group, are spread over zones.
+        - `priority`: the healthy voter with the highest one leads; 1 by default. With 0 a node only votes. With
+          `voters`, higher priorities get the votes first.
+        - `forget_after`: seconds after which an unreachable member is removed; a voter only if it has been replaced.
+          The same on all nodes.
+        - `cluster`: the name of the cluster. Nodes of another cluster are refused.
+        """
+        super().__init__(config)
+        if self._config.tls is not None and self._config.tls.cert is None:
+            raise ConfigError("Config.tls has no cert: a node needs a certificate, so give TLS both cert= and key=")
+        if advertise is not None:
+            check_reachable("advertise", advertise)
+        self._cluster = check_cluster(cluster)
+        self._data_dir = check_data_dir(data_dir)
+        self._seeds: Seeds | None = None
+        self._discovery: asyncio.Task[Place] | None = None
+        if name is None and seeds is None and bootstrap_expect is None:
+            if id is None and members is None:
+                raise ConfigError(
+                    "a node needs id= and members=, or else name=, seeds= and bootstrap_expect=, with which it gets "
+                    "its id automatically"
+                )
+            self._id = check_id("id", id)
+            self._members = check_members(self._id, {} if members is None else members)
+            own_address = self._members[self._id]
+        elif id is None and members is None:
+            self._seeds = check_seeds(
+                name, seeds, bootstrap_expect, advertise=advertise, listen=listen, cluster=cluster, config=self._config
+            )
+            self._id, self._members = 0, {}  # set by `_start_core`
+            own_address = advertise = self._seeds.advertise
+        else:
+            raise ConfigError(
+                "id= and members= name the nodes of a cluster by hand; name=, seeds= and bootstrap_expect= assign ids "
+                "automatically: give the one or the other"
+            )
+        self._listen = check_listen(own_address if listen is None else listen)
+        self._advertise = advertise
+        self._client_socket = None if client_socket is None else check_socket_path("client_socket", client_socket)
+        self._metadata = check_metadata(metadata)
+        is_seed = self._seeds is not None and self._seeds.is_seed
+        if policy := check_policy(
+            metadata, voters=voters, zone=zone, priority=priority, forget_after=forget_after, is_seed=is_seed
+        ):
+            self._metadata = check_metadata({**(metadata or {}), **policy})
+        self._hands_over = voters is not None
+        self._leaves = self._leaves_on_close = self._config.leave_on_close and not is_seed
+        self._joins_anew = voters is not None or forget_after is not None or self._leaves_on_close
+        if self._metadata is not None and self._seeds is not None:
+            if "name" in self._metadata:
+                raise ConfigError('the key "name" in metadata is reserved for the value of name=: leave it out')
+            check_metadata({**self._metadata, "name": self._seeds.name})  # the size limit includes the name
+        self._is_starting = False
+        self._checks: CheckSchedule | None = None
+        self._members_check: asyncio.Task[None] | None = None
+        self._reminders: asyncio.Task[None] | None = None
+        self._event_loop: asyncio.AbstractEventLoop | None = None  # for aioraft.testing
+        self._is_memory_meant = False  # set by aioraft.testing
+        self._faults: Faults | None = None  # set by aioraft.testing
+        self._blueprint = Blueprint(objects or {}) if state_machine is None else None
+        if objects is None and state_machine is not None:
+            self._state_machine: StateMachine[R] = state_machine
+        else:
+            self._state_machine = Objects(objects or {}, state_machine)
+        self._groups = NodeGroups(self)
+        self._budget: Budget | None = None
+        if state_machine is not None:
+            claim(state_machine)  # last, so that the state machine stays usable after a wrong argument
+
+    @overload
+    @classmethod
+    def join(cls, *, state_machine: StateMachine[S], **settings: Unpack[_JoinSettings]) -> Node[S]: ...
+    @overload
+    @classmethod
+    def join(cls, *, state_machine: None = ..., **settings: Unpack[_JoinSettings]) -> Node[Never]: ...
+    @classmethod
+    def join(
+        cls, *, name: str, seeds: Sequence[str], bootstrap_expect: int | None = None, **settings: Any
+    ) -> Node[Any]:
+        """Return a node that gets its id from the cluster. All nodes can have the same arguments, except their names.
+
+        ```python
+        async with aioraft.Node.join(name=hostname, seeds=seeds, data_dir="data", state_machine=Stock()) as node: ...
+        ```
+
+        - `name`: the name of this node, such as its pod's. If `data_dir` belongs to a member, the node continues as
+          that member. Otherwise it asks the seeds, and the cluster gives it an id, and a vote once it has caught up.
+          The cluster then removes a former member of the same name, assuming that its disk is lost.
+        - `seeds`: addresses to ask, the same on all nodes, in the same order. Use stable host names, such as those of
+          pods, not IP addresses that change.
+        - `bootstrap_expect`: if there is no cluster yet, the first `bootstrap_expect` seeds form it once they are all
+          connected. They may restart meanwhile. Use 1 only for trials: a node that has lost its disk and reaches no
+          other one would found a second cluster. The default is 3. With a single seed and no `bootstrap_expect`, the
+          node only joins, and the seed may be a DNS name for all members. `Config.join_only` forbids founding.
+        - `advertise`: the address under which other nodes reach this one. By default it is the seed whose host name, or
+          the first label of it, is `name`.
+
+        The other arguments are those of `Node`. Raises `ConfigError`.
+        """
+        settings["bootstrap_expect"] = founder_count(seeds, bootstrap_expect)
+        return cls(name=name, seeds=seeds, **settings)
+
+    @staticmethod
+    def from_env(
+        *,
+        objects: Mapping[str, Replicated] | None = None,
+        state_machine: Callable[[], StateMachine[Any]] | None = None,
+    ) -> Worker:
+        """Return this process's access to the machine's node, which environment variables describe (docs/workers.md).
+
+        ```python
+        node = aioraft.Node.from_env(objects={"flags": flags})
+        app = FastAPI(lifespan=aioraft.asgi.lifespan(node))
+        ```
+
+        Without variables the node is alone, on loopback, with its data in `aioraft-data/app`. The variables are those
+        of `aioraft serve`, such as AIORAFT_SERVE_NODE_SEEDS. Any number of processes may run this code: see `Worker`.
+
+        - `objects`: as for `Node`. The node gets its own instances, made with the same arguments.
+        - `state_machine`: a class, or a function that returns a new state machine.
+
+        Nothing is opened before `start`. Raises `ConfigError`, also for a misspelt variable.
+        """
+        return Worker(Node, objects=objects, state_machine=state_machine)
+
+    # Start and end
+
+    def _renew(self) -> None:
+        if self._blueprint is None:  # the application's state machine cannot be reset, as `start` will say
+            return
+        super()._renew()
+        self._leaves = self._leaves_on_close
+        self._reset_state(self._blueprint)
+
+    def _reset_state(self, blueprint: Blueprint) -> None:
+        self._state_machine = objects = Objects(blueprint.reset())
+        objects.log = self._log_id
+        former, self._groups = self._groups, NodeGroups(self)
+        self._groups.inherit(former)
+        self._budget = self._checks = self._replay = None
+
+    async def start(self) -> None:
+        """Open the log, replay it, and listen. Returns when the node listens; `ready` waits for a leader.
+
+        A node with a `name` asks the seeds until it is a member of the cluster, and `start` returns only when the node
+        knows the leader. Limit that with `asyncio.timeout`.
+
+        Raises `ConfigError` if the address is not available; if other machines can reach it and neither `Config.tls`
+        nor `Config.insecure` is set; if a file of `TLS` is wrong; or if the data directory is in use, or belongs to
+        another node or to a cluster of another name. Raises `FatalError` if the log cannot be opened or written, or if
+        its replay gives another state than the node had (docs/changing-code.md). If it fails or is cancelled, it leaves
+        nothing open. Call it again if only the address was not available or the seeds did not answer; otherwise create
+        a new Node with a new state machine.
+        """
+        if self._closing:
+            raise NodeClosedError(f"{self._display_name} is closed: make a new Node with a fresh state machine")
+        if self._is_starting or self._running is not None:
+            raise RaftError(f"{self._display_name} has been started already: start it once, or use `async with` alone")
+        self._is_starting = True
+        try:
+            bound = await bind(self._listen, insecure=self._config.insecure or self._config.tls is not None)
+            try:
+                if self._seeds is None:
+                    await self._start_core(bound, None)
+                else:
+                    await self._start_from_seeds(bound, self._seeds)
+            finally:
+                bound.close()  # the core listens on a duplicate
+        finally:
+            self._is_starting = False
+        log_listening(self._id, self._cluster, self.address, insecure=self._config.insecure)
+        if self._data_dir is None:
+            log_memory_storage(self._id, is_meant=self._is_memory_meant)
+        if not has_snapshot(self._state_machine):
+            log_no_compaction(self._id)
+        if self._seeds is None and not self._members.keys() <= self.members().keys():
+            check = warn_of_missing_members(self._core, self._id, self._members, self.members)
+            self._members_check = asyncio.create_task(check)  # it ends with the node, at the latest
+        if self._seeds is not None and not self._closing:
+            self._reminders = asyncio.create_task(self._seeds.remind_founders(weakref.WeakMethod(self.status)))
+        if self._joins_anew and self._seeds is not None and self._blueprint is not None and not self._closing:
+            self._loops.rejoining.watch(self._core, functools.partial(self._join_anew, self._seeds, self._blueprint))
+
+    @property
+    def _can_join_anew(self) -> bool:
+        """A state machine that stores its own state cannot begin again with an empty log."""
+        return self._joins_anew and self._seeds is not None and not is_durable(self._state_machine)
+
+    async def _join_anew(self, seeds: Seeds, blueprint: Blueprint) -> Core:
+        """Continue as a new member, with the objects, groups and loops that the application holds."""
+        handles: list[Any] = []
+        while True:
+            seeds.also_ask(it.address for it in self.members().values())
+            await self._core.close(0)
+            if self._checks is not None:
+                self._checks.close(0)
+            await seeds.give_up_place(self._data_dir)
+            with await bind(self.address, insecure=True) as bound:  # `start` has checked the address
+                place = await self._discover_place(seeds)
+                handles += self._groups.handles()
+                if self._held is not None:
+                    self._held.current, self._held = self._claims, None
+                self._reset_state(blueprint)
+                await self._start_core(bound, place)
+            with contextlib.suppress(RemovedError):
+                await self._groups.catch_up()
+                self._groups.continue_handles(handles)
+                return self._core
+
+    async def wait_stopped(self) -> None:
+        """As `Calls.wait_stopped`. A removed node that joins anew (docs/scaling.md) has not stopped."""
+        rejoining = self._loops.rejoining
+        while rejoining.failure is None:
+            count = rejoining.count
+            try:
+                return await super().wait_stopped()
+            except RemovedError:
+                try:
+                    if not await rejoining.mends(count) and rejoining.failure is None:
+                        raise
+                except NodeClosedError:
+                    return None
+        raise RemovedError(f"this node was removed, and cannot join anew: {rejoining.failure}") from rejoining.failure
+
+    async def _start_from_seeds(self, bound: socket.socket, seeds: Seeds) -> None:
+        """Find the `Place` of a node with a `name`, which is its id and initial members, and start the core with it."""
+        place = await self._discover_place(seeds)
+        try:
+            await self._start_core(bound, place)
+            # A node that has lost its disk may have started as a founder (an initial member) again, and find only now
+            # that its cluster exists. It then joins as a new member.
+            try:
+                new_place = await seeds.wait_for_leader_or_new_place(self._core, place)
+            except RemovedError:  # no seed had answered before the start
+                if not self._joins_anew or self._blueprint is None:
+                    raise
+                bound.close()
+                await self._join_anew(seeds, self._blueprint)
+                return
+            if new_place is not None:
+                await self._core.close(0)
+                await self._start_core(bound, new_place)
+                await seeds.wait_for_leader_or_new_place(self._core, new_place)
+        except BaseException as error:
+            self._closing = True
+            if self._running is not None:
+                await wait_uninterrupted(self._running.close(0))
+            if isinstance(error, NodeClosedError):
+                raise self._closed_during_start_error() from None
+            raise
+
+    async def _discover_place(self, seeds: Seeds) -> Place:
+        """Run `Seeds.find` in a task that `aclose` can cancel."""
+        if self._closing:
+            raise self._closed_during_start_error()
+        self._discovery = asyncio.create_task(seeds.find(self._data_dir, joins_anew=self._can_join_anew))
+        try:
+            return await self._discovery
+        except asyncio.CancelledError:
+            task = asyncio.current_task()
+            if self._closing and task is not None and not task.cancelling():
+                raise self._closed_during_start_error() from None  # it was `aclose` that cancelled the search
+            raise
+        finally:
+            self._discovery = None
+
+    def _closed_during_start_error(self) -> NodeClosedError:
+        return NodeClosedError(f"{self._display_name} was closed while it started")
+
+    async def _start_core(self, bound: socket.socket, place: Place | None) -> None:
+        if self._closing:
+            raise self._closed_during_start_error()
+        joins = None
+        if place is not None:
+            self._id, self._members = place.id, place.members
+            joins = (place.name, place.identity if place.is_new else None)
+        # The core passes entries to this object, which passes them to the state machine.
+        machine = (
+            self._state_machine if isinstance(self._state_machine, Objects) else ComparedMachine(self._state_machine)
+        )
+        machine.copies.node = self._id
+        self._groups.copies = machine.copies
+        vars(machine)["why_group_stopped"] = self._groups.why_stopped  # for `_outcomes.ask`
+        vars(machine)["key_lifetime"] = self._config.key_lifetime
+        vars(machine)["group_routes"] = self._groups.routes
+        self._checks = None if self._data_dir is None else CheckSchedule(self._data_dir)
+        self._replay = machine.replay = self._new_replay_check(machine, self._state_machine, None)
+        host, colon, port = self._members[self._id].rpartition(":")
+        members = self._members if int(port) else {self._id: f"{host}{colon}{bound.getsockname()[1]}"}
+        core = Core(
+            loop=asyncio.get_running_loop(),
+            node_id=self._id,
+            members=members,
+            cluster=self._cluster,
+            data_dir=self._data_dir,
+            listen=bound.fileno(),
+            advertise=self._advertise or members[self._id],
+            joins=joins,
+            config=fit_to_memory(self._config),
+            state_machine=machine,
+            batch=has_batch(self._state_machine),
+            snapshots=has_snapshot(self._state_machine),
+            durable_applied=read_durable_applied(self._state_machine),
+            # True even without objects: nodes compare their states through digests in special log entries (notes),
+            # and the core delivers such entries only with this flag.
+            objects=True,
+            faults=self._faults,
+            client_socket=self._client_socket,
+            metadata=self._metadata,
+            own_socket=not isinstance(self._listen, socket.socket),
+            durable=is_durable(self._state_machine),
+            bookmarks=has_make_durable(self._state_machine),
+            checks_replays=self._checks is not None,
+        )
+        self._running, self._event_loop = core, asyncio.get_running_loop()
+        if self._replay is not None:
+            self._replay.attach(core)
+        try:
+            self._address = await core.start()
+            self._budget = Budget(self._id, core, self._config)
+            if isinstance(self._state_machine, Objects):
+                self._state_machine.attach(self, core)
+            machine.copies.attach(core)
+            self._groups.attach(core)
+            if self._replay is not None:
+                await self._replay.wait()
+        except BaseException:
+            # The state machine may have seen entries: this node cannot be started again.
+            self._closing = True
+            await wait_uninterrupted(core.close(0))
+            self._running = None
+            raise
+
+    def _new_replay_check(
+        self, wrapper: Objects | ComparedMachine, machine: StateMachine[Any], group: str | None
+    ) -> ReplayCheck | None:
+        """Return the check for the replays of a log, if it has a data directory, and a state with snapshots."""
+        if self._checks is None or not has_snapshot(machine) or is_durable(machine):
+            return None
+        return ReplayCheck(self._checks, wrapper, group)
+
+    def _close_core(self, seconds: float) -> asyncio.Future[None] | None:
+        began = time.monotonic()
+        if self._reminders is not None:
+            self._reminders.cancel()
+        if self._checks is not None:
+            self._checks.close(seconds / 10)
+        return super()._close_core(max(0.0, seconds - (time.monotonic() - began)))
+
+    async def aclose(self, *, leave: bool = False) -> None:
+        """Close the node, after a transfer of its leadership and the end of pending calls.
+
+        A node with `voters` first waits until other members have taken its votes, for up to `Config.close_timeout` in
+        addition to the times below. With `leave`, any node does so, and the cluster removes it for good once it has
+        closed. If that is not possible, the node logs a warning and closes all the same.
+
+        1. Loops such as `Queue.consume` stop: work under way has half of `Config.close_timeout` to finish. Then locks,
+           elections and the ticks of timers are released: the code under them is cancelled, and has half of the
+           remaining time to end. Then other nodes can take over at once.
+        2. New calls raise `NodeClosedError`, and `leading()` ends. A leader transfers leadership to the connected voter
+           with the longest log, which saves an election timeout. This takes half of `Config.close_timeout` at most, and
+           is skipped if no voter can take over.
+        3. Pending calls end, if necessary under the next leader. Those that have not ended `Config.close_timeout` after
+           the call of `aclose` raise `NodeClosedError`. Calls to groups on other nodes have half that time.
+           If a majority of the nodes has closed, calls that need it raise at once.
+        4. Each state that has changed gets a snapshot, within the same time. So the next start applies no command
+           again, and does not depend on its code (docs/changing-code.md).
+        5. The log is written and closed, and the peers are notified. This waits for an fsync that has begun.
+
+        With `close_timeout` = 0 it closes at once. Several tasks may call `aclose`: all calls return when the node is
+        closed. A cancelled call stops waiting, but the node closes. A pending `start` raises `NodeClosedError`.
+        `aclose` waits for a running call of `apply`; the node applies later entries after its next start.
+
+        If the task that calls `aclose` holds a lock itself, it is not cancelled: the lock is released, and `aclose`
+        raises `LockLostError` when the node is closed.
+        """
+        discovery = self._discovery
+        if discovery is not None and discovery.get_loop() is not asyncio.get_running_loop():
+            raise WrongLoopError(f"{self._display_name} is starting in another event loop: close it from that loop")
+        self._leaves |= leave
+        try:
+            await self._loops.rejoining.close()
+            if (self._leaves or self._hands_over) and self._running is not None and not self._is_starting:
+                await hand_over(self._running, self._id, leave=self._leaves, timeout=self._config.close_timeout)
+        except asyncio.CancelledError:
+            self._close_core(self._config.close_timeout)
+            raise
+        own_locks, began = self._release_own_locks(), time.monotonic()
+        try:
+            await self._loops.close()
+            self._has_left_groups = True
+            own_locks += await self._groups.close_remote()
+        except BaseException:  # the node closes even if this call is cancelled
+            self._close_core(self._config.close_timeout)
+            raise
+        closed = await self._begin_to_close(time.monotonic() - began)
+        if discovery is not None:
+            discovery.cancel()
+            await asyncio.wait([discovery])
+        if closed is not None:
+            await closed
+        self._raise_if_lost(own_locks)
+
+    # Groups
+
+    def groups(self, kind: str, make: Callable[[], S], *, replicas: int | None = None) -> Groups[S]:
+        """Return the groups of this kind: separate logs, each with its own leader, state and locks.
+
+        ```python
+        rooms = node.groups("rooms", Room)  # on every node
+        lobby = await rooms.open("lobby")  # created at the first use
+        await lobby.state.say("hello")
+        ```
+
+        `make` returns the initial state of a group, and is called on each node that has a copy. It is the class of a
+        replicated object, or of a state machine with snapshots. Call `groups` once for each kind, on every node, before
+        or after its start. Until a running node has called it, that node has no state for the groups of this kind. If
+        that node is a connected voter, commands of these groups' replicated objects wait on all nodes until it does.
+
+        `replicas`: how many nodes have a copy of each new group; None means all. The cluster chooses the nodes,
+        and moves the copies when nodes come, go, or are out of reach for `Config.absence_timeout`. Give the same number
+        on every node. Nodes without a copy use the group through the others.
+
+        Raises `ConfigError`.
+        """
+        return self._groups.of_kind(kind, make, replicas)
+
+    async def list_groups(
+        self, kind: str | None = None, *, search: str = "", order: GroupOrder = "name", limit: int = 1000
+    ) -> list[GroupInfo]:
+        """Return the groups of the cluster, of all kinds or of one, for dashboards and operators.
+
+        The list is read from this node, so it needs no majority. The node knows the leader, size and rate only of the
+        groups of which it has a copy. `aioraft groups` also asks the other nodes.
+
+        `search`: only groups with this text in their names. `order`: "name", or "size" or "rate" for the largest or
+        busiest groups first. `limit`: the largest number of groups.
+
+        Raises `ConfigError`, `NodeClosedError`, `FatalError`.
+        """
+        return (await self._groups.list_groups(kind, search, order, limit))[0]
+
+    async def _release_all_locks(self) -> float:
+        holding = [group for group in self._groups if group._held is not None]
+        if not holding:
+            return await super()._release_all_locks()  # `gather` would yield to the loop, which could run new calls
+        return min(
+            await asyncio.gather(super()._release_all_locks(), *(group._release_all_locks() for group in holding))
+        )
+
+    def _background_calls(self) -> set[asyncio.Task[None]]:
+        return super()._background_calls().union(*(group._background_calls() for group in self._groups))
+
+    def _budget_for_log(self) -> tuple[Budget, bool]:
+        """Return the node's `Budget`, and whether every node has a copy of this log."""
+        if self._budget is None:
+            raise self._not_running_error()
+        return self._budget, True
+
+    def _open_groups(self) -> Iterable[Group[Any]]:
+        return self._groups
+
+    # About the node
+
+    def metrics(self) -> Metrics:
+        """Return counters and measurements since the start, and the current lengths of queues. Never waits.
+
+        Can be called from any thread, and after the node has ended. `aioraft.prometheus` exports all of it.
+        """
+        keys = 0 if self._budget is None else self._budget.keys
+        metrics = dataclasses.replace(super().metrics(), groups=self._groups.metrics(), idempotency_keys=keys)
+        metrics.limits.update(Budget.NO_REFUSALS if self._budget is None else self._budget.refusals)
+        if self._data_dir is None:
+            return metrics
+        try:
+            volume = shutil.disk_usage(self._data_dir)
+        except OSError:  # the directory was removed after the node had ended
+            return metrics
+        return dataclasses.replace(metrics, disk_bytes=volume.total, disk_free_bytes=volume.free)
+
+    @property
+    def id(self) -> int:
+        """This node's id. A node with a `name` gets it in `start`; before, this raises `NodeClosedError`."""
+        if self._id == 0:
+            raise self._not_running_error()
+        return self._id
+
+    @property
+    def address(self) -> str:
+        """The address this node listens on, "host:port"."""
+        if self._address is None:
+            raise self._not_running_error()
+        return self._address
+
+    def __repr__(self) -> str:
+        return f"<aioraft.Node {self._display_name.removeprefix('node ')} of {self._cluster!r}: {self._repr_state()}>"
+
+    @property
+    def _display_name(self) -> str:
+        """The name of this node in errors: it may have no id yet."""
+        return f"node {self._id}" if self._seeds is None or self._id else f"node {self._seeds.name!r}"

@@ -1,0 +1,82 @@
+"""`voters=`, `zone=`, `priority=` and `forget_after=`. They reach the core, and the other members, as keys of the
+node's metadata (src/core/engine/policy.rs).
+"""
+
+from __future__ import annotations
+
+import logging
+from collections.abc import Mapping
+from typing import TypedDict
+
+from .._config import check_text
+from .._core import Core
+from .._errors import ConfigError, FatalError, NodeClosedError, RaftError, WrongLoopError, safe_repr
+
+__all__ = ["PolicySettings", "check_policy", "hand_over"]
+
+_log = logging.getLogger("aioraft.node")
+
+_KEYS = (
+    "aioraft.voters",
+    "aioraft.zone",
+    "aioraft.priority",
+    "aioraft.forget_after",
+    "aioraft.seed",
+    "aioraft.departure",
+)
+_VOTERS_MAX = 15
+_PRIORITY_MAX = 1_000_000
+_FORGET_AFTER_MAX_S = 1e9
+
+
+class PolicySettings(TypedDict, total=False):
+    voters: int | None
+    zone: str | None
+    priority: int | None
+    forget_after: float | None
+
+
+def check_policy(
+    metadata: Mapping[str, str] | None,
+    *,
+    voters: object,
+    zone: object,
+    priority: object,
+    forget_after: object,
+    is_seed: bool,
+) -> dict[str, str]:
+    """Return what these arguments add to the application's `metadata`. Raises `ConfigError`."""
+    for key in _KEYS:
+        if key in (metadata or {}):
+            raise ConfigError(f'the key "{key}" in metadata is reserved: leave it out')
+    if voters is not None and not (type(voters) is int and 1 <= voters <= _VOTERS_MAX):
+        raise ConfigError(f"voters = {safe_repr(voters)}: it must be a whole number from 1 to {_VOTERS_MAX}, such as 3")
+    if zone is not None:
+        zone = check_text("zone", zone)
+    if priority is not None and not (type(priority) is int and 0 <= priority <= _PRIORITY_MAX):
+        raise ConfigError(f"priority = {safe_repr(priority)}: it must be a whole number from 0 to {_PRIORITY_MAX}")
+    if forget_after is not None and (
+        isinstance(forget_after, bool)
+        or not isinstance(forget_after, int | float)
+        or not 0 < forget_after <= _FORGET_AFTER_MAX_S
+    ):
+        raise ConfigError(
+            f"forget_after = {safe_repr(forget_after)}: it must be a positive number of seconds, such as 3600; leave "
+            "it out to forget no member"
+        )
+    seed = 1 if is_seed and voters is not None else None
+    values = zip(_KEYS, (voters, zone, priority, forget_after, seed), strict=False)
+    return {key: str(value) for key, value in values if value is not None}
+
+
+async def hand_over(core: Core, node_id: int, *, leave: bool, timeout: float) -> None:
+    """Wait until other members have taken a node's votes. The node closes in any case, so a failure is only logged."""
+    try:
+        await core.hand_over(leave, timeout)
+    except WrongLoopError:
+        raise
+    except (NodeClosedError, FatalError):
+        pass  # the node has ended already
+    except RaftError as error:
+        what = "may still be a member" if leave else "may still have a vote"
+        _log.warning("%s", f"node {node_id} closes, and {what}: {error}", extra={"aioraft": {"node": node_id}})

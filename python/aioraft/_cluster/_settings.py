@@ -1,0 +1,130 @@
+"""Settings by section and key, as `aioraft serve` and `Node.from_env` read them from environment variables."""
+
+from __future__ import annotations
+
+import dataclasses
+import difflib
+import re
+import tomllib
+from collections.abc import Mapping
+from typing import Any, Final, cast
+
+from .._config import TLS, Config
+from .._errors import ConfigError, safe_repr
+
+__all__ = [
+    "ALL_SECTIONS",
+    "SECTIONS",
+    "VARIABLE_PREFIX",
+    "fill_placeholders",
+    "lists_members_or_seeds",
+    "make_config",
+    "node_arguments",
+    "parse_environment",
+]
+
+VARIABLE_PREFIX: Final = "AIORAFT_SERVE_"
+"""The prefix of environment variables, before the section and the key."""
+
+
+def _field_names(kind: type[Any]) -> tuple[str, ...]:
+    return tuple(field.name for field in dataclasses.fields(kind))
+
+
+SECTIONS: Final[Mapping[str, tuple[str, ...]]] = {
+    "node": (
+        *("members", "id", "name", "seeds", "bootstrap_expect"),
+        *("data_dir", "cluster", "listen", "advertise", "client_socket"),
+        *("voters", "zone", "priority", "forget_after"),
+    ),
+    "http": ("listen", "url", "token", "insecure"),
+    "log": ("level",),
+    "tls": _field_names(TLS),
+    "config": tuple(name for name in _field_names(Config) if name != "tls"),
+}
+"""The keys that each section of the file may have. The section `objects` is left out: users choose its keys."""
+
+ALL_SECTIONS: Final = (*SECTIONS, "objects")
+
+_KUBERNETES_VARIABLE: Final = re.compile(r".*_(SERVICE_(HOST|PORT(_.+)?)|PORT(_\d+_(TCP|UDP|SCTP)(_.+)?)?)")
+"""Kubernetes sets such variables in pods, for a Service whose name begins with "aioraft-serve". They are ignored."""
+
+_OPTIONAL_CONFIG_KEYS: Final = frozenset(
+    field.name for field in dataclasses.fields(Config) if "None" in str(field.type)
+)
+"""The keys of `Config` that may be None. TOML has no null, so `false` stands for None there."""
+
+
+def lists_members_or_seeds(environment: Mapping[str, str]) -> bool:
+    """Whether environment variables list the members or the seeds. Then no settings file is needed."""
+    return any(f"{VARIABLE_PREFIX}NODE_{key}" in environment for key in ("MEMBERS", "SEEDS"))
+
+
+def parse_environment(environment: Mapping[str, str]) -> dict[str, dict[str, Any]]:
+    """Return the settings from the environment, by section. Raises `ConfigError` for unknown variables."""
+    sections: dict[str, dict[str, Any]] = {}
+    for variable, text in environment.items():
+        section, _, key = variable.removeprefix(VARIABLE_PREFIX).lower().partition("_")
+        if not variable.startswith(VARIABLE_PREFIX) or _KUBERNETES_VARIABLE.fullmatch(variable):
+            continue
+        if section not in ALL_SECTIONS or not key or (section in SECTIONS and key not in SECTIONS[section]):
+            known = [
+                f"{VARIABLE_PREFIX}{section_name}_{key}".upper()
+                for section_name, keys in SECTIONS.items()
+                for key in keys
+            ]
+            near = difflib.get_close_matches(variable, known, 1, 0.85)
+            hint = (
+                f"did you mean {near[0]}?" if near else f"it must be {VARIABLE_PREFIX}, a section and a key of the file"
+            )
+            raise ConfigError(f"the environment has {variable}: {hint}")
+        sections.setdefault(section, {})[key] = _read_variable(section, key, text)
+    return sections
+
+
+def _read_variable(section: str, key: str, text: str) -> Any:
+    """Parse the value of a variable, in which strings need no quotes."""
+    if key == "token":
+        return text
+    text = text.strip()
+    if key == "seeds":
+        return [part.strip() for part in text.split(",")]
+    if key == "members":
+        return {number.strip(): address.strip() for number, _, address in (it.partition("=") for it in text.split(","))}
+    if section == "config" or key in ("id", "bootstrap_expect", "insecure", "voters", "priority", "forget_after"):
+        is_flag = text.lower() in ("true", "false")
+        try:
+            return tomllib.loads(f"value = {text.lower() if is_flag else text}")["value"]
+        except tomllib.TOMLDecodeError:
+            pass  # keep it as a string: if the key needs another type, its own check reports that
+    return text
+
+
+def fill_placeholders(section: dict[str, Any], placeholders: Mapping[str, object]) -> dict[str, Any]:
+    """Replace `{id}` and `{name}` in the strings of a section by the node's id and name."""
+    filled = dict(section)
+    for key, value in section.items():
+        for name, replacement in placeholders.items():
+            if isinstance(value, str) and f"{{{name}}}" in value:
+                if replacement is None:
+                    text = f"{key} = {safe_repr(value)}" if key != "token" else key
+                    raise ConfigError(f"{text} has a {{{name}}}, and this node has no {name}")
+                filled[key] = filled[key].replace(f"{{{name}}}", str(replacement))
+    return filled
+
+
+def node_arguments(node: dict[str, Any]) -> dict[str, Any]:
+    members = node.get("members")
+    if isinstance(members, dict):  # TOML keys are strings, but ids are numbers
+        by_text = cast("dict[str, Any]", members)
+        node["members"] = {int(key) if key.isdecimal() else key: address for key, address in by_text.items()}
+    return node
+
+
+def make_config(config: dict[str, Any], tls: dict[str, Any]) -> Config:
+    if tls and "ca" not in tls:
+        raise ConfigError("[tls] has no ca: name the file with the certificates of the CA")
+    given: dict[str, Any] = {
+        key: None if value is False and key in _OPTIONAL_CONFIG_KEYS else value for key, value in config.items()
+    }
+    return Config(**given, tls=TLS(**tls) if tls else None)

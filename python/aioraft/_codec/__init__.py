@@ -1,0 +1,1 @@
+"""Encodes values by their declared types, and converts them between builds. Begin with `_values`."""

@@ -1,0 +1,1 @@
+"""A log, as this process uses it."""

@@ -1,0 +1,46 @@
+"""`KeyLifetime`: an idempotency key lasts for the longer of its client's and its node's `Config.key_lifetime`."""
+
+from __future__ import annotations
+
+import asyncio
+from typing import TYPE_CHECKING, Final
+
+from .._errors import FatalError, NodeClosedError, Outcome, ProposalTimeoutError, ReadTimeoutError, RemoteError
+from .._wire._entries import OBJECT
+from .._wire._outcomes import KEY_LIFETIME, await_query, msgpack
+
+if TYPE_CHECKING:
+    from .._core import Core
+    from .._runtime._pacing import Deadline
+
+__all__ = ["KeyLifetime"]
+
+_VALID_S: Final = 10.0
+"""For how long an answer counts. The nodes may restart with another setting."""
+
+
+class KeyLifetime:
+    """The sender writes the lifetime into each entry, so a client asks its node."""
+
+    def __init__(self, core: Core, own_s: float) -> None:
+        self._core = core
+        self._own_s = own_s
+        self._valid_until = 0.0
+        self.of_node_s: float | None = None
+        """None if the node runs a release that does not tell."""
+
+    async def seconds(self, deadline: Deadline) -> float:
+        now = asyncio.get_running_loop().time()
+        if now >= self._valid_until:
+            try:
+                _, answer = await await_query(self._core.query(KEY_LIFETIME, OBJECT, True, deadline.seconds()))
+                self.of_node_s = msgpack().decode(answer)
+            except (ValueError, ImportError, RemoteError):
+                self.of_node_s = None
+            except ReadTimeoutError as error:
+                raise ProposalTimeoutError(f"a call with a key was not sent: {error}") from error
+            except (FatalError, NodeClosedError) as error:
+                error.outcome = Outcome.NOT_COMMITTED
+                raise
+            self._valid_until = now + _VALID_S
+        return max(self._own_s, self.of_node_s or 0.0)

@@ -1,0 +1,142 @@
+"""`Admission`: checks the entry of a transaction, or of a guarded command, before a node proposes it."""
+
+from __future__ import annotations
+
+import asyncio
+import contextlib
+import functools
+from typing import TYPE_CHECKING, Any, Final
+
+from .._codec._values import encoder
+from .._errors import ConfigError, NotCommittedError, ProposalTooLargeError, RaftError
+from .._memory import ROW_BYTES
+from .._transactions._scopes import ready_made_methods
+from .._wire._entries import OBJECT
+from .._wire._headers import split_header
+from .._wire._transactions import (
+    COMMIT,
+    KEYS_LEVEL,
+    READS_MAX,
+    RECEIPTS,
+    STEPS_MAX,
+    UNLIMITED,
+    Commit,
+    Guarded,
+    decoder_of,
+)
+from ..objects._builds import has_unknown_fields
+from ..objects._growth import check_decodable
+from ._lookup import check_generation, find_target
+
+if TYPE_CHECKING:
+    from ..objects._methods import Method, Methods
+    from ._caller import Caller
+    from ._ledger import Ledger, Step
+
+__all__ = ["Admission", "fingerprint_error", "own_command_error", "steps_of"]
+
+_RESULT_BYTES: Final = 1024
+"""What the result of a command counts for until it is known."""
+
+
+class Admission:
+    """An entry that some member could not apply, or has no memory for, would stop that member."""
+
+    def __init__(self, ledger: Ledger, methods: Methods, caller: Caller) -> None:
+        self._ledger, self._host = ledger, ledger.host
+        self._lifting: asyncio.Future[Any] | None = None
+        self._methods = methods
+        self._caller = caller
+
+    def check_own(self, record: Commit | Guarded) -> int | str:
+        """Return the bytes that an entry counts for while it is in flight, or why it has to wait. Raises
+        `MemoryLimitError`.
+        """
+        steps = [(self._method(data), data) for data in steps_of(record)]
+        for method, data in steps:
+            if lacking := self._caller.lacking(method):
+                return self._caller.explain_wait(method, lacking)
+            if (loss := self._caller.loss(method, data)) is not None:
+                return loss[1]
+        for name, _, _ in record.reads if isinstance(record, Commit) else ():
+            if name != RECEIPTS and (lacking := self._caller.lacking_object(find_target(self._host.targets, name))):
+                return f"node {lacking[0]} has not reported the object {name!r}: start it with this build"
+        what = "the transaction" if isinstance(record, Commit) else steps[0][0].signature.what
+        size_bytes = self._caller.gate.check_together(what, steps, 0 if record.key is None else self._check_key(record))
+        return "earlier commands may take the memory that is left" if size_bytes is None else size_bytes
+
+    def _check_key(self, record: Commit | Guarded) -> int:
+        """Return the bytes of the receipt. The limit on keys is lifted only when it is near: that ends the way back."""
+        former = functools.partial(self._caller.node._nodes_below, KEYS_LEVEL)
+        if self._ledger.receipts.nears_limit and (self._lifting is None or self._lifting.done()) and not former():
+            self._lifting = asyncio.ensure_future(self._lift_limit())
+        if isinstance(record, Commit):
+            return 2 * ROW_BYTES + len(record.result or b"")
+        if record.fingerprint is not None and (nodes := former()):
+            raise fingerprint_error(f"node {nodes[0]}")
+        return 2 * ROW_BYTES + _RESULT_BYTES
+
+    async def _lift_limit(self) -> None:
+        with contextlib.suppress(RaftError):  # the next call with a key tries again
+            await self._caller.core.propose(UNLIMITED + encoder()(()), self._caller.node.config.propose_timeout, OBJECT)
+
+    def admit(self, data: bytes, *, is_unchecked: bool = False) -> str | None:
+        """Reserve memory for a client's entry, or return why it has to wait. Raises if it is invalid.
+
+        `is_unchecked`: the client has not compared its values with the types of the members.
+        """
+        head, body = split_header(data)
+        check_decodable(body, "a transaction")
+        record: Commit | Guarded = decoder_of(tuple[Commit] if head == COMMIT else tuple[Guarded])(body)[0]
+        if isinstance(record, Commit) and (len(record.steps) > STEPS_MAX or len(record.reads) > READS_MAX + 1):
+            raise ProposalTooLargeError(f"a transaction has at most {STEPS_MAX} commands and {READS_MAX} reads")
+        if isinstance(verdict := self.check_own(record), str):
+            return verdict
+        decode = self.check_step if isinstance(record, Commit) else self._decode
+        for step in steps_of(record):
+            method = self._method(step)
+            check_generation(method.target, method.generation)
+            _, arguments = decode(step)
+            if is_unchecked and has_unknown_fields(method, step[len(method.head) :], arguments):
+                return "it has a field that this node does not know"
+        self._caller.gate.budget.promise([data], [verdict])
+        return None
+
+    def check_step(self, data: bytes) -> Step:
+        """Decode a step that is not in the log yet. Raises `ConfigError` or TypeError."""
+        method, _ = step = self._decode(data)
+        if method.command not in ready_made_methods(method.target.__class__):
+            raise own_command_error(method.signature.what)
+        return step
+
+    def _decode(self, data: bytes) -> Step:
+        method = self._method(data)
+        arguments = data[len(method.head) :]
+        check_decodable(arguments, method.signature.what, method.signature.surplus)
+        return method, method.signature.read_arguments(arguments)
+
+    def _method(self, data: bytes) -> Method:
+        head = data[: data[0] + 1]
+        if head not in self._methods.by_head:
+            raise ConfigError(
+                f"this node does not know {head[1:].decode(errors='replace')!r} (object/command/version): use the same "
+                "classes, and upgrade nodes before their clients"
+            )
+        return self._methods.by_head[head]
+
+
+def steps_of(record: Commit | Guarded) -> list[bytes]:
+    return record.steps if isinstance(record, Commit) else [record.step]
+
+
+def fingerprint_error(who: str) -> NotCommittedError:
+    return NotCommittedError(
+        f"a command with a fingerprint needs a newer aioraft than {who} runs: upgrade every member"
+    )
+
+
+def own_command_error(what: str) -> ConfigError:
+    return ConfigError(
+        f"{what} cannot be part of a transaction: only the commands of ready-made objects can be tried first. Keep "
+        "this data in a Dict or another ready-made object, or call the command outside of the transaction"
+    )

@@ -1,0 +1,459 @@
+"""`Caller`: proposes the commands of a node's objects, and answers their queries.
+
+During a rolling upgrade the nodes run different builds of the application. So each node writes a *note* into the log: a
+list of the commands and versions that its build knows (`KnownCommands`). `Caller` proposes a command in the newest
+version that every serving member knows, and only with values that each can hold (rule E5).
+"""
+
+from __future__ import annotations
+
+import asyncio
+import contextlib
+import copy
+from collections.abc import Callable, Container, Iterable, Sequence
+from typing import TYPE_CHECKING, Any, Final
+
+from .._codec._values import decoder, encoder
+from .._config import DEFAULT_TIMEOUT, Timeout, check_timeout, resolve_timeout
+from .._errors import (
+    FatalError,
+    NodeClosedError,
+    Outcome,
+    OutcomeUnknownError,
+    ProposalTimeoutError,
+    ProposalTooLargeError,
+)
+from .._memory import Size
+from .._runtime._chores import Chores
+from .._runtime._pacing import UNREACHABLE_INDEX, Deadline, paced_call, pause_after_failures
+from .._wire._entries import NOTE, OBJECT, wait_for_room
+from .._wire._levels import level_of
+from .._wire._moved import CopyMovedError
+from .._wire._outcomes import Encoded
+from .._wire._status import why_no_leader
+from ..objects._methods import Method, Methods, Versions
+from ..objects._stored_types import GENERATION
+from ._gate import Gate
+from ._logged_types import Builds, LoggedTypes
+
+if TYPE_CHECKING:
+    from collections.abc import Container
+
+    from .._core import Core
+    from ..objects._replicated import Replicated, Sender
+    from ._fields import InitialFields
+    from ._replica import Replica
+
+__all__ = ["CHECK_AGAIN_S", "Caller", "KnownCommands", "describe_unknown_version", "not_sent_error"]
+
+
+class KnownCommands:
+    """The commands that each node knows, and the initial fields of objects, from the notes in the log.
+
+    Snapshots contain all of this, because a node that is down cannot repeat its note.
+    """
+
+    def __init__(self, own: Versions, initial_fields: InitialFields, types: LoggedTypes) -> None:
+        self.nodes: dict[int, Versions] = {}
+        self.initial_fields = initial_fields
+        self.types = types
+        self.agreed: dict[tuple[str, str], Method] = {}
+        """Caches each command's newest version once every serving member knows it, with the same types. Cleared when a
+        node's commands change."""
+        self._own = own
+
+    def note(self, node: int, *, asks: bool, gone: Sequence[int] = ()) -> bytes:
+        """Return the note that lists the commands of this node. With `asks` it asks the other nodes to repeat
+        theirs. `gone` are former members, whose types no longer count.
+        """
+        note = {"node": node, "knows": self._own, "new": self.initial_fields.fields, "asks": asks}
+        return encoder()({**note, "types": self.types.announced, "gone": gone})
+
+    def encode_report(self, node: int, report: bytes) -> bytes:
+        """Return a note that carries a report: the digests by which `StateComparison` compares the nodes' states. The
+        note lists the commands too, because older builds expect them in every note.
+        """
+        return encoder()({"node": node, "knows": self._own, "new": {}, "asks": False, "state": report})
+
+    def receive(self, data: bytes) -> tuple[int, bool, bytes | None]:
+        """Store a note's commands. Return its node, whether it asks for an answer, and its report for
+        `StateComparison`, if any.
+        """
+        note: dict[str, Any] = decoder(dict[str, Any])(data)
+        if self.nodes.get(note["node"]) != note["knows"]:
+            self.nodes[note["node"]] = note["knows"]
+            self.agreed.clear()
+        described = {name: note.get("types", {}).get(name) for name in note["knows"]}
+        if "state" not in note and self.types.receive(note["node"], described, note.get("gone", ())):
+            self.agreed.clear()
+        self.initial_fields.receive(note["new"], described)
+        return note["node"], note["asks"], note.get("state")
+
+    def lacking(self, nodes: Iterable[int], method: Method) -> list[int]:
+        """Return those of `nodes` that do not know this version of a command, or have not written a note yet."""
+        return [node for node in nodes if not self._knows(node, method)] or self.types.blocking(method)
+
+    def _knows(self, node: int, method: Method) -> bool:
+        versions = self.nodes.get(node, {}).get(method.target._name, {}).get(method.command, {})
+        # A different number of arguments means that the command was changed without a new version.
+        return versions.get(method.version) == method.signature.count
+
+    def forget_others(self, members: Container[int]) -> None:
+        self.nodes = {node: known for node, known in self.nodes.items() if node in members}
+
+    def save(self) -> dict[str, Any]:
+        self.initial_fields.update_types()
+        types = {"own": self.types.own, "nodes": self.types.save(), "new": self.initial_fields.logged_types}
+        return {"nodes": dict(sorted(self.nodes.items())), "new": self.initial_fields.logged_values, "types": types}
+
+    def restore(self, saved: dict[str, Any]) -> None:
+        """Replace everything by what a snapshot contains."""
+        self.nodes = saved["nodes"]
+        self.agreed.clear()
+        self.types.restore(saved.get("types", {}).get("nodes", {}))
+        self.initial_fields.restore(saved["new"], saved.get("types", {}).get("new", {}))
+
+
+CHECK_AGAIN_S: Final = 0.5
+"""How often a command that waits for notes checks which members are connected."""
+
+
+class Caller:
+    """Proposes the commands of a running node, and runs its queries."""
+
+    def __init__(
+        self,
+        node: Replica,
+        core: Core,
+        methods: Methods,
+        known_commands: KnownCommands,
+        chores: Chores,
+        receipts: Callable[[], Size],
+    ) -> None:
+        """Write the note of this node into the log."""
+        self._node = node
+        self._core = core
+        self._methods = methods
+        self._known_commands = known_commands
+        self.agreed = known_commands.agreed
+        known_commands.types.node = node.id
+        self.gate = Gate(node, (method.target for method in methods.by_head.values()), receipts)
+        self._budget = self.gate.budget
+        self._loop = asyncio.get_running_loop()
+        self._connected_by = self._loop.time() + node.config.election_timeout
+        """Until then, a learner without a connection may be serving: this node has only just started."""
+        self._waiting: set[asyncio.Future[None]] = set()
+        self._pending_note: asyncio.Future[Any] | None = None
+        self._chores = chores
+        self._has_requested_notes = False
+        self._note_error: str | None = None
+        """Why this node's note cannot be written."""
+        self.current: Callable[[str], Replicated] | None = None
+        """In a group: returns the object of a name that takes new calls. It changes when the copy moves."""
+        self.is_diverted = False
+        """Whether that is another object than this copy's."""
+        core.wait_applied(UNREACHABLE_INDEX).add_done_callback(self._fail_waiters)
+        self._propose_note_after_election()
+
+    @property
+    def core(self) -> Core:
+        return self._core
+
+    @property
+    def node(self) -> Replica:
+        return self._node
+
+    # Calls
+
+    async def command(
+        self, target: Replicated, name: str, args: tuple[Any, ...], kwargs: dict[str, Any], timeout: Timeout
+    ) -> Any:
+        if self.is_diverted:
+            sender, target = self._successor(target)
+            return await sender.command(target, name, args, kwargs, timeout)
+        deadline = None
+        try:
+            core = self._core
+            seconds = self._node._propose_timeout if timeout is DEFAULT_TIMEOUT else check_timeout(timeout)
+            method = self._known_commands.agreed.get((target._name, name))
+            if method is None:
+                deadline = Deadline(seconds)
+                method, data = await self.negotiate_version(target, name, args, kwargs, seconds)
+                seconds = deadline.seconds()
+            else:
+                data = method.head + method.signature.encode(args, kwargs)
+            if core.full:
+                seconds = await wait_for_room(core, seconds)
+            # The usual case of `Gate.admit`, inlined.
+            budget, size_bytes = self._budget, method.short_growth_bytes
+            if len(data) > method.short_bytes or (taken := budget.taken_bytes + size_bytes) > budget.allowance_bytes:
+                size_bytes, seconds = await self.gate.admit(method, data, seconds)
+                taken = budget.taken_bytes + size_bytes
+            budget.taken_bytes = taken
+            try:
+                result = await core.propose_in_task(data, seconds, OBJECT)
+            except (OutcomeUnknownError, asyncio.CancelledError):  # it may still be applied
+                budget.promise([data], [size_bytes])
+                raise
+            finally:
+                budget.ended_bytes += size_bytes
+            return result.value if type(result) is Encoded else result
+        except CopyMovedError as error:
+            error.raise_if_sent()
+            sender, target = self._successor(target)
+            return await sender.command(target, name, args, kwargs, timeout if deadline is None else deadline.seconds())
+        except Exception:
+            await pause_after_failures()  # inlined, because `@paced_call` would add a coroutine to each call
+            raise
+
+    @paced_call
+    async def query(
+        self,
+        target: Replicated,
+        name: str,
+        args: tuple[Any, ...],
+        kwargs: dict[str, Any],
+        timeout: Timeout,
+        *,
+        stale: bool,
+    ) -> Any:
+        """Return the result of a query, after a read barrier unless the result may be `stale`."""
+        signature = target._schema().queries[name]
+        arguments = signature.decode(signature.encode(args, kwargs))
+        has_moved, deadline = self.is_diverted, None
+        if self.current is not None and not stale:
+            deadline = Deadline(resolve_timeout(timeout, self._node._read_timeout))
+        try:
+            if not stale and not has_moved:
+                await self._node.read_barrier(timeout=timeout)
+            elif not has_moved and self._node._replay is not None and not self._node._replay.is_passed:
+                await self._node._replay.wait()
+        except CopyMovedError:
+            has_moved = True
+        if has_moved or self.is_diverted:
+            sender, target = self._successor(target)
+            left = timeout if deadline is None else deadline.seconds()
+            return await sender.query(target, name, args, kwargs, left, stale=stale)
+        result = signature.function(target, *arguments)
+        return result if type(result) in signature.plain else signature.copy(result)
+
+    def _successor(self, target: Replicated) -> tuple[Sender, Replicated]:
+        """Return the object that takes the calls of `target`, and its sender."""
+        if self.current is None:
+            raise FatalError("this node's copy of the group has moved: take the state from Groups.open()", False)
+        target = self.current(target._name)
+        if target._home.open_caller is None:
+            raise target._home.refusal("a call")
+        return target._home.open_caller, target
+
+    def members(self) -> Container[int]:
+        return self._node.members()
+
+    def future(self) -> asyncio.Future[None]:
+        """Return a future that fails when the node ends."""
+        future: asyncio.Future[None] = self._loop.create_future()
+        if self._core.stopped is not None:
+            future.set_exception(copy.copy(self._core.stopped))
+            return future
+        self._waiting.add(future)
+        future.add_done_callback(self._waiting.discard)
+        return future
+
+    def _fail_waiters(self, applied: asyncio.Future[None]) -> None:
+        self.gate.end()
+        error = None if applied.cancelled() else applied.exception()
+        for future in list(self._waiting):
+            if error is not None and not future.done():
+                future.set_exception(copy.copy(error))
+
+    # Versions
+
+    async def negotiate_version(
+        self, target: Replicated, name: str, args: tuple[Any, ...], kwargs: dict[str, Any], seconds: float | None
+    ) -> tuple[Method, bytes]:
+        """Wait until every serving member knows some version of a command, and can hold its arguments. Return the
+        newest such version, and a call in it.
+        """
+        newest, *earlier = self._methods.newest_first(target, name)
+        data = newest.encode(args, kwargs)
+        lacking: list[int] = []
+        loss: tuple[list[int], str] | None = None
+        try:
+            async with asyncio.timeout(seconds):
+                while True:
+                    lacking, loss = self.lacking(newest), None
+                    if not lacking and (loss := self.loss(newest, data)) is None:
+                        return newest, data
+                    for method in earlier if lacking else ():
+                        if not self.lacking(method):
+                            with contextlib.suppress(TypeError):  # this version takes other arguments
+                                call = method.encode(args, kwargs)
+                                if (loss := self.loss(method, call)) is None:
+                                    return method, call
+                    with contextlib.suppress(TimeoutError):
+                        # Wait for the next entry, which may be a note. The wait is limited, because `_serving` can
+                        # also change without an entry, when a connection is lost.
+                        async with asyncio.timeout(CHECK_AGAIN_S):
+                            await self._core.wait_applied(self._core.applied)
+        except TimeoutError as error:
+            reason = self.explain_wait(newest, lacking) if loss is None else loss[1]
+            raise not_sent_error(newest.signature.what, reason) from error
+        except (FatalError, NodeClosedError) as error:  # the command has not been proposed yet
+            error.outcome = Outcome.NOT_COMMITTED
+            raise
+
+    def explain_wait(self, method: Method, lacking: list[int]) -> str:
+        """Return why a command waits for the members in `lacking`. A problem of the whole cluster takes precedence."""
+        status = self._node.status()
+        if status.leader is None:
+            return f"there was no leader: {why_no_leader(status)}"
+        if self._node.id in lacking and self._known_commands.types.lacks_own_note(method.target._name):
+            return self._note_error or "a majority did not answer in time"
+        if (conflict := self._known_commands.types.conflict(method)) is not None:
+            return conflict
+        connection_errors = {peer.id: peer.trouble for peer in status.peers if peer.trouble is not None}
+        unreported = [
+            node_id for node_id in lacking if node_id in connection_errors and node_id not in self._known_commands.nodes
+        ]
+        reasons = [
+            f"node {node_id} has not reported its commands yet, and is not connected: {connection_errors[node_id]}; "
+            "start it, or remove it if it is gone for good"
+            for node_id in unreported
+        ]
+        if self._node._is_group:
+            stateless = [node_id for node_id in lacking if node_id not in (*unreported, *self._known_commands.nodes)]
+            advice = self._node._failed_states() or "call groups() there with the same kind"
+            reasons += [f"node {node_id} has no state for it: {advice}" for node_id in stateless]
+            unreported += stateless
+        if outdated := [node_id for node_id in lacking if node_id not in unreported]:
+            reasons.append(describe_unknown_version(method.version, outdated))
+        return "; ".join(reasons)
+
+    def lacking(self, method: Method) -> list[int]:
+        """Return the serving members that do not know this version of a command. May be called inside `apply`."""
+        key, known = (method.target._name, method.command), self._known_commands
+        if self.agreed.get(key) is method:
+            return []
+        serving, absent = self._serving(method)
+        if lacking := known.lacking(serving, method):
+            self._loop.call_soon(self._request_notes, serving)
+        elif method is self._methods.newest_first(method.target, method.command)[0] and (
+            not known.types.takes_other_values(method, serving)
+        ):
+            is_lasting = not (known.lacking(absent, method) or known.types.takes_other_values(method, absent))
+            self._agree(key, method, is_lasting=is_lasting)
+        return lacking
+
+    def loss(self, method: Method, data: bytes) -> tuple[list[int], str] | None:
+        """Return some serving members that cannot hold the arguments in this entry, and why; None if all can."""
+        if self.agreed.get((method.target._name, method.command)) is method:
+            return None
+        return self._known_commands.types.loss(method, data[len(method.head) :], self._serving(method)[0])
+
+    def holders(self, method: Method) -> Builds:
+        """Return the builds that must hold the arguments of a call, eldest first."""
+        return self._known_commands.types.holders(method.target._name, self._serving(method)[0])
+
+    def lacking_object(self, target: Replicated) -> list[int]:
+        """Return the serving members that have not reported this object."""
+        name, known = target._name, self._known_commands.nodes
+        if (name, "") in self.agreed or (command := next(iter(target._schema().commands), None)) is None:
+            return []
+        method = self._methods.newest_first(target, command)[0]
+        serving, absent = self._serving(method)
+        if lacking := [node for node in serving if name not in known.get(node, ())]:
+            self._loop.call_soon(self._request_notes, serving)
+        else:
+            self._agree((name, ""), method, is_lasting=all(name in known[node] for node in absent))
+        return lacking
+
+    def _agree(self, key: tuple[str, str], method: Method, *, is_lasting: bool) -> None:
+        self.agreed[key] = method
+        if not is_lasting:  # an absent learner with another build may return without a note
+            self._loop.call_later(CHECK_AGAIN_S, self.agreed.pop, key, None)
+
+    def _serving(self, method: Method) -> tuple[list[int], list[int]]:
+        """Return the members that must know a command before it is sent, and the learners that will when they return.
+
+        Voters count, and so does any member whose release of aioraft is too old for the command (rule R1). A learner
+        counts while it is connected, once it has written a note: before that it serves nothing.
+
+        Further Raft groups (`Node.groups`) are created at any time, also while a node is down. So a group's commands do
+        not wait for a node that is not connected and has written no note into the group's log. If that node returns
+        with an older build of the program that does not know a command, its replica of the group stops, until the node
+        runs the newer build.
+        """
+        members, unreachable = self._node.members(), self._node._unreachable_nodes()
+        level, noted = level_of(method.signature.function), self._known_commands.nodes
+        too_old = self._node._nodes_below(level) if level else []
+        is_starting = self._loop.time() < self._connected_by
+        serving = [
+            node_id
+            for node_id, member in members.items()
+            if node_id in too_old
+            or (member.votes and node_id not in unreachable)
+            or (node_id in noted and (member.votes or member.connected or is_starting))
+        ]
+        return serving, [node_id for node_id in members if node_id in noted and node_id not in serving]
+
+    def _request_notes(self, serving: list[int]) -> None:
+        """Ask the other nodes to repeat their notes, if this node's note is applied and a voter's note is missing.
+
+        This node may have started from a snapshot that lacks the voter's note. It asks only once.
+        """
+        known = self._known_commands.nodes
+        if not self._has_requested_notes and self._node.id in known and not known.keys() >= set(serving):
+            self._has_requested_notes = True
+            self._propose_note(asks=True)
+        elif self._core.leadership[2] is not None and self._known_commands.types.needs_note(self._node.members):
+            self._propose_note()
+
+    def answer(self, node: int) -> None:
+        """Repeat the note of this node, because `node` has asked for it. Called inside `apply`."""
+        if node != self._node.id:
+            self._loop.call_soon(self._propose_note)
+
+    def _propose_note_after_election(self, change: asyncio.Future[None] | None = None) -> None:
+        """Write the note once there is a leader. A note that waits for a leader would delay the closing of the node."""
+        if change is not None and (change.cancelled() or change.exception() is not None):
+            return  # the node has ended
+        self._chores.add(self._propose_note_if_led)
+
+    def _propose_note_if_led(self) -> asyncio.Future[Any] | None:
+        version, _, leader, _ = self._core.leadership
+        if leader is not None:
+            self._propose_note()
+            return self._pending_note
+        with contextlib.suppress(NodeClosedError, FatalError):  # the node ends
+            self._core.wait_leadership(version).add_done_callback(self._propose_note_after_election)
+        return None
+
+    def _propose_note(self, *, asks: bool = False) -> None:
+        if asks or self._pending_note is None or self._pending_note.done():
+            with contextlib.suppress(NodeClosedError, FatalError):
+                gone = self._known_commands.types.gone(self._node.members)
+                note = self._known_commands.note(self._node.id, asks=asks, gone=gone)
+                try:
+                    self._pending_note = self._core.propose(note, None, NOTE)
+                except ProposalTooLargeError as error:
+                    if self._known_commands.types.leave_out():
+                        self._propose_note(asks=asks)
+                        return
+                    self._note_error = f"the initial values of this node's objects are too large together: {error}"
+                    return
+                self._pending_note.add_done_callback(lambda note: note.cancelled() or note.exception())
+
+
+def not_sent_error(what: str, reason: str) -> ProposalTimeoutError:
+    """Return the error for a command whose deadline passed before it could be sent."""
+    return ProposalTimeoutError(f"{what} was not sent: {reason}")
+
+
+def describe_unknown_version(version: int, nodes: list[int]) -> str:
+    """Return the part of an error message that says which members run another build."""
+    migrations = ", with the migrations of its types," if version > GENERATION else ""
+    names = " and ".join(f"node {node_id}" for node_id in nodes)
+    return (
+        f"version {version % GENERATION} of it{migrations} is not known to {names}, according to their last report: "
+        "start them with the build that this process runs, or remove them if they are gone for good"
+    )

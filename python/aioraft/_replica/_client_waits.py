@@ -1,0 +1,78 @@
+"""`ClientWaits`: answers the *waits* of a node's clients, which are queries that get an answer only when there is news.
+
+A task stands in for each, and waits exactly as a caller on this node would. `_remote_wait` is the client's side.
+"""
+
+from __future__ import annotations
+
+import asyncio
+from typing import TYPE_CHECKING, Any, cast
+
+from .._codec._values import decoder
+from .._config import check_timeout
+from .._errors import ConfigError, FatalError, MemoryLimitError, NodeClosedError, safe_repr
+from .._wire._outcomes import Encoded, of_error, of_result
+from ..objects._queue import Queue
+from ..objects._ready_made import Dict
+from ..objects._waiting import Cursor
+from ._gate import to_client
+
+if TYPE_CHECKING:
+    from .._core import Core
+    from ._answers import Answers
+    from ._results import Results
+
+__all__ = ["ClientWaits"]
+
+
+class ClientWaits:
+    """The waits of clients at the objects of one log, by their tokens."""
+
+    def __init__(self, answers: Answers, results: Results) -> None:
+        self._answers = answers
+        self._results = results
+        self._core: Core | None = None
+        self._early: dict[int, bytes | None] = {}
+        """What has arrived before the node has started."""
+        self._tasks: dict[int, asyncio.Task[None]] = {}
+        self._read = decoder(Any)
+
+    def attach(self, core: Core) -> None:
+        self._core = core
+        while self._early:
+            self.handle(*self._early.popitem())
+
+    def handle(self, token: int, question: bytes | None) -> None:
+        """Begin a wait. Without a `question`, end it: the client has cancelled it, or is gone."""
+        if self._core is None:
+            self._early[token] = question
+        elif question is not None:
+            self._tasks[token] = asyncio.create_task(self._serve(self._core, token, question))
+        elif task := self._tasks.pop(token, None):
+            task.cancel()
+
+    async def _serve(self, core: Core, token: int, question: bytes) -> None:
+        try:
+            answer = of_result(Encoded(None, await self._wait(question)))
+        except (NodeClosedError, FatalError):
+            return  # the client repeats the wait at its next node
+        except Exception as error:
+            answer = of_error(to_client(error) if isinstance(error, MemoryLimitError) else error)
+        finally:
+            self._tasks.pop(token, None)
+        core.answer_wait(token, answer)
+
+    async def _wait(self, question: bytes) -> bytes:
+        """Wait for news, and return the encoded result of the query."""
+        kind, detail, asked = self._read(question)
+        _, name, query, arguments, *generation = self._read(asked)
+        target, signature = self._answers.find_query(name, query, arguments, *generation)
+        if kind == "result":
+            return await self._results.next(target, query, arguments, detail)
+        if kind == "changes" and isinstance(target, Dict):
+            cursor = Cursor(*signature.read_arguments(arguments))
+            return signature.write(await cast(Any, target)._changes.read(cursor))
+        if kind == "turn" and isinstance(target, Queue):
+            await target._turns_for(query).wait(check_timeout(detail))
+            return signature.write(True)
+        raise ConfigError(f"the client waits for {safe_repr(kind)}, which needs a newer aioraft: upgrade the nodes")

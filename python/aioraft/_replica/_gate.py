@@ -1,0 +1,166 @@
+"""`Gate`: admits the commands of one log's objects by the memory of its voters, which the node's `Budget` knows."""
+
+from __future__ import annotations
+
+import asyncio
+from collections.abc import Callable, Iterable, Sequence
+from typing import TYPE_CHECKING, Final
+
+from .._errors import MemoryLimitError, NotCommittedError, ProposalTimeoutError
+from .._memory import Need, Size, Verdict
+from .._runtime._pacing import Deadline
+from ..objects._growth import ENTRY_COPIES, SMALL_BYTES
+
+if TYPE_CHECKING:
+    from .._core import Entry
+    from ..objects._methods import Method
+    from ..objects._replicated import Replicated
+    from ._replica import Replica
+
+__all__ = ["Gate", "from_node", "to_client"]
+
+_RETRY_S: Final = 0.005
+"""How often the first waiting call checks for room."""
+
+
+class Gate:
+    """Counts the tables of a log's objects, and decides whether a command may enter that log."""
+
+    def __init__(self, node: Replica, targets: Iterable[Replicated], receipts: Callable[[], Size]) -> None:
+        """`receipts` returns the size of the idempotency keys and their results."""
+        self._receipts = receipts
+        self.budget, self.is_common = node._budget_for_log()
+        self._node = node
+        self._targets = list({id(target): target for target in targets}.values())  # an object can have several names
+        self._has_ended = False
+        self.applied(())
+
+    def size(self) -> Size:
+        sizes = [Size(*getattr(it, table)._size()) for it in self._targets for table in it._schema().tables]
+        return Size(*map(sum, zip(*sizes, self._receipts(), strict=True)))
+
+    def applied(self, entries: Sequence[Entry]) -> None:
+        """Called after the objects have applied these entries, or restored a snapshot."""
+        if not self._has_ended:
+            self.budget.changed.add(self)
+            if self.budget.promises:
+                self.budget.settle([entry.data for entry in entries])
+
+    def end(self) -> None:
+        self._has_ended = True
+        self.budget.forget(self)
+
+    async def admit(self, method: Method, data: bytes, seconds: float | None) -> tuple[int, float | None]:
+        """Wait until a command of this node may be proposed. Return the bytes that it counts for while it is in flight,
+        and what is left of `seconds`. Raises `MemoryLimitError` and `ProposalTimeoutError`.
+        """
+        turn = self.budget.turn
+        if not (turn.locked() and method.growth.rows) and (size_bytes := self.check(method, data)) is not None:
+            return size_bytes, seconds
+        deadline = Deadline(seconds)
+        try:
+            async with asyncio.timeout(seconds), turn:
+                self.budget.allowance_bytes = 0
+                while (size_bytes := self.check(method, data)) is None:
+                    self._node._running_core()  # raises if the node has ended
+                    await asyncio.sleep(_RETRY_S)
+        except TimeoutError as error:
+            raise ProposalTimeoutError(
+                f"{method.signature.what} was not sent: earlier commands that are not applied yet may take the memory "
+                "that is left; send less at once, and check that a majority of the members is up"
+            ) from error
+        return size_bytes, deadline.seconds()
+
+    def check(self, method: Method, data: bytes) -> int | None:
+        """Return the bytes that a command counts for while it is in flight, or None if it has to wait. Raises
+        `MemoryLimitError` if a voter has no room for it.
+        """
+        try:
+            return self._check(method, data)
+        except MemoryLimitError as error:
+            self.budget.count_refusal(error)
+            raise
+
+    def check_all(self, method: Method, commands: list[bytes], *, is_trial: bool) -> list[int] | None:
+        """Return what `check` returns for each command, if all of them may be proposed now. In a trial they count for
+        nothing, and it is enough that none is refused.
+        """
+        budget, sizes = self.budget, list[int]()
+        has_room = budget.taken_bytes + len(commands) * method.short_growth_bytes <= budget.allowance_bytes
+        if has_room and max(map(len, commands)) <= method.short_bytes:
+            return [0 if is_trial else method.short_growth_bytes] * len(commands)
+        try:
+            for data in commands:
+                size_bytes = self._check(method, data)
+                if is_trial:
+                    size_bytes = 0
+                elif size_bytes is None:
+                    return None
+                sizes.append(size_bytes)
+                budget.taken_bytes += size_bytes
+        except (MemoryLimitError, TypeError):
+            return None
+        finally:
+            budget.taken_bytes -= sum(sizes)
+        return sizes
+
+    def check_together(self, what: str, commands: list[tuple[Method, bytes]], extra_bytes: int) -> int | None:
+        """As `check`, for the commands of one entry, which adds `extra_bytes` itself."""
+        budget, size_bytes = self.budget, extra_bytes
+        for method, data in commands:
+            if len(data) > method.short_bytes:
+                break
+            size_bytes += method.short_growth_bytes
+        else:
+            if not size_bytes or budget.taken_bytes + size_bytes <= budget.allowance_bytes:
+                return size_bytes
+        try:
+            return self._judge(what, commands, extra_bytes)
+        except MemoryLimitError as error:
+            budget.count_refusal(error)
+            raise
+
+    def _check(self, method: Method, data: bytes) -> int | None:
+        if len(data) <= SMALL_BYTES and method.growth.has_fixed_rows:
+            size_bytes = method.growth.most_bytes(len(data))
+            if not size_bytes or self.budget.taken_bytes + size_bytes <= self.budget.allowance_bytes:
+                return size_bytes
+        return self._judge(method.signature.what, [(method, data)], 0)
+
+    def _judge(self, what: str, commands: list[tuple[Method, bytes]], extra_bytes: int) -> int | None:
+        calls = [(method, data[len(method.head) :]) for method, data in commands]
+        entry_bytes = sum(len(arguments) for _, arguments in calls)
+        growth, transient, values, waits = zip(*(it.growth.need(it.target, data) for it, data in calls), strict=True)
+        need = Need(sum(growth) + extra_bytes, sum(transient), max(values), can_wait=any(waits) or extra_bytes > 0)
+        try:
+            verdict = self.budget.judge(what, need, self._voters)
+        except MemoryLimitError:
+            if all(method.growth.unless is None for method, _ in calls):
+                raise
+            need = need._replace(growth_bytes=extra_bytes, can_wait=entry_bytes > SMALL_BYTES or extra_bytes > 0)
+            verdict = self.budget.judge(what, need, self._voters)  # this also shows that they can be decoded
+            if not all(_adds_nothing(method, arguments) for method, arguments in calls):
+                raise
+        if verdict is Verdict.WAIT:
+            return None
+        return need.growth_bytes + ENTRY_COPIES * entry_bytes if need.can_wait else 0
+
+    def _voters(self) -> list[int]:
+        return [node_id for node_id, member in self._node.members().items() if member.votes]
+
+
+def _adds_nothing(method: Method, arguments: bytes) -> bool:
+    unless = method.growth.unless
+    return (
+        not method.growth.rows if unless is None else unless(method.target, *method.signature.read_arguments(arguments))
+    )
+
+
+def to_client(error: MemoryLimitError) -> NotCommittedError:
+    """Return the error that a node sends instead. Clients of older releases lack its class, and know its base."""
+    return NotCommittedError(str(error), MemoryLimitError.__name__)
+
+
+def from_node(error: NotCommittedError) -> NotCommittedError:
+    """Undo `to_client`; return any other error as it is."""
+    return MemoryLimitError(str(error)) if error.args[1:] == (MemoryLimitError.__name__,) else error

@@ -1,0 +1,315 @@
+"""`Ledger`: applies the entries of transactions, and keeps the replicated state by which it decides on them."""
+
+from __future__ import annotations
+
+from collections.abc import Callable, Iterable, Iterator, Mapping, Sequence
+from itertools import chain
+from typing import TYPE_CHECKING, Any, Final, NamedTuple, Protocol, TypeAlias
+
+from .._codec._values import encoder
+from .._errors import NotCommittedError
+from .._state_machine import LOCAL_ERRORS
+from .._transactions._keys import converter_of
+from .._transactions._marks import NO_MARK, mark_in, mark_of_command
+from .._transactions._scopes import keyed_table, ready_made_base, ready_made_methods
+from .._wire._entries import epoch_of
+from .._wire._outcomes import of_error
+from .._wire._transactions import (
+    KEY,
+    PREFIX,
+    RECEIPTS,
+    RESULT_BYTES_MAX,
+    SIZE,
+    Commit,
+    Decision,
+    Guarded,
+    Key,
+    Read,
+    Receipt,
+    Verdict,
+)
+from ..objects._history import History, Recent
+from ..objects._ready_made import Dict
+from ._draft import Draft
+from ._receipts import Receipts
+
+if TYPE_CHECKING:
+    from .._core import Entry
+    from ..objects._methods import Method
+    from ..objects._replicated import Replicated
+
+__all__ = ["Ledger", "SavedLedger", "Step"]
+
+Step: TypeAlias = "tuple[Method, Sequence[Any]]"
+"""A command, and its decoded arguments."""
+
+_APPLIED: Final[Decision] = Verdict.APPLIED, None, None
+
+
+class Host(Protocol):
+    """What a `Ledger` needs of its `Objects`."""
+
+    entry: Entry
+
+    @property
+    def targets(self) -> Mapping[str, Replicated]: ...
+    def decode_step(self, data: bytes) -> Step: ...
+    def move_alarm(self) -> None: ...
+    def logged_target(self, name: str) -> Replicated: ...
+    def before_commands(self, target: Replicated, hook: Callable[[], None]) -> None: ...
+
+
+class _Favoured(NamedTuple):
+    """The oldest transaction that keeps conflicting (rule X4)."""
+
+    age: tuple[int, int]
+    until: float
+    reads: dict[Read, None]
+    objects: dict[str, bool]
+    """The objects that it reads, and whether it reads more of them than single keys."""
+
+    @classmethod
+    def of(cls, age: tuple[int, int], until: float, reads: list[Read]) -> _Favoured:
+        objects = {name: False for name, _, _ in reads} | {name: True for name, scope, _ in reads if scope != KEY}
+        return cls(age, until, dict.fromkeys(reads), objects)
+
+    def overlaps(self, read: Read) -> bool:
+        name, scope, _ = read
+        return name in self.objects and (scope != KEY or self.objects[name] or read in self.reads)
+
+
+class SavedLedger:
+    """The chunks of a snapshot that `Ledger.save` has written."""
+
+    def __init__(self) -> None:
+        self.histories: dict[str, list[Any]] = {}
+        self.receipts = Receipts()
+        self.rejected = Recent(0, 0)
+        self.favoured: _Favoured | None = None
+
+    def read(self, part: str, *content: Any) -> None:
+        if part == "history" and content[0] == RECEIPTS:
+            self.receipts.restore_shards(content[1])
+        elif part == "history":
+            self.histories[content[0]] = content[1]
+        elif part == "receipts":
+            self.receipts.restore_rows(*content)
+        elif part == "rejected":
+            self.rejected.restore(content[0])
+        else:
+            age, until, reads = content
+            self.favoured = _Favoured.of(tuple(age), until, [tuple(read) for read in reads])
+
+
+class Ledger:
+    """A verdict depends on indexes and keys alone. It must not depend on values: builds encode them differently."""
+
+    receipts: Receipts
+    rejected: Recent
+    """The numbers of the commits that were not applied, for callers that have missed their verdict (rule X5)."""
+    _favoured: _Favoured | None
+
+    def __init__(self, host: Host) -> None:
+        self.host = host
+        self._histories: dict[str, History] = {}
+        self._woken_at: dict[str, int] = {}
+        self._drafts: dict[str, Draft] = {}
+        self.restore(SavedLedger())
+
+    # Entries
+
+    def apply_commit(self, commit: Commit) -> Decision | bool:
+        """Apply all steps of a transaction and return True, or apply none and return why.
+
+        The check of a replay does not look into tuples. It notices another verdict only because True is a scalar.
+        """
+        entry = self.host.entry
+        decision = (self._check_reads(commit, entry) if commit.reads else None) or self._apply_steps(commit, entry)
+        if decision is not _APPLIED:
+            self.rejected.mark(commit.number, entry)
+        if self._favoured is not None and self._favoured.age == commit.age and decision[0] != Verdict.CONFLICT:
+            self._favoured = None
+        return True if decision is _APPLIED else decision
+
+    def _check_reads(self, commit: Commit, entry: Entry) -> Decision | None:
+        reads = self._tracked_reads(commit, entry)
+        if reads is None:
+            return Verdict.UNTRACKED, None, None
+        if self._favoured is not None and self._favoured.until <= entry.timestamp:
+            self._favoured = None
+        older = self._favoured if self._favoured is not None and self._favoured.age < commit.age else None
+        if (changed := self.first_changed(reads, commit.read_index)) is not None:
+            if commit.favour_s and older is None:
+                self._favoured = _Favoured.of(commit.age, entry.timestamp + commit.favour_s, commit.reads)
+            return Verdict.CONFLICT, changed, None
+        shared = None if older is None else next(filter(older.overlaps, commit.reads), None)
+        return None if shared is None else (Verdict.GIVES_WAY, shared, None)
+
+    def _tracked_reads(self, commit: Commit, entry: Entry) -> list[Read] | None:
+        """Return the reads to check; None if the replicas' histories may differ about one (rule X2)."""
+        untracked = set[str]()
+        for name, _, _ in commit.reads:
+            if name != RECEIPTS:
+                history = self._histories.get(name) or self.history(self.host.logged_target(name))
+                if history.replicated_at is None:
+                    history.replicate(entry)
+                if commit.read_index < (history.replicated_at or 0):
+                    untracked.add(name)
+        if not untracked:
+            return commit.reads
+        woken_at = (self._woken_at.get(self.host.targets[name]._name) for name in untracked)
+        is_next = entry.index == commit.read_index + 1 and entry.index not in woken_at
+        return [read for read in commit.reads if read[0] not in untracked] if is_next else None
+
+    def _apply_steps(self, commit: Commit, entry: Entry) -> Decision:
+        steps = [self.host.decode_step(data) for data in commit.steps]
+        try:
+            if commit.key is not None:
+                self.receipts.make_room(entry.timestamp)
+            self._try_steps(steps, entry)
+        except LOCAL_ERRORS:
+            raise
+        except Exception as error:
+            return Verdict.FAILED, None, of_error(error)
+        for step in steps:
+            self._run(step, entry)
+        if commit.key is not None:
+            self._remember(commit.key, mark_in(commit.reads), Receipt(entry.index, commit.result))
+        return _APPLIED
+
+    def _try_steps(self, steps: list[Step], entry: Entry) -> None:
+        """Raise what a step would raise, before the first one has changed anything (rule X3)."""
+        for target in {id(it.target): it.target for it, arguments in steps if _may_fail(it, arguments)}.values():
+            with self.draft(target).at(entry) as draft:
+                for method, arguments in steps:
+                    if method.target is target:
+                        method.signature.function(draft, *arguments)
+
+    def _run(self, step: Step, entry: Entry) -> Any:
+        method, arguments = step
+        if (history := self._histories.get(method.target._name)) is not None:
+            history.changed_at = entry.index
+        return method.signature.function(method.target, *arguments)
+
+    def apply_guarded(self, guarded: Guarded) -> Receipt | str:
+        """Apply a command unless its key was used. Return the receipt of the first call, or why there can be none."""
+        entry, key, mark = self.host.entry, guarded.key, NO_MARK
+        method, _ = step = self.host.decode_step(guarded.step)
+        if key is not None:
+            mark = mark_of_command(method, lambda: guarded.step[len(method.head) :], guarded.fingerprint)
+            if (receipt := self.receipts.find(key.digest, entry.timestamp, mark)) is not None:
+                return receipt
+            try:
+                self.receipts.make_room(entry.timestamp)
+            except NotCommittedError as error:
+                return str(error)
+        try:
+            result = method.signature.write(self._run(step, entry))
+        except Exception as error:
+            # A ready-made command that raises has changed nothing, so its key stays unused. Others may have.
+            if key is not None and method.command not in ready_made_methods(method.target.__class__):
+                kept = _if_small(of_error(error)) or of_error(RuntimeError(f"a long {type(error).__name__}"))
+                self._remember(key, mark, Receipt(entry.index, None, kept))
+            raise
+        if key is not None:
+            self._remember(key, mark, Receipt(entry.index, _if_small(result)))
+        return Receipt(entry.index, result)
+
+    def lift_limit(self) -> None:
+        self.receipts.is_limited = False
+
+    def _remember(self, key: Key, mark: bytes, receipt: Receipt) -> None:
+        now, first_end = self.host.entry.timestamp, self.receipts.first_end()
+        self.receipts.add(key, mark, now, receipt)
+        if first_end is None or now + key.lifetime_s < first_end:
+            self.host.move_alarm()
+
+    def note_wake(self, target: Replicated) -> None:
+        self._woken_at[target._name] = self.host.entry.index
+        if (history := self._histories.get(target._name)) is not None:
+            history.changed_at = self.host.entry.index
+
+    # Histories
+
+    def first_changed(self, reads: Iterable[Read], index: int) -> Read | None:
+        """Return a read that may have another result now than after the entry `index`, if there is one (rule X1)."""
+        entry = self.host.entry
+        if index > entry.index or epoch_of(index) != epoch_of(entry.index):  # a recovery may have lost that entry
+            return next(iter(reads), None)
+        prefixes: dict[str, set[str]] = {}
+        for read in reads:
+            name, scope, key = read
+            if name == RECEIPTS:
+                if self.receipts.find(key, entry.timestamp) is not None:
+                    return read
+                continue
+            history = self._histories.get(name) or self.history(self.host.targets[name])
+            if history.changed_at <= index:
+                continue
+            if scope == PREFIX:
+                prefixes.setdefault(name, set()).add(str(key))
+            elif history.has_changed(key, index) if scope == KEY else scope != SIZE or history.resized_at > index:
+                return read
+        for name, wanted in prefixes.items():
+            if (prefix := self.history(self.host.targets[name]).changed_prefix(wanted, index)) is not None:
+                return name, PREFIX, prefix
+        return None
+
+    def history(self, target: Replicated) -> History:
+        """Return the history of an object. The first call begins it."""
+        if target._name not in self._histories:
+            host = self.host
+            history = self._histories[target._name] = History(host.entry, converter_of(target))
+
+            def mark() -> None:
+                history.changed_at = host.entry.index
+
+            host.before_commands(target, mark)
+            if (table := keyed_table(target)) is not None:
+                table._history = history
+        return self._histories[target._name]
+
+    def draft(self, target: Replicated) -> Draft:
+        if target._name not in self._drafts:
+            self._drafts[target._name] = Draft(target)
+        return self._drafts[target._name]
+
+    # Snapshots
+
+    def save(self) -> Iterator[bytes]:
+        """Return chunks that later entries do not change. There are none until the log has had a transaction or a key,
+        so former releases read the snapshots of unchanged programs.
+        """
+        parts: list[tuple[Any, ...]] = [
+            ("history", name, history.save())
+            for name, history in sorted(self._histories.items())
+            if history.replicated_at is not None
+        ]
+        if next(self.rejected.after(0), None) is not None:
+            parts.append(("rejected", self.rejected.save()))
+        if self._favoured is not None:
+            parts.append(("favoured", self._favoured.age, self._favoured.until, list(self._favoured.reads)))
+        chunks = (encoder()(("transactions", *part)) for part in chain(parts, self.receipts.save()))
+        return chunks if self.receipts.is_limited else chain([encoder()(("unlimited keys",))], chunks)
+
+    def restore(self, saved: SavedLedger) -> None:
+        """Called once the objects have the snapshot's state."""
+        self.receipts, self.rejected, self._favoured = saved.receipts, saved.rejected, saved.favoured
+        targets = self.host.targets
+        for history in self._histories.values():
+            history.restore(None, self.host.entry)
+        for name in saved.histories.keys() & targets.keys():
+            self.history(targets[name]).restore(saved.histories[name], self.host.entry)
+
+
+def _may_fail(method: Method, arguments: Sequence[Any]) -> bool:
+    """False for the most common step, `Dict.put` without a `ttl`. Raises if its value cannot be stored."""
+    target: Any = method.target
+    if method.command != "put" or arguments[-1] is not None or ready_made_base(target.__class__) is not Dict:
+        return True
+    target._items._write(arguments[1])  # the caller may have left a field to its default
+    return False
+
+
+def _if_small(data: bytes) -> bytes | None:
+    return data if len(data) <= RESULT_BYTES_MAX else None

@@ -1,0 +1,438 @@
+"""`Objects`: the state machine that a node's replicated objects form together."""
+
+from __future__ import annotations
+
+import asyncio
+import contextlib
+import functools
+import logging
+import types
+from collections.abc import Callable, Coroutine, Iterable, Iterator, Mapping, Sequence
+from itertools import islice
+from typing import TYPE_CHECKING, Any, Final, TypeVar, cast
+
+from .._codec._conversion import TypeChanged
+from .._core import Entry
+from .._errors import ConfigError, NodeClosedError, RaftError, ReentrantCallError, safe_repr
+from .._log._fences import LogId
+from .._state_machine import (
+    LOCAL_ERRORS,
+    SnapshotData,
+    StateMachine,
+    _overrides,
+    check_state_machine,
+    has_batch,
+    has_snapshot,
+)
+from .._transactions._channels import LocalChannel
+from .._transactions._guarded import call_guarded
+from .._wire._entries import OBJECT, TIME
+from .._wire._headers import split_header
+from .._wire._outcomes import Encoded
+from .._wire._transactions import COMMIT, GUARDED, UNLIMITED, Commit, Guarded, Receipt, decoder_of
+from ..objects._methods import Method, Methods
+from ..objects._replicated import Replicated, check_objects, check_target
+from ._answers import Answers
+from ._caller import Caller, KnownCommands
+from ._client_waits import ClientWaits
+from ._comparison import Digests, StateComparison
+from ._digests import ObjectDigests
+from ._fields import InitialFields, read_fields, write_fields
+from ._ledger import Ledger, Step
+from ._logged_types import LoggedTypes
+from ._results import Results
+from ._snapshot_codec import SnapshotCodec
+from ._staged_snapshot import StagedSnapshot
+
+if TYPE_CHECKING:
+    from .._core import Core
+    from .._state_machine import StateMachine
+    from ._replay import ReplayCheck
+    from ._replica import Replica
+
+__all__ = [
+    "Objects",
+    "ObjectsMismatch",
+]
+
+T = TypeVar("T", bound=Replicated)
+
+_ALARM_MAX_S: Final = 9e9
+"""The latest time at which an object's `wake` can be due, some 285 years: the core counts nanoseconds in 64 bits."""
+
+_KEYS_SWEPT_S: Final = 2.0
+"""Idempotency keys that expire within this time are removed together, so that an idle log needs few entries."""
+
+_log = logging.getLogger("aioraft.objects")
+
+
+class ObjectsMismatch(BaseException):
+    """The log contains a command that this node's objects do not have. The node must not skip the command, so it stops.
+
+    This exception is the cause of the node's `FatalError`. It is a BaseException, because an Exception that `apply`
+    raises is the result of the entry, and does not stop the node.
+    """
+
+
+class Objects(StateMachine[Any]):
+    """Named replicated objects as one state machine. `Node(objects=...)` creates it by itself.
+
+    Use it where a function must return a state machine, as for a group with several objects:
+
+    ```python
+    shops = node.groups("shops", lambda: Objects({"hits": Counter(), "jobs": Queue[str]()}))
+    ```
+
+    A `state_machine` beside the objects applies the commands of `Node.propose`, one entry at a time.
+    """
+
+    def __init__(self, objects: Mapping[str, Replicated], state_machine: StateMachine[Any] | None = None) -> None:
+        """Raises `ConfigError` if an object cannot be replicated, or belongs to a node already."""
+        for name, target in check_objects(objects).items():
+            check_target(name, target)
+        self.targets = dict(sorted(objects.items()))
+        if state_machine is not None:
+            _check_state_machine(state_machine)
+        self.own = state_machine
+        self.entry = Entry(0, 0, b"")
+        self.caller: Caller | None = None
+        self.open_caller: Caller | None = None
+        self.unfinished: set[asyncio.Task[None]] = set()
+        self.is_frozen = False
+        """Whether changes of the state are refused. True from the node's start on, except while the node applies
+        entries or restores a snapshot."""
+        self.remote = None
+        self.log: LogId | None = None
+        self._ledger = Ledger(self)
+        self._channel: LocalChannel | None = None
+        self._core: Core | None = None
+        self._is_applying = False
+        self._alarm: float | None = None
+        self._digests = ObjectDigests(self.targets, state_machine)
+        self.replay: ReplayCheck | None = None
+        self._due = 0.0
+        """When an object's `wake` or the comparison of the state is next due, whichever is earlier. This is replicated
+        time: `_run_due` runs before the first entry whose timestamp has reached it."""
+        for name, target in self.targets.items():
+            target._adopt_by(self, name)
+            object.__setattr__(target, "_checked", target._schema().checked)  # `__new__` lacked the type parameters
+            for table, hint in target._schema().tables.items():
+                getattr(target, table)._attach(self, hint, is_own=target._schema().is_own(table))
+        self._methods = Methods(self.targets)
+        self._dispatch_info = {head: _dispatch_info(method) for head, method in self._methods.by_head.items()}
+        self._dispatch_info[COMMIT] = self._ledger.apply_commit, decoder_of(tuple[Commit]), (bool, tuple), None
+        self._dispatch_info[GUARDED] = self._ledger.apply_guarded, decoder_of(tuple[Guarded]), (Receipt, str), None
+        self._dispatch_info[UNLIMITED] = self._ledger.lift_limit, decoder_of(tuple[()]), (type(None),), None
+        self._known_commands = KnownCommands(
+            self._methods.versions(), InitialFields(self.targets), LoggedTypes(self.targets)
+        )
+        self.copies = StateComparison(_describe(self.targets), self._known_commands.encode_report, self._find_key)
+        self._known_commands.types.on_change = self._update_decoders
+        if any(method.is_former for method in self._methods.by_head.values()):
+            self._update_decoders()
+        self._answers = Answers(self.targets, self._methods, self.channel)
+        self.results = Results()
+        self.client_waits = ClientWaits(self._answers, self.results)
+        self._snapshot_codec = SnapshotCodec(self.targets, self._known_commands, self._ledger, state_machine)
+        self.copies.migrated = self._snapshot_codec.migrated
+        self._load({name: read_fields(target, write_fields(target)) for name, target in self.targets.items()})
+
+    def attach(self, node: Replica, core: Core) -> None:
+        self._core, self.log = core, node._log_id
+        self.caller = self.open_caller = Caller(
+            node, core, self._methods, self._known_commands, self.copies.chores, lambda: self._ledger.receipts.size()
+        )
+        self.is_frozen = True
+        self.client_waits.attach(core)
+        self.move_alarm()
+
+    @property
+    def parts(self) -> list[object]:
+        """The objects, and the application's state machine if there is one."""
+        return [*self.targets.values(), *([] if self.own is None else [self.own])]
+
+    # What the core calls
+
+    def apply(self, entry: Entry) -> Any:
+        """Apply a command of an object, or of the application's state machine."""
+        [result] = self.apply_batch([entry])
+        if isinstance(result, Exception):
+            raise result
+        return result.value if type(result) is Encoded else result
+
+    def apply_batch(self, entries: Sequence[Entry]) -> list[Any]:
+        """Apply several entries in one call from the core, which is faster. An exception takes the place of a
+        result.
+        """
+        results: list[Any] = []
+        steps = self._dispatch_info
+        self.open_caller, self._is_applying, self.is_frozen = None, True, False
+        try:
+            for entry in entries:
+                self.entry = entry
+                try:
+                    if self._due <= entry.timestamp:
+                        self._run_due(entry)
+                    if entry.kind != OBJECT:
+                        results.append(self._apply_other(entry))
+                        continue
+                    data = entry.data
+                    try:
+                        end = data[0] + 1
+                        call, decode, plain, copy = steps[data[:end]]
+                        arguments = decode(data[end:])
+                    except (IndexError, KeyError, ValueError) as error:
+                        raise self._mismatch_error(data, error) from None
+                    result = call(*arguments)
+                    results.append(result if type(result) in plain else copy(result))
+                except Exception as error:  # the core decides which exceptions are results
+                    results.append(error)
+        finally:
+            self.open_caller, self._is_applying, self.is_frozen = self.caller, False, self.caller is not None
+        if self.caller is not None:
+            self.caller.gate.applied(entries)
+            if self.results.watched:
+                self.results.note_changed(self._changed_by(entries))
+        return results
+
+    def query(self, question: bytes) -> Any:
+        """Pass a query to the application's state machine."""
+        if self.own is None:
+            raise ConfigError("these nodes have no state_machine that could answer: ask one of their objects")
+        return self.own.query(question)
+
+    def query_object(self, question: bytes) -> Any:
+        return self._answers.answer(question, self.caller)
+
+    def admits_commands(self, commands: list[bytes]) -> bool:
+        return self.caller is not None and self._answers.admits_all(commands, self.caller)
+
+    def snapshot(self) -> SnapshotData:
+        """Return the state of all objects, and of the application's state machine."""
+        if self.caller is not None:
+            self._known_commands.forget_others(self.caller.members())
+        return self._snapshot_codec.take(self.entry, self.copies.migrated)
+
+    def restore(self, data: Any) -> None:
+        """Replace the state of all objects, and of the application's state machine, by that in a snapshot."""
+        for _ in self._restore_in_steps(data):
+            pass
+
+    def _restore_in_steps(self, data: Any) -> Iterator[None]:
+        """As `restore`. Other tasks may run between the steps: only the last one changes the state."""
+        if self.replay is not None:
+            self.replay.on_restoring()
+        with contextlib.closing(StagedSnapshot(self.targets, self.copies.node)) as staged:
+            for _ in staged.read(data):
+                if self.caller is not None:
+                    self.caller.gate.applied(())
+                yield
+            self._replace_state(staged)
+
+    def _replace_state(self, staged: StagedSnapshot) -> None:
+        self.is_frozen = False
+        try:
+            entry, saved = self._snapshot_codec.restore(staged, is_new=self.entry.index == 0)
+            self.entry = entry or self.entry
+            self._ledger.restore(staged.ledger)
+            self.copies.restart()
+            self.copies.migrated = self._snapshot_codec.migrated
+            self.copies.has_just_migrated = self._snapshot_codec.has_migrated
+            self._load(saved)
+            if self.caller is not None:
+                self.caller.gate.applied(())
+        finally:
+            self.is_frozen = self.caller is not None
+
+    def digests_for_check(self) -> tuple[Digests, bool]:
+        return self._digests.for_check(self._known_commands.initial_fields.logged_values)
+
+    # Transactions, and commands with a key or a fence
+
+    def channel(self) -> LocalChannel:
+        if self.open_caller is None:
+            raise self.refusal("a transaction")
+        if self._channel is None:
+            self._channel = LocalChannel(self._ledger, self._methods, self.open_caller)
+        return self._channel
+
+    def call_guarded(self, *call: Any) -> Coroutine[Any, Any, Any]:
+        return call_guarded(self.channel(), *call)
+
+    def decode_step(self, data: bytes) -> Step:
+        """Decode a command that is inside of the entry which is being applied."""
+        try:
+            head = data[: data[0] + 1]
+            method, arguments = self._methods.by_head[head], self._dispatch_info[head][1](data[len(head) :])
+        except (IndexError, KeyError, ValueError) as error:
+            raise self._mismatch_error(data, error) from None
+        if self.results.watched:
+            self.results.note_changed([method.target._name])
+        return method, arguments
+
+    def logged_target(self, name: str) -> Replicated:
+        if name not in self.targets:
+            raise ObjectsMismatch(f"a transaction has read the object {name!r}: start this node with the same objects")
+        return self.targets[name]
+
+    def before_commands(self, target: Replicated, hook: Callable[[], None]) -> None:
+        """From now on, call `hook` before each command of `target`. Other objects do not pay for it."""
+
+        def hooked(call: Callable[..., Any], *arguments: Any) -> Any:
+            hook()
+            return call(*arguments)
+
+        for head, method in self._methods.by_head.items():
+            if method.target is target:
+                call, *rest = self._dispatch_info[head]
+                self._dispatch_info[head] = functools.partial(hooked, call), *rest
+
+    # Internal methods
+
+    def _digests_for_comparison(self) -> Digests:
+        return self._digests.for_comparison(self._known_commands.initial_fields.logged_values)
+
+    def _load(self, saved: Mapping[str, Any]) -> None:
+        """Call `load` of all objects. New objects need it too, so that they equal restored ones."""
+        for name, target in self.targets.items():
+            target.load(saved[name])
+        self.results.note_changed(self.targets)
+        self.move_alarm()
+
+    def _changed_by(self, entries: Sequence[Entry]) -> Iterable[str]:
+        """Return the names of the objects that these applied entries may have changed, apart from their `wake`."""
+        if any(entry.kind == TIME and entry.data for entry in entries):  # a note can bring initial fields
+            return self.targets
+        heads = {(data := entry.data)[: data[0] + 1] for entry in entries if entry.kind == OBJECT}
+        heads -= {COMMIT, GUARDED, UNLIMITED}  # see `decode_step`
+        return {self._methods.by_head[head].target._name for head in heads}
+
+    def _update_decoders(self) -> None:
+        for head, method in self._methods.by_head.items():
+            call, _, *rest = self._dispatch_info[head]
+            self._dispatch_info[head] = call, self._known_commands.types.decoder(method, self.copies.node), *rest
+
+    def _mismatch_error(self, data: bytes, error: Exception) -> ObjectsMismatch:
+        if isinstance(error, TypeChanged):
+            return ObjectsMismatch(str(error))
+        head, _ = split_header(data)
+        method = self._methods.by_head.get(head)
+        if method is None:
+            return ObjectsMismatch(
+                f"this node does not know {head[1:].decode(errors='replace')!r} (object/command/version), which others "
+                "have used: start it with the same objects, in a build that is not older"
+            )
+        return ObjectsMismatch(
+            f"{method.signature.what} takes other arguments on this node than on the caller, both in version "
+            f"{method.version}: give a changed command the next version ({error}). Run the newest build on this node"
+        )
+
+    def _apply_other(self, entry: Entry) -> Any:
+        if entry.kind == TIME:
+            return self._receive(entry)
+        if self.own is None:
+            raise ConfigError("these nodes have no state_machine that could apply it: call one of their objects")
+        if not has_batch(self.own):
+            return self.own.apply(entry)
+        [result] = self.own.apply_batch([entry])
+        if isinstance(result, Exception):
+            raise result
+        return result
+
+    def _receive(self, entry: Entry) -> None:
+        if entry.data:
+            try:
+                node, asks, report = self._known_commands.receive(entry.data)
+            except TypeChanged as error:
+                raise ObjectsMismatch(str(error)) from None
+            if asks and self.caller is not None:
+                self.caller.answer(node)
+            if report is not None:
+                self.copies.receive(entry, node, report, self._digests_for_comparison)
+
+    def _run_due(self, entry: Entry) -> None:
+        if entry.kind != TIME and self.copies.due_ns <= entry.timestamp_ns:
+            self.copies.compare(entry, self._digests_for_comparison)
+            self._update_due()
+        if self._alarm is not None and self._alarm <= entry.timestamp:
+            self._wake(entry)
+
+    def _find_key(self, part: str, row: int) -> str | int | None:
+        name, _, table = part.rpartition(".")
+        key: str | int | None = getattr(self.targets[name], table)._key_of(row)
+        return key
+
+    def _update_due(self) -> None:
+        compare_at = self.copies.due_ns / 1e9
+        self._due = compare_at if self._alarm is None else min(self._alarm, compare_at)
+
+    def _wake(self, entry: Entry) -> None:
+        """Call `wake` of the objects whose time has come, in the same order on every node."""
+        self._ledger.receipts.expire(entry.timestamp)
+        for name, target in self.targets.items():
+            if target._alarm is not None and target._alarm <= entry.timestamp:
+                target._alarm = None
+                self._ledger.note_wake(target)
+                self.results.note_changed([name])
+                try:
+                    target.wake()
+                except LOCAL_ERRORS:
+                    raise
+                except Exception:
+                    _log.exception("%s.wake failed for %r, on every node", type(target).__name__, name)
+        self.move_alarm()
+
+    def current(self, target: T) -> T:
+        """See `Home.current`."""
+        caller = self.caller
+        return target if caller is None or caller.current is None else cast(T, caller.current(target._name))
+
+    def refusal(self, what: str) -> RaftError:
+        """Return the error for a call of `what` that cannot be sent."""
+        if self._is_applying:
+            return ReentrantCallError(
+                f"{what} was called inside a command, which cannot wait for it: move shared code to a plain method"
+            )
+        return NodeClosedError(f"{what}: the node of this object is not started yet")
+
+    def move_alarm(self) -> None:
+        """Set the core's alarm to the earliest `wake_at` time of all objects. Called when such a time has changed."""
+        first_end = self._ledger.receipts.first_end()
+        alarm = entry_at = None if first_end is None else (first_end // _KEYS_SWEPT_S + 1) * _KEYS_SWEPT_S
+        for target in self.targets.values():
+            if (at := target._alarm) is not None:
+                alarm = at if alarm is None or at < alarm else alarm
+                at = max(at, target._quiet_until)
+                entry_at = at if entry_at is None or at < entry_at else entry_at
+        self._alarm = alarm
+        self._update_due()
+        if self._core is not None:
+            # A microsecond later: `entry.timestamp` is a rounded float, and could be before the alarm otherwise.
+            self._core.set_alarm(None if entry_at is None else int(min(_ALARM_MAX_S, entry_at) * 1e9) + 1000)
+
+
+def _describe(targets: Mapping[str, Replicated]) -> str:
+    """Name what applies the entries, for errors."""
+    names = ", ".join(map(repr, islice(targets, 5))) + (", ..." if len(targets) > 5 else "")
+    return f"a command of {names}" if targets else "apply"
+
+
+def _dispatch_info(method: Method) -> tuple[Any, ...]:
+    """Return what `apply_batch` needs of a method, looked up once instead of for each entry."""
+    signature = method.signature
+    return types.MethodType(signature.function, method.target), signature.decode, signature.plain, signature.reply
+
+
+def _check_state_machine(machine: StateMachine[Any]) -> None:
+    check_state_machine(machine)
+    if isinstance(machine, Objects):
+        raise ConfigError("state_machine is an Objects itself: pass all objects to one Objects")
+    if not has_snapshot(machine):
+        raise ConfigError(
+            f"state_machine = {safe_repr(machine)} has no snapshot(), which it needs when used with objects"
+        )
+    if _overrides(machine, "durable_applied"):
+        raise ConfigError(
+            f"state_machine = {safe_repr(machine)} is durable by itself, and objects are not: what it has applied "
+            "would not be applied to them after a restart"
+        )

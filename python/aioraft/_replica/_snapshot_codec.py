@@ -1,0 +1,129 @@
+"""`SnapshotCodec`: the format of the snapshots of replicated objects."""
+
+from __future__ import annotations
+
+from collections.abc import Iterable, Iterator, Mapping
+from itertools import chain, islice
+from typing import TYPE_CHECKING, Any
+
+from .._codec._values import encoder
+from .._core import Entry
+from .._errors import ConfigError
+from .._state_machine import (
+    SnapshotData,
+    StateMachine,
+)
+from ..objects._replicated import Replicated
+from ..objects._stored_types import types_of
+from ._caller import KnownCommands
+from ._fields import check_fields, read_fields, write_fields
+from ._ledger import Ledger
+from ._snapshots import _CHUNK, OBJECTS_MAGIC, _as_bytes, _as_iterator, _is
+from ._staged_snapshot import StagedSnapshot
+
+if TYPE_CHECKING:
+    from .._state_machine import StateMachine
+
+__all__ = ["SnapshotCodec"]
+
+
+class SnapshotCodec:
+    """Takes snapshots and restores them, in chunks.
+
+    Fields with their initial value are left out. So a build that lacks a field or an object can restore the snapshots
+    of a build that has it, as long as no command has changed it.
+    """
+
+    def __init__(
+        self,
+        targets: Mapping[str, Replicated],
+        known_commands: KnownCommands,
+        ledger: Ledger,
+        own: StateMachine[Any] | None,
+    ) -> None:
+        """`own` is the application's state machine, if it has one."""
+        self._targets = targets
+        self._known_commands = known_commands
+        self._ledger = ledger
+        self._own = own
+        self._migrations = sum(types_of(target._schema()).generation for target in targets.values())
+        self.migrated = (self._migrations, 0) if self._migrations else None
+        """`StateComparison.migrated` of the state that was restored last, or of a new one."""
+        self.has_migrated = False
+        """Whether the last restore has run migrations."""
+
+    def take(self, entry: Entry, migrated: tuple[int, int] | None = None) -> SnapshotData:
+        """Return the state after `entry`, in chunks that later commands do not change."""
+        position: dict[str, object] = {"index": entry.index, "term": entry.term, "timestamp_ns": entry.timestamp_ns}
+        position |= {} if migrated is None else {"migrated": migrated}
+        parts: list[Iterable[bytes]] = [[OBJECTS_MAGIC + encoder()({**position, **self._known_commands.save()})]]
+        for name, target in self._targets.items():
+            initial = self._known_commands.initial_fields.fields[name]
+            fields = {field: data for field, data in write_fields(target).items() if data != initial[field]}
+            if fields or target._alarm is not None:
+                check_fields(target, fields)
+                parts.append([encoder()(("object", name, target._alarm, fields))])
+            parts += [_table_chunks(name, table, getattr(target, table)) for table in target._schema().tables]
+        parts.append(self._ledger.save())
+        if self._migrations:
+            parts.append([encoder()(("migrated",))])  # the first release would misread the values: it refuses this
+        objects = chain.from_iterable(parts)
+        if self._own is None:
+            return objects
+        snapshot: Any = self._own.snapshot()
+        if callable(snapshot) and not _is(snapshot, Iterable):
+            return lambda: chain(objects, _machine_chunks(snapshot()))
+        machine = _machine_chunks(snapshot)
+        # A generator copies the state before its first `yield`, so that part must run now, before the next entry. The
+        # first of these two chunks is only the marker from `_machine_chunks`.
+        first_chunks = list(islice(machine, 2))
+        return chain(objects, first_chunks, machine)
+
+    def restore(self, staged: StagedSnapshot, *, is_new: bool) -> tuple[Entry | None, dict[str, Any]]:
+        """Replace the state of everything. Return the entry after which the snapshot was taken, and the arguments for
+        `load`.
+
+        The entry is None if the snapshot is from a node without objects. `is_new` says that no entry was applied yet.
+        """
+        entry = None if staged.head is None else self._restore_head(staged.head)
+        fields = staged.install(self._known_commands.initial_fields)
+        machine, is_single_value = staged.machine, staged.is_single_value
+        initial = self._known_commands.initial_fields.fields
+        saved = {
+            name: read_fields(target, initial[name] | fields[id(target)]) for name, target in self._targets.items()
+        }
+        if self._own is not None and machine is not None:
+            self._own.restore(next(machine) if is_single_value else machine)
+        elif self._own is not None and not is_new:  # a new state machine just keeps its initial state
+            raise ConfigError(
+                "the snapshot is from a node without the state_machine that this node has beside its objects: start "
+                "all nodes with it before you send it commands"
+            )
+        elif machine is not None:
+            raise ConfigError(
+                "the snapshot holds the state of a state_machine, which this node was not given: give it one that "
+                "can restore that state, even if it gets no more commands"
+            )
+        return entry, saved
+
+    def _restore_head(self, head: dict[str, Any]) -> Entry:
+        self._known_commands.restore(head)
+        entry = Entry(head["index"], head["term"], b"", timestamp_ns=head["timestamp_ns"])
+        if self._migrations:
+            count, index = head.get("migrated", (0, 0))
+            self.has_migrated = count != self._migrations
+            self.migrated = self._migrations, entry.index if self.has_migrated else index
+        return entry
+
+
+def _table_chunks(name: str, table: str, rows: Any) -> Iterator[bytes]:
+    """Return chunks with the present rows of a table."""
+    return (encoder()(("rows", name, table, keys, values)) for keys, values in rows._snapshot())
+
+
+def _machine_chunks(snapshot: Any) -> Iterator[bytes]:
+    """Return the result of `StateMachine.snapshot` as chunks, after a chunk that marks their beginning."""
+    is_single_value = _is(snapshot, *_CHUNK)
+    yield encoder()(("machine", is_single_value))
+    for chunk in [snapshot] if is_single_value else _as_iterator(snapshot):
+        yield _as_bytes(chunk)

@@ -1,0 +1,209 @@
+"""`StagedSnapshot`: reads a snapshot of replicated objects in short steps, beside their present state."""
+
+from __future__ import annotations
+
+import time
+from collections.abc import Container, Iterator, Mapping
+from itertools import chain
+from typing import Any, Final, cast
+
+from .._codec._conversion import TypeChanged
+from .._codec._values import decoder, encoder
+from .._errors import ConfigError, safe_repr
+from .._memory import is_half_used
+from ..objects._replicated import Replicated
+from ..objects._stored_types import Upgrade, types_of, upgrade_of
+from ..objects._table import Table
+from ._fields import Fields, InitialFields, encode_migrated
+from ._ledger import SavedLedger
+from ._logged_types import later_builds
+from ._snapshots import _CHUNK, OBJECTS_MAGIC, _is
+
+__all__ = ["StagedSnapshot"]
+
+_STEP_S: Final = 0.002
+
+_ROWS_AT_ONCE: Final = 100
+"""Rows between two readings of the clock. Converting a row of a changed type takes tens of microseconds."""
+
+
+class StagedSnapshot:
+    """Call `read`, then `install` without a turn of the event loop in between, and always `close`."""
+
+    def __init__(self, targets: Mapping[str, Replicated], node: int) -> None:
+        self._targets = targets
+        self._node = node
+        self._tables: list[Table[Any, Any]] = [
+            getattr(target, table) for target in targets.values() for table in target._schema().tables
+        ]
+        self._readers: dict[int, _ObjectReader] = {}
+        """By `id(object)`, since an object can have several names."""
+        self.ledger = SavedLedger()
+        self.head: dict[str, Any] | None = None
+        """None if the snapshot is from a node without objects."""
+        self.machine: Iterator[bytes] | None = None
+        """The unread chunks, which belong to the application's state machine."""
+        self.is_single_value = False
+        """Whether that has returned its state as one value."""
+
+    def read(self, data: Any) -> Iterator[None]:
+        """Read the objects. Whenever this yields, they have their whole former state."""
+        has_rows, may_yield = any(self._tables), True
+        until = time.monotonic() + _STEP_S
+        for _ in self._read(data):
+            if not may_yield or time.monotonic() < until:
+                continue
+            if has_rows and is_half_used():
+                # Both states may not fit. Without the former one, no other task may run until the new one is complete.
+                may_yield = False
+                for table in self._tables:
+                    table._rows.free()
+            else:
+                yield
+                until = time.monotonic() + _STEP_S
+
+    def install(self, initial: InitialFields) -> dict[int, Fields]:
+        """Replace the tables and alarms. Return the fields that do not have their initial values, by `id(object)`."""
+        fields = {key: reader.finish(initial) for key, reader in self._readers.items()}
+        for table in self._tables:
+            table._take_staged()
+        return fields
+
+    def close(self) -> None:
+        """Drop the rows that were not installed."""
+        for table in self._tables:
+            table._staged = None
+
+    def _read(self, data: Any) -> Iterator[None]:
+        if _is(data, *_CHUNK):
+            self.machine, self.is_single_value = iter([bytes(data)]), True
+        elif (beginning := next(data, b"")).startswith(OBJECTS_MAGIC):
+            self.head = decoder(Any)(beginning[len(OBJECTS_MAGIC) :])
+        else:
+            self.machine = chain([beginning], data)
+        described, builds = ((self.head or {}).get("types", {}).get(part, {}) for part in ("own", "nodes"))
+        # An object can have several names, and the snapshot may know only some of them.
+        names = {id(target): name for name, target in self._targets.items()}
+        names |= {id(self._targets[name]): name for name in described if name in self._targets}
+        for key, name in names.items():
+            target = self._targets[name]
+            reader = self._readers[key] = _ObjectReader(name, target, upgrade_of(described.get(name), target._schema()))
+            later = later_builds(dict(builds.get(name, ())), self._node, types_of(target._schema()).described)
+            reader.may_drop = described.get(name) not in later
+        if self.head is not None:
+            yield from self._read_objects(data)
+        for reader in self._readers.values():
+            yield from reader.prepare_load()
+
+    def _read_objects(self, chunks: Iterator[bytes]) -> Iterator[None]:
+        for content in map(decoder(Any), chunks):
+            match content:
+                case ["object", name, alarm, changed]:
+                    self._reader(name).alarm = alarm
+                    self._reader(name).read_fields(name, changed)
+                    yield
+                case ["rows", name, table, keys, values]:
+                    for start in range(0, max(len(keys), len(values)), _ROWS_AT_ONCE):
+                        some = slice(start, start + _ROWS_AT_ONCE)
+                        self._reader(name).read_rows(name, table, keys[some], values[some])
+                        yield
+                case ["transactions", *part]:
+                    self.ledger.read(*part)
+                    yield
+                case ["unlimited keys"]:
+                    self.ledger.receipts.is_limited = False
+                case ["migrated"]:
+                    pass
+                case ["machine", is_single_value]:
+                    self.machine, self.is_single_value = chunks, is_single_value
+                    return
+                case other:
+                    raise ConfigError(
+                        f"the snapshot holds {safe_repr(other)}, which a newer aioraft has written: upgrade"
+                    )
+
+    def _reader(self, name: str) -> _ObjectReader:
+        if name not in self._targets:
+            raise ConfigError(
+                f"the snapshot holds the object {safe_repr(name)}, which this node was not given: see objects="
+            )
+        return self._readers[id(self._targets[name])]
+
+
+class _ObjectReader:
+    """Restores one object, and converts what another build has written."""
+
+    def __init__(self, name: str, target: Replicated, upgrade: Upgrade) -> None:
+        self.alarm: float | None = None
+        self.may_drop = True
+        """Whether a field that this build lacks counts as removed."""
+        self._name = name
+        self._tables = {table: getattr(target, table)._stage() for table in target._schema().tables}
+        self._target = target
+        self._upgrade = upgrade
+        self._fields: Fields = {}
+        self._values: dict[str, Any] = {}
+        """The fields and tables as builtin types, if the object's class has a migration to run."""
+
+    def read_fields(self, name: str, changed: Fields) -> None:
+        self._upgrade.check_version()
+        schema = self._target._schema()
+        for field, data in changed.items():
+            if field and self._upgrade.migrates_object:
+                self._values[field] = self._upgrade.builtin(field, data)
+            elif field in schema.tables and isinstance(rows := decoder(Any)(data), dict):  # it was a dict
+                found = cast("dict[Any, object]", rows)
+                self.read_rows(name, field, list(found), list(map(encoder(), found.values())))
+            else:
+                self._check_known(name, field, ("", *schema.fields))  # "" has the result of `Replicated.save`
+                self._upgrade.check_whole(field, () if self.may_drop else [data])
+                self._fields[field] = self._upgrade.field(field, data)
+
+    def read_rows(self, name: str, table: str, keys: list[Any], values: list[bytes]) -> None:
+        self._upgrade.check_version()
+        if self._upgrade.migrates_object:
+            rows = {key: self._upgrade.builtin(table, data) for key, data in zip(keys, values, strict=True)}
+            self._values.setdefault(table, {}).update(rows)
+            return
+        self._check_known(name, table, self._target._schema().tables)
+        self._upgrade.check_whole(table, () if self.may_drop else values)
+        self._tables[table]._restore(
+            *self._upgrade.rows(table, keys, values),
+            has_new_type=not self._upgrade.keeps_rows(table),
+            is_former=self._upgrade.is_of_former_release,
+        )
+
+    def prepare_load(self) -> Iterator[None]:
+        return self._target._prepare_load(self._tables, has_new_types=not self._upgrade.is_same)
+
+    def finish(self, initial: InitialFields) -> Fields:
+        """Return the fields that do not have their initial values."""
+        target, upgrade, schema = self._target, self._upgrade, self._target._schema()
+        if self._values:
+            stored = initial.builtin(self._name, upgrade.version) | self._values
+            for field, value in upgrade.migrate_object(stored, types_of(schema).version).items():
+                if field in schema.fields:
+                    [self._fields[field]] = encode_migrated(target, field, [value])
+                elif field in schema.tables:
+                    if type(value) is not dict:
+                        raise TypeChanged(f"the migration of {schema.cls.__name__} must return a dict for {field}")
+                    rows = cast("dict[Any, object]", value)
+                    self._tables[field]._restore(list(rows), encode_migrated(target, field, rows.values()))
+                elif field in self._values or (field not in stored and value != {}):
+                    raise TypeChanged(
+                        f"the migration of {schema.cls.__name__} returns {field!r}, which the class does not declare: "
+                        "remove it from the dict"
+                    )
+            for _ in self.prepare_load():  # the tables were empty until now
+                pass
+        target._alarm = self.alarm
+        return self._fields
+
+    def _check_known(self, name: str, field: str, known: Container[str]) -> None:
+        if field not in known:
+            schema = self._target._schema()
+            raise TypeChanged(
+                f"the snapshot holds {name}.{field}, which this build of the program does not know: upgrade this node, "
+                "keep the field as it was, or convert the state by a function with "
+                f"@aioraft.migration({schema.cls.__name__}, version={types_of(schema).version + 1})"
+            )

@@ -1,0 +1,1 @@
+"""What the other layers need of the event loop, and of the machine."""

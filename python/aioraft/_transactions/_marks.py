@@ -1,0 +1,91 @@
+"""A *mark* says which call has used an idempotency key: four bytes for what it does, and four for the caller's
+fingerprint. A half that is zero matches anything, so receipts of former releases match any call.
+
+No verdict depends on a mark. A call with a used key is not applied in any case: the mark only decides its answer.
+"""
+
+from __future__ import annotations
+
+import functools
+import hashlib
+import re
+import types
+from collections.abc import Callable
+from typing import TYPE_CHECKING, Any, Final
+
+from .._codec._conversion import builtin
+from .._codec._values import encoder, raw
+from .._errors import ConfigError, KeyReusedError, describe_type
+from .._wire._outcomes import of_error
+from .._wire._transactions import KEY, RECEIPTS, Read, Receipt, decoder_of
+from ._scopes import ready_made_methods
+
+if TYPE_CHECKING:
+    from ..objects._methods import Method
+
+__all__ = [
+    "NO_MARK",
+    "as_read",
+    "digest_fingerprint",
+    "mark_in",
+    "mark_of_command",
+    "mark_of_function",
+    "reused_key_receipt",
+]
+
+_ANY: Final = bytes(4)
+NO_MARK: Final = _ANY + _ANY
+
+
+def _digest(data: str | bytes) -> bytes:
+    return hashlib.blake2b(
+        data.encode("utf-8", "surrogatepass") if isinstance(data, str) else data, digest_size=4
+    ).digest()
+
+
+def digest_fingerprint(fingerprint: str | bytes | None) -> bytes | None:
+    if not isinstance(fingerprint, str | bytes | None):
+        raise ConfigError(
+            f"fingerprint = {describe_type(fingerprint)}: it must be str or bytes, such as a request's body"
+        )
+    return None if fingerprint is None else _digest(fingerprint)
+
+
+def mark_of_function(function: Callable[..., Any], name: str | None, fingerprint: bytes | None) -> bytes:
+    """The module does not count: it is `__main__` in one process, and has its name in another."""
+    while isinstance(function, functools.partial):
+        function = function.func
+    return _digest(str(name or getattr(function, "__qualname__", type(function).__qualname__))) + (fingerprint or _ANY)
+
+
+def as_read(mark: bytes, digest: str) -> Read:
+    """A `Commit` of format 5 has no field for a mark. So its last read carries it, as a key that no call can have."""
+    return RECEIPTS, KEY, f" {mark.hex()}{digest}"
+
+
+def mark_in(reads: list[Read]) -> bytes:
+    name, _, key = reads[-1] if reads else (None, None, None)
+    found = re.match(" ([0-9a-f]{16})", str(key)) if name == RECEIPTS else None
+    return NO_MARK if found is None else bytes.fromhex(found[1])
+
+
+def mark_of_command(method: Method, arguments: Callable[[], bytes], fingerprint: bytes | None) -> bytes:
+    """Only the keys of the object count among the arguments: an honest repeat may carry a new id or time."""
+    call, first = _ANY, next(iter(method.signature.hints), None)
+    has_keys = first in ("key", "element", "prefix") or (first == "items" and method.command == "update")
+    if has_keys and method.command in ready_made_methods(method.target.__class__):
+        subject = bytes(decoder_of(types.GenericAlias(list, (raw(),)))(arguments())[0])
+        call = _digest(b"".join(sorted(map(encoder(), builtin(subject)))) if first == "items" else subject)
+    return call + (fingerprint or _ANY)
+
+
+def reused_key_receipt(index: int, first: bytes, mark: bytes) -> Receipt | None:
+    """Return the answer for a call that is no repeat of the key's first one; None if it is."""
+    for half, what in ((slice(4), "function, or another key of the object"), (slice(4, 8), "fingerprint")):
+        if len({first[half], mark[half]} - {_ANY, b""}) > 1:
+            message = (
+                f"this idempotency key belongs to a call with another {what}. That call was applied, at index {index}, "
+                "and this one was not: look at what the first has done"
+            )
+            return Receipt(index, None, of_error(KeyReusedError(message, index)))
+    return None

@@ -1,0 +1,305 @@
+"""`Run`: repeats the attempts at one transaction until it has an outcome."""
+
+from __future__ import annotations
+
+import asyncio
+import contextlib
+import functools
+import inspect
+import re
+import time
+from collections.abc import Awaitable, Callable
+from typing import TYPE_CHECKING, Any, Final, Literal, NamedTuple
+
+from .._codec._hints import hints_of
+from .._codec._values import decoder, writer
+from .._errors import (
+    AppliedWithoutResultError,
+    ConfigError,
+    FatalError,
+    NodeClosedError,
+    Outcome,
+    OutcomeUnknownError,
+    ProposalTimeoutError,
+    RaftError,
+    describe_type,
+)
+from .._log._fences import Holding, claim_of
+from .._runtime._pacing import Deadline
+from .._wire._moved import CopyMovedError
+from .._wire._outcomes import error_of
+from .._wire._transactions import (
+    RECEIPTS,
+    RESULT_BYTES_MAX,
+    Ask,
+    Commit,
+    Decision,
+    Key,
+    Read,
+    Receipt,
+    Verdict,
+    decoder_of,
+    digest_key,
+)
+from ..objects._replicated import DIRECT_WRITE
+from ._guarded import result_of
+from ._marks import as_read, digest_fingerprint, mark_of_function
+from ._transaction import Conflict, Transaction, failed_step_error
+
+if TYPE_CHECKING:
+    from ._channels import Channel
+    from ._lines import Lines, Turn
+
+__all__ = ["Inside", "Keyed", "Run", "is_conflict", "transact"]
+
+_WHAT: Final = "the transaction"
+
+_CONFLICTS_UNTIL_FAVOUR: Final = 2
+_FAVOUR_MIN_S: Final = 0.02
+_FAVOUR_MAX_S: Final = 2.0
+_GIVE_WAY_S: Final = 0.002
+
+
+async def transact(run: Run, function: Callable[..., Awaitable[Any]], args: tuple[Any, ...]) -> Any:
+    """`aioraft.sync` has the same loop, on the caller's thread."""
+    try:
+        while (transaction := await run.begin()) is not None:
+            try:
+                with Inside(transaction):
+                    running = function(transaction, *args)
+                    if not inspect.isawaitable(running):
+                        raise ConfigError(f"the function returned {describe_type(running)}: define it with `async def`")
+                    result = await running
+            except BaseException as error:
+                if not is_conflict(transaction, error):
+                    raise
+            else:
+                if await run.commit(transaction, result):
+                    return result
+        return run.first_result
+    except RaftError as error:
+        run.name_direct_writes(error)
+        raise
+    finally:
+        run.close()
+
+
+class Inside:
+    """Marks the context in which the function of a transaction runs."""
+
+    def __init__(self, transaction: Transaction) -> None:
+        self._check = transaction._check_direct_write
+
+    def __enter__(self) -> None:
+        self._token = DIRECT_WRITE.set(self._check)
+
+    def __exit__(self, kind: type[BaseException] | None, *_: object) -> None:
+        if kind is not GeneratorExit:  # an abandoned coroutine is closed in another context
+            DIRECT_WRITE.reset(self._token)
+
+
+class Keyed(NamedTuple):
+    """The idempotency key of a transaction."""
+
+    digest: str
+    mark: bytes
+
+    @classmethod
+    def of(cls, key: str, function: Callable[..., Any], name: str | None, fingerprint: str | bytes | None) -> Keyed:
+        return cls(digest_key(key, ""), mark_of_function(function, name, digest_fingerprint(fingerprint)))
+
+
+def is_conflict(transaction: Transaction, error: BaseException) -> bool:
+    """Whether the function has raised because of a conflict, which it may have wrapped in another exception."""
+    return transaction._has_conflict and isinstance(error, Conflict | Exception | BaseExceptionGroup)
+
+
+class Run:
+    """Call `begin`, the function and `commit` until that returns True, and always `close`."""
+
+    def __init__(
+        self,
+        find_channel: Callable[[], Channel],
+        function: Callable[..., Any],
+        key: Keyed | None,
+        holding: Holding | None,
+        seconds: float | None,
+    ) -> None:
+        self._find_channel = find_channel
+        self._function = function
+        self._key = key
+        self._holding = holding
+        self._deadline = Deadline(seconds)
+        self._attempt: Transaction | None = None
+        self._began = self._longest_s = 0.0
+        self._age: tuple[int, int] | None = None
+        self._conflicts = self._direct_writes = 0
+        self._prefetches = False
+        self._turn: tuple[Lines, Read, Turn] | None = None
+        self.first_result: Any = None
+
+    async def begin(self) -> Transaction | None:
+        """Return the next attempt. None if an earlier call with the same key was applied, with `first_result`."""
+        while True:
+            expected = [] if self._attempt is None else await self._wait_after(self._attempt)
+            channel = self._find_channel()
+            self._began = time.monotonic()
+            self._direct_writes += 0 if self._attempt is None else self._attempt._direct_writes
+            self._attempt = attempt = Transaction(channel, self._deadline, expected)
+            if self._key is not None:
+                # This is a read like any other, so the function never sees the effects of its own first call.
+                try:
+                    found, _ = await attempt._ask(Ask(RECEIPTS, 0, self._key.digest, self._key.mark, ()), None)
+                except CopyMovedError:
+                    continue
+                if (receipt := decoder_of(Receipt | None)(found)) is not None:
+                    self.first_result = result_of(receipt, _WHAT, _codec_of(self._function)[1])
+                    return None
+            if self._holding is not None:
+                claim_of(self._holding, channel.log)
+            return attempt
+
+    async def _wait_after(self, attempt: Transaction) -> list[Ask]:
+        """Wait until the next attempt may begin, and return what that should fetch at once."""
+        attempt._has_ended = True
+        self._longest_s = max(self._longest_s, time.monotonic() - self._began)
+        self._conflicts += 1
+        # If its keys change between its reads, a transaction could fail for ever.
+        self._prefetches |= attempt._has_conflict
+        if self._turn is not None and not self._turn[2].done():
+            await asyncio.wait([self._turn[2]], timeout=self._deadline.seconds())
+        self._check_deadline()
+        return attempt._asks_to_repeat() if self._prefetches else []
+
+    def _check_deadline(self) -> None:
+        if self._deadline.seconds() == 0:
+            raise ProposalTimeoutError(
+                f"the transaction has not committed within {self._deadline.timeout:g} s, after {self._conflicts} "
+                "conflicts; nothing was written: let its function read less or end sooner, or raise the timeout"
+            )
+
+    async def commit(self, attempt: Transaction, result: object) -> bool:
+        """Return whether the attempt has succeeded."""
+        attempt._has_ended = True
+        if attempt._has_conflict:
+            return False
+        if attempt._calls:
+            raise ConfigError("the transaction's function has not awaited all its calls; nothing was written")
+        channel = attempt._channel
+        if not attempt._steps:
+            if self._holding is not None:
+                claim_of(self._holding, channel.log)
+            return True
+        self._check_deadline()
+        self._age = age = self._age or (attempt._index or 0, next(channel.numbers))
+        if self._turn is None and (lines := channel.lines.by_read):
+            for read in attempt._reads:
+                if read in lines and attempt._may_change(read):
+                    self._join_line(channel.lines, read, age)
+                    return False
+        try:
+            verdict, about, error = await self._propose(attempt, age, result)
+            if verdict is Verdict.UNTRACKED:
+                await attempt._read([])
+                verdict, about, error = await self._propose(attempt, age, result)
+        except Conflict:
+            return False
+        except CopyMovedError as moved:
+            moved.raise_if_sent()
+            return False
+        if error is not None:
+            raise failed_step_error(error_of(error))
+        if verdict is Verdict.GIVES_WAY:
+            await asyncio.sleep(_GIVE_WAY_S * self._conflicts)
+            self._began += _GIVE_WAY_S * self._conflicts
+        if about is not None and attempt._may_change(about):
+            self._join_line(channel.lines, about, age)
+        return verdict is Verdict.APPLIED
+
+    async def _propose(self, attempt: Transaction, age: tuple[int, int], result: object) -> Decision:
+        channel, index = attempt._channel, attempt._index or 0
+        needs_favour = self._conflicts >= _CONFLICTS_UNTIL_FAVOUR
+        favour_s = min(_FAVOUR_MIN_S + 3 * self._longest_s, _FAVOUR_MAX_S) if needs_favour else 0.0
+        reads, key, kept = [*attempt._reads], None, None
+        if self._key is not None:
+            reads.append(as_read(self._key.mark, self._key.digest))
+            key = Key(self._key.digest, await channel.key_lifetime(self._deadline))
+            kept = _encode_result(self._function, result, (channel.config.max_entry_bytes - attempt._step_bytes) // 2)
+        commit = Commit(next(channel.numbers), index, reads, attempt._steps, age, favour_s, key, kept)
+        after = index or channel.core.applied
+        try:
+            decision: Decision | Literal[True] = await channel.propose(_WHAT, commit, self._holding, self._deadline)
+        except AppliedWithoutResultError:
+            return await self._find_verdict(commit.number, after), None, None
+        return (Verdict.APPLIED, None, None) if decision is True else decision
+
+    async def _find_verdict(self, number: int, after: int) -> Verdict:
+        """The entry is in the log, and its result was lost. That result may have been a conflict (rule X5)."""
+        message = (
+            "the transaction may or may not be applied, because its outcome was lost: only one with a `key` can be "
+            "repeated, with the same key, and is applied once in any case"
+        )
+        try:
+            was_applied = await self._find_channel().was_applied(number, after, self._deadline)
+        except RaftError as error:
+            if isinstance(error, FatalError | NodeClosedError):
+                error.outcome = Outcome.UNKNOWN
+                raise
+            raise OutcomeUnknownError(message) from error
+        if was_applied is None:
+            raise OutcomeUnknownError(message)
+        return Verdict.APPLIED if was_applied else Verdict.CONFLICT
+
+    def _join_line(self, lines: Lines, read: Read, age: tuple[int, int]) -> None:
+        """A transaction is in one line at a time, so two never wait for each other."""
+        turn = lines.join(read, age)
+        self._leave_line()
+        self._turn = lines, read, turn
+
+    def _leave_line(self) -> None:
+        if self._turn is not None:
+            lines, read, turn = self._turn
+            lines.leave(read, turn)
+
+    def name_direct_writes(self, error: RaftError) -> None:
+        """The error must not deny the writes that the function has made beside the transaction."""
+        count = self._direct_writes + (0 if self._attempt is None else self._attempt._direct_writes)
+        if count and error.args:
+            message = re.sub(r"nothing was (written|sent)", r"the transaction was not \1", str(error))
+            error.args = f"{message}. Its function has made {count} writes without t.on, which stay", *error.args[1:]
+
+    def close(self) -> None:
+        self._leave_line()
+        if self._attempt is not None:
+            self._attempt._has_ended = True
+
+
+def _encode_result(function: Callable[..., Any], result: object, room_bytes: int) -> bytes | None:
+    """Return the result for later calls with the same key; None unless they would get an equal one."""
+    write, read = _codec_of(function)
+    with contextlib.suppress(Exception):  # a result may be any object
+        if len(data := write(result)) <= min(RESULT_BYTES_MAX, room_bytes) and read(data) == result:
+            return data
+    return None
+
+
+def _codec_of(function: Any) -> tuple[Callable[[object], bytes], Callable[[bytes], Any]]:
+    """Return the codec for the declared type of a function's result, or else for builtin types."""
+    function = getattr(function, "func", function)  # of a `functools.partial`
+    try:
+        hint = function.__annotations__["return"]
+        # The other annotations may name what is imported only for type checkers.
+        return _codec(_resolved(hint, inspect.unwrap(function).__module__) if isinstance(hint, str) else hint)
+    except (AttributeError, KeyError, NameError, TypeError, ConfigError):
+        return _codec(Any)
+
+
+@functools.lru_cache(1024)
+def _resolved(annotation: str, module: str) -> Any:
+    holder = type("Result", (), {"__annotations__": {"result": annotation}, "__module__": module})
+    return hints_of(holder, _WHAT)["result"]
+
+
+@functools.lru_cache(1024)
+def _codec(hint: Any) -> tuple[Callable[[object], bytes], Callable[[bytes], Any]]:
+    return writer(hint), decoder(hint)

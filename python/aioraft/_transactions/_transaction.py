@@ -1,0 +1,334 @@
+"""`Transaction`: collects the reads and the steps of one attempt."""
+
+from __future__ import annotations
+
+import asyncio
+import functools
+import secrets
+from collections.abc import Callable, Coroutine
+from typing import TYPE_CHECKING, Any, Final, ParamSpec, TypeVar, cast
+
+from .._errors import (
+    ConfigError,
+    NotCommittedError,
+    ProposalTimeoutError,
+    ProposalTooLargeError,
+    ReadTimeoutError,
+    ReentrantCallError,
+    describe_type,
+)
+from .._replica._admission import own_command_error
+from .._replica._caller import not_sent_error
+from .._wire._moved import CopyMovedError
+from .._wire._transactions import KEY, PREFIX, READS_MAX, STEPS_MAX, Answer, Ask, Read
+from ..objects._queue import Queue
+from ..objects._raised import revive
+from ..objects._ready_made import Dict, Set
+from ..objects._replicated import DIRECT_WRITE, Command, CommandCall, Replicated, Signature
+from ._scopes import may_change, ready_made_base, ready_made_methods
+
+if TYPE_CHECKING:
+    from .._runtime._pacing import Deadline
+    from ._channels import Channel
+
+__all__ = ["Conflict", "Transaction", "failed_step_error", "split_command"]
+
+P = ParamSpec("P")
+T = TypeVar("T", bound=Replicated)
+
+_ASK_BYTES: Final = 300
+"""What an `Ask` takes in a question besides its data, at most."""
+
+
+class Conflict(BaseException):
+    """Ends an attempt whose next read would not fit its earlier ones. `except Exception` lets it pass."""
+
+
+class Transaction:
+    """The first argument of a transaction's function: see `Node.transact`. It can be used until the function ends."""
+
+    def __init__(self, channel: Channel, deadline: Deadline, expected: list[Ask]) -> None:
+        """`expected` is read together with the first read, and so from the same state."""
+        self._channel = channel
+        self._deadline = deadline
+        self._expected = expected
+        self._fetched: dict[Ask, Answer] = {}
+        self._asked: list[Ask] = []
+        self._index: int | None = None
+        """All reads show the state after this entry."""
+        self._reads: dict[Read, Any] = {}
+        """Each read, and the first argument of its call."""
+        self._steps: list[bytes] = []
+        self._steps_of: dict[str, list[tuple[str, Any, bytes]]] = {}
+        """By the names of objects: each command, its first argument (the key, if it has one), and its step."""
+        self._step_bytes = 0
+        self._calls = 0
+        """How many calls were made, and have not ended."""
+        self._order = asyncio.Lock()
+        self._has_conflict = False
+        self._has_ended = False
+        self._check_in_outer = DIRECT_WRITE.get()
+        """Set if this transaction was begun inside of another one's function."""
+        self._direct_writes = 0
+
+    def on(self, target: T) -> T:
+        """Return an object as this transaction sees it, with the transaction's own writes.
+
+        Its commands take effect when the transaction commits. One that returns a result reads what that result depends
+        on: see `write`. One that fails raises `NotCommittedError`, here or at the commit, with the reason as its cause.
+        Methods that wait, such as `watch` and `Queue.get`, raise `ConfigError`. So do commands of your own classes, and
+        objects of another group, node or client.
+        """
+        self._check_target(target)
+        view: T = _view_class(type(target))(self, target)
+        return view
+
+    def write(self, command: CommandCall[P, Any], /, *args: P.args, **kwargs: P.kwargs) -> Coroutine[Any, Any, None]:
+        """Add a command without asking for its result: `await t.write(hits.add, 1)`.
+
+        `t.on(hits).add(1)` returns the total, so it conflicts with every other change of the counter. This reads
+        nothing, and never conflicts. Commands that return None, such as `put`, always work that way.
+        """
+        target, name = split_command(command)
+        self._check_target(target)
+        self._calls += 1
+        return self._call(target, name, False, args, kwargs)
+
+    def __repr__(self) -> str:
+        return f"<aioraft.Transaction: {len(self._reads)} reads, {len(self._steps)} commands>"
+
+    def _check_target(self, target: object) -> None:
+        if not isinstance(target, Replicated):
+            raise ConfigError(f"on({describe_type(target)}): it takes a replicated object, such as a Dict")
+        if target._home.log != self._channel.log:
+            raise ConfigError(
+                f"the {type(target).__name__} {target._name!r} is not an object of the group, node or client that runs "
+                "this transaction: a transaction stays within one group, so put objects that change together into one"
+            )
+
+    def _check_direct_write(
+        self, target: Replicated, command: str, args: tuple[Any, ...], kwargs: dict[str, Any]
+    ) -> None:
+        """Refuse a write that would make this attempt conflict: each further attempt would repeat it (rule X6)."""
+        if self._check_in_outer is not None:
+            self._check_in_outer(target, command, args, kwargs)
+        if self._has_ended:
+            return
+        signature = next(iter(target._schema().commands[command].values()))
+        subject = _subject(signature, args, kwargs)
+        for (name, scope, _), key in self._reads.items() if target._home.log == self._channel.log else ():
+            if name == target._name and may_change(target, command, subject, scope, key):
+                raise ReentrantCallError(
+                    f"{signature.what} was not sent: a transaction's function calls it for {name!r}, outside of that "
+                    f"transaction, and it changes what the transaction has read. Write t.on(...).{command}(...), and "
+                    "pass `t` to helpers instead of calling transact again"
+                )
+        self._direct_writes += 1
+        if target._home.log == self._channel.log:  # what was fetched in advance would lack this write
+            self._expected, self._fetched = [], {}
+
+    async def _call(
+        self, target: Replicated, method: str, wants_result: bool, args: tuple[Any, ...], kwargs: dict[str, Any]
+    ) -> Any:
+        try:
+            await self._order.acquire()  # concurrent calls, as from `gather`, take effect one after the other
+            try:
+                if self._has_conflict:
+                    raise Conflict
+                if self._has_ended:
+                    raise ConfigError("this transaction has ended: use it only inside of its function")
+                signature = target._schema().queries.get(method)
+                if signature is None:
+                    return await self._command(target, method, wants_result, args, kwargs)
+                subject = _subject(signature, args, kwargs)
+                return await self._result(target, method, signature, subject, signature.encode(args, kwargs), method)
+            finally:
+                self._order.release()
+        except CopyMovedError:
+            self._has_conflict = True
+            raise Conflict from None
+        finally:
+            self._calls -= 1
+
+    async def _command(
+        self, target: Replicated, command: str, wants_result: bool, args: tuple[Any, ...], kwargs: dict[str, Any]
+    ) -> Any:
+        if command not in ready_made_methods(target.__class__):
+            raise own_command_error(f"{type(target).__name__}.{command}")
+        if self._check_in_outer is not None:
+            self._check_in_outer(target, command, args, kwargs)
+        if command == "take" and ready_made_base(target.__class__) is Queue:
+            # A lease is usually numbered by its entry, whose index is not known yet. No log is 2^47 entries
+            # long, and JavaScript would round a number above 2^53.
+            command, args = "_take_as", (1 << 52 | 1 << 47 | secrets.randbits(52), *args)
+        if (method := self._channel.agreed(target, command)) is None:
+            left_s = self._deadline.seconds()
+            try:
+                method = await self._channel.negotiate(target, command, args, kwargs, self._deadline)
+            except ProposalTimeoutError:
+                self._raise_if_late(left_s)
+                raise
+        data = method.head + method.signature.encode(args, kwargs)
+        if len(self._steps) == STEPS_MAX:
+            raise _too_large_error(f"more than {STEPS_MAX} commands", "use update() or extend()")
+        if self._step_bytes + len(data) > (limit := self._channel.config.max_entry_bytes):
+            raise _too_large_error(f"more bytes than Config.max_entry_bytes = {limit}", "raise that on every node")
+        result, subject = None, _subject(method.signature, args, kwargs)
+        if wants_result and method.signature.hint is not type(None):
+            signature = target._schema().commands[command][method.declared_version]
+            result = await self._result(target, command, signature, subject, data, None)
+        self._steps.append(data)
+        self._steps_of.setdefault(target._name, []).append((command, subject, data))
+        self._step_bytes += len(data)
+        return result
+
+    async def _result(
+        self, target: Replicated, method: str, signature: Signature, subject: Any, data: bytes, query: str | None
+    ) -> Any:
+        earlier = self._earlier_steps(target, method, subject) if target._name in self._steps_of else ()
+        while True:
+            ask = Ask(target._name, self._channel.generation(target), query, data, earlier)
+            try:
+                result, error = await self._ask(ask, subject)
+                break
+            except ConfigError as refusal:
+                self._channel.follow_generation(target, ask.generation, refusal)
+        if error is not None:
+            raise failed_step_error(error) if query is None or earlier else revive(error, signature.raises)
+        try:
+            return signature.read(result)
+        except ValueError as wrong:
+            raise TypeError(f"{signature.what} returned a type that this class does not declare: {wrong}") from None
+
+    def _earlier_steps(self, target: Replicated, method: str, subject: Any) -> tuple[bytes, ...]:
+        """Return the steps on which a result may depend. The node runs them again for each such read."""
+        steps, kind = self._steps_of[target._name], type(target)
+        if method not in ready_made_methods(kind):
+            raise ConfigError(
+                f"{kind.__name__}.{method} is a query of your own, which cannot see this transaction's writes to its "
+                "object: call it before them"
+            )
+        base = ready_made_base(kind)
+        is_by_keys = base is Dict or (base is Set and all(command != "pop" for command, _, _ in steps))
+        is_by_keys = is_by_keys and _has_one_key(method, subject)
+        return tuple([data for it, key, data in steps if not (is_by_keys and _has_one_key(it, key)) or key == subject])
+
+    async def _ask(self, ask: Ask, subject: Any) -> tuple[bytes, Any]:
+        """Return the encoded result and the exception of a call, and remember what it has read."""
+        if not ask.earlier:
+            self._asked.append(ask)
+        answer = self._fetched.get(ask) if self._fetched else None
+        if answer is None:
+            expected, self._expected = self._expected, []
+            answer, *others = await self._read([ask, *expected])
+            if others:
+                self._fetched = dict(zip(expected, others, strict=True))
+        read, result, error = answer
+        if read is not None:
+            if len(self._reads) == READS_MAX and read not in self._reads:
+                raise _too_large_error(f"more than {READS_MAX} reads", "read many keys at once, by their prefix")
+            self._reads[read] = subject
+        return result, error
+
+    async def _read(self, asks: list[Ask]) -> list[Answer]:
+        """Without `asks`, this only advances the index to the present. Raises `Conflict`."""
+        left_s = self._deadline.seconds()
+        try:
+            reading = await self._channel.read(self._index, self._reads, asks, self._deadline)
+        except ReadTimeoutError as error:
+            self._raise_if_late(left_s)
+            raise not_sent_error("the transaction", str(error)) from error
+        if reading is None:
+            self._has_conflict = True
+            raise Conflict
+        if reading[0] != self._index:
+            self._index = reading[0]
+            self._fetched.clear()
+        return reading[1]
+
+    def _raise_if_late(self, left_s: float | None) -> None:
+        """The error of a call that had no time left would name a timeout of 0, which the user has not given."""
+        if left_s == 0 and self._deadline.timeout:
+            raise ProposalTimeoutError(
+                f"the transaction has not ended within {self._deadline.timeout:g} s; nothing was written: let its "
+                "function end sooner, or raise the timeout"
+            ) from None
+
+    def _asks_to_repeat(self) -> list[Ask]:
+        """Return what the next attempt will probably read, as far as it fits into one question."""
+        room_bytes = self._channel.config.max_entry_bytes
+        return [
+            ask for ask in dict.fromkeys(self._asked) if (room_bytes := room_bytes - _ASK_BYTES - len(ask.data)) > 0
+        ]
+
+    def _may_change(self, read: Read) -> bool:
+        """Guess whether this transaction changes what it has read."""
+        (name, scope, _), key = read, self._reads.get(read)
+        subjects: list[Any] = [subject for _, subject, _ in self._steps_of.get(name, ())]
+        subjects += [it for bulk in subjects if type(bulk) is dict for it in cast("dict[object, object]", bulk)]
+        if scope == PREFIX:
+            return any(type(it) is str and it.startswith(key or "") for it in subjects)
+        return key in subjects if scope == KEY else bool(subjects)
+
+
+class _View:
+    """An object within a transaction."""
+
+    __slots__ = ("_bound_to",)
+
+    def __init__(self, transaction: Transaction, target: Replicated) -> None:
+        self._bound_to = transaction, target
+
+    def __getattr__(self, name: str) -> Any:
+        _, target = self._bound_to
+        if not callable(getattr(type(target), name, None)):
+            raise AttributeError(f"{type(target).__name__} has no command or query {name!r}")
+        raise ConfigError(
+            f"{type(target).__name__}.{name} is neither a command nor a query, and a transaction cannot wait: call it "
+            "before the transaction, and pass its result"
+        )
+
+
+def _make_view_class(kind: Any) -> type:
+    def method(name: str) -> Callable[..., Any]:
+        def call(view: _View, /, *args: Any, **kwargs: Any) -> Coroutine[Any, Any, Any]:
+            transaction, target = view._bound_to
+            transaction._calls += 1
+            return transaction._call(target, name, True, args, kwargs)
+
+        return call
+
+    names = [name for name in dir(kind) if hasattr(getattr(kind, name, None), "made_by")]
+    return type(kind.__name__, (_View,), {"__slots__": (), **{name: method(name) for name in names}})
+
+
+_view_class: Callable[[Any], Any] = functools.cache(_make_view_class)
+
+
+def split_command(command: object) -> tuple[Any, str]:
+    """Return the object and the name of a bound command."""
+    made_by, target = getattr(command, "made_by", None), getattr(command, "__self__", None)
+    if not isinstance(made_by, Command) or target is None:
+        raise ConfigError(f"write({describe_type(command)}): it takes a command, as in t.write(hits.add, 1)")
+    return target, made_by.name
+
+
+def _subject(signature: Signature, args: tuple[Any, ...], kwargs: dict[str, Any]) -> Any:
+    return args[0] if args else kwargs.get(next(iter(signature.hints), ""))
+
+
+def _has_one_key(method: str, subject: object) -> bool:
+    """Whether a method of a `Dict` or `Set` concerns only the key that is its first argument."""
+    return type(subject) in (str, int) and method not in ("items", "keys", "delete_prefix", "replace")
+
+
+def _too_large_error(what: str, remedy: str) -> ProposalTooLargeError:
+    return ProposalTooLargeError(f"the transaction has {what}: split it, or {remedy}; nothing was sent")
+
+
+def failed_step_error(cause: BaseException) -> NotCommittedError:
+    if isinstance(cause, NotCommittedError):
+        return cause
+    error = NotCommittedError(f"a command of the transaction raised {cause!r}; nothing was written")
+    error.__cause__ = cause
+    return error

@@ -1,0 +1,1 @@
+"""What passes between Python and the core, and between Python peers: entries, outcomes, the status."""

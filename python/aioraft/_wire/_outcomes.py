@@ -1,0 +1,251 @@
+"""Encodes the results and errors of clients' calls on a node, and decodes them in the client.
+
+msgspec encodes results as MessagePack. The client decodes them without their types, and gets builtin ones, such as
+lists for tuples and dicts for dataclasses. Exceptions are encoded as JSON, because the error may be that msgspec is
+missing.
+"""
+
+from __future__ import annotations
+
+import builtins
+import contextlib
+import functools
+import hashlib
+import json
+import types
+from collections.abc import Awaitable, Callable
+from typing import TYPE_CHECKING, Any, Final
+
+from .. import _errors
+from .._errors import ApplyError, ConfigError, NotCommittedError, RemoteError
+from ._entries import APPLICATION
+
+if TYPE_CHECKING:
+    from .._core import Core
+    from .._state_machine import StateMachine
+
+__all__ = [
+    "HAS_GROUP",
+    "KEY_LIFETIME",
+    "WHY_STOPPED",
+    "DeclinedError",
+    "Encoded",
+    "admits",
+    "ask",
+    "await_query",
+    "declare_error",
+    "decode",
+    "digest_of",
+    "error_of",
+    "msgpack",
+    "of_error",
+    "of_result",
+    "too_long",
+    "unwrap_result",
+    "wait",
+]
+
+_RESULT: Final = b"\0"
+_ERROR: Final = b"\1"
+
+WHY_STOPPED: Final = b"\xc1"
+"""Begins the question why the node's copy of a group has stopped. The group's id follows, as digits. No MessagePack
+begins with this byte."""
+
+HAS_GROUP: Final = WHY_STOPPED + b"?"
+"""Begins the question whether a group exists. "kind/name" follows. Former releases answer with an error."""
+
+KEY_LIFETIME: Final = WHY_STOPPED + b"k"
+"""The question for the node's `Config.key_lifetime`. Former releases answer with an error, or in a group with None."""
+
+_SHARED_ERROR_MODULES: Final = {module.__name__: module for module in (builtins, _errors)}
+"""Modules whose exceptions every client has."""
+
+_ERROR_BYTES_MAX: Final = 64 * 1024 * 1024
+_TRUNCATED_CHARS: Final = 10_000
+"""How many characters remain of an error's text that is too long to send."""
+
+_PROCESS_LOCAL_ERRORS: Final = (OSError, MemoryError, RecursionError, BaseExceptionGroup)
+"""Errors of the node's process. If a client raised them as they are, they would look like errors of its own process."""
+
+_declared_errors: dict[type, Callable[[BaseException], object]] = {}
+
+
+def declare_error(kind: type, describe: Callable[[BaseException], object]) -> None:
+    """Send `describe(error)` to clients in the place of the arguments, for this class and its subclasses."""
+    _declared_errors[kind] = describe
+
+
+class Encoded:
+    """A result that cannot be encoded without its declared type. A client gets `data`, a caller on the node `value`."""
+
+    __slots__ = ("data", "value")
+
+    def __init__(self, value: object, data: bytes) -> None:
+        self.value = value
+        self.data = data
+
+    def __repr__(self) -> str:
+        return repr(self.value)
+
+
+# On a node. These functions do not raise: they encode any Exception for the client.
+
+
+def of_result(value: object) -> bytes:
+    """Encode a result. `Machine::encode_directly` in src/python/bridge/machine.rs does so, if there is no error."""
+    try:
+        return _RESULT + _encoder()(value)
+    except Exception as error:
+        return of_error(TypeError(f"the result is a {type(value).__name__}, which cannot be sent to a client: {error}"))
+
+
+def of_error(error: BaseException) -> bytes:
+    kind = type(error)
+    try:
+        text = repr(error)
+    except Exception:
+        text = kind.__name__
+    try:
+        describe = next((_declared_errors[base] for base in kind.__mro__ if base in _declared_errors), None)
+        args = error.args if describe is None or kind.__module__ in _SHARED_ERROR_MODULES else describe(error)
+        payload = json.dumps([kind.__module__, kind.__qualname__, text, args])
+    except Exception:  # JSON cannot encode its arguments
+        payload = json.dumps([kind.__module__, kind.__qualname__, text, None])
+    if len(payload) > _ERROR_BYTES_MAX:
+        payload = json.dumps([kind.__module__, kind.__qualname__, f"{text[:_TRUNCATED_CHARS]}...", None])
+    return _ERROR + payload.encode()
+
+
+def digest_of(result: bytes) -> bytes:
+    return hashlib.blake2b(result, digest_size=16).digest()
+
+
+def too_long(size_bytes: int, max_bytes: int) -> bytes:
+    """Encode the error that replaces a result or an answer that is too long for a message to a client."""
+    return of_error(
+        ValueError(f"the result has {size_bytes} bytes, and a client is sent {max_bytes} at most: return it in parts")
+    )
+
+
+def ask(machine: StateMachine[Any], kind: int, question: bytes) -> bytes:
+    """Run a client's query, `question`, on the state machine or on its replicated objects, and encode the answer."""
+    try:
+        if kind == APPLICATION:
+            return of_result(machine.query(question))
+        if question == KEY_LIFETIME:
+            return of_result(vars(machine)["key_lifetime"])
+        if question[:2] == HAS_GROUP:
+            kind_of_group, _, name = question[2:].decode().partition("/")
+            return of_result(vars(machine)["group_routes"].route(kind_of_group, name) is not None)
+        if question[:1] == WHY_STOPPED:
+            why_stopped: Callable[[int], str | None] | None = getattr(machine, "why_group_stopped", None)
+            return of_result(why_stopped and why_stopped(int(question[1:])))
+        answer: Callable[[bytes], object] | None = getattr(machine, "query_object", None)
+        if answer is None:
+            raise ConfigError("these nodes have no replicated objects")
+        return of_result(answer(question))
+    except Exception as error:
+        return of_error(error)
+
+
+def admits(machine: Any, commands: list[bytes]) -> bool:
+    """Return whether all these commands of a client may be proposed. If not, the client asks for the reason."""
+    try:
+        return bool(machine.admits_commands(commands))
+    except Exception:
+        return False
+
+
+def wait(machine: Any, core: Core, token: int, question: bytes | None) -> None:
+    """Begin a client's wait at the replicated objects. Without a `question`, end it."""
+    if hasattr(machine, "query_object"):
+        machine.client_waits.handle(token, question)
+    elif question is not None:
+        core.answer_wait(token, of_error(ConfigError("these nodes have no replicated objects")))
+
+
+# On a client
+
+
+class DeclinedError(NotCommittedError):
+    """The node has not admitted an unchecked command; or its release knows no such commands, or no waits. The call
+    continues with queries, so applications never see this.
+    """
+
+
+def unwrap_result(outcome: bytes) -> bytes:
+    """Return a result, still encoded; raise the error if the call has failed.
+
+    Builtin exceptions and those of aioraft are raised as they are, others as `RemoteError`.
+    """
+    if outcome[:1] == _RESULT:
+        return outcome[1:]
+    raise error_of(outcome)
+
+
+def error_of(outcome: bytes) -> Exception:
+    """Undo `of_error`."""
+    return _decode_error(*json.loads(outcome[1:]))
+
+
+def _decode_error(module: str, name: str, text: str, args: list[Any] | dict[str, Any] | None) -> Exception:
+    kind = getattr(_SHARED_ERROR_MODULES.get(module), name, None)
+    if (
+        args is not None
+        and isinstance(kind, type)
+        and issubclass(kind, Exception)
+        and not issubclass(kind, _PROCESS_LOCAL_ERRORS)
+    ):
+        with contextlib.suppress(TypeError):  # its constructor takes other arguments than `args`
+            return kind(*args)
+    error = RemoteError(text, f"{module}.{name}")
+    if isinstance(args, dict):
+        error._details = args
+    return error
+
+
+def decode(outcome: bytes) -> Any:
+    """Return a result as builtin types; raise the error if the call has failed."""
+    return _decoder()(unwrap_result(outcome))
+
+
+async def await_query(pending: Awaitable[Any]) -> Any:
+    """Wait for the answer to a query. If the query raised on the node, raise that exception, not an `ApplyError`."""
+    try:
+        return await pending
+    except ApplyError as error:
+        raise (error.__cause__ or error) from None
+
+
+@functools.cache
+def msgpack() -> types.ModuleType:
+    """Return `msgspec.msgpack`, or raise an ImportError that says what to install."""
+    try:
+        import msgspec
+    except ImportError as error:
+        raise ImportError(
+            "results for clients are encoded with msgspec, which is not installed: pip install 'aioraft[client]', on "
+            "nodes and clients alike"
+        ) from error
+    return msgspec.msgpack
+
+
+@functools.cache
+def _encoder() -> Callable[[object], bytes]:
+    encode: Callable[[object], bytes] = msgpack().Encoder(enc_hook=_lower).encode
+    return encode
+
+
+def _lower(value: object) -> object:
+    """Return what to encode for a value of a class that msgspec does not know."""
+    from .._codec._lowering import lower_untyped  # not at the top, because that package imports this module
+    from .._codec._values import raw
+
+    return raw()(value.data) if type(value) is Encoded else lower_untyped(value)
+
+
+@functools.cache
+def _decoder() -> Callable[[bytes], Any]:
+    decode: Callable[[bytes], Any] = msgpack().Decoder().decode
+    return decode

@@ -1,0 +1,127 @@
+"""What transactions write into the log, and what they ask a node."""
+
+from __future__ import annotations
+
+import base64
+import enum
+import functools
+import hashlib
+from collections.abc import Callable
+from typing import Any, Final, NamedTuple, TypeAlias
+
+from .._codec._values import decoder
+from ._entries import check_key
+
+COMMIT: Final = b"\x01t"
+GUARDED: Final = b"\x01g"
+"""The headers of the entries with a `Commit` and with a `Guarded`. No command of an object has so short a header."""
+
+UNLIMITED: Final = b"\x01u"
+"""The header of the entry that lifts the limit on the number of idempotency keys."""
+
+KEYS_LEVEL: Final = 6
+"""The level (rule R1) that has added `UNLIMITED` and `Guarded.fingerprint`."""
+
+STEPS_MAX: Final = 1000
+READS_MAX: Final = 10_000
+RESULT_BYTES_MAX: Final = 64 << 10
+"""Longer results are not kept for a repeated call."""
+
+Read: TypeAlias = tuple[str, int, str | int | None]
+"""The name of an object, a scope, and the key or prefix."""
+
+# The scopes of reads.
+KEY: Final = 0
+PREFIX: Final = 1
+SIZE: Final = 2
+WHOLE: Final = 3
+
+RECEIPTS: Final = ""
+"""In the place of an object's name: the read has found that an idempotency key is unused."""
+
+
+class Key(NamedTuple):
+    """An idempotency key."""
+
+    digest: str
+    lifetime_s: float
+
+
+def digest_key(key: str, namespace: str) -> str:
+    """Raises TypeError and `ConfigError`."""
+    text = f"{len(namespace)}:{namespace}{check_key(key)}".encode("utf-8", "surrogatepass")
+    return base64.b85encode(hashlib.blake2b(text, digest_size=16).digest()).decode()
+
+
+class Receipt(NamedTuple):
+    """What the first call with a key has left for later ones."""
+
+    applied_at: int
+    result: bytes | None
+    """None if it was too long, or the call has raised."""
+    error: bytes | None = None
+
+
+class Commit(NamedTuple):
+    """An attempt at a transaction."""
+
+    number: int
+    """Identifies this entry."""
+    read_index: int
+    """All reads show the state after this entry."""
+    reads: list[Read]
+    steps: list[bytes]
+    age: tuple[int, int]
+    """The same for all attempts at one transaction. Older transactions have lower ones."""
+    favour_s: float
+    """For how long younger transactions should give way, if this attempt conflicts."""
+    key: Key | None
+    result: bytes | None
+
+
+class Guarded(NamedTuple):
+    """A single command with a key or a fence. The fence is outside of the entry's data: the engine checks it."""
+
+    step: bytes
+    key: Key | None
+    fingerprint: bytes | None = None
+    """Entries leave out None, so that format 5 reads them."""
+
+
+class Verdict(enum.IntEnum):
+    """What became of a `Commit`."""
+
+    APPLIED = 0
+    CONFLICT = 1
+    GIVES_WAY = 2
+    UNTRACKED = 3
+    """It has read an object whose history the replicas did not keep yet. They do now."""
+    FAILED = 4
+    """A step would have raised, or there is no room for the key."""
+
+
+Decision: TypeAlias = tuple[Verdict, Read | None, bytes | None]
+"""The verdict, the read that it is about, and the encoded error."""
+
+
+class Ask(NamedTuple):
+    """A query, or a command whose result is wanted."""
+
+    name: str
+    generation: int
+    query: str | None
+    """None for a command."""
+    data: bytes
+    """The arguments of the query, or the command as a step. For `RECEIPTS`, the mark."""
+    earlier: tuple[bytes, ...]
+    """The transaction's steps on which the result may depend."""
+
+
+Answer: TypeAlias = tuple[Read | None, bytes, Any]
+"""What an `Ask` has read, its encoded result, and its exception. On the wire that is encoded too."""
+
+Reading: TypeAlias = tuple[int, list[Answer]] | None
+"""The index at which these answers and the earlier reads are all valid; None if there is none."""
+
+
+decoder_of: Callable[[Any], Callable[[bytes], Any]] = functools.cache(decoder)
