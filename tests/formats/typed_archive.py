@@ -8,6 +8,7 @@ import decimal
 import enum
 import pathlib
 import shutil
+import sys
 import uuid
 from typing import Any
 
@@ -15,7 +16,6 @@ import msgspec
 import pydantic
 
 import aioraft
-from aioraft._replica._digests import ObjectDigests
 from aioraft.objects import Dict
 
 Colour = enum.Enum("Colour", {"RED": "red", "BLUE": "blue"})
@@ -82,7 +82,8 @@ def objects(stock: Any = Stock) -> dict[str, Any]:
 
 
 def digests(targets: dict[str, Any]) -> dict[str, list[int]]:
-    found = ObjectDigests(targets, None).for_comparison({name: {"": b""} for name in targets})
+    module = sys.modules[aioraft.objects.Objects.apply.__module__]  # it has another name in the former release
+    found = module.ObjectDigests(targets, None).for_comparison({name: {"": b""} for name in targets})
     return {part: list(digest) for part, digest in found.items()}
 
 
