@@ -14,6 +14,9 @@ x-node: &node
   # Docker's init is process 1: it forwards signals, and reaps processes that have ended.
   init: true
   restart: on-failure
+  # Other nodes take this node's votes before it gets its signal. This needs Compose 2.30.
+  pre_stop:
+    - command: [aioraft, drain, --node, "127.0.0.1:7400", --timeout, "300"]
   # The sum of pending requests (5 s) and twice the node's close_timeout (5 s), and a reserve.
   stop_grace_period: 20s
   # Only the rights that the program needs: Kubernetes' level "restricted", and a read-only root file system.

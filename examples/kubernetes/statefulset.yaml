@@ -56,8 +56,8 @@ spec:
       labels: {app: kv}
       annotations: {prometheus.io/scrape: "true", prometheus.io/port: "9400", prometheus.io/path: /metrics}
     spec:
-      # The sum of preStop (3 s), pending requests (5 s) and twice the node's close_timeout (5 s), and a reserve.
-      terminationGracePeriodSeconds: 30
+      # The drain's timeout, and 30 s for pending requests and for closing. Raise both if groups take longer to move.
+      terminationGracePeriodSeconds: 300
       automountServiceAccountToken: false
       securityContext:
         runAsNonRoot: true
@@ -105,7 +105,7 @@ spec:
             - {name: raft, containerPort: 7400}
             - {name: http, containerPort: 8080}
             - {name: admin, containerPort: 9400}
-          # Ready: there is a leader, and this pod has caught up. A rolling update waits for this after each restart.
+          # Ready: there is a leader, and this pod has caught up, also in its groups. A rolling update waits for this.
           readinessProbe:
             httpGet: {path: /readyz, port: http}
             periodSeconds: 2
@@ -119,8 +119,10 @@ spec:
             failureThreshold: 6
           lifecycle:
             # The Service still sends requests for a moment after the pod has begun to terminate.
+            # Then other pods take this pod's votes, and its copies of groups. A failure shows as FailedPreStopHook.
             preStop:
-              sleep: {seconds: 3} # needs Kubernetes 1.30
+              exec:
+                command: [sh, -c, 'sleep 3; aioraft drain --node "$LISTEN" --cluster "$CLUSTER" --timeout 270']
           resources:
             requests: {cpu: 250m, memory: 256Mi}
             limits: {memory: 1Gi}

@@ -173,6 +173,8 @@ pub enum Mutant {
     DisplaceAnybody,
     /// A closing voter does not wait until another member has its vote (rule V2).
     CloseWithoutHandOver,
+    /// A drain ends at its deadline, although its groups are still moving (rule V3).
+    HandOverIgnoresProgress,
     /// A voter that stays away is not replaced (rule V1).
     KeepLostVoters,
     /// Voters are chosen without regard to their zones.
@@ -298,7 +300,7 @@ pub enum Mutant {
 #[cfg(feature = "mutants")]
 impl Mutant {
     /// All bugs.
-    pub const ALL: [Self; 134] = [
+    pub const ALL: [Self; 135] = [
         Self::AcknowledgeBeforeFsync,
         Self::AnswerEmptyReadyAtOnce,
         Self::PersistOutOfOrder,
@@ -368,6 +370,7 @@ impl Mutant {
         Self::KeepStaleSuffix,
         Self::DisplaceAnybody,
         Self::CloseWithoutHandOver,
+        Self::HandOverIgnoresProgress,
         Self::KeepLostVoters,
         Self::IgnoreZones,
         Self::VotesNeverReturn,

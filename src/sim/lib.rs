@@ -23,6 +23,7 @@
 //! | `members` | the members as the simulator knows them, and the faults that come with membership changes |
 //! | `operator` | calls for membership changes, and machines that join |
 //! | `autoscaler` | clusters that choose their voters, and machines that end for good |
+//! | `slow_moves` | groups that are slow to move while those machines end |
 //! | `tools` | requests of operators' tools, such as backups and releases of locks by force |
 //! | `recover` | a quorum that is lost for good, and `aioraft recover` |
 //! | `guest` | a user's state machine in the simulator: `aioraft.testing.Simulation` |
@@ -73,6 +74,7 @@ mod replays;
 mod round;
 #[cfg(feature = "mutants")]
 mod shrink;
+mod slow_moves;
 mod snapshots;
 mod state;
 #[cfg(all(test, feature = "mutants"))]

@@ -151,6 +151,8 @@ impl World {
             name,
             node,
             network: ProcessNetwork {
+                receives_until: 0,
+                snapshot_bytes: 0,
                 gate,
                 addresses,
                 peers: BTreeMap::new(),

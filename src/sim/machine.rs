@@ -263,6 +263,10 @@ pub struct ProcessNetwork {
     pub addresses: BTreeMap<NodeId, Addresses>,
     /// Its connections, by peer.
     pub peers: BTreeMap<NodeId, PeerConnections>,
+    /// Until when a snapshot is on its way here.
+    pub receives_until: Time,
+    /// Grows at each tick until then.
+    pub snapshot_bytes: u64,
     /// What has arrived from the network since the last round.
     pub events: Vec<NetworkEvent>,
     /// Packets that are sent at the end of the round.
@@ -308,6 +312,7 @@ pub struct ReportedState {
 pub struct ProcessRoutes<'a> {
     peers: &'a BTreeMap<NodeId, PeerConnections>,
     addresses: &'a BTreeMap<NodeId, Addresses>,
+    snapshot_bytes: u64,
 }
 
 impl Routes for ProcessRoutes<'_> {
@@ -317,6 +322,10 @@ impl Routes for ProcessRoutes<'_> {
 
     fn connected_peers(&self) -> Vec<NodeId> {
         self.peers.keys().copied().filter(|peer| self.is_connected(*peer)).collect()
+    }
+
+    fn snapshot_bytes_received(&self) -> u64 {
+        self.snapshot_bytes
     }
 
     fn address_of(&self, peer: NodeId) -> Option<String> {
@@ -347,7 +356,11 @@ impl Routes for ProcessRoutes<'_> {
 impl Process {
     /// Its connections and addresses.
     pub fn routes(&self) -> ProcessRoutes<'_> {
-        ProcessRoutes { peers: &self.network.peers, addresses: &self.network.addresses }
+        ProcessRoutes {
+            peers: &self.network.peers,
+            addresses: &self.network.addresses,
+            snapshot_bytes: self.network.snapshot_bytes,
+        }
     }
 
     /// Whether its node is part of a cluster.
@@ -357,7 +370,14 @@ impl Process {
 
     /// The node, and the connections and addresses that it needs.
     pub fn node_and_routes(&mut self) -> (&mut Node, ProcessRoutes<'_>) {
-        (&mut self.node, ProcessRoutes { peers: &self.network.peers, addresses: &self.network.addresses })
+        (
+            &mut self.node,
+            ProcessRoutes {
+                peers: &self.network.peers,
+                addresses: &self.network.addresses,
+                snapshot_bytes: self.network.snapshot_bytes,
+            },
+        )
     }
 
     /// The results of clients' commands in a group; `None` if the group has no application here.

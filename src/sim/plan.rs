@@ -326,6 +326,8 @@ pub struct Plan {
     pub group_lock_ttl: Option<Time>,
     /// Set if the cluster chooses its voters.
     pub scaling: Option<Scaling>,
+    /// How much longer the snapshot of a group takes to arrive while machines are shut down.
+    pub move_time: Time,
     /// The faults, sorted by time.
     pub faults: Vec<ScheduledFault>,
 }
@@ -545,6 +547,9 @@ impl Plan {
         } else if let Some(mut rng) = rare(35, 0x6a, 12) {
             plan = plain(3);
             plan.draw_scaling(&mut rng);
+            if let Some(mut rng) = rare(38, 0x9d, 2) {
+                plan.draw_slow_moves(&mut rng);
+            }
         } else if let Some(mut rng) = rare(36, 0x7e, 20) {
             plan = plain(*pick(&mut rng, &[3, 5]));
             plan.draw_shards(&mut rng);
@@ -734,7 +739,7 @@ impl Plan {
     }
 
     /// Lets nodes take a snapshot after this many entries, and then compact the whole log.
-    fn take_snapshots_every(&mut self, entries: u64) {
+    pub(super) fn take_snapshots_every(&mut self, entries: u64) {
         self.takes_snapshots = true;
         (self.tuning.snapshot_entries, self.tuning.snapshot_trail) = (entries, 0);
         self.take_snapshots_early();
@@ -1095,6 +1100,7 @@ impl Plan {
             releases_locks_of_clients: false,
             keeps_leader: false,
             scaling: None,
+            move_time: 0,
             faults: draw_faults(&mut rng, nodes),
         }
     }

@@ -163,6 +163,10 @@ impl Environment for RunningProcess<'_> {
 
     fn on_tick(&mut self) {
         self.world.readmit(self.machine, self.process);
+        self.process.network.snapshot_bytes += u64::from(self.world.now < self.process.network.receives_until);
+        if self.world.plan.edition >= 38 && self.world.machines[self.machine].stalled_until() <= self.world.now {
+            self.process.node.handle_application_heartbeat();
+        }
         let node = &self.process.node;
         self.world.report_idle_work(self.machine, || {
             let mut groups = node.first().engine.groups().iter().map(|(group, _)| group);

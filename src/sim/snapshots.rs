@@ -22,6 +22,10 @@ impl World {
         let target = self.snapshot_receiver(process, peer);
         let duration_max = [20 * MS, 300 * MS, 3000 * MS][self.rng.usize(0..3)];
         let at = self.now + self.rng.u64(MS..duration_max) + self.plan.link_bandwidth.time_for(|| name.bytes as usize);
+        let at = at + self.move_time(name.group);
+        if let Some(receiver) = target.and_then(|pid| self.machines[pid.machine].process.as_mut()) {
+            receiver.network.receives_until = receiver.network.receives_until.max(at);
+        }
         self.trace.note(self.now, &[27, pid.machine as u64, peer, name.index], || {
             format!("node {} -> node {peer}: begins to send the snapshot at {}", process.id, name.index)
         });

@@ -131,6 +131,7 @@ fn deliberate_bugs_are_found() {
         (Mutant::CountLearnersVote, "the members are what the log says"),
         (Mutant::PromoteStaleLearner, "only voters count"),
         (Mutant::CloseWithoutHandOver, "the cluster follows its policy"),
+        (Mutant::HandOverIgnoresProgress, "clean stops strand no group"),
         (Mutant::KeepLostVoters, "the cluster follows its policy"),
         (Mutant::IgnoreZones, "the cluster follows its policy"),
         (Mutant::IgnorePriority, "the cluster follows its policy"),
@@ -204,6 +205,15 @@ fn a_shorter_schedule_fails_as_well() {
     assert!(outcome.violation.is_some());
     assert!(shortest.faults.len() < plan.faults.len(), "{} of {}", shortest.faults.len(), plan.faults.len());
     assert!(!outcome.transcript.is_empty());
+}
+
+#[test]
+fn v3_groups_that_are_slow_to_move_outlive_a_scale_down() {
+    let plans = (1..).map(Plan::new).filter(|plan| plan.move_time > 0);
+    on_all_processors(plans.take(rounds(2, 60) as usize), |plan| {
+        let violation = run(&plan, false).violation;
+        assert!(violation.is_none(), "seed {}: {violation:?}", plan.seed);
+    });
 }
 
 #[test]

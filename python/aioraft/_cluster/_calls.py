@@ -863,7 +863,7 @@ class ReplicaCalls(Calls[R]):
     """Set if the state is checked after a restart. It must not be shown before."""
 
     def _unreachable_nodes(self) -> Container[int]:
-        """Return the nodes that are not connected, if this is a group; otherwise none.
+        """Return the nodes that are not connected or whose event loop hangs, if this is a group; otherwise none.
 
         A replicated object sends a command only when the voters have confirmed that their code has that command. In a
         group, it need not wait for these nodes: see `Caller._voters`.

@@ -14,7 +14,16 @@ import weakref
 from collections.abc import Callable, Iterable, Mapping, Sequence
 from typing import Any, Never, Required, TypeVar, Unpack, overload
 
-from .._config import Config, check_cluster, check_data_dir, check_id, check_members, check_reachable, check_socket_path
+from .._config import (
+    Config,
+    check_cluster,
+    check_data_dir,
+    check_id,
+    check_members,
+    check_reachable,
+    check_socket_path,
+    check_timeout,
+)
 from .._core import Core, Faults
 from .._errors import ConfigError, NodeClosedError, RaftError, RemovedError, WrongLoopError
 from .._memory import Budget, fit_to_memory
@@ -22,7 +31,7 @@ from .._replica._blueprint import Blueprint
 from .._replica._compared_machine import ComparedMachine
 from .._replica._objects import Objects
 from .._replica._replay import CheckSchedule, ReplayCheck
-from .._runtime._pacing import paced_calls
+from .._runtime._pacing import Deadline, paced_calls
 from .._state_machine import (
     StateMachine,
     claim,
@@ -38,6 +47,7 @@ from ..objects._replicated import Replicated
 from ._calls import ReplicaCalls, wait_uninterrupted
 from ._changes import ChangesMembers, check_metadata
 from ._groups import Group, Groups, NodeGroups
+from ._groups._arrival import wait_for_copies
 from ._policy import PolicySettings, check_policy, hand_over
 from ._start import (
     Place,
@@ -382,6 +392,20 @@ class Node(ReplicaCalls[R], ChangesMembers):
                 self._groups.continue_handles(handles)
                 return self._core
 
+    async def ready(self, *, timeout: float | None = None) -> None:
+        """Wait until there is a leader and this node has applied all that was committed before this call.
+
+        Until it has returned once, it also waits for the copies of groups that are assigned to this node, except those
+        of groups without a majority. `timeout` is in seconds; None waits for ever. Raises `ReadTimeoutError`.
+        """
+
+        async def has_copies() -> bool:
+            return self._groups.has_copies()
+
+        deadline = Deadline(check_timeout(timeout))
+        await super().ready(timeout=timeout)
+        await wait_for_copies(self._display_name, has_copies, deadline)
+
     async def wait_stopped(self) -> None:
         """As `Calls.wait_stopped`. A removed node that joins anew (docs/scaling.md) has not stopped."""
         rejoining = self._loops.rejoining
@@ -456,6 +480,7 @@ class Node(ReplicaCalls[R], ChangesMembers):
         machine.copies.node = self._id
         self._groups.copies = machine.copies
         vars(machine)["why_group_stopped"] = self._groups.why_stopped  # for `_outcomes.ask`
+        vars(machine)["has_copies"] = self._groups.has_copies
         vars(machine)["key_lifetime"] = self._config.key_lifetime
         vars(machine)["group_routes"] = self._groups.routes
         self._checks = None if self._data_dir is None else CheckSchedule(self._data_dir)
@@ -526,8 +551,9 @@ class Node(ReplicaCalls[R], ChangesMembers):
         """Close the node, after a transfer of its leadership and the end of pending calls.
 
         A node with `voters` first waits until other members have taken its votes, for up to `Config.close_timeout` in
-        addition to the times below. With `leave`, any node does so, and the cluster removes it for good once it has
-        closed. If that is not possible, the node logs a warning and closes all the same.
+        addition to the times below. With `leave`, any node does so, for as long as its groups make progress, and the
+        cluster removes it for good once it has closed. If that is not possible, the node logs a warning and closes all
+        the same. It then stays a member while a group needs its vote: keep its data directory.
 
         1. Loops such as `Queue.consume` stop: work under way has half of `Config.close_timeout` to finish. Then locks,
            elections and the ticks of timers are released: the code under them is cancelled, and has half of the

@@ -379,9 +379,9 @@ class Caller:
         counts while it is connected, once it has written a note: before that it serves nothing.
 
         Further Raft groups (`Node.groups`) are created at any time, also while a node is down. So a group's commands do
-        not wait for a node that is not connected and has written no note into the group's log. If that node returns
-        with an older build of the program that does not know a command, its replica of the group stops, until the node
-        runs the newer build.
+        not wait for a node that is not connected or hangs, and has written no note into the group's log. If that node
+        returns with an older build of the program that does not know a command, its replica of the group stops, until
+        the node runs the newer build.
         """
         members, unreachable = self._node.members(), self._node._unreachable_nodes()
         level, noted = level_of(method.signature.function), self._known_commands.nodes

@@ -9,6 +9,7 @@ from typing import Any, Final
 
 from .. import __version__
 from .._cluster._calls import Calls
+from .._cluster._groups._arrival import CopiesMissingError
 from .._cluster._node import Node
 from .._errors import (
     RaftError,
@@ -92,6 +93,8 @@ async def why_not_ready(node: Calls[Any]) -> str | None:
         if reason is None:
             await node.ready(timeout=_READY_TIMEOUT_S)
         return reason
+    except CopiesMissingError as error:
+        return str(error)
     except ReadTimeoutError:
         return _why_read_timed_out(node.status())
     except RaftError as error:  # not started, closed, or stopped

@@ -25,6 +25,7 @@ if TYPE_CHECKING:
     from .._state_machine import StateMachine
 
 __all__ = [
+    "HAS_COPIES",
     "HAS_GROUP",
     "KEY_LIFETIME",
     "WHY_STOPPED",
@@ -54,6 +55,9 @@ begins with this byte."""
 
 HAS_GROUP: Final = WHY_STOPPED + b"?"
 """Begins the question whether a group exists. "kind/name" follows. Former releases answer with an error."""
+
+HAS_COPIES: Final = WHY_STOPPED + b"!"
+"""Asks whether the node has its copies of groups. Former releases answer with an error."""
 
 KEY_LIFETIME: Final = WHY_STOPPED + b"k"
 """The question for the node's `Config.key_lifetime`. Former releases answer with an error, or in a group with None."""
@@ -133,6 +137,8 @@ def ask(machine: StateMachine[Any], kind: int, question: bytes) -> bytes:
     try:
         if kind == APPLICATION:
             return of_result(machine.query(question))
+        if question == HAS_COPIES:
+            return of_result(vars(machine)["has_copies"]())
         if question == KEY_LIFETIME:
             return of_result(vars(machine)["key_lifetime"])
         if question[:2] == HAS_GROUP:

@@ -94,7 +94,7 @@ class GroupHealth:
     commits_per_s: int
     """The entries that all groups have committed in the last second."""
     trouble: str | None
-    """Names the first leaderless and failed groups; None if there are none."""
+    """Names the first leaderless and failed groups, and nodes whose event loop hangs; None if there are none."""
 
 
 def reserve_bytes(limit_bytes: int) -> int:

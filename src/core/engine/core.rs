@@ -15,6 +15,7 @@ mod proposing;
 mod repairs;
 mod replays;
 mod rest;
+mod revival;
 mod shortening;
 mod status;
 #[cfg(test)]
@@ -96,6 +97,8 @@ struct Writes {
 struct Peers {
     /// The connected peers.
     pub connected: BTreeSet<NodeId>,
+    /// The nodes whose application hangs, which may include this one (rule G11).
+    pub hung: Vec<NodeId>,
     /// The longest command that each peer accepts as the leader, if it has reported that.
     pub entry_limits: BTreeMap<NodeId, u64>,
     /// Commands that peers have forwarded since the last poll.

@@ -17,7 +17,7 @@ use crate::engine::coordination::{HeldClaim, Holder};
 use crate::engine::{GroupId, NodeId};
 use crate::messages::admin::clients::ClientList;
 use crate::messages::admin::groups::{
-    GroupCounts, GroupHealth, GroupList, GroupLockList, InGroup, ListGroups, RemoveGroup,
+    GroupCounts, GroupHealth, GroupList, GroupLockList, InGroup, ListGroups, RemoveGroup, Revival, ReviveGroup,
 };
 use crate::messages::wire::checked::{put_checksum, reserve_checksum, verify_checksum};
 use crate::messages::wire::{frame, FrameKind, WireError, PROTOCOL_VERSION};
@@ -47,7 +47,10 @@ pub struct AdminRequest {
     #[prost(uint64, tag = "2")]
     pub timeout_ms: u64,
     /// The content of the request; `None` if only newer builds know its kind.
-    #[prost(oneof = "AdminOperation", tags = "3, 4, 5, 6, 7, 8, 9, 10, 11, 12, 13, 14, 15, 16, 17, 21, 22, 23, 24")]
+    #[prost(
+        oneof = "AdminOperation",
+        tags = "3, 4, 5, 6, 7, 8, 9, 10, 11, 12, 13, 14, 15, 16, 17, 18, 19, 21, 22, 23, 24"
+    )]
     pub ask: Option<AdminOperation>,
 }
 
@@ -99,6 +102,12 @@ pub enum AdminOperation {
     /// Remove a group. The answer is [`Answer::GroupRemoved`].
     #[prost(message, tag = "17")]
     RemoveGroup(RemoveGroup),
+    /// Hand this node's votes over; with `true`, for good. The node answers at once, so a tool repeats this.
+    #[prost(bool, tag = "18")]
+    Drain(bool),
+    /// Continue a group that has lost its majority for good.
+    #[prost(message, tag = "19")]
+    ReviveGroup(ReviveGroup),
     /// Take a snapshot that this connection can download. The value says whether it may be stale. With `false`, it
     /// contains everything that was committed before the request. With `true`, it contains what this node has applied.
     #[prost(bool, tag = "21")]
@@ -114,6 +123,23 @@ pub enum AdminOperation {
     /// [`AdminOperation::GroupBackup`] requests open.
     #[prost(message, tag = "24")]
     GroupPiece(GroupPiece),
+}
+
+/// How far a node has handed its votes over.
+#[derive(Clone, PartialEq, Message)]
+pub struct Drain {
+    /// The node.
+    #[prost(uint64, tag = "1")]
+    pub node: NodeId,
+    /// Whether it has handed over all that it can.
+    #[prost(bool, tag = "2")]
+    pub is_finished: bool,
+    /// Whether further waiting is of no use.
+    #[prost(bool, tag = "3")]
+    pub has_failed: bool,
+    /// Why the node still has votes; empty if it has none.
+    #[prost(string, tag = "4")]
+    pub detail: String,
 }
 
 /// Which member takes the state of which other one.
@@ -207,7 +233,7 @@ pub struct Response {
     #[prost(uint64, tag = "1")]
     pub number: u64,
     /// The content of the answer; `None` if only newer builds know its kind.
-    #[prost(oneof = "Answer", tags = "2, 3, 4, 5, 6, 7, 8, 9, 10, 11, 12, 13, 21, 22, 23, 24")]
+    #[prost(oneof = "Answer", tags = "2, 3, 4, 5, 6, 7, 8, 9, 10, 11, 12, 13, 18, 19, 21, 22, 23, 24")]
     pub answer: Option<Answer>,
 }
 
@@ -250,6 +276,12 @@ pub enum Answer {
     /// Answers [`AdminOperation::GroupLocks`].
     #[prost(message, tag = "13")]
     GroupLocks(GroupLockList),
+    /// Answers [`AdminOperation::Drain`].
+    #[prost(message, tag = "18")]
+    Drain(Drain),
+    /// Answers [`AdminOperation::ReviveGroup`].
+    #[prost(message, tag = "19")]
+    Revival(Revival),
     /// Answers [`AdminOperation::Backup`]: the name of the snapshot's file, which includes its length and checksum.
     #[prost(message, tag = "21")]
     Backup(SnapshotName),

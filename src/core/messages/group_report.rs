@@ -6,8 +6,7 @@ use super::admin::groups::GroupLockList;
 use super::wire::{FrameKind, WireError};
 use crate::engine::GroupId;
 
-/// The state of a node's replicas. It is sent when it changes, and to each peer that connects. Only operators see it:
-/// no decision depends on it.
+/// The state of a node's replicas. It is sent when it changes, and to each peer that connects.
 #[derive(Clone, PartialEq, Message)]
 pub struct GroupReport {
     /// Counts the reports of the sender's run. One may overtake another when a connection is replaced.
@@ -22,6 +21,41 @@ pub struct GroupReport {
     /// The first holders of locks in these groups, as far as they are not on all members.
     #[prost(message, required, tag = "4")]
     pub locks: GroupLockList,
+    /// Grows while new copies on the sender receive data. That causes a report only while a member hands over (rule V3).
+    #[prost(uint64, tag = "5")]
+    pub copied: u64,
+    /// The group that the sender is asked to revive (rule G10).
+    #[prost(uint64, optional, tag = "6")]
+    pub inquiry: Option<GroupId>,
+    /// The answers to the inquiries of its peers.
+    #[prost(message, repeated, tag = "7")]
+    pub log_ends: Vec<LogEnd>,
+}
+
+/// Where a node's log of a group ends. Without a log, indexes and terms are 0.
+#[derive(Clone, Copy, PartialEq, Eq, Message)]
+pub struct LogEnd {
+    /// The group.
+    #[prost(uint64, tag = "1")]
+    pub group: GroupId,
+    /// The index of the last entry.
+    #[prost(uint64, tag = "2")]
+    pub last_index: u64,
+    /// Its term.
+    #[prost(uint64, tag = "3")]
+    pub last_term: u64,
+    /// The index of the last entry that is known to be committed.
+    #[prost(uint64, tag = "4")]
+    pub commit: u64,
+    /// Its term.
+    #[prost(uint64, tag = "5")]
+    pub commit_term: u64,
+    /// Whether the log belongs to a copy that has arrived, and has not moved away.
+    #[prost(bool, tag = "6")]
+    pub is_copy: bool,
+    /// Whether the node reaches a majority of the voters in that log.
+    #[prost(bool, tag = "7")]
+    pub has_majority: bool,
 }
 
 /// What is wrong with the replicas of a node. Ids ascend.
@@ -30,12 +64,22 @@ pub struct ReplicaHealth {
     /// The groups whose state has failed there.
     #[prost(uint64, repeated, tag = "1")]
     pub failed: Vec<GroupId>,
-    /// The groups whose replica has known no leader for an election timeout.
+    /// The groups whose replica has known no leader for an election timeout, or reaches no majority.
     #[prost(uint64, repeated, tag = "2")]
     pub leaderless: Vec<GroupId>,
     /// How many more voters the weakest group that the node leads may lose; `None` if it leads none.
     #[prost(uint64, optional, tag = "3")]
     pub failures_tolerated: Option<u64>,
+    /// The groups whose replica has yet to receive the state. They are not in `failed`.
+    #[prost(uint64, repeated, tag = "4")]
+    pub empty: Vec<GroupId>,
+    /// The groups that the node leads with a majority, although new hosts that have no vote yet are down, and the hosts
+    /// in the table lack one. They are not in `leaderless`.
+    #[prost(uint64, repeated, tag = "5")]
+    pub growing: Vec<GroupId>,
+    /// Whether the node's application hangs (rule G11).
+    #[prost(bool, tag = "6")]
+    pub hangs: bool,
 }
 
 /// Older releases read an index from every Durable frame, and ignore what follows it.
@@ -50,7 +94,9 @@ impl GroupReport {
 
     /// The memory of its lists, without their texts.
     pub fn weight(&self) -> usize {
-        size_of_val(&*self.locks.locks) + size_of_val(&*self.health.failed) + size_of_val(&*self.health.leaderless)
+        let ReplicaHealth { failed, leaderless, empty, growing, .. } = &self.health;
+        let ids = failed.len() + leaderless.len() + empty.len() + growing.len();
+        size_of_val(&*self.locks.locks) + size_of_val(&*self.log_ends) + ids * size_of::<GroupId>()
     }
 
     /// Reads [`Self::put`].
@@ -76,10 +122,13 @@ mod tests {
     #[test]
     fn the_longest_report_is_read_and_older_releases_take_it_for_an_index() {
         let all = vec![GroupId::MAX; GROUPS_MAX];
-        let health = ReplicaHealth { failed: all.clone(), leaderless: all, failures_tolerated: Some(0) };
+        let health =
+            ReplicaHealth { failed: all.clone(), leaderless: all, failures_tolerated: Some(0), ..Default::default() };
         let lock = GroupLock { group: "x".repeat(500), ..GroupLock::default() };
         let locks = GroupLockList::first(std::iter::repeat(lock), 1000).fitting();
-        for report in [GroupReport::default(), GroupReport { number: 1, health, commits_per_s: 2, locks }] {
+        for report in
+            [GroupReport::default(), GroupReport { number: 1, health, commits_per_s: 2, locks, ..Default::default() }]
+        {
             let mut body = Vec::new();
             report.put(&mut body);
             assert_eq!((decode_durable(&body), GroupReport::read(&body)), (Ok(0), Ok(report)));

@@ -6,6 +6,7 @@
 //! | this one | the pending calls of tools, and their answers |
 //! | `groups` | requests that any group can get, the first one too: snapshots, transfers, repairs |
 //! | `release` | the release of a lock by force |
+//! | `revival` | continues a group that has lost its majority |
 //! | `members` | changes of the members, joins by name, and the lists of members and clients |
 //! | `backup` | which snapshot a backup gets |
 
@@ -13,10 +14,12 @@ mod backup;
 mod groups;
 mod members;
 mod release;
+mod revival;
 
 use std::collections::BTreeMap;
 
 use self::backup::BackupRequest;
+use self::revival::PendingRevival;
 use super::replica::LISTED_HOLDERS_MAX;
 use super::{Node, Output, Routes};
 use crate::engine::coordination::ClaimAnswer;
@@ -82,6 +85,7 @@ pub(super) struct AdminCalls {
     pub ended: Vec<(Token, CallEnd)>,
     /// Whether an engine has got a call after its poll, so that another round must follow.
     pub has_more: bool,
+    revival: Option<PendingRevival>,
 }
 
 impl AdminCalls {
@@ -141,6 +145,8 @@ impl Node {
                 answer(Answer::GroupLocks(self.group_locks(LISTED_HOLDERS_MAX, &text).fitting()))
             }
             AdminOperation::RemoveGroup(group) => return self.remove_for_operator(request, group),
+            AdminOperation::ReviveGroup(group) => return self.begin_revival(request, &group),
+            AdminOperation::Drain(leaves) => answer(Answer::Drain(self.drain(leaves, routes))),
             AdminOperation::Groups(ListGroups { after, kind, name }) => {
                 answer(Answer::Groups(GroupList::new(self.groups_after(after, &Filter { kind, name }))))
             }

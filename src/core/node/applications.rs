@@ -96,8 +96,8 @@ impl Node {
                 self.change_members(token, &changes, is_guarded, deadline_ns.unwrap_or(u64::MAX), routes);
             }
             Request::OfferGroups { kind, replicas } if is_first => self.offer_groups(kind, replicas),
-            Request::HandOver { token, departure, deadline_ns } if is_first => {
-                self.begin_hand_over(token, departure, deadline_ns.unwrap_or(u64::MAX));
+            Request::HandOver { token, departure, deadline_ns, goes_on } if is_first => {
+                self.begin_hand_over(token, departure, deadline_ns.unwrap_or(u64::MAX), goes_on);
             }
             Request::PrepareToClose if is_first => self.closing.is_announced = true,
             Request::Close { drain } if is_first => self.handle_close(drain),

@@ -89,7 +89,7 @@ impl Node {
             NetworkEvent::Durable { from, group: LED_GROUPS, index: load } => {
                 self.groups.balance.set_peer_load(from, load)
             }
-            NetworkEvent::Groups { from, report } => self.groups.survey.handle_report(from, *report),
+            NetworkEvent::Groups { from, report } => self.groups.survey.handle_report(from, *report, self.now.uptime),
             NetworkEvent::Durable { group, .. } if group != self.replica.group => {}
             // Before its cluster is formed, a node neither votes nor acknowledges entries (rule M1). A Raft message
             // that arrives earlier is not a fault of its sender, so it is ignored without a warning.

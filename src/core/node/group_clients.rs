@@ -214,6 +214,9 @@ impl Node {
         };
         let elsewhere = |reason| GroupAccess::Refused(ReadFailure::Elsewhere, reason, self.other_members_of(group));
         match self.groups.is_in_use(group) {
+            Some(_) if engine.hangs(self.id) && !self.other_members_of(group).is_empty() => {
+                elsewhere(format!("the event loop of node {} hangs", self.id))
+            }
             Some(true) => GroupAccess::Granted,
             Some(false) if self.groups.has_stopped(group) => elsewhere(self.why_stopped(group)),
             Some(false) if self.hosting.group_clients.kinds.contains_key(kind) => GroupAccess::Pending,

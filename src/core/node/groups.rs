@@ -8,6 +8,7 @@
 //! | `store` | makes a replica from its log |
 //! | `table` | adds and removes replicas when the table changes |
 //! | `removal` | seals a group that is being removed, and then removes it from the table |
+//! | `arrival` | which copies have yet to arrive before the node is ready |
 //! | `leaving` | keeps a replica that moves away until its calls and locks have ended |
 //! | `failed` | hands over and rebuilds a replica whose application has failed |
 //! | `upkeep` | what a node does for its groups by itself, at each tick |
@@ -22,6 +23,7 @@
 use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
 
+mod arrival;
 mod balance;
 mod changes;
 mod failed;
@@ -71,6 +73,8 @@ struct GroupReplica {
     /// The earliest time of the next automatic leadership transfer.
     next_transfer_at: Duration,
     presence: Presence,
+    /// Whether it lacked its state or its vote at the last survey.
+    is_arriving: bool,
     /// On the leader: until when a former host may stay for its calls.
     calls_end_at: Option<Duration>,
     failure: Option<Box<failed::Failure>>,
@@ -98,6 +102,8 @@ pub struct GroupReplicas {
     /// When groups must be polled without an event, in nanoseconds of boottime.
     alarms: BTreeSet<(u64, GroupId)>,
     turns: Turns,
+    /// The turns in which leaders send new copies.
+    copy_turns: Turns,
     logs: LogBudget,
     /// Into how many parts the memory for entries is divided.
     shares: usize,
@@ -124,6 +130,7 @@ impl GroupReplicas {
             due: BTreeSet::new(),
             alarms: BTreeSet::new(),
             turns: Turns::default(),
+            copy_turns: Turns::default(),
             logs: LogBudget::default(),
             shares: 1,
             disconnected_since: BTreeMap::new(),

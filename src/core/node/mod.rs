@@ -28,6 +28,7 @@
 //! | `members` | changes of the members, and which peers to dial and to inform |
 //! | [`auto_changes`] | changes of the members that a node requests by itself |
 //! | `roles` | which members vote, lead and are forgotten, if the cluster chooses that; a closing node's hand-over |
+//! | `hangs` | which nodes have an application that hangs |
 //! | `internal_calls` | when a node repeats a call of its own that has failed |
 //! | `ticks` | when the engine's clock ticks, and how long a node may sleep |
 //! | `tuning` | times and limits |
@@ -50,6 +51,7 @@ mod founding;
 pub mod gate;
 mod group_clients;
 pub mod groups;
+mod hangs;
 pub mod identity;
 mod internal_calls;
 mod last_checkpoints;
@@ -71,6 +73,7 @@ use self::clients::HostedClients;
 use self::gate::Members;
 use self::group_clients::GroupClients;
 use self::groups::GroupReplicas;
+use self::hangs::Hangs;
 use self::last_checkpoints::LastCheckpoints;
 use self::members::PendingChanges;
 pub use self::output::{DurableReadies, DurableWrites, Output, Packet, Routes, WriteTask};
@@ -145,6 +148,7 @@ pub struct Node {
     groups: GroupReplicas,
     /// The groups that were polled in this round. They may have entries for their applications.
     polled: Vec<GroupId>,
+    groups_in_round: usize,
     /// The members, and what this node remembers of them. `gate::Gate` shares it.
     pub members: Rc<RefCell<Members>>,
     now: ClockReading,
@@ -153,6 +157,7 @@ pub struct Node {
     records: Records,
     changes: PendingChanges,
     roles: Roles,
+    hangs: Hangs,
     ticks: Ticks,
     hosting: Hosting,
     admin_calls: AdminCalls,
@@ -231,6 +236,7 @@ impl Node {
             replica,
             groups,
             polled: Vec::new(),
+            groups_in_round: 0,
             members,
             now,
             started_at: now.uptime,
@@ -238,6 +244,7 @@ impl Node {
             records: Records::new(now.uptime),
             changes: PendingChanges::default(),
             roles: Roles::default(),
+            hangs: Hangs::default(),
             ticks: Ticks::new(now.uptime + settings.tuning.tick_interval()),
             settings,
             hosting: Hosting { swept_at: now.uptime, ..Hosting::default() },
@@ -396,8 +403,9 @@ impl Node {
         self.polled.clear();
         // The first group comes first, because its table may add, wake and remove the others.
         self.poll_group(self.replica.group, routes)?;
-        self.begin_turns();
+        self.begin_turns(routes);
         let due = self.groups.take_due(now.clock.boottime_ns);
+        self.groups_in_round = due.len();
         for &group in &due {
             self.groups.prepare_poll(group, due.len());
             self.poll_group(group, routes)?;
@@ -433,6 +441,11 @@ impl Node {
     /// Returns the number of the clients' pending calls, and the counts of their commands by outcome, for all groups.
     pub fn client_metrics(&self) -> (u64, ClientCommandMetrics) {
         (self.hosting.group_clients.call_count, self.hosting.counts)
+    }
+
+    /// How many groups besides the first one the last round has polled.
+    pub fn groups_in_round(&self) -> usize {
+        self.groups_in_round
     }
 
     /// Whether the last round was cut short, and has left work for the next one.

@@ -266,6 +266,9 @@ pub trait Routes {
     fn is_connected(&self, peer: NodeId) -> bool;
     /// All peers to which this node is connected.
     fn connected_peers(&self) -> Vec<NodeId>;
+    /// How many bytes of snapshots this node has received since its start.
+    fn snapshot_bytes_received(&self) -> u64;
+
     /// The address of `peer`, if it is known.
     fn address_of(&self, peer: NodeId) -> Option<String>;
     /// The address at which this node has last reached `peer` by dialling.

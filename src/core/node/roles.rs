@@ -1,22 +1,21 @@
 //! A cluster that chooses its voters and its leader, and forgets absent members. The members state their
 //! [`policy`](crate::engine::policy) in the log, `choice` decides, and the leader carries that out. A closing node waits
-//! here until the cluster can do without it.
+//! in `hand_over` until the cluster can do without it.
 
 mod choice;
+mod hand_over;
 mod linger;
 
 use std::collections::BTreeMap;
 use std::time::Duration;
 
 use self::choice::{Health, Step, View};
+use self::hand_over::HandOver;
 use self::linger::Linger;
 use super::members::OWN;
-use super::{Node, Replica, Routes};
-use crate::engine::membership::Member;
+use super::{Node, Routes};
 use crate::engine::policy::Departure;
-use crate::engine::{level, CallEnd, Failure, NodeId, Token};
-use crate::mutants::{self, Mutant};
-use crate::port::Completion;
+use crate::engine::NodeId;
 
 /// For how many election timeouts a voter may be away before it is replaced.
 const REPLACE_ELECTION_TIMEOUTS: u32 = 5;
@@ -38,34 +37,14 @@ pub(super) struct Roles {
     linger: Option<Linger>,
     /// Set once the application has begun to close this node.
     pub departure: Option<Departure>,
-    /// The calls that wait for the hand-over, with their deadlines.
-    waiting: Vec<(Token, u64)>,
+    hand_over: HandOver,
 }
 
 impl Node {
-    /// See [`Request::HandOver`](crate::port::Request::HandOver).
-    pub(super) fn begin_hand_over(&mut self, token: Token, departure: Departure, deadline_ns: u64) {
-        self.begin_to_linger(deadline_ns);
-        self.roles.departure = self.roles.departure.max(Some(departure));
-        self.roles.waiting.push((token, deadline_ns));
-    }
-
     /// Observes the members, and ends a hand-over that is complete.
     pub(super) fn tick_roles(&mut self, routes: &dyn Routes) {
         self.observe_members(routes);
-        for (token, deadline_ns) in std::mem::take(&mut self.roles.waiting) {
-            let is_late = self.now.clock.boottime_ns >= deadline_ns;
-            let end = match self.has_handed_over(routes) {
-                Ok(true) => CallEnd::Changed { index: self.replica.engine.membership().version, ids: Vec::new() },
-                Ok(false) if !is_late => {
-                    self.roles.waiting.push((token, deadline_ns));
-                    continue;
-                }
-                Ok(false) => refusal("the other members have not taken over within close_timeout"),
-                Err(reason) => refusal(reason),
-            };
-            self.deliver(Completion::Ended(token, end));
-        }
+        self.tick_hand_over(routes);
     }
 
     fn observe_members(&mut self, routes: &dyn Routes) {
@@ -93,6 +72,7 @@ impl Node {
         let leader = engine.leader().0.filter(|_| engine.knows_members() && conf.voters_outgoing.is_empty())?;
         let health = |id: NodeId| match self.roles.away.get(&id) {
             Some(time) => Health::Away(*time),
+            None if engine.hangs(id) => Health::Behind,
             None if id == self.id || keeps_up(id) => Health::Ready,
             None => Health::Behind,
         };
@@ -142,46 +122,4 @@ impl Node {
             None => {}
         }
     }
-
-    /// Whether this node may close (rule V2), or why it cannot leave.
-    fn has_handed_over(&self, routes: &dyn Routes) -> Result<bool, &'static str> {
-        let engine = &self.replica.engine;
-        let give_up = |reason| if self.roles.departure == Some(Departure::Leaves) { Err(reason) } else { Ok(true) };
-        if !engine.has_quorum_without(&self.closing.closed_peers) || mutants::on(Mutant::CloseWithoutHandOver) {
-            return give_up("a majority of the voters has closed");
-        }
-        // A learner that is behind may yet catch up, so it is worth the wait.
-        let Some(view) = self.view(|_| true) else { return Ok(false) };
-        if !engine.members_below(level::FENCES).is_empty() {
-            return give_up("a member runs an older release of aioraft");
-        }
-        let departure = |id: &NodeId| view.membership.members.get(id).and_then(Member::departure);
-        let chosen = view.chosen_voters();
-        // A member that has just joined has yet to state its policy.
-        let is_joining = |(id, it): (&NodeId, &Member)| {
-            it.auto_promote && it.wanted_voters().is_none() && it.departure().is_none() && routes.is_connected(*id)
-        };
-        // Groups follow the cluster's voters. Until they have, they may need this node's vote, or give it one.
-        let is_changing = |replica: &Replica| {
-            let conf = replica.engine.conf_state();
-            !self.groups.has_moved_away(replica.group)
-                && (!conf.voters_outgoing.is_empty() || conf.voters.iter().any(|id| !view.voters.contains(id)))
-        };
-        let votes = view.voters.contains(&self.id);
-        if departure(&self.id) != self.roles.departure
-            || votes && view.voters.iter().any(|id| !chosen.contains(id))
-            || votes && view.membership.members.iter().any(is_joining)
-            || self.groups.iter().any(is_changing)
-        {
-            return Ok(false);
-        }
-        match votes {
-            true => give_up("no other member stays to take its vote"),
-            false => Ok(true),
-        }
-    }
-}
-
-fn refusal(reason: &str) -> CallEnd {
-    CallEnd::Failed(Failure::Refused { reason: reason.to_owned() })
 }

@@ -67,10 +67,12 @@ impl Node {
                 self.groups.tick(self.ticks.count, self.settings.turns_at_once);
             }
         }
+        self.tick_hangs();
         self.tick_roles(routes);
         if is_formed {
             self.tick_members(routes);
             self.tick_groups(routes);
+            self.tick_revival(routes);
             self.warn_if_leaderless(routes);
         } else {
             self.tick_formation(routes);

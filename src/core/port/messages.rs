@@ -191,6 +191,8 @@ pub enum Request {
         departure: Departure,
         /// When the call fails.
         deadline_ns: Option<u64>,
+        /// Whether it goes on beyond that time, as long as it makes progress (rule V3).
+        goes_on: bool,
     },
     /// The application ends its work, and then closes. From now on, calls fail if the nodes that they need have closed.
     PrepareToClose,

@@ -64,6 +64,8 @@ pub struct Status {
     pub memory: Option<MemoryReport>,
     /// Which voters are short of memory: one sentence.
     pub memory_trouble: Option<String>,
+    /// See [`Node::copies_index`](crate::node::Node::copies_index).
+    pub copies_index: u64,
     /// The metadata that this node's application has set.
     pub metadata: Metadata,
     /// The other members.
@@ -95,6 +97,8 @@ pub struct PeerStatus {
     pub metadata: Metadata,
     /// Whether this node is connected to it.
     pub connected: bool,
+    /// Whether it reports that its application hangs.
+    pub hangs: bool,
     /// Why this node is not connected to it, if known: one sentence.
     pub trouble: Option<String>,
     /// The highest index that is known to be durable on the peer (leader only).

@@ -105,6 +105,10 @@ impl Routes for Network {
         Network::connected_peers(self)
     }
 
+    fn snapshot_bytes_received(&self) -> u64 {
+        Network::snapshot_bytes_received(self)
+    }
+
     fn address_of(&self, peer: NodeId) -> Option<String> {
         Network::address_of(self, peer)
     }
@@ -129,6 +133,10 @@ impl Routes for Network {
         Network::client_address(self, connection)
     }
 }
+
+/// After a round that has polled this many groups, the network's tasks get [`STEPS_AFTER_LONG_ROUND`] steps.
+const LONG_ROUND_GROUPS: usize = 32;
+const STEPS_AFTER_LONG_ROUND: usize = 4;
 
 struct Driver {
     id: NodeId,
@@ -277,6 +285,13 @@ impl Driver {
     }
 
     async fn wait(&mut self) {
+        // A network task gets one step between two rounds, and the transfer of a snapshot needs about twenty. While rounds
+        // are long and follow each other at once, that would take a second.
+        if self.node.groups_in_round() >= LONG_ROUND_GROUPS {
+            for _ in 0..STEPS_AFTER_LONG_ROUND {
+                tokio::task::yield_now().await;
+            }
+        }
         let wakes = self.node.sleep();
         let mut until = self.started_at + wakes.up;
         let deadline = Duration::from_nanos(wakes.boottime_ns.saturating_sub(clock::boottime_ns()));

@@ -162,6 +162,11 @@ impl Network {
         self.peers.dial_error(peer)
     }
 
+    /// How many bytes of snapshots this node has received since its start.
+    pub fn snapshot_bytes_received(&self) -> u64 {
+        self.peers.services.snapshots.received_bytes.get()
+    }
+
     /// Statistics of the connections to `peer`.
     pub fn traffic(&self, peer: NodeId) -> PeerTraffic {
         self.peers.traffic_stats(peer)

@@ -24,7 +24,7 @@ use crate::engine::membership::{encode_changes, Metadata};
 use crate::engine::NodeId;
 use crate::hints::{AnyDict, FutureOf};
 use crate::messages::admin::clients::{ClientConnection, ClientList, ListedClient};
-use crate::messages::admin::groups::{Filter, GroupOperation, ListGroups, RemoveGroup};
+use crate::messages::admin::groups::{Filter, GroupOperation, ListGroups, RemoveGroup, ReviveGroup};
 use crate::messages::admin::{
     self as messages, AdminOperation, Answer, Changed, Join, Joined, ListLocks, Member, MemberList, Problem,
     ProblemKind, Release, Repair, Status,
@@ -236,6 +236,36 @@ impl AdminClient {
         let (kind, name) = group;
         match self.call(py, AdminOperation::RemoveGroup(RemoveGroup { kind, name, is_forced: force }), timeout)? {
             Answer::GroupRemoved(()) => Ok(()),
+            _ => Err(wrong_answer_error()),
+        }
+    }
+
+    /// Continue a group without its lost copies, or without `confirmed` only plan that. Return "node", "lost", "commit"
+    /// and "last_index".
+    #[pyo3(signature = (group: "tuple[str, str]", confirmed: "bool", timeout: "float"))]
+    fn revive_group<'py>(
+        &self,
+        py: Python<'py>,
+        group: GroupName,
+        confirmed: bool,
+        timeout: f64,
+    ) -> PyResult<AnyDict<'py>> {
+        let (kind, name) = group;
+        match self.call(
+            py,
+            AdminOperation::ReviveGroup(ReviveGroup { kind, name, is_confirmed: confirmed }),
+            timeout,
+        )? {
+            Answer::Revival(revival) => Ok(AnyDict(AsDict(revival).into_pyobject(py)?)),
+            _ => Err(wrong_answer_error()),
+        }
+    }
+
+    /// Make the node hand its votes over. Return at once how far it is: "node", "finished", "failed" and "detail".
+    #[pyo3(signature = (leave: "bool", timeout: "float"))]
+    fn drain<'py>(&self, py: Python<'py>, leave: bool, timeout: f64) -> PyResult<AnyDict<'py>> {
+        match self.call(py, AdminOperation::Drain(leave), timeout)? {
+            Answer::Drain(drain) => Ok(AnyDict(AsDict(drain).into_pyobject(py)?)),
             _ => Err(wrong_answer_error()),
         }
     }

@@ -596,12 +596,15 @@ impl Core {
     }
 
     /// Announce that this node closes, or with `leave` that it leaves for good. The future resolves when other members
-    /// have taken its votes, as far as they can, or fails with `MembershipError`.
+    /// have taken its votes, as far as they can, or fails with `MembershipError`. With `leave` it goes on after
+    /// `timeout`, while it makes progress.
     #[pyo3(signature = (leave: "bool", timeout: "float"))]
     fn hand_over<'py>(&self, py: Python<'py>, leave: bool, timeout: f64) -> PyResult<FutureOf<'py, (u64, Vec<u64>)>> {
         let (port, _, deadline_ns) = self.port_and_deadline(py, Some(timeout), errors::no_time_to_change)?;
         let departure = if leave { Departure::Leaves } else { Departure::Closes };
-        self.call(py, Call::Change, |token| port.inbox.request(Request::HandOver { token, departure, deadline_ns }))
+        self.call(py, Call::Change, |token| {
+            port.inbox.request(Request::HandOver { token, departure, deadline_ns, goes_on: leave })
+        })
     }
 
     /// Make the leader append an entry when replicated time (the timestamps that leaders write into entries) reaches
@@ -642,6 +645,20 @@ impl Core {
     fn peers_memory<'py>(&self, py: Python<'py>) -> PyResult<Vec<AnyDict<'py>>> {
         self.check_process()?;
         self.last_status().peers.iter().map(|peer| status::peer_memory(py, peer).map(AnyDict)).collect()
+    }
+
+    /// Return the peers whose event loop hangs. Never waits.
+    fn hung_peers(&self) -> PyResult<Vec<u64>> {
+        self.check_process()?;
+        Ok(self.last_status().peers.iter().filter(|peer| peer.hangs).map(|peer| peer.id).collect())
+    }
+
+    /// Return whether this node has the copies of groups that were assigned to it through the entry at `index`, apart
+    /// from groups that cannot send one. Never waits.
+    #[pyo3(signature = (index: "int"))]
+    fn has_copies_through(&self, index: u64) -> PyResult<bool> {
+        self.check_process()?;
+        Ok(self.last_status().copies_index >= crate::engine::epoch::plain(index))
     }
 
     /// Wait until `capture`, a snapshot that is being written, has room for a chunk, or has ended. The future never

@@ -6,8 +6,8 @@ use pyo3::types::PyDict;
 use crate::driver::inspect::{EntryCounts, LogReport};
 use crate::engine::replay::Stop;
 use crate::engine::SessionStatus;
-use crate::messages::admin::groups::{GroupCounts, GroupHealth};
-use crate::messages::admin::{ListedPeer, Member, Status};
+use crate::messages::admin::groups::{GroupCounts, GroupHealth, Revival};
+use crate::messages::admin::{Drain, ListedPeer, Member, Status};
 use crate::messages::MemoryReport;
 
 /// A value that becomes a dict, with the names of its fields as keys.
@@ -39,6 +39,8 @@ as_dict!(EntryCounts { application, no_op, membership, coordination, unknown });
 as_dict!(LogReport { first_index, last_index, truncated_term, last_term, files, bytes, entries => AsDict(entries) });
 as_dict!(GroupCounts { known, copies, led, leaderless, failed });
 as_dict!(GroupHealth { leaderless, failed, failures_tolerated, commits_per_s, trouble });
+as_dict!(Drain { node, is_finished as finished, has_failed as failed, detail });
+as_dict!(Revival { node, lost, commit, last_index });
 as_dict!(Member { id, address, votes, connected, identity, metadata });
 as_dict!(ListedPeer { id, address, connected, trouble, matched, state });
 as_dict!(MemoryReport {

@@ -58,6 +58,7 @@ mod safety;
 mod sessions;
 mod shards;
 mod stops;
+mod stranded;
 mod time;
 mod voters;
 
@@ -212,6 +213,7 @@ impl Checkers {
             ("nothing acknowledged is lost", Box::<acknowledged::Acknowledged>::default()),
             ("time never runs back", Box::<time::TimeChecker>::default()),
             ("time keeps pace", Box::new(pace::Pace::new(plan))),
+            ("clean stops strand no group", Box::new(stranded::Stranded::new(plan))),
             ("the cluster follows its policy", Box::new(policy::Policy)),
             ("the members are what the log says", Box::<members::MembersChecker>::default()),
             ("a recovered cluster supersedes the former one", Box::<incarnations::Incarnations>::default()),

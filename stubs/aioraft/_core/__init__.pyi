@@ -40,6 +40,10 @@ class AdminClient:
         last reported it as connected, its connection to this node or None). The connection is (address, nanoseconds
         since it connected, nanoseconds since its last call).
         """
+    def drain(self, /, leave: "bool", timeout: "float") -> dict[str, Any]:
+        """
+        Make the node hand its votes over. Return at once how far it is: "node", "finished", "failed" and "detail".
+        """
     def give_up(self, /) -> None:
         """
         End the pending calls of all threads within a moment. Each raises `AdminError`.
@@ -87,6 +91,11 @@ class AdminClient:
     def repair(self, /, node: "int", source: "int", timeout: "float", group: "tuple[str, str] | None" = None) -> int:
         """
         Make the member `node` replace its state by that of `source`. Return the index of that state once it is durable.
+        """
+    def revive_group(self, /, group: "tuple[str, str]", confirmed: "bool", timeout: "float") -> dict[str, Any]:
+        """
+        Continue a group without its lost copies, or without `confirmed` only plan that. Return "node", "lost", "commit"
+        and "last_index".
         """
     def snapshot(self, /, timeout: "float", group: "tuple[str, str] | None" = None) -> int:
         """
@@ -386,7 +395,17 @@ class Core:
     def hand_over(self, /, leave: "bool", timeout: "float") -> Future[tuple[int, list[int]]]:
         """
         Announce that this node closes, or with `leave` that it leaves for good. The future resolves when other members
-        have taken its votes, as far as they can, or fails with `MembershipError`.
+        have taken its votes, as far as they can, or fails with `MembershipError`. With `leave` it goes on after
+        `timeout`, while it makes progress.
+        """
+    def has_copies_through(self, /, index: "int") -> bool:
+        """
+        Return whether this node has the copies of groups that were assigned to it through the entry at `index`, apart
+        from groups that cannot send one. Never waits.
+        """
+    def hung_peers(self, /) -> list[int]:
+        """
+        Return the peers whose event loop hangs. Never waits.
         """
     @property
     def leadership(self, /) -> tuple[int, int, int | None, int | None]:

@@ -79,6 +79,17 @@ class Pod:
         except ClientConnectionError:
             return None
 
+    async def run_pre_stop(self) -> str:
+        """Run the manifest's preStop hook without its pause, and return its output."""
+        *shell, script = self._pods.container["lifecycle"]["preStop"]["exec"]["command"]
+        environment = {**self._pods.environment(self), "PATH": f"{pathlib.Path(sys.executable).parent}:/usr/bin:/bin"}
+        hook = await asyncio.create_subprocess_exec(
+            *shell, script.partition(";")[2], env=environment, stdout=asyncio.subprocess.PIPE
+        )
+        output, _ = await asyncio.wait_for(hook.communicate(), DEADLINE_S)
+        assert hook.returncode == 0
+        return output.decode()
+
     async def end(self) -> None:
         """Stop the pod as a kubelet does: take it out of the Service, then send SIGTERM."""
         assert self._process is not None

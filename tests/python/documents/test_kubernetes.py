@@ -305,5 +305,6 @@ async def test_a_pod_that_is_scaled_away_hands_its_vote_over(pods: Pods) -> None
     await pods.scale(4)
     last = id_of("kv-3", await settled(pods[0], votes(4)))
     await settled(pods[0], lambda members: members[last]["votes"])  # it is alone in its zone
+    assert "is drained" in await pods[3].run_pre_stop()
     await pods[3].end()
     await settled(pods[0], lambda members: votes(4)(members) and not members[last]["votes"])

@@ -80,7 +80,8 @@ class LocalGroup(Group[S]):
         return self._node._budget_for_log()[0], self._node_groups.is_on_all_nodes(self._kind)
 
     def _unreachable_nodes(self) -> set[int]:
-        return {peer.id for peer in self._node.status().peers if not peer.connected}
+        down = {peer.id for peer in self._node.status().peers if not peer.connected}
+        return down.union(self._node._core.hung_peers())
 
     @property
     def state_machine(self) -> StateMachine[Any]:

@@ -65,6 +65,9 @@ class Handle(Group[S]):
         """A new copy, until it has caught up. It could answer no call before, or only without a result."""
         self._arrival: asyncio.Future[None] | None = None
         self._has_had_copy = False
+        self._is_diverted = False
+        """Whether the copy is moving away, and is still the route. The next command opens a session: sessions for all
+        handles would wake thousands of groups at once (rule G3)."""
         if isinstance(route, LocalGroup):
             self._adopt(route)
 
@@ -77,25 +80,31 @@ class Handle(Group[S]):
             self._wait_for_catch_up(staying)
         if copy is not None and copy is staying:
             copy.set_diverted(False)
+            self._is_diverted = False
             self._route, self._running = copy, copy._running
         elif copy is not None:
             self._leave(copy)
 
     def _leave(self, copy: LocalGroup[S]) -> None:
-        if self._route is copy:
-            self._route = self._directory._session_for(self)
-            self._running = self._route._running
+        if self._route is copy and not self._is_diverted:
+            self._is_diverted = True
             copy.set_diverted(True)
             if copy._core.stopped is None:
                 copy._core.wait_applied(UNREACHABLE_INDEX).add_done_callback(self._on_copy_ended)
         if isinstance(copy._core.stopped, FatalError):
+            if self._is_diverted:
+                self._open_session()
             self._copy = None
             copy.outdate_state()
 
+    def _open_session(self) -> None:
+        self._route = self._directory._session_for(self)
+        self._running, self._is_diverted = self._route._running, False
+
     def _continue_on_new_member(self) -> None:
         """The node has joined anew. Its former copy and session have ended. Raises if the group was removed."""
-        former, self._route = self._route, self._directory._session_for(self)
-        self._running = self._route._running
+        former = self._route
+        self._open_session()
         if isinstance(former, RemoteGroup):
             former._session.remote.successor = self._current_object
         if self._copy is not None:
@@ -120,25 +129,43 @@ class Handle(Group[S]):
                 self._on_change()  # lets go of a former copy
                 self._adopt(copy)
 
+        def ask_once_led(change: asyncio.Future[None] | None = None) -> None:
+            """An earlier barrier would wake the group before its turn to send the copy (rule G3)."""
+            if change is not None and (change.cancelled() or change.exception() is not None):
+                if self._arriving is copy:  # it has ended
+                    self._arriving = None
+                return
+            version, _, leader, _ = copy._core.leadership
+            with contextlib.suppress(RaftError):  # the node is closing
+                if leader is None:
+                    copy._core.wait_leadership(version).add_done_callback(ask_once_led)
+                else:
+                    copy._core.read_barrier(None).add_done_callback(adopt)
+
         if self._arriving is not copy and copy._core.stopped is None:
-            copy._core.read_barrier(None).add_done_callback(adopt)
             self._arriving = copy
+            ask_once_led()
 
     def _adopt(self, copy: LocalGroup[S]) -> None:
         if isinstance(self._route, RemoteGroup):
             self._route._session.remote.successor = self._current_object
         self._copy = self._route = copy
-        self._has_had_copy = True
+        self._has_had_copy, self._is_diverted = True, False
         self._running = copy._running
         copy.pass_calls_to(self._current_object)
         if self._arrival is not None:
             self._arrival.set_result(None)
             self._arrival = None
 
-    def _current_route(self) -> LocalGroup[S] | RemoteGroup[S]:
-        """Return the route. The end of a copy can be known before the change of the table."""
+    def _follow_move(self) -> None:
+        """The end of a copy can be known before the change of the table."""
         if self._copy is not None and self._copy.has_moved:
             self._reroute()
+
+    def _current_route(self) -> LocalGroup[S] | RemoteGroup[S]:
+        self._follow_move()
+        if self._is_diverted:
+            self._open_session()
         return self._route
 
     def _current_object(self, name: str) -> Replicated:
@@ -155,11 +182,11 @@ class Handle(Group[S]):
         return self._nearest._core
 
     def _current_core(self) -> Core:
-        self._current_route()
+        self._follow_move()
         return self._core
 
     def _running_core(self) -> Core:
-        self._current_route()
+        self._follow_move()
         return self._nearest._running_core()
 
     async def _repeated(self, call: Callable[[Group[S], float | None], Awaitable[R]], seconds: float | None) -> R:
@@ -169,7 +196,7 @@ class Handle(Group[S]):
             try:
                 return await call(self._nearest, seconds)
             except CopyMovedError:
-                self._current_route()
+                self._follow_move()
                 seconds = deadline.seconds()
 
     # Calls
@@ -180,6 +207,8 @@ class Handle(Group[S]):
     ) -> Any:
         began = time.monotonic()
         try:
+            if self._is_diverted:
+                self._open_session()
             return await self._route.propose(data, key=key, timeout=timeout, holding=holding)
         except CopyMovedError as error:
             error.raise_if_sent()

@@ -26,6 +26,7 @@ from ..._state_machine import has_batch, has_snapshot
 from ..._wire._metrics import GroupMetrics
 from ..._wire._status import ORDERS, GroupInfo, GroupOrder, group_info_from_core
 from ...coordination._holders import Leftovers
+from ._arrival import Arrival
 from ._copy import LocalGroup
 from ._group import Group, HomeNode, make_state
 from ._handle import Handle
@@ -247,6 +248,7 @@ class NodeGroups:
         self.leftovers: dict[int, Leftovers] = {}
         """For the groups in which this node has used locks, by their ids."""
         self._has_caught_up = False
+        self._arrival = Arrival()
         self.copies: StateComparison | None = None
         """The comparison of the node's own state, once the node starts."""
         self.before_start: Callable[[object], None] | None = None
@@ -274,6 +276,10 @@ class NodeGroups:
         if not self._has_caught_up:
             await self.node._core.read_barrier(None)
             self._has_caught_up = True
+
+    def has_copies(self) -> bool:
+        """See `Arrival.is_complete`."""
+        return self._arrival.is_complete(self.node._running_core())
 
     def of_kind(self, kind: str, make: Callable[[], S], replicas: int | None) -> Groups[S]:
         """See `Node.groups`."""

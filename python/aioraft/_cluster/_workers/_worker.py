@@ -7,7 +7,7 @@ import contextlib
 from collections.abc import Callable, Mapping
 from typing import Any, Final, TypeVar, cast
 
-from ..._config import check_cluster
+from ..._config import check_cluster, check_timeout
 from ..._errors import ConfigError, RaftError, safe_repr
 from ..._replica._blueprint import Blueprint
 from ..._runtime._pacing import Deadline, paced_calls
@@ -16,6 +16,7 @@ from ...objects._replicated import Replicated
 from .._calls import Calls
 from .._client import Client, _check_addresses
 from .._groups import ClientGroups
+from .._groups._arrival import host_has_copies, wait_for_copies
 from .._groups._of_node import check_kind
 from ._environment import own_variables, read_environment
 from ._keeper import Beside, Keeper, KeptNode
@@ -126,6 +127,13 @@ class Worker(Client):
     def _leave_if(self, leave: bool) -> None:
         if leave and (node := self._node) is not None:
             node._leaves = True
+
+    async def ready(self, *, timeout: float | None = None) -> None:
+        """As `Node.ready`, for the machine's node."""
+        deadline = Deadline(check_timeout(timeout))
+        await super().ready(timeout=timeout)
+        if self._kinds and self._environment.node is not None:
+            await wait_for_copies("the node", lambda: host_has_copies(self._core, deadline.seconds()), deadline)
 
     async def wait_stopped(self) -> None:
         """Wait until this worker is closed. Raises `FatalError` if the node stops by itself in this process."""

@@ -61,9 +61,19 @@ impl Engine {
         }
     }
 
-    /// Whether this peer is connected, and is not known to have a failed application.
+    /// Records the nodes whose application hangs, which may include this one (rule G11).
+    pub fn set_hung_nodes(&mut self, nodes: &[NodeId]) {
+        self.peers.hung = nodes.to_vec();
+    }
+
+    /// Whether the application of this node hangs.
+    pub fn hangs(&self, node: NodeId) -> bool {
+        self.peers.hung.contains(&node)
+    }
+
+    /// Whether this peer is connected, and its application is not known to have failed or to hang.
     pub fn is_healthy_peer(&self, peer: NodeId) -> bool {
-        self.peers.connected.contains(&peer) && !self.failures.followers.contains(&peer)
+        self.peers.connected.contains(&peer) && !self.failures.followers.contains(&peer) && !self.hangs(peer)
     }
 
     /// Whether a snapshot would be due, if there were an application to take it.

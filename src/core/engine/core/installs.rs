@@ -105,6 +105,7 @@ impl Engine {
                 let keeps_log = self.snapshots.is_checkpoint && self.calls.snapshots.is_empty();
                 if self.snapshots.handle_taken(name) {
                     self.record_snapshot(name, keeps_log);
+                    self.probe_new_members();
                 }
             }
             Err(reason) => {
@@ -116,6 +117,16 @@ impl Engine {
                     self.effects.push(Effect::Ended(token, CallEnd::Failed(failure)));
                 }
             }
+        }
+    }
+
+    /// On the leader: a member that has no entry may wait for a snapshot. raft-rs would send it only after a heartbeat.
+    fn probe_new_members(&mut self) {
+        let raft = &mut self.raw.raft;
+        let is_new = |id: NodeId| raft.prs().get(id).is_some_and(|it| it.matched == 0 && it.recent_active);
+        if raft.state == StateRole::Leader {
+            let new = self.peers.connected.iter().copied().filter(|id| is_new(*id)).collect::<Vec<_>>();
+            new.into_iter().for_each(|id| raft.send_append(id));
         }
     }
 

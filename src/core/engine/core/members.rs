@@ -100,6 +100,17 @@ impl Engine {
         self.raw.raft.prs().conf().voters().contains(self.id)
     }
 
+    /// Whether only these members vote, in a configuration that is not joint.
+    pub fn has_voters_among(&self, members: &[NodeId]) -> bool {
+        let voters = self.raw.raft.prs().conf().voters().ids();
+        voters.iter().all(|id| members.contains(&id)) && self.conf_state().voters_outgoing.is_empty()
+    }
+
+    /// Whether this node is a voter or a learner at the engine's applied index.
+    pub fn is_in_configuration(&self) -> bool {
+        self.raw.raft.prs().get(self.id).is_some()
+    }
+
     /// Whether the voters that are not in `excluded` are a quorum.
     pub fn has_quorum_without(&self, excluded: &BTreeSet<NodeId>) -> bool {
         let progress = self.raw.raft.prs();

@@ -1,5 +1,5 @@
-//! Keeps new groups off the voters that are down. A group whose first voters lack a majority never elects a leader, so
-//! it could not even move to other members.
+//! Keeps new groups off the voters that are down or hang. A group whose first voters lack a majority never elects a
+//! leader, so it could not even move to other members.
 //!
 //! Connections are not replicated state. So the node that proposes a group names these voters in the command.
 
@@ -20,7 +20,7 @@ impl Engine {
         };
         let (table, voters) = (self.groups(), self.sorted_conf_state().voters);
         let present = voters.iter().copied().filter(|id| !table.absent.contains(id)).collect::<Vec<_>>();
-        let is_down = |id: &NodeId| *id != self.id && !self.peers.connected.contains(id);
+        let is_down = |id: &NodeId| *id != self.id && !self.is_healthy_peer(*id);
         let avoided = present.iter().copied().filter(is_down).collect::<Vec<_>>();
         let has_choice = !avoided.is_empty() && present.len() as u64 > replicas;
         let would_be_short = (present.len() as u64) < replicas.min(voters.len() as u64);

@@ -82,7 +82,8 @@ impl Engine {
         }
     }
 
-    pub(super) fn reaches_majority(&self) -> bool {
+    /// Whether this node and its connected peers are a quorum.
+    pub fn reaches_majority(&self) -> bool {
         self.raw.raft.prs().has_quorum(&self.peers.connected.iter().copied().chain([self.id]).collect())
     }
 

@@ -91,7 +91,7 @@ pub enum TableAction {
     },
     /// The cluster was recovered, and may have lost groups. Only `aioraft recover` writes this.
     GroupsLost,
-    /// Continue the fencing tokens of this log at `floor`. Only `aioraft recover` writes this, into every group's log.
+    /// Continue the fencing tokens of this log at `floor`. Only a recovery or a revival writes this.
     RaiseTokens {
         /// A token that no lost entry has reached.
         floor: u64,

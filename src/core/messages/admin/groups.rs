@@ -122,7 +122,7 @@ pub struct GroupHealth {
     /// The entries that all groups have committed in the last second.
     #[prost(uint64, tag = "4")]
     pub commits_per_s: u64,
-    /// Names leaderless and failed groups, if there are any.
+    /// Names leaderless and failed groups, and nodes whose application hangs, if there are any.
     #[prost(string, optional, tag = "5")]
     pub trouble: Option<String>,
 }
@@ -189,6 +189,37 @@ pub struct RemoveGroup {
     /// Whether to remove it without its majority.
     #[prost(bool, tag = "3")]
     pub is_forced: bool,
+}
+
+/// A group to revive.
+#[derive(Clone, PartialEq, Message)]
+pub struct ReviveGroup {
+    /// Its kind.
+    #[prost(string, tag = "1")]
+    pub kind: String,
+    /// Its name.
+    #[prost(string, tag = "2")]
+    pub name: String,
+    /// Whether to do it. Otherwise the node only says what it would do.
+    #[prost(bool, tag = "3")]
+    pub is_confirmed: bool,
+}
+
+/// What the revival of a group does.
+#[derive(Clone, PartialEq, Message)]
+pub struct Revival {
+    /// The node whose copy continues.
+    #[prost(uint64, tag = "1")]
+    pub node: NodeId,
+    /// The members that are removed from the cluster.
+    #[prost(uint64, repeated, tag = "2")]
+    pub lost: Vec<NodeId>,
+    /// The last entry that the copy knows to be committed.
+    #[prost(uint64, tag = "3")]
+    pub commit: u64,
+    /// The last entry that is kept.
+    #[prost(uint64, tag = "4")]
+    pub last_index: u64,
 }
 
 /// A request about a group other than the first one. It is a separate kind of request, so that older builds (versions

@@ -6,15 +6,16 @@
 use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
 
+use super::arrival::Arrival;
 use super::health::{judge, spare_voters};
 use super::GroupReplica;
 use crate::engine::{GroupId, NodeId};
 use crate::messages::admin::groups::GroupHealth;
-use crate::messages::{GroupReport, ReplicaHealth};
+use crate::messages::{GroupReport, LogEnd, ReplicaHealth};
 use crate::node::{Node, Packet, Routes};
 
 /// The pause after a survey, for each group. It keeps surveys below a hundredth of the time while groups keep changing.
-const PAUSE_PER_GROUP: Duration = Duration::from_micros(50);
+const PAUSE_PER_GROUP: Duration = Duration::from_micros(100);
 
 /// How often the rate of commits and the holders of locks are renewed.
 const ACTIVITY_INTERVAL: Duration = Duration::from_secs(1);
@@ -48,6 +49,13 @@ pub(in crate::node) struct Survey {
     measured_at: Duration,
     /// Whether the locks in `own` may be outdated.
     have_locks_changed: bool,
+    pub(super) arrival: Arrival,
+    /// The entries that replicas have applied on their way here.
+    copied_entries: u64,
+    /// When a new copy, on any node, was last known to receive data.
+    pub copied_at: Duration,
+    /// See [`GroupReport::inquiry`].
+    inquiry: Option<GroupId>,
 }
 
 impl Survey {
@@ -64,15 +72,39 @@ impl Survey {
         self.request();
     }
 
-    pub fn handle_report(&mut self, peer: NodeId, report: GroupReport) {
+    pub fn handle_report(&mut self, peer: NodeId, report: GroupReport, now: Duration) {
         let before = self.peers.get(&peer);
         if before.is_some_and(|before| before.number > report.number) {
             return;
         }
-        if before.is_none_or(|before| before.health != report.health) {
+        if report.copied > before.map_or(0, |before| before.copied) {
+            self.copied_at = now;
+        }
+        if before.is_none_or(|before| before.health != report.health || before.inquiry != report.inquiry) {
             self.request();
         }
         self.peers.insert(peer, report);
+    }
+
+    /// Asks the peers where their logs of a group end, or stops asking.
+    pub fn inquire(&mut self, group: Option<GroupId>) {
+        self.inquiry = group;
+        self.request();
+    }
+
+    /// A peer's answer to [`Self::inquire`].
+    pub fn log_end_on(&self, peer: NodeId, group: GroupId) -> Option<LogEnd> {
+        self.peers.get(&peer)?.log_ends.iter().copied().find(|log| log.group == group)
+    }
+
+    /// The peers that report that their application hangs.
+    pub fn hung_peers(&self) -> impl Iterator<Item = NodeId> + '_ {
+        self.peers.iter().filter(|(_, report)| report.health.hangs).map(|(id, _)| *id)
+    }
+
+    /// Whether something has changed since the last survey.
+    pub(super) fn is_outdated(&self) -> bool {
+        self.due_at == Some(Duration::ZERO)
     }
 
     /// This node's last report, if it has made one.
@@ -95,6 +127,9 @@ impl Survey {
         if new.leads && before.leads && new.applied > before.applied {
             self.commits += new.applied - before.applied;
             self.have_locks_changed |= new.has_locks || before.has_locks;
+        }
+        if local.is_arriving {
+            self.copied_entries += new.applied.saturating_sub(before.applied);
         }
         match (before.has_locks, new.has_locks) {
             (false, true) => _ = self.with_locks.insert(local.replica.group),
@@ -126,7 +161,7 @@ impl Node {
         if !(is_due || is_activity_due) || self.closing.has_begun() {
             return;
         }
-        if (is_due && self.survey(routes)) | (is_activity_due && self.measure_activity()) {
+        if (is_due && self.survey(routes)) | (is_activity_due && self.measure_activity(routes)) {
             self.groups.survey.own.number += 1;
             for peer in routes.connected_peers() {
                 self.groups.survey.report().into_iter().for_each(|report| self.send(peer, report));
@@ -138,30 +173,58 @@ impl Node {
     fn survey(&mut self, routes: &dyn Routes) -> bool {
         let connected = routes.connected_peers();
         let (own, due_at) = self.survey_replicas(|id| id == self.id || connected.contains(&id));
+        let inquiries = self.groups.survey.peers.values().filter_map(|report| report.inquiry);
+        let log_ends = inquiries.map(|group| self.log_end(group)).collect::<Vec<_>>();
         let pause = PAUSE_PER_GROUP * self.group_counts().known as u32;
         let (engine, survey) = (&self.replica.engine, &mut self.groups.survey);
         survey.peers.retain(|id, _| connected.contains(id));
         let peers = connected.iter().map(|id| (*id, survey.peers.get(id).map(|report| &report.health)));
         let (table, running) = (engine.groups(), peers.chain([(self.id, Some(&own))]).collect());
-        survey.health = (!table.is_empty()).then(|| judge(table, &engine.conf_state().voters, &running));
-        (survey.due_at, survey.paused_until) = (due_at, self.now.uptime + pause);
-        let has_changed = survey.own.health != own || survey.own.number == 0 && !table.is_empty();
-        survey.own.health = own;
+        let (health, dead) = judge(table, &engine.conf_state().voters, &running);
+        survey.health = (!table.is_empty()).then_some(health);
+        let has_changed = survey.own.health != own
+            || (survey.own.inquiry, &survey.own.log_ends) != (survey.inquiry, &log_ends)
+            || survey.own.number == 0 && !table.is_empty();
+        (survey.own.health, survey.own.inquiry, survey.own.log_ends) = (own, survey.inquiry, log_ends);
+        let due_at = due_at.into_iter().chain(self.survey_arrivals(&dead)).min();
+        (self.groups.survey.due_at, self.groups.survey.paused_until) = (due_at, self.now.uptime + pause);
         has_changed
+    }
+
+    /// Where this node's log of a group ends, also if its replica has moved away (rule G4).
+    pub(in crate::node) fn log_end(&self, group: GroupId) -> LogEnd {
+        if let Some(local) = self.groups.replicas.get(&group) {
+            let log = local.replica.engine.log_end();
+            return LogEnd { is_copy: log.is_copy && !local.has_moved_away(), ..log };
+        }
+        let none = LogEnd { group, ..LogEnd::default() };
+        self.groups.store.stored.get(&group).map_or(none, |stored| {
+            let (last_index, commit) = (stored.state.last_index, stored.state.hard_state.commit);
+            let [last_term, commit_term] = [last_index, commit].map(|index| stored.state.term(index).unwrap_or(0));
+            LogEnd { last_index, last_term, commit, commit_term, ..none }
+        })
     }
 
     /// Also returns when the next replica will have been without a leader for too long. A new group, or one whose
     /// leadership is transferred, has none for a moment.
     fn survey_replicas(&self, runs: impl Fn(NodeId) -> bool) -> (ReplicaHealth, Option<Duration>) {
-        let (mut health, mut due_at) = (ReplicaHealth::default(), None);
-        for (group, local) in &self.groups.replicas {
+        let (mut health, mut due_at) =
+            (ReplicaHealth { hangs: self.replica.engine.hangs(self.id), ..ReplicaHealth::default() }, None);
+        for (group, local) in self.groups.replicas.iter().filter(|(_, local)| !local.has_moved_away()) {
             let Observed { leads, leaderless_since, has_failed, .. } = local.observed;
             health.failed.extend(has_failed.then_some(*group));
+            health.empty.extend((!has_failed && !local.replica.engine.is_in_configuration()).then_some(*group));
+            // Learners, and followers that rest, never miss a leader that has stepped down.
+            let has_majority = local.replica.engine.reaches_majority();
             match leaderless_since.map(|since| since + self.settings.tuning.election_timeout) {
+                _ if !has_majority => health.leaderless.push(*group),
                 Some(at) if at <= self.now.uptime => health.leaderless.push(*group),
                 at => due_at = due_at.into_iter().chain(at).min(),
             }
             if leads {
+                let placement = self.replica.engine.groups().get(*group).and_then(|it| it.placement.as_ref());
+                let lacks_hosts = placement.is_some_and(|it| spare_voters(&it.hosts, &runs).is_none());
+                health.growing.extend((has_majority && lacks_hosts).then_some(*group));
                 let conf = local.replica.engine.conf_state();
                 let halves = [&conf.voters, &conf.voters_outgoing].into_iter().filter(|voters| !voters.is_empty());
                 let spare = halves.map(|voters| spare_voters(voters, &runs).unwrap_or(0));
@@ -172,12 +235,19 @@ impl Node {
     }
 
     /// Returns whether this node's report has changed.
-    fn measure_activity(&mut self) -> bool {
+    fn measure_activity(&mut self, routes: &dyn Routes) -> bool {
+        let mut members = self.replica.engine.membership().members.iter();
+        let is_awaited = members.any(|(id, it)| it.departure().is_some() && routes.is_connected(*id));
         let locks = std::mem::take(&mut self.groups.survey.have_locks_changed).then(|| self.locks_to_report());
         let (survey, now) = (&mut self.groups.survey, self.now.uptime);
         let elapsed = now.saturating_sub(std::mem::replace(&mut survey.measured_at, now));
         let rate = (std::mem::take(&mut survey.commits) as f64 / elapsed.as_secs_f64()).round() as u64;
         let mut has_changed = std::mem::replace(&mut survey.own.commits_per_s, rate) != rate;
+        let copied = survey.copied_entries + routes.snapshot_bytes_received();
+        if copied > survey.own.copied {
+            (survey.own.copied, survey.copied_at) = (copied, now);
+            has_changed |= is_awaited;
+        }
         if let Some(locks) = locks.filter(|locks| *locks != survey.own.locks) {
             (survey.own.locks, has_changed) = (locks, true);
         }
@@ -193,13 +263,13 @@ mod tests {
     fn a_late_report_is_ignored_and_a_new_rate_causes_no_survey() {
         let report = |number| GroupReport { number, commits_per_s: number, ..GroupReport::default() };
         let mut survey = Survey::default();
-        survey.handle_report(2, report(1));
+        survey.handle_report(2, report(1), Duration::ZERO);
         assert!(survey.due_at.take().is_some());
-        survey.handle_report(2, report(3));
-        survey.handle_report(2, report(2));
+        survey.handle_report(2, report(3), Duration::ZERO);
+        survey.handle_report(2, report(2), Duration::ZERO);
         assert_eq!((survey.peers[&2].commits_per_s, survey.due_at), (3, None));
         survey.reset_peer(2);
-        survey.handle_report(2, report(1));
+        survey.handle_report(2, report(1), Duration::ZERO);
         assert_eq!(survey.peers[&2].commits_per_s, 1, "it has restarted");
     }
 }

@@ -37,8 +37,14 @@ impl Node {
                 Some(Presence::Host | Presence::Leaving) if !is_here => self.leave_group(*group, routes),
                 _ => {}
             }
-            // If this node leads the group, it may have to change the group's members to match the table.
-            self.groups.wake(*group);
+            // The group's leader changes its members to match the table. Thousands of groups may move, so each waits for
+            // its turn (rule G3).
+            if info.is_being_removed || before.is_none() && info.founders.contains(&self.id) {
+                self.groups.wake(*group);
+            } else {
+                self.groups.poll_soon(*group);
+                self.groups.turns.request(*group);
+            }
             if before != Some(presence) && !self.groups.is_sealed(*group) {
                 let (Group { kind, name, .. }, is_leaving) = (info, presence == Presence::Leaving);
                 self.deliver(Completion::GroupAdded { group: *group, kind, name, is_here, is_leaving });
@@ -57,12 +63,15 @@ impl Node {
 
     fn add_group(&mut self, id: GroupId, group: &Group, routes: &dyn Routes) -> Result<(), Fault> {
         let (mut replica, first_write) = self.groups.store.open(id, group, self.groups.shares)?;
-        match first_write {
-            Some(persist) => self.push_output(Output::Write(WriteTask::Ready(id, persist))),
-            // A node that starts may have thousands of groups, so each waits for its turn to look for a leader.
-            None => replica.engine.begin_rest(),
+        // A node that starts or joins may have thousands of groups, so each waits for its turn, or for its leader.
+        if first_write.is_none() || !group.founders.contains(&self.id) {
+            replica.engine.begin_rest();
+        }
+        if let Some(persist) = first_write {
+            self.push_output(Output::Write(WriteTask::Ready(id, persist)));
         }
         replica.engine.protect_locks_through(self.members.borrow().record.lingering_boot);
+        replica.engine.set_hung_nodes(self.hung_nodes());
         routes.connected_peers().into_iter().for_each(|peer| replica.engine.handle_connected(peer));
         let added = GroupReplica {
             load: Load::new(replica.engine.status().commit),
@@ -71,6 +80,7 @@ impl Node {
             wake_at_ns: u64::MAX,
             next_transfer_at: self.now.uptime + LEADER_TRANSFER_INTERVAL,
             presence: group.presence(self.id),
+            is_arriving: false,
             calls_end_at: None,
             failure: None,
             is_being_removed: group.is_being_removed,

@@ -3,15 +3,22 @@
 //! Such an event concerns thousands of groups: some need a new leader, and leaders have to inform a peer that has
 //! returned. If all woke at once, their messages would delay each other until their elections time out. So each waits
 //! for its *turn*, which lasts until it rests again. A call does not wait: it wakes its group at once.
+//!
+//! A leader that has to send a new copy waits in a second line, of which fewer have their turn. A copy takes long, and the
+//! ticks of hundreds of groups that wait for theirs would leave no time for sending them.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
 
+use crate::engine::group_table::Presence;
 use crate::engine::{GroupId, NodeId, SEEKING_ELECTION_TIMEOUTS};
-use crate::node::{Node, Replica};
+use crate::node::{Node, Replica, Routes};
 
 /// How many groups have their turn at once. A turn takes a few ticks.
 pub const TURNS_AT_ONCE: usize = 128;
+
+/// This many times fewer groups send a new copy at once.
+const COPIES_DIVISOR: usize = 12;
 
 /// The groups that wait for their turn, or have it.
 #[derive(Default)]
@@ -88,7 +95,7 @@ impl Node {
 
     /// Ends the turns that have lasted too long, and tells the groups of lost peers. Replicas that rest have no ticks to
     /// notice those by.
-    pub(super) fn tick_turns(&mut self) {
+    pub(super) fn tick_turns(&mut self, routes: &dyn Routes) {
         let (now, turns) = (self.now.uptime, &mut self.groups.turns);
         turns.tick(now);
         let lost = turns.lost_at.iter().filter(|(_, at)| **at <= now).map(|(peer, _)| *peer).collect::<Vec<_>>();
@@ -96,6 +103,37 @@ impl Node {
             self.groups.turns.lost_at.remove(&peer);
             self.groups.inform_each(|replica| replica.engine.handle_peer_lost(peer));
         }
+        self.tick_copies(routes);
+    }
+
+    /// Ends the turns of the groups that have sent their copies, and begins the next.
+    fn tick_copies(&mut self, routes: &dyn Routes) {
+        let mut copies = std::mem::take(&mut self.groups.copy_turns);
+        copies.tick(self.now.uptime);
+        copies.running.retain(|group, _| self.groups.is_awake(*group) && self.must_send_copy(*group, routes));
+        while let Some(group) = copies.take_next(self.settings.turns_at_once.div_ceil(COPIES_DIVISOR)) {
+            if self.must_send_copy(group, routes) {
+                copies.running.insert(group, self.end_of_turn());
+                self.groups.wake(group);
+            } else {
+                self.groups.turns.request(group);
+            }
+        }
+        self.groups.copy_turns = copies;
+    }
+
+    /// Whether this node leads a group, and a connected host of it has acknowledged no entry.
+    fn must_send_copy(&self, group: GroupId, routes: &dyn Routes) -> bool {
+        let first = &self.replica.engine;
+        let (Some(replica), Some(info)) = (self.groups.get(group), first.groups().get(group)) else { return false };
+        let mut hosts = first.membership().members.keys().filter(|id| info.presence(**id) == Presence::Host);
+        replica.engine.leader().0 == Some(self.id)
+            && hosts.any(|id| !replica.engine.has_replicated(*id, 1) && routes.is_connected(*id))
+    }
+
+    /// When a turn that begins now ends at the latest.
+    fn end_of_turn(&self) -> Duration {
+        self.now.uptime + self.settings.tuning.election_timeout * (SEEKING_ELECTION_TIMEOUTS + 1)
     }
 
     /// Whether a group waits for a turn that can begin now.
@@ -104,17 +142,19 @@ impl Node {
     }
 
     /// Wakes the groups whose turn it is, unless they no longer need it.
-    pub(in crate::node) fn begin_turns(&mut self) {
+    pub(in crate::node) fn begin_turns(&mut self, routes: &dyn Routes) {
         if !self.has_free_turn() {
             return;
         }
-        let ends_at = self.now.uptime + self.settings.tuning.election_timeout * (SEEKING_ELECTION_TIMEOUTS + 1);
+        let ends_at = self.end_of_turn();
         while let Some(group) = self.groups.turns.take_next(self.settings.turns_at_once) {
             let Some(local) = self.groups.replicas.get(&group).filter(|local| !local.has_moved_away()) else {
                 continue;
             };
             let engine = &local.replica.engine;
-            if (engine.leader().0 == Some(self.id) || engine.needs_election()) && !self.groups.is_awake(group) {
+            if !self.groups.is_awake(group) && self.must_send_copy(group, routes) {
+                self.groups.copy_turns.request(group);
+            } else if (engine.leader().0 == Some(self.id) || engine.needs_election()) && !self.groups.is_awake(group) {
                 self.groups.turns.running.insert(group, ends_at);
                 self.groups.wake(group).into_iter().for_each(|replica| replica.engine.seek_leader());
             } else if local.has_failed() {

@@ -64,7 +64,7 @@ impl Node {
             return;
         }
         self.tick_log_budget();
-        self.tick_turns();
+        self.tick_turns(routes);
         self.tick_absence(routes);
         let chosen = self.tick_balance(routes);
         let now_ns = self.now.clock.boottime_ns;
@@ -132,7 +132,10 @@ impl Node {
             }
             let engine = &mut local.replica.engine;
             let less_busy = chosen.filter(|(chosen, _)| chosen == group).map(|(_, to)| to);
-            let mut leaders = cluster.possible_leaders(&group_conf.voters, |id| id == me || engine.is_healthy_peer(id));
+            // A leader needs its application for the snapshots of other replicas (rule G11).
+            let is_healthy = |id| id == me && !engine.hangs(me) || engine.is_healthy_peer(id);
+            let mut leaders = cluster.possible_leaders(&group_conf.voters, is_healthy);
+            leaders.retain(|id| *id != me || is_healthy(me));
             let is_outranked = group_conf.voters.contains(&me) && !leaders.contains(&me);
             if is_outranked {
                 leaders.retain(|id| engine.is_healthy_peer(*id));
@@ -230,7 +233,7 @@ impl Node {
         }
         // An absence counts only from when this node leads: before that, this node itself may have been cut off.
         let voters = engine.conf_state().voters;
-        let is_reachable = |id: NodeId| id == self.id || routes.is_connected(id);
+        let is_reachable = |id: NodeId| (id == self.id || routes.is_connected(id)) && !engine.hangs(id);
         unreached.retain(|id, _| voters.contains(id) && !is_reachable(*id));
         for id in voters.iter().filter(|id| !is_reachable(**id)) {
             unreached.entry(*id).or_insert(now);

@@ -20,7 +20,7 @@ const ROOM: usize = 8;
 pub enum Health {
     /// It is connected, and keeps up with the log.
     Ready,
-    /// It is connected, and lacks entries.
+    /// It is connected, and lacks entries, or its application hangs.
     Behind,
     /// It has been disconnected for this long.
     Away(Duration),

@@ -119,6 +119,10 @@ impl Driver {
                 Request::ReportMemory { memory, trouble } => {
                     self.network.report_memory(*memory);
                     self.reported.memory_trouble = trouble;
+                    // A timer of the event loop sends these reports.
+                    if !self.is_application_hung() {
+                        self.node.handle_application_heartbeat();
+                    }
                 }
                 Request::Client(client) => client.start(),
                 Request::OpenGroup { group, port, takes_snapshots } => self.open_group(group, port, takes_snapshots),

@@ -102,6 +102,7 @@ impl Driver {
             votes: votes(id),
             metadata: metadata(id),
             connected: self.network.is_connected(*id),
+            hangs: self.node.first().engine.hangs(*id),
             trouble: self.node.why_not_connected(*id, &self.network),
             ..PeerStatus::default()
         });
@@ -231,6 +232,7 @@ impl Driver {
         // Only the node's own status counts groups. That of a group would be outdated while the group rests.
         if status.groups.is_some() {
             status.group_health = self.node.group_health();
+            status.copies_index = self.node.copies_index();
             status.memory = self.network.memory();
             status.memory_trouble.clone_from(&self.reported.memory_trouble);
         }

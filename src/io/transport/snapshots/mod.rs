@@ -70,6 +70,8 @@ pub(super) struct SnapshotTransfers {
     pub store: Arc<dyn SnapshotStore>,
     /// The maximum number of a file's bytes in one frame.
     pub piece_bytes: usize,
+    /// The bytes of files that all transfers to this node have stored.
+    pub received_bytes: Cell<u64>,
     rate: RefCell<RateLimiter>,
     /// The last number given to a connection or transfer. Numbers are unique in this node.
     last_number: Cell<u64>,
@@ -114,6 +116,7 @@ impl SnapshotTransfers {
             store,
             piece_bytes: options.snapshot_piece_bytes.min(piece_bytes_at_rate).clamp(1, PIECE_BYTES_MAX),
             rate: RefCell::new(RateLimiter::new(options.snapshot_bytes_per_s)),
+            received_bytes: Cell::new(0),
             last_number: Cell::new(0),
             outgoing: RefCell::default(),
             incoming: RefCell::default(),
@@ -290,7 +293,8 @@ impl SnapshotTransfers {
 
     pub fn record_progress(&self, number: u64, progress: Progress) {
         if let Some(incoming) = self.incoming.borrow_mut().iter_mut().find(|other| other.number == number) {
-            incoming.progress = Some(progress);
+            let before = incoming.progress.replace(progress).unwrap_or(progress);
+            self.received_bytes.set(self.received_bytes.get() + progress.done_bytes.saturating_sub(before.done_bytes));
         }
     }
 

@@ -1,0 +1,58 @@
+"""A node is ready only once it has its copies of groups (src/core/node/groups/arrival.rs)."""
+
+from __future__ import annotations
+
+import asyncio
+from collections.abc import Awaitable, Callable
+from typing import Final
+
+from ..._core import Core
+from ..._errors import ReadTimeoutError
+from ..._runtime._pacing import Deadline
+from ..._wire._entries import OBJECT
+from ..._wire._outcomes import HAS_COPIES, msgpack
+
+__all__ = ["Arrival", "CopiesMissingError", "host_has_copies", "wait_for_copies"]
+
+_POLL_S: Final = 0.05
+
+
+class CopiesMissingError(ReadTimeoutError):
+    """The node has caught up with the cluster, but not with its groups."""
+
+
+class Arrival:
+    """The copies that a node had been assigned when it was first asked whether it is ready.
+
+    Later ones do not count: otherwise a scale-down would make all remaining nodes unready.
+    """
+
+    def __init__(self) -> None:
+        self._index: int | None = None
+        self._is_complete = False
+
+    def is_complete(self, core: Core) -> bool:
+        """Return whether they have arrived. Call this after a read barrier."""
+        if not self._is_complete:
+            index = self._index = self._index or core.status()["applied"]
+            self._is_complete = core.has_copies_through(index)
+        return self._is_complete
+
+
+async def host_has_copies(client: Core, timeout: float | None) -> bool:
+    """Return `Arrival.is_complete` of a client's node."""
+    try:
+        _, answer = await client.query(HAS_COPIES, OBJECT, False, timeout)
+    except ValueError:  # the node runs a former release
+        return True
+    return bool(msgpack().decode(answer))
+
+
+async def wait_for_copies(node: str, has_copies: Callable[[], Awaitable[bool]], deadline: Deadline) -> None:
+    while not await has_copies():
+        left_s = deadline.seconds()
+        # The last question must have time for its answer, or the error would blame the leader.
+        if left_s is not None and left_s < 4 * _POLL_S:
+            await asyncio.sleep(left_s)
+            raise CopiesMissingError(f"{node} is still receiving its copies of groups: wait longer")
+        await asyncio.sleep(_POLL_S)

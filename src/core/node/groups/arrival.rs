@@ -1,0 +1,59 @@
+//! Which of the copies that the table assigns to this node have arrived. A node's readiness includes them, so that an
+//! orchestrator does not stop the next member while groups still depend on it.
+
+use std::time::Duration;
+
+use crate::engine::group_table::Presence;
+use crate::engine::{epoch, GroupId};
+use crate::node::Node;
+
+/// For how many election timeouts groups must seem dead before a node is ready without them. All seem so until the node
+/// is connected to their members.
+const DEAD_ELECTION_TIMEOUTS: u32 = 3;
+
+/// The result of the last survey.
+#[derive(Default)]
+pub(super) struct Arrival {
+    /// See [`Node::copies_index`].
+    index: u64,
+    is_complete: bool,
+    /// Since when a missing copy has belonged to a dead group.
+    dead_since: Option<Duration>,
+}
+
+impl Node {
+    /// This node has the copies that the first group has assigned to it through this index, except those of dead groups.
+    pub fn copies_index(&self) -> u64 {
+        let (engine, survey) = (&self.replica.engine, &self.groups.survey);
+        match engine.groups().is_empty() || survey.arrival.is_complete && !survey.is_outdated() {
+            true => engine.applied(),
+            false => survey.arrival.index,
+        }
+    }
+
+    /// Finds the missing copies. The `dead` groups ascend. Returns when the result changes by itself.
+    pub(super) fn survey_arrivals(&mut self, dead: &[GroupId]) -> Option<Duration> {
+        let (first, now) = (&self.replica.engine, self.now.uptime);
+        let mut missing = Vec::new();
+        for (group, local) in &mut self.groups.replicas {
+            // A leader gives a replica its vote only when it has caught up.
+            let engine = &local.replica.engine;
+            let has_arrived = if first.is_voter() { engine.is_voter() } else { engine.is_in_configuration() };
+            local.is_arriving = local.presence == Presence::Host && !has_arrived && !local.is_ending();
+            missing.extend(local.is_arriving.then_some(*group));
+        }
+        let (arrival, is_dead) = (&mut self.groups.survey.arrival, |group: &GroupId| dead.binary_search(group).is_ok());
+        arrival.dead_since = missing.iter().any(is_dead).then(|| arrival.dead_since.unwrap_or(now));
+        let grace = self.settings.tuning.election_timeout * DEAD_ELECTION_TIMEOUTS;
+        let due_at = arrival.dead_since.map(|since| since + grace).filter(|at| now < *at);
+        let oldest = missing.into_iter().find(|group| due_at.is_some() || !is_dead(group));
+        // A node that has joined by name is about to get its vote, and copies with it.
+        let own = first.membership().members.get(&self.id);
+        let is_joining =
+            own.is_none_or(|it| it.auto_promote && it.wanted_voters().is_none() && it.departure().is_none());
+        arrival.is_complete = oldest.is_none() && !is_joining;
+        // A group's id is the index of its creation, so groups that are created later do not hold a caller up.
+        arrival.index = if is_joining { 0 } else { oldest.map_or(first.applied(), |group| epoch::plain(group) - 1) };
+        due_at
+    }
+}

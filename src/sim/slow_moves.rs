@@ -1,0 +1,32 @@
+//! Groups that are slow to move while the autoscaler shuts machines down.
+
+use std::ops::Range;
+
+use fastrand::Rng;
+
+use super::clock::{Time, SECOND};
+use super::plan::{pick, Plan};
+use super::world::World;
+use crate::engine::{GroupId, FIRST_GROUP};
+
+/// Snapshots that begin in this time are slow. Later ones are not, so that all moves end before the run does.
+const SLOW: Range<Time> = 29 * SECOND..34 * SECOND;
+
+impl Plan {
+    /// Gives an autoscaler's cluster groups whose new copies need a snapshot, which outlasts a hand-over's deadline.
+    pub(super) fn draw_slow_moves(&mut self, rng: &mut Rng) {
+        (self.groups, self.replicas) = (2, 3);
+        self.move_time = *pick(rng, &[3, 5, 8]) * SECOND;
+        self.take_snapshots_every(*pick(rng, &[5, 20]));
+    }
+}
+
+impl World {
+    /// The additional time of a snapshot of this group that is sent now.
+    pub(super) fn move_time(&self, group: GroupId) -> Time {
+        match group != FIRST_GROUP && SLOW.contains(&self.now) {
+            true => self.plan.move_time,
+            false => 0,
+        }
+    }
+}
