@@ -12,6 +12,7 @@ import pytest_asyncio
 
 import aioraft
 from aioraft._background._loops import Worker
+from aioraft._background._supervisor import Handler
 from aioraft.coordination._shards import Share
 from aioraft.testing import Cluster
 from beside import beside
@@ -61,7 +62,7 @@ async def test_a_loop_outlives_a_task_group_that_fails(node: aioraft.Node[Any], 
         if len(counts) == 2:
             return worker.stop()
         async with election:
-            await worker.call(lead)
+            await worker.call(Handler(lambda _: lead(), "nothing", None), None, lambda: False)
 
     election, counts = node.election("e"), list[int]()
     await node._loops.run("a loop", 0, step)
