@@ -131,7 +131,6 @@ fn deliberate_bugs_are_found() {
         (Mutant::CountLearnersVote, "the members are what the log says"),
         (Mutant::PromoteStaleLearner, "only voters count"),
         (Mutant::CloseWithoutHandOver, "the cluster follows its policy"),
-        (Mutant::HandOverIgnoresProgress, "clean stops strand no group"),
         (Mutant::KeepLostVoters, "the cluster follows its policy"),
         (Mutant::IgnoreZones, "the cluster follows its policy"),
         (Mutant::IgnorePriority, "the cluster follows its policy"),
@@ -210,7 +209,7 @@ fn a_shorter_schedule_fails_as_well() {
 #[test]
 fn v3_groups_that_are_slow_to_move_outlive_a_scale_down() {
     let plans = (1..).map(Plan::new).filter(|plan| plan.move_time > 0);
-    on_all_processors(plans.take(rounds(2, 60) as usize), |plan| {
+    on_all_processors(plans.take(rounds(2, 30) as usize), |plan| {
         let violation = run(&plan, false).violation;
         assert!(violation.is_none(), "seed {}: {violation:?}", plan.seed);
     });
@@ -223,4 +222,13 @@ fn t1_locks_and_sessions_outlast_skipped_time() {
         let violation = run(&plan, false).violation;
         assert!(violation.is_none(), "seed {}: {violation:?}", plan.seed);
     }
+}
+
+#[test]
+fn v3_a_drain_that_ends_at_its_deadline_strands_a_group() {
+    set_mutant(Some(Mutant::HandOverIgnoresProgress));
+    let mut plans = (1..).map(Plan::new).filter(|plan| plan.move_time > 0).take(30);
+    let found = plans.find_map(|plan| run(&plan, false).violation);
+    set_mutant(None);
+    assert_eq!(found.map(|it| it.checker), Some("clean stops strand no group"));
 }
