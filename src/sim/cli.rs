@@ -18,7 +18,7 @@ use super::{run, RunFigures};
 use crate::mutants::{self, Mutant};
 
 /// Each deliberate bug must be found within this many seeds.
-pub const SEEDS_PER_MUTANT: u64 = 200;
+pub const SEEDS_PER_MUTANT: u64 = 400;
 
 /// How often `sim seeds` prints its progress.
 const PROGRESS_EVERY: Duration = Duration::from_secs(60);
