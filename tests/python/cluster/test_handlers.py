@@ -41,7 +41,7 @@ both_ways = pytest.mark.parametrize("is_sync", [False, True], ids=["asyncio", "s
 def short_pauses(monkeypatch):
     for name in ("_GRACE_S", "_CLEAN_GRACE_S", "_REPEAT_S"):
         monkeypatch.setattr(_supervisor, name, 0.02)
-    for module in ("_loops", "coordination._shards"):
+    for module in ("_background._loops", "coordination._shards"):
         monkeypatch.setattr(f"aioraft.{module}.retry_delay_s", lambda _: 0.01)
 
 

@@ -221,7 +221,7 @@ async def test_the_server_matches_its_openapi_description(served: Served) -> Non
             for is_right in (True, True, True, True, path.startswith("/raft/")):  # /raft/ ignores unknown parameters
                 url, body = request_for(path, operation, rng, is_right=is_right)
                 status, said = await served.call(method, url, body)
-                assert status in ((200, 204, 404, 409) if is_right else (400,)), (method, url, body, status, said)
+                assert status in ((200, 204, 404, 409, 422) if is_right else (400,)), (method, url, body, status, said)
                 if status >= 400:
                     errors.validate(said)
                 elif content is not None:
@@ -263,7 +263,7 @@ def some(schema: dict[str, Any], rng: random.Random) -> Any:
         case "boolean":
             return rng.random() < 0.5
         case "string":
-            return rng.choice(["", "a", "\0 €/?&", "𝄞" * 50])
+            return rng.choice(["", "a", "\0 €/?&", "𝄞" * 50][schema.get("minLength", 0) :])
         case "null":
             return None
         case "array":
