@@ -20,8 +20,10 @@ const ROOM: usize = 8;
 pub enum Health {
     /// It is connected, and keeps up with the log.
     Ready,
-    /// It is connected, and lacks entries, or its application hangs.
+    /// It is connected, and lacks entries.
     Behind,
+    /// It is connected, and its application hangs.
+    Hangs,
     /// It has been disconnected for this long.
     Away(Duration),
 }
@@ -49,6 +51,14 @@ impl View<'_> {
     /// The next step towards [`Self::chosen_voters`].
     pub fn step_for_voters(&self) -> Option<Step> {
         let mut chosen = self.chosen_voters();
+        // Rule V1: a voter that leaves waits for a learner that is catching up. Its groups would lose a copy otherwise.
+        let is_coming = |(id, member): (NodeId, &Member)| {
+            let may_vote = member.departure().is_none() && member.wanted_voters().is_some_and(|it| it > chosen.len());
+            may_vote && !self.voters.contains(&id) && self.health.get(&id) == Some(&Health::Behind)
+        };
+        if chosen.len() < self.voters.len() && self.members().any(is_coming) {
+            return None;
+        }
         if !chosen.contains(&self.leader) {
             if let Some((successor, _)) = self.best_leader(&chosen) {
                 return Some(Step::Transfer(successor));
