@@ -329,6 +329,19 @@ pub struct Port {
 }
 
 impl Port {
+    /// The port of a node or client whose application has applied the log up to `applied`.
+    pub fn new(applied: u64, status: Status, driver: Box<dyn Wake>, application: Box<dyn Wake>) -> Self {
+        Self {
+            inbox: Arc::new(Inbox::new(driver)),
+            completions: Arc::new(Completions::new(application)),
+            cursor: Arc::new(Cursor::at(applied)),
+            results: Arc::default(),
+            status: Arc::new(Mutex::new(status)),
+            woken_groups: Arc::default(),
+            work_mark: Arc::default(),
+        }
+    }
+
     /// The port of another group on the same node. The two share the driver's thread and its wake-ups.
     pub fn of_group(&self, group: GroupId, node: NodeId, application: Box<dyn Wake>) -> Self {
         let driver = GroupWaker { group, woken: self.woken_groups.clone(), inbox: self.inbox.clone() };

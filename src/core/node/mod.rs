@@ -22,6 +22,7 @@
 //! | [`groups`] | adds, rests, moves and removes the groups besides the first group, which holds the cluster's members |
 //! | `poll` | runs the engine of a group, and carries out its effects |
 //! | `applications` | serves the application of a group: its calls, and the entries that it gets |
+//! | [`ports`] | the queues to and from those applications, and the status in them |
 //! | [`admin`] | requests of operators' tools |
 //! | `last_checkpoints` | the snapshots that a closing node takes |
 //! | `snapshot_files` | when the files of unused snapshots are removed |
@@ -59,6 +60,7 @@ mod members;
 pub mod output;
 pub mod peer_record;
 mod poll;
+pub mod ports;
 mod records;
 pub mod replica;
 mod replies;

@@ -7,7 +7,7 @@
 //! | [`options`] | the options of a node |
 //! | [`thread`] | starts the thread of a node or client |
 //! | [`start`] | opens the data directory, and listens |
-//! | `node` | the driver's loop: each round handles one batch. It also publishes the status |
+//! | `node` | the driver's loop: each round handles one batch |
 //! | [`client`] | the same for a client, which is a process without a replica |
 //! | [`persister`] | the persist thread, which writes the log |
 //! | [`captures`] | the threads that write snapshots |

@@ -5,11 +5,10 @@
 
 mod admin;
 mod data_dir;
-mod ports;
 mod round;
-mod status;
 
 use std::hash::Hash;
+use std::net::SocketAddr;
 use std::ops::ControlFlow;
 use std::panic::{catch_unwind, AssertUnwindSafe};
 use std::rc::Rc;
@@ -21,22 +20,22 @@ use tokio::time::Instant;
 
 use self::admin::BackupFiles;
 use self::data_dir::DataDir;
-use self::ports::GroupPorts;
-use self::status::StatusState;
 use super::captures::Captures;
 use super::clock;
 use super::faults::FaultFilter;
 use super::options::NodeOptions;
 use super::persister::{Persister, PersisterEnd};
-use super::port::{Completion, Exclusion, Fatal, Port};
+use super::port::measures::Refusals;
+use super::port::{Completion, Exclusion, Fatal, PeerTraffic, Port};
 use super::start::{self, ListenGuard, Resumed, StartError, Started};
 use crate::driver::thread::DriverWaker;
 use crate::engine::{Fault, NodeId, FIRST_GROUP};
 use crate::ids::LED_GROUPS;
-use crate::messages::NetworkEvent;
+use crate::messages::{MemoryReport, NetworkEvent};
 use crate::node::gate::Gate;
 use crate::node::identity::NodeRecord;
 use crate::node::output::ToClient;
+use crate::node::ports::{GroupPorts, PortService, Transport};
 use crate::node::round::{round, Environment as _};
 use crate::node::{ClockReading, Node, Packet, Replica, Routes, APPLY_BATCH_BYTES};
 use crate::storage::disk::LOG_BYTES;
@@ -134,6 +133,40 @@ impl Routes for Network {
     }
 }
 
+impl Transport for Network {
+    fn routes(&self) -> &dyn Routes {
+        self
+    }
+
+    fn traffic(&self, peer: NodeId) -> PeerTraffic {
+        Network::traffic(self, peer)
+    }
+
+    fn report_memory(&self, memory: MemoryReport) {
+        Network::report_memory(self, memory);
+    }
+
+    fn memory(&self) -> Option<MemoryReport> {
+        Network::memory(self)
+    }
+
+    fn client_connections(&self) -> usize {
+        Network::client_connections(self)
+    }
+
+    fn refusals(&self) -> Refusals {
+        self.limits().refusals()
+    }
+
+    fn unreached_address(&self) -> Option<SocketAddr> {
+        self.is_unreachable().then(|| self.local_address())
+    }
+
+    fn certificates(&self) -> (Option<u64>, Option<String>) {
+        (self.certificates_expire_s(), self.certificates_trouble())
+    }
+}
+
 /// After a round that has polled this many groups, the network's tasks get [`STEPS_AFTER_LONG_ROUND`] steps.
 const LONG_ROUND_GROUPS: usize = 32;
 const STEPS_AFTER_LONG_ROUND: usize = 4;
@@ -147,11 +180,8 @@ struct Driver {
     data: DataDir,
     network: Network,
     incoming: Incoming,
-    /// The first group's port, which also has the node's status.
-    port: Port,
     ports: GroupPorts,
     wake: Arc<Notify>,
-    reported: StatusState,
     /// Limits how often the same message is logged.
     log_limiter: LogLimiter,
     backup_files: BackupFiles,
@@ -198,8 +228,7 @@ impl Driver {
         for (peer, addresses) in members.borrow().peers_to_dial(&options.members) {
             network.set_peer(peer, addresses);
         }
-        let mut ports = GroupPorts::default();
-        ports.insert(FIRST_GROUP, port.clone());
+        let mut ports = GroupPorts::new(port.clone());
         ports.deliver(FIRST_GROUP, Completion::Listening { address: network.local_address() });
         if let Some(faults) = &options.faults {
             // Clears a request to crash that was meant for an earlier run of this node.
@@ -233,16 +262,14 @@ impl Driver {
                 fault_filter: options.faults.clone().map(|faults| FaultFilter::new(faults, options.id)),
                 event_buffer: Vec::new(),
             },
-            port,
             ports,
             wake,
-            reported: StatusState::default(),
             log_limiter: LogLimiter::default(),
             backup_files: BackupFiles::default(),
             _work_mark: work_mark,
             options,
         };
-        driver.publish_status();
+        driver.service().publish_status();
         tracing::info!(node = driver.id, boot, identity = %format!("{identity:032x}"), "node {} started", driver.id);
         Ok(driver)
     }
@@ -315,6 +342,10 @@ impl Driver {
             return Err(Stop::Crashed);
         }
         round(self)
+    }
+
+    fn service(&mut self) -> PortService<'_> {
+        PortService { ports: &mut self.ports, node: &mut self.node, network: &self.network }
     }
 
     fn send(&mut self, to: NodeId, packet: &Packet) -> bool {

@@ -6,11 +6,10 @@ use std::panic::{catch_unwind, AssertUnwindSafe};
 use std::sync::Arc;
 use std::thread::JoinHandle;
 
-use parking_lot::Mutex;
 use tokio::sync::Notify;
 use tokio::task::LocalSet;
 
-use crate::port::{Completion, Completions, Cursor, Fatal, Inbox, Port, Status, UnstartedClient, Wake};
+use crate::port::{Completion, Completions, Fatal, Port, Status, UnstartedClient, Wake};
 
 /// A node or a client that is starting.
 pub struct Spawned {
@@ -110,16 +109,7 @@ impl Drop for StopGuard {
 
 fn new_port(applied: u64, status: Status, application: Box<dyn Wake>) -> (Port, Arc<Notify>) {
     let wake = Arc::new(Notify::new());
-    let port = Port {
-        inbox: Arc::new(Inbox::new(Box::new(DriverWaker(wake.clone())))),
-        completions: Arc::new(Completions::new(application)),
-        cursor: Arc::new(Cursor::at(applied)),
-        results: Arc::default(),
-        status: Arc::new(Mutex::new(status)),
-        woken_groups: Arc::default(),
-        work_mark: Arc::default(),
-    };
-    (port, wake)
+    (Port::new(applied, status, Box::new(DriverWaker(wake.clone())), application), wake)
 }
 
 fn block_on<F: Future<Output = Option<Fatal>>>(what: &str, run: impl FnOnce() -> F) -> Option<Fatal> {

@@ -37,7 +37,8 @@ impl ClientOptions {
         Self { group: Some(group), ..self }
     }
 
-    pub(super) fn settings(&self) -> ClientSettings {
+    /// Returns the options on which the client's decisions depend.
+    pub fn settings(&self) -> ClientSettings {
         let Self { session_ttl, group, max_unapplied_bytes, .. } = *self;
         let (addresses, silence_timeout) = (self.addresses.clone(), self.dialling.silence_timeout);
         ClientSettings { addresses, silence_timeout, session_ttl, group, max_unapplied_bytes }

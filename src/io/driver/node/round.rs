@@ -6,7 +6,7 @@ use tokio::time::Instant;
 
 use super::{moment, Driver, Stop};
 use crate::driver::captures;
-use crate::engine::{GroupId, SnapshotMarker, FIRST_GROUP};
+use crate::engine::{GroupId, SnapshotMarker};
 use crate::messages::client::Reply;
 use crate::messages::{Refusal, RefusalCode};
 use crate::node::round::Environment;
@@ -36,7 +36,7 @@ impl Environment for Driver {
         if is_low_on_space {
             self.free_disk_space();
         }
-        self.reported.measured.fsync = report.fsyncs;
+        self.ports.record_log(report.figures, report.fsyncs);
         if let Some(failure) = report.failure {
             return Err(failure.into());
         }
@@ -70,12 +70,8 @@ impl Environment for Driver {
     }
 
     fn pass_calls(&mut self) -> Result<(), Stop> {
-        // `woken_groups` has the groups whose ports need attention. Take this set before the node's main inbox. The
-        // request that opens the port of such a group is then in that inbox, or has been handled already. In the other
-        // order, the group's port could still be unknown, and its calls would be skipped.
-        let woken = std::mem::take(&mut *self.port.woken_groups.lock());
-        self.take_inbox(FIRST_GROUP)?;
-        woken.into_iter().try_for_each(|group| self.take_inbox(group))
+        let is_hung = self.is_application_hung();
+        Ok(self.service().pass_calls(is_hung)?)
     }
 
     fn on_tick(&mut self) {
@@ -94,7 +90,7 @@ impl Environment for Driver {
                 Output::Deliver(group, completion) => self.ports.deliver(group, completion),
                 Output::SendToClient { connection, answer } => self.send_to_client(connection, &answer),
                 Output::AnswerStatus { group, connection, call } => {
-                    let status = self.status_for_clients(group);
+                    let status = self.service().status_for_clients(group);
                     let (index, status) = (status.application_applied, status.encode_to_vec());
                     self.network.send_to_client(connection, Reply::Answered { call, index, answer: &status });
                 }
@@ -119,7 +115,7 @@ impl Environment for Driver {
                 Output::StopDialling(peer) => self.network.stop_dialling(peer),
                 Output::ClearGuesses => self.network.clear_guesses(),
                 Output::Disconnect(peer) => self.network.remove_peer(peer),
-                Output::MembersChanged => self.reported.is_stale = true,
+                Output::MembersChanged => self.ports.outdate_status(),
                 Output::LogAutoChanges(changes) => {
                     tracing::debug!(node = self.id, ?changes, "this node changes the members by itself");
                 }
@@ -141,15 +137,15 @@ impl Environment for Driver {
     }
 
     fn unapplied_bytes_of_groups(&self) -> usize {
-        self.port.completions.unapplied_bytes_of_groups()
+        self.ports.first().completions.unapplied_bytes_of_groups()
     }
 
     fn on_entries_delivered(&mut self, group: GroupId, has_withheld: bool) {
-        self.update_group_port(group, has_withheld);
+        self.service().update_group_port(group, has_withheld);
     }
 
     fn send_completions(&mut self, has_ticked: bool) {
-        self.update_status(has_ticked);
+        self.service().update_status(has_ticked);
         if !self.is_application_hung() {
             self.ports.push();
         }

@@ -433,7 +433,7 @@ fn a_node_paused_while_idle_still_waits_for_its_leader() {
         let mut rig = Rig::formed_of_three().await;
         rig.receive_raft(2, vec![message(MessageType::MsgHeartbeat, 5)]);
         rig.until("nothing to do", |rig| rig.driver.node.idle_ticks() > 0).await;
-        rig.driver.publish_status();
+        rig.driver.service().publish_status();
         let (wakes, ticks) = (rig.driver.node.sleep(), rig.driver.node.ticks());
         assert!(wakes.up > rig.driver.started_at.elapsed());
         let (idle_ticks, timeout) = (rig.driver.node.idle_ticks(), tuning().election_timeout);

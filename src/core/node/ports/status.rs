@@ -1,18 +1,41 @@
 //! The status and metrics of a node.
 
 use std::collections::BTreeMap;
+use std::net::SocketAddr;
 
-use super::ports::GroupPort;
-use super::Driver;
+use super::{GroupPort, PortService};
 use crate::engine::{EngineStatus, GroupId, NodeId, FIRST_GROUP};
-use crate::node::{Replica, Tuning};
-use crate::port::measures::Limit;
-use crate::port::{LogCounters, NodeMetrics, PeerStatus, Status};
+use crate::messages::MemoryReport;
+use crate::node::{Replica, Routes, Tuning};
+use crate::port::measures::{Limit, Refusals};
+use crate::port::{LogCounters, NodeMetrics, PeerStatus, PeerTraffic, Status};
+use crate::storage::LogStats;
+
+/// What a node's network contributes to its status.
+pub trait Transport {
+    /// The connections, as the node sees them.
+    fn routes(&self) -> &dyn Routes;
+    /// What was exchanged with a peer, and what its keepalive frames have said.
+    fn traffic(&self, peer: NodeId) -> PeerTraffic;
+    /// Sets this node's memory, and sends it to the peers.
+    fn report_memory(&self, memory: MemoryReport);
+    /// What [`Self::report_memory`] has set last.
+    fn memory(&self) -> Option<MemoryReport>;
+    /// How many clients are connected.
+    fn client_connections(&self) -> usize;
+    /// How often each limit has refused something.
+    fn refusals(&self) -> Refusals;
+    /// Where this node listens, if it reaches peers, and none has ever reached it.
+    fn unreached_address(&self) -> Option<SocketAddr>;
+    /// See [`Status::certificates_expire_s`] and [`Status::certificates_trouble`].
+    fn certificates(&self) -> (Option<u64>, Option<String>);
+}
 
 /// What the driver adds to the status, and what it remembers of the last published status.
 #[derive(Default)]
 pub(super) struct StatusState {
     pub measured: NodeMetrics,
+    pub log: LogStats,
     /// Peers whose replicated state differs from this node's, with a description.
     pub differences: BTreeMap<NodeId, String>,
     /// Which voters are short of memory, as the application has reported it.
@@ -49,15 +72,15 @@ pub(super) struct GroupStatusVersion {
     ticks: u64,
 }
 
-impl Driver {
+impl PortService<'_> {
     /// Updates the status if it may have changed.
-    pub(super) fn update_status(&mut self, has_ticked: bool) {
-        let ticks = self.node.ticks() - self.reported.ticks;
+    pub fn update_status(&mut self, has_ticked: bool) {
+        let ticks = self.node.ticks() - self.ports.reported.ticks;
         // The reason why a peer is not connected can change without an event. So the whole status is also renewed after
         // some ticks.
-        let has_membership_changed = self.reported.members != self.node.first().engine.membership().version;
-        let is_old = self.node.take_status_changed() || self.reported.is_stale || has_membership_changed;
-        self.reported.changes += u64::from(is_old);
+        let has_membership_changed = self.ports.reported.members != self.node.first().engine.membership().version;
+        let is_old = self.node.take_status_changed() || self.ports.reported.is_stale || has_membership_changed;
+        self.ports.reported.changes += u64::from(is_old);
         if is_old || ticks >= u64::from(Tuning::HEARTBEAT_TICKS) {
             self.publish_status();
         } else if has_ticked || self.ports.has_completions(FIRST_GROUP) {
@@ -66,26 +89,27 @@ impl Driver {
     }
 
     /// Writes the whole status.
-    pub(super) fn publish_status(&mut self) {
+    pub fn publish_status(&mut self) {
         self.node.take_status_changed();
-        (self.reported.is_stale, self.reported.ticks) = (false, self.node.ticks());
+        (self.ports.reported.is_stale, self.ports.reported.ticks) = (false, self.node.ticks());
         let out_of_reach = self.out_of_reach();
         let engine = self.node.first().engine.status();
         self.update_metrics(&engine);
         let members = self.node.members.borrow();
-        self.reported.members = self.node.first().engine.membership().version;
+        self.ports.reported.members = self.node.first().engine.membership().version;
+        let (certificates_expire_s, certificates_trouble) = self.network.certificates();
         let mut status = Status {
             identity: members.record.identity,
             boot: members.record.boot,
             address: members.advertise.clone(),
             out_of_reach,
-            certificates_expire_s: self.network.certificates_expire_s(),
-            certificates_trouble: self.network.certificates_trouble(),
+            certificates_expire_s,
+            certificates_trouble,
             groups: Some(self.node.group_counts()),
             ..self.members_status(self.node.first(), &engine)
         };
         self.fill_status(&mut status, &engine);
-        *self.port.status.lock() = status;
+        *self.ports.first.status.lock() = status;
     }
 
     /// Returns a status with the members of a group.
@@ -97,20 +121,20 @@ impl Driver {
             |id: &NodeId| membership.members.get(id).map(|member| member.metadata.clone()).unwrap_or_default();
         let peers = engine.peers.iter().map(|(id, _)| PeerStatus {
             id: *id,
-            address: self.node.address_of(*id, &self.network),
+            address: self.node.address_of(*id, self.network.routes()),
             level: self.node.members.borrow().record.levels.of(*id).unwrap_or(0),
             votes: votes(id),
             metadata: metadata(id),
-            connected: self.network.is_connected(*id),
+            connected: self.network.routes().is_connected(*id),
             hangs: self.node.first().engine.hangs(*id),
-            trouble: self.node.why_not_connected(*id, &self.network),
+            trouble: self.node.why_not_connected(*id, self.network.routes()),
             ..PeerStatus::default()
         });
         Status {
-            id: self.id,
+            id: self.node.id,
             incarnation: membership.incarnation,
-            votes: votes(&self.id),
-            metadata: metadata(&self.id),
+            votes: votes(&self.node.id),
+            metadata: metadata(&self.node.id),
             peers: peers.collect(),
             ..Status::default()
         }
@@ -120,7 +144,7 @@ impl Driver {
     pub(super) fn update_group_status(&self, group: GroupId, GroupPort { port, status_version, .. }: &GroupPort) {
         let Some(replica) = self.node.group(group) else { return };
         let newest = GroupStatusVersion {
-            changes: self.reported.changes,
+            changes: self.ports.reported.changes,
             members: replica.engine.membership().version,
             leader: replica.engine.leader(),
             ticks: self.node.ticks(),
@@ -143,15 +167,17 @@ impl Driver {
     /// Returns why no other node can connect to this one; `None` if a node has connected, or if this node does not
     /// know. Logs when the answer changes.
     fn out_of_reach(&mut self) -> Option<String> {
-        let is_out_of_reach = self.network.is_unreachable();
-        let has_changed = std::mem::replace(&mut self.reported.is_out_of_reach, is_out_of_reach) != is_out_of_reach;
-        if !is_out_of_reach {
-            if has_changed && !self.network.connected_peers().is_empty() {
-                tracing::info!(node = self.id, "the other nodes can connect to this one now");
+        let unreached = self.network.unreached_address();
+        let is_out_of_reach = unreached.is_some();
+        let has_changed =
+            std::mem::replace(&mut self.ports.reported.is_out_of_reach, is_out_of_reach) != is_out_of_reach;
+        let Some(local_address) = unreached else {
+            if has_changed && !self.network.routes().connected_peers().is_empty() {
+                tracing::info!(node = self.node.id, "the other nodes can connect to this one now");
             }
             return None;
-        }
-        let (local_address, advertised) = (self.network.local_address(), self.node.own_address(&self.network));
+        };
+        let advertised = self.node.own_address(self.network.routes());
         let loopback_note =
             if local_address.ip().is_loopback() { ", which only its own machine can reach" } else { "" };
         let reason = format!(
@@ -159,7 +185,7 @@ impl Driver {
              and advertises {advertised}; correct listen= or advertise=, publish the port, or open the firewall"
         );
         if has_changed {
-            tracing::warn!(node = self.id, "{reason}");
+            tracing::warn!(node = self.node.id, "{reason}");
         }
         Some(reason)
     }
@@ -168,7 +194,7 @@ impl Driver {
     fn refresh_status(&mut self) {
         let engine = self.node.first().engine.status();
         self.update_metrics(&engine);
-        let mut status = self.port.status.lock();
+        let mut status = self.ports.first.status.lock();
         status.groups = Some(self.node.group_counts());
         self.fill_status(&mut status, &engine);
     }
@@ -178,22 +204,27 @@ impl Driver {
         let is_active = engine.role != "follower";
         // Each change from follower to another role counts as an election. That includes a change to leader: the only
         // voter of a cluster becomes the leader at once, and is never seen as a candidate.
-        if !std::mem::replace(&mut self.reported.is_active, is_active) && is_active {
-            self.reported.measured.elections += 1;
-            tracing::info!(node = self.id, term = engine.term, "node {} starts an election", self.id);
+        if !std::mem::replace(&mut self.ports.reported.is_active, is_active) && is_active {
+            self.ports.reported.measured.elections += 1;
+            tracing::info!(node = self.node.id, term = engine.term, "node {} starts an election", self.node.id);
         }
-        self.reported.measured.snapshots = self.node.first().snapshots;
-        self.reported.measured.client_sessions = engine.clients as u64;
-        self.reported.measured.clients = self.network.client_connections() as u64;
-        (self.reported.measured.client_calls, self.reported.measured.for_clients) = self.node.client_metrics();
-        self.reported.measured.refusals = self.network.limits().refusals();
-        self.reported.measured.refusals[Limit::Keys as usize] = engine.key_refusals;
-        let Some(count) = self.reported.measured.refusals.get_mut(Limit::MaxUncommittedBytes as usize) else { return };
+        self.ports.reported.measured.snapshots = self.node.first().snapshots;
+        self.ports.reported.measured.client_sessions = engine.clients as u64;
+        self.ports.reported.measured.clients = self.network.client_connections() as u64;
+        (self.ports.reported.measured.client_calls, self.ports.reported.measured.for_clients) =
+            self.node.client_metrics();
+        self.ports.reported.measured.refusals = self.network.refusals();
+        self.ports.reported.measured.refusals[Limit::Keys as usize] = engine.key_refusals;
+        let Some(count) = self.ports.reported.measured.refusals.get_mut(Limit::MaxUncommittedBytes as usize) else {
+            return;
+        };
         *count = engine.uncommitted_refusals;
-        if std::mem::replace(&mut self.reported.uncommitted_refusals, *count) < *count && self.may_log("uncommitted") {
-            let (limit, max_bytes) = ("max_uncommitted_bytes", self.options.tuning.max_uncommitted_bytes);
+        if std::mem::replace(&mut self.ports.reported.uncommitted_refusals, *count) < *count
+            && self.node.may_log("uncommitted")
+        {
+            let (limit, max_bytes) = ("max_uncommitted_bytes", self.node.settings.tuning.max_uncommitted_bytes);
             tracing::warn!(
-                node = self.id,
+                node = self.node.id,
                 limit,
                 "this leader accepts no more commands until a majority has caught up: {max_bytes} bytes are not \
                  committed (Config.max_uncommitted_bytes)"
@@ -220,13 +251,13 @@ impl Driver {
         status.pending_proposals = engine.pending_proposals;
         status.engine_counters = engine.counters;
         status.log_counters = LogCounters {
-            fsyncs: self.data.figures.fsyncs,
-            fsync_last_ns: self.data.figures.last_fsync.as_nanos() as u64,
-            fsync_max_ns: self.data.figures.max_fsync.as_nanos() as u64,
-            log_bytes: self.data.figures.bytes,
+            fsyncs: self.ports.reported.log.fsyncs,
+            fsync_last_ns: self.ports.reported.log.last_fsync.as_nanos() as u64,
+            fsync_max_ns: self.ports.reported.log.max_fsync.as_nanos() as u64,
+            log_bytes: self.ports.reported.log.bytes,
         };
-        status.measured = self.reported.measured;
-        let differences = status.peers.iter().filter_map(|peer| self.reported.differences.get(&peer.id));
+        status.measured = self.ports.reported.measured;
+        let differences = status.peers.iter().filter_map(|peer| self.ports.reported.differences.get(&peer.id));
         let differences = differences.map(String::as_str).collect::<Vec<_>>();
         status.difference = (!differences.is_empty()).then(|| differences.join("; "));
         // Only the node's own status counts groups. That of a group would be outdated while the group rests.
@@ -234,7 +265,7 @@ impl Driver {
             status.group_health = self.node.group_health();
             status.copies_index = self.node.copies_index();
             status.memory = self.network.memory();
-            status.memory_trouble.clone_from(&self.reported.memory_trouble);
+            status.memory_trouble.clone_from(&self.ports.reported.memory_trouble);
         }
         for peer in &mut status.peers {
             peer.traffic = self.network.traffic(peer.id);

@@ -1,17 +1,25 @@
 //! The ports of all groups. A *port* has the queues between the driver and a group's application (its state machine and
 //! callers). All groups share the driver's thread and its wake-ups.
 
+mod listed;
+mod status;
+
 use std::cell::Cell;
 use std::collections::BTreeMap;
 
-use super::status::GroupStatusVersion;
-use super::{Driver, Stop};
-use crate::engine::{GroupId, FIRST_GROUP};
+pub use self::status::Transport;
+use self::status::{GroupStatusVersion, StatusState};
+use super::Node;
+use crate::engine::{Fault, GroupId, FIRST_GROUP};
+use crate::port::measures::Histogram;
 use crate::port::{Completion, Fatal, InboxBatch, Listing, Port, Request, COPY_MOVED_REASON};
+use crate::storage::LogStats;
 
 /// The ports of the groups that an application uses.
-#[derive(Default)]
-pub(super) struct GroupPorts {
+pub struct GroupPorts {
+    /// The first group's port, which also has the node's status.
+    first: Port,
+    reported: StatusState,
     ports: BTreeMap<GroupId, GroupPort>,
     /// The groups with messages for their applications.
     to_push: Vec<GroupId>,
@@ -19,16 +27,39 @@ pub(super) struct GroupPorts {
     spare_inbox: InboxBatch,
 }
 
-pub(super) struct GroupPort {
-    pub port: Port,
-    pub status_version: Cell<Option<GroupStatusVersion>>,
+struct GroupPort {
+    port: Port,
+    status_version: Cell<Option<GroupStatusVersion>>,
     /// Messages to the application, which gets them at the end of the round (one iteration of the driver's loop).
     completions: Vec<Completion>,
 }
 
 impl GroupPorts {
+    /// The ports of a node whose application has opened no other group yet.
+    pub fn new(first: Port) -> Self {
+        let (reported, ports, to_push, spare_inbox) = Default::default();
+        let mut all = Self { first: first.clone(), reported, ports, to_push, spare_inbox };
+        all.insert(FIRST_GROUP, first);
+        all
+    }
+
+    /// The first group's port.
+    pub fn first(&self) -> &Port {
+        &self.first
+    }
+
+    /// Sets the figures of the log, for the next status.
+    pub fn record_log(&mut self, figures: LogStats, fsyncs: Histogram) {
+        (self.reported.log, self.reported.measured.fsync) = (figures, fsyncs);
+    }
+
+    /// Has the whole status written anew at the end of the round.
+    pub fn outdate_status(&mut self) {
+        self.reported.is_stale = true;
+    }
+
     /// Adds the port of a group's application.
-    pub fn insert(&mut self, group: GroupId, port: Port) {
+    fn insert(&mut self, group: GroupId, port: Port) {
         self.ports.insert(group, GroupPort { port, status_version: Cell::default(), completions: Vec::new() });
     }
 
@@ -86,12 +117,35 @@ impl GroupPort {
     }
 }
 
-impl Driver {
+/// Serves a node's ports: passes their calls to the node, and publishes its status in them.
+pub struct PortService<'a> {
+    /// The ports.
+    pub ports: &'a mut GroupPorts,
+    /// Their node.
+    pub node: &'a mut Node,
+    /// The node's connections.
+    pub network: &'a dyn Transport,
+}
+
+impl PortService<'_> {
+    /// Passes the calls of all applications to the node. With `is_hung`, a test pretends that their event loop hangs.
+    ///
+    /// # Errors
+    /// The log cannot be read.
+    pub fn pass_calls(&mut self, is_hung: bool) -> Result<(), Fault> {
+        // `woken_groups` has the groups whose ports need attention. Take this set before the node's main inbox. The
+        // request that opens the port of such a group is then in that inbox, or has been handled already. In the other
+        // order, the group's port could still be unknown, and its calls would be skipped.
+        let woken = std::mem::take(&mut *self.ports.first.woken_groups.lock());
+        self.take_inbox(FIRST_GROUP, is_hung)?;
+        woken.into_iter().try_for_each(|group| self.take_inbox(group, is_hung))
+    }
+
     /// Adds the port of an application that begins to use a group. If the node refuses the group, stops that port
     /// instead.
-    pub(super) fn open_group(&mut self, group: GroupId, port: Port, takes_snapshots: bool) {
+    fn open_group(&mut self, group: GroupId, port: Port, takes_snapshots: bool) {
         let (cursor, results) = (port.cursor.clone(), port.results.clone());
-        match self.node.open_group(group, cursor, results, takes_snapshots, &self.network) {
+        match self.node.open_group(group, cursor, results, takes_snapshots, self.network.routes()) {
             Ok(()) => {
                 self.ports.close(group, Some(COPY_MOVED_REASON.to_owned()));
                 self.ports.insert(group, port);
@@ -101,32 +155,32 @@ impl Driver {
     }
 
     /// Passes the proposals and requests in a group's inbox to the node.
-    pub(super) fn take_inbox(&mut self, group: GroupId) -> Result<(), Stop> {
+    fn take_inbox(&mut self, group: GroupId, is_hung: bool) -> Result<(), Fault> {
         let is_first = group == FIRST_GROUP;
         let mut inbox = if is_first { std::mem::take(&mut self.ports.spare_inbox) } else { InboxBatch::default() };
         let Some(port) = self.ports.get(group) else { return Ok(()) };
         port.inbox.take(&mut inbox);
-        self.node.handle_calls(group, inbox.proposals.drain(..), [], &self.network)?;
+        self.node.handle_calls(group, inbox.proposals.drain(..), [], self.network.routes())?;
         for request in inbox.requests.drain(..) {
             match request {
                 Request::ReportDifference { peer, difference } if is_first => {
                     match difference {
-                        Some(difference) => self.reported.differences.insert(peer, difference),
-                        None => self.reported.differences.remove(&peer),
+                        Some(difference) => self.ports.reported.differences.insert(peer, difference),
+                        None => self.ports.reported.differences.remove(&peer),
                     };
-                    self.reported.is_stale = true;
+                    self.ports.reported.is_stale = true;
                 }
                 Request::ReportMemory { memory, trouble } => {
                     self.network.report_memory(*memory);
-                    self.reported.memory_trouble = trouble;
+                    self.ports.reported.memory_trouble = trouble;
                     // A timer of the event loop sends these reports.
-                    if !self.is_application_hung() {
+                    if !is_hung {
                         self.node.handle_application_heartbeat();
                     }
                 }
                 Request::Client(client) => client.start(),
                 Request::OpenGroup { group, port, takes_snapshots } => self.open_group(group, port, takes_snapshots),
-                request => self.node.handle_calls(group, [], [request], &self.network)?,
+                request => self.node.handle_calls(group, [], [request], self.network.routes())?,
             }
         }
         for listing in inbox.listings.drain(..) {
@@ -147,13 +201,13 @@ impl Driver {
 
     /// Sets when the application of a group must wake this thread, and updates the group's status. `has_withheld` says
     /// that the driver holds entries back until the application has applied the earlier ones.
-    pub(super) fn update_group_port(&self, group: GroupId, has_withheld: bool) {
+    pub fn update_group_port(&self, group: GroupId, has_withheld: bool) {
         let Some(port) = self.ports.ports.get(&group) else { return };
         let has_reached = port.port.cursor.set_awaited(self.node.next_awaited_index(group));
         let has_applied_all = port.port.completions.set_withheld(has_withheld);
         if has_reached || has_applied_all {
-            self.port.woken_groups.lock().insert(group);
-            self.wake.notify_one();
+            self.ports.first.woken_groups.lock().insert(group);
+            self.ports.first.inbox.wake_driver();
         }
         // The first group's status is the node's, which is updated at the end of the round.
         if group != FIRST_GROUP {
