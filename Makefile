@@ -38,6 +38,8 @@ DEVELOP = PIP_QUIET=1 VIRTUAL_ENV=$(CURDIR)/$(VENV) $(BIN)/maturin develop --rel
 # Type checks of the programs in README and docs. They are marked as nightly, but a test that is named always runs.
 SHOWN_TYPES := tests/python/documents/test_documents.py::test_the_programs_in_the_documents_pass_mypy
 
+SCENARIOS := $(BIN)/python tests/python/simulation/run_scenarios.py
+
 # The number of seeds that `make sim` runs.
 SEEDS ?= 1000
 
@@ -45,7 +47,7 @@ SEEDS ?= 1000
 WORKERS ?= 3
 
 .DEFAULT_GOAL := help
-.PHONY: help demo test test-rust test-bridge test-python test-browser test-chaos test-upgrade test-large sim sim-mutants nightly verify verify-rust verify-python verify-features fix bench bench-peers bench-calls bench-raw bench-growth bench-long instructions fuzz soak raw-calls chaos judge exits constraints stubs audit build optimised docs venv wheel wheel-manylinux test-pythons wheels sdist check-macos test-windows test-alerts test-frameworks test-patroni bench-failover test-lowest clean
+.PHONY: help demo test test-rust test-bridge test-python test-browser test-chaos test-upgrade test-large sim sim-rust sim-python sim-mutants nightly verify verify-rust verify-python verify-features fix bench bench-peers bench-calls bench-raw bench-growth bench-long instructions fuzz soak raw-calls chaos judge exits constraints stubs audit build optimised docs venv wheel wheel-manylinux test-pythons wheels sdist check-macos test-windows test-alerts test-frameworks test-patroni bench-failover test-lowest clean
 
 ##@ Start
 
@@ -72,7 +74,7 @@ clean: ## Remove what was built
 test: test-rust test-python ## Run the Rust and Python tests: the whole API, every rule and every fault once
 
 test-rust: $(BUILD_TOOLS)
-	cargo test $(WORLD) --lib $(FILTER)
+	$(if $(AIORAFT_NIGHTLY),,PROPTEST_RNG_SEED=1) cargo test $(WORLD) --lib $(FILTER)
 
 # The bridge's Rust tests, which must link with libpython. The rest of the bridge is tested from Python.
 test-bridge: $(BUILD_TOOLS)
@@ -173,12 +175,18 @@ nightly: venv ## Run the long checks, for hours; continues after a failure and e
 
 # SEED=x replays one seed (EDITION=n: with version n of the generator; TELL=1: printing every event).
 # FROM=x starts at that seed instead of a random one.
-sim: $(BUILD_TOOLS) ## Run the simulator with all faults and checkers (SEEDS=n FROM=seed, or SEED=x to replay one)
+sim: sim-rust $(if $(SEED),,sim-python) ## Run the simulator with all faults and checkers, then `make sim-python` (SEEDS=n FROM=seed, or SEED=x to replay one)
+
+sim-rust: $(BUILD_TOOLS)
 	@cargo run --quiet $(SIM) --example sim -- \
 		$(if $(SEED),$(if $(TELL),tell,seed) $(SEED) $(EDITION),seeds $(SEEDS) $(or $(FROM),new) $(SECONDS))
 
-sim-mutants: $(BUILD_TOOLS) ## Inject deliberate bugs, and show which of the simulator's checkers finds each, and how soon
+sim-python: venv build ## Run the Python package's scenarios with new seeds (SECONDS=60 FROM=seed, or ARGS=bank SEED=x TELL=1 to replay one)
+	@$(SCENARIOS) $(ARGS) $(if $(SEED),--seed $(SEED)) $(if $(FROM),--first $(FROM)) $(if $(SECONDS),--seconds $(SECONDS)) $(if $(TELL),--tell)
+
+sim-mutants: venv build ## Inject deliberate bugs, and show which of the simulator's checkers finds each, and how soon
 	@cargo run --quiet $(SIM) --example sim -- mutants
+	@$(SCENARIOS) --bugs
 
 test-large: venv build ## Take, send and restore a snapshot of 1 GiB, and a database of 3 GiB (needs 20 GiB of disk); prints stalls, memory and the latency of proposals
 	AIORAFT_NIGHTLY=1 AIORAFT_STATE_MIB=1024 $(BIN)/python -m pytest -rP tests/python/processes/test_snapshot_size.py tests/python/processes/test_snapshot_transfer.py

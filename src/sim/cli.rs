@@ -56,7 +56,7 @@ pub fn main() -> ExitCode {
 }
 
 /// A random seed to begin with, so that each invocation tries new seeds.
-pub fn new_seed() -> u64 {
+fn new_seed() -> u64 {
     getrandom::u64().unwrap_or(1) >> 16
 }
 

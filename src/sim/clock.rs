@@ -15,7 +15,7 @@ pub const SECOND: Time = 1000 * MS;
 const PER_MILLION: u64 = 1_000_000;
 
 /// One machine's clocks.
-#[derive(Debug)]
+#[derive(Clone, Debug)]
 pub struct Clock {
     boottime_base_ns: u64,
     wall_base_ns: u64,

@@ -75,6 +75,13 @@ impl BatchDisk {
         }
     }
 
+    /// The newest node record with this key.
+    pub fn node_record(&self, key: &[u8]) -> Option<Vec<u8>> {
+        let contents = self.0.lock();
+        let mut records = contents.batches.iter().flat_map(|batch| &batch.node_records);
+        records.rfind(|(it, _)| it == key).map(|(_, record)| record.clone())
+    }
+
     /// A copy of what is durable.
     pub fn copy(&self) -> DiskContents {
         let contents = self.0.lock();

@@ -32,6 +32,11 @@ impl EventQueue {
         self.heap.push(Reverse(u128::from(at) << 64 | u128::from(self.order) << SLOT_BITS | slot as u128));
     }
 
+    /// The time of the next event.
+    pub fn next_time(&self) -> Option<Time> {
+        self.heap.peek().map(|Reverse(next)| (next >> 64) as Time)
+    }
+
     /// Removes the next event, and returns it with its time.
     pub fn next(&mut self) -> Option<(Time, ScheduledEvent)> {
         let Reverse(next) = self.heap.pop()?;

@@ -194,7 +194,7 @@ impl World {
 
     /// Draws whether an operation fails, with a probability of `1 / one_in`. No operation fails after the last fault.
     pub(super) fn draw_failure(&mut self, one_in: u32) -> bool {
-        self.rng.u32(0..one_in) == 0 && self.now < HEALED_AT
+        self.rng.u32(0..one_in) == 0 && self.is_unreliable()
     }
 
     fn update_process(&mut self, target: Target, change: impl FnOnce(&mut super::machine::Process)) -> MachineId {

@@ -27,6 +27,7 @@
 //! | `tools` | requests of operators' tools, such as backups and releases of locks by force |
 //! | `recover` | a quorum that is lost for good, and `aioraft recover` |
 //! | `guest` | a user's state machine in the simulator: `aioraft.testing.Simulation` |
+//! | `hosted` | real applications behind ports, in place of the simulated ones: `aioraft.testing.World` |
 //! | `inject` | how faults begin and end |
 //! | `event`, `checkers` | the events that the checkers see, and the checkers: one file each |
 //! | `trace` | the hash and the transcript of a run |
@@ -56,6 +57,7 @@ mod groups;
 pub mod guest;
 #[cfg(feature = "mutants")]
 mod history;
+pub mod hosted;
 mod inject;
 mod lifecycle;
 mod lockers;

@@ -27,7 +27,60 @@ use crate::node::AdminFrom;
 use crate::node::{Node, NodeSettings, Replica};
 use crate::port::results::Results;
 use crate::port::{Cursor, Exclusion};
-use crate::storage::StorageError;
+use crate::storage::{LogReader, LogWriter, StorageError};
+
+impl Process {
+    /// A process that has just opened its log.
+    pub(super) fn new(
+        pid: ProcessId,
+        options: &NodeOptions,
+        node: Node,
+        (writer, reader): (Box<dyn LogWriter>, Arc<dyn LogReader>),
+        cursor: Arc<Cursor>,
+        results: Arc<Results>,
+    ) -> Self {
+        let addresses = node.members.borrow().peers_to_dial(&options.members);
+        let gate = Gate::new(node.members.clone(), || (), AdminFrom::Localhost);
+        Self {
+            pid,
+            id: options.id,
+            name: options.joins.as_ref().map(|joins| joins.name.clone()),
+            node,
+            network: ProcessNetwork {
+                receives_until: 0,
+                snapshot_bytes: 0,
+                gate,
+                addresses,
+                peers: BTreeMap::new(),
+                events: Vec::new(),
+                outbox: Vec::new(),
+                tool_answers: Vec::new(),
+            },
+            persister: Persister {
+                writer,
+                reader,
+                tasks: Vec::new(),
+                queue: Vec::new(),
+                writing: None,
+                answer: PersistReport::default(),
+            },
+            listed: options.members.clone(),
+            queues: ApplicationQueues {
+                inbox: Default::default(),
+                completions: Vec::new(),
+                captured: Vec::new(),
+                cursor,
+                results,
+            },
+            reported: ReportedState::default(),
+            planned_end: PlannedEnd { crash: None, down: SECOND },
+            application: Application::default(),
+            hosted: None,
+            groups: ProcessGroups::default(),
+            rounds: 0,
+        }
+    }
+}
 
 impl World {
     /// Starts a process, unless one runs already or the start was postponed.
@@ -50,11 +103,7 @@ impl World {
         let is_wrong = wrong_list.is_some();
         match self.resume(pid, wrong_list) {
             Ok(mut process) => {
-                for peer in process.network.addresses.keys().copied().collect::<Vec<_>>() {
-                    process.network.peers.entry(peer).or_default().is_dialling = true;
-                    let at = self.now + self.rng.u64(0..10 * MS);
-                    self.schedule(at, ScheduledEvent::Dial(pid, peer));
-                }
+                self.dial_peers(&mut process);
                 let at = self.now + self.rng.u64(0..SECOND);
                 self.schedule(at, ScheduledEvent::Read(pid));
                 if self.plan.lock_ttl.is_some() && machine < self.plan.machines() {
@@ -71,6 +120,15 @@ impl World {
                 self.start_again(machine, SECOND);
             }
             Err(reason) => self.report_process_end(machine, &StopReason::Unexpected(reason)),
+        }
+    }
+
+    /// A new process begins to dial.
+    pub(super) fn dial_peers(&mut self, process: &mut Process) {
+        for peer in process.network.addresses.keys().copied().collect::<Vec<_>>() {
+            process.network.peers.entry(peer).or_default().is_dialling = true;
+            let at = self.now + self.rng.u64(0..10 * MS);
+            self.schedule(at, ScheduledEvent::Dial(process.pid, peer));
         }
     }
 
@@ -93,12 +151,11 @@ impl World {
         let joins =
             joins.map(|JoinOptions { name, identity }| JoinOptions { name, identity: identity.filter(|_| is_new) });
         nonces.identity = joins.as_ref().and_then(|joins| joins.identity).unwrap_or(nonces.identity);
-        let name = joins.as_ref().map(|joins| joins.name.clone());
         let mut tuning = self.plan.tuning.clone();
         tuning.max_entry_bytes = self.plan.entry_limits.get(&machine).copied().unwrap_or(tuning.max_entry_bytes);
         let options = NodeOptions {
             id,
-            members: listed.clone(),
+            members: listed,
             cluster: "simulated".into(),
             data_dir: None,
             listen: Listen::Address(String::new()),
@@ -136,8 +193,6 @@ impl World {
             format!("node {id} starts on machine {machine}: boot {boot}, log through {end}")
         });
         self.report(machine, &MachineEvent::Started { begin, log: &log, application: applied });
-        let addresses = members.borrow().peers_to_dial(&listed);
-        let gate = Gate::new(members.clone(), || (), AdminFrom::Localhost);
         let results = Arc::<Results>::default();
         let replica = Replica::new(engine, results.clone(), self.plan.batch_bytes);
         let (session_ttl_min, load_warm_up) = (Duration::ZERO, Duration::from_secs(3));
@@ -145,43 +200,7 @@ impl World {
         let cursor = Arc::new(Cursor::at(applied));
         let mut node = Node::new(settings, replica, cursor.clone(), groups, members, self.moment(machine));
         node.handle_disk_usage(0, if self.plan.has_spare_disks { u64::MAX } else { 0 });
-        Ok(Box::new(Process {
-            pid,
-            id,
-            name,
-            node,
-            network: ProcessNetwork {
-                receives_until: 0,
-                snapshot_bytes: 0,
-                gate,
-                addresses,
-                peers: BTreeMap::new(),
-                events: Vec::new(),
-                outbox: Vec::new(),
-                tool_answers: Vec::new(),
-            },
-            persister: Persister {
-                writer,
-                reader,
-                tasks: Vec::new(),
-                queue: Vec::new(),
-                writing: None,
-                answer: PersistReport::default(),
-            },
-            listed,
-            queues: ApplicationQueues {
-                inbox: Default::default(),
-                completions: Vec::new(),
-                captured: Vec::new(),
-                cursor,
-                results,
-            },
-            reported: ReportedState::default(),
-            planned_end: PlannedEnd { crash: None, down: SECOND },
-            application,
-            groups: ProcessGroups::default(),
-            rounds: 0,
-        }))
+        Ok(Box::new(Process { application, ..Process::new(pid, &options, node, (writer, reader), cursor, results) }))
     }
 
     /// A batch was written, or the write failed.
@@ -297,6 +316,9 @@ impl World {
     fn remove_process(&mut self, machine: MachineId, process: Box<Process>, silently: bool, why: &StopReason) {
         self.drop_connections(&process, silently);
         self.drop_remote_connections(process.pid, silently);
+        if process.hosted.is_some() {
+            return self.end_hosted(*process, why);
+        }
         if self.plan.sees_exits && !silently {
             self.report_exit(&process);
         }

@@ -6,6 +6,7 @@ use std::sync::Arc;
 use super::clock::{Clock, Time};
 use super::disk::{Disk, DiskCopy};
 use super::groups::ProcessGroups;
+use super::hosted::HostedNode;
 use super::lockers::ApplicationLocks;
 use super::members::KnownVoters;
 use super::network::{MachineId, Packet, PeerConnections, ProcessId};
@@ -252,6 +253,8 @@ pub struct Process {
     pub application: Application,
     /// The applications of all groups except the first one (the cluster's own log), which `application` serves.
     pub groups: ProcessGroups,
+    /// Set if the application is a real one. `application` and `groups` are idle then.
+    pub hosted: Option<HostedNode>,
     pub rounds: u64,
 }
 
@@ -353,14 +356,17 @@ impl Routes for ProcessRoutes<'_> {
     }
 }
 
+impl ProcessNetwork {
+    /// Its connections and addresses.
+    pub fn routes(&self) -> ProcessRoutes<'_> {
+        ProcessRoutes { peers: &self.peers, addresses: &self.addresses, snapshot_bytes: self.snapshot_bytes }
+    }
+}
+
 impl Process {
     /// Its connections and addresses.
     pub fn routes(&self) -> ProcessRoutes<'_> {
-        ProcessRoutes {
-            peers: &self.network.peers,
-            addresses: &self.network.addresses,
-            snapshot_bytes: self.network.snapshot_bytes,
-        }
+        self.network.routes()
     }
 
     /// Whether its node is part of a cluster.
@@ -370,18 +376,14 @@ impl Process {
 
     /// The node, and the connections and addresses that it needs.
     pub fn node_and_routes(&mut self) -> (&mut Node, ProcessRoutes<'_>) {
-        (
-            &mut self.node,
-            ProcessRoutes {
-                peers: &self.network.peers,
-                addresses: &self.network.addresses,
-                snapshot_bytes: self.network.snapshot_bytes,
-            },
-        )
+        (&mut self.node, self.network.routes())
     }
 
     /// The results of clients' commands in a group; `None` if the group has no application here.
     pub fn results_of(&self, group: GroupId) -> Option<&Arc<Results>> {
+        if let Some(hosted) = &self.hosted {
+            return hosted.ports.get(group).map(|port| &port.results);
+        }
         match group {
             FIRST_GROUP => Some(&self.queues.results),
             group => self.groups.applications.get(&group).map(|application| &application.results),

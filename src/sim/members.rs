@@ -17,7 +17,10 @@ use crate::messages::Source;
 impl World {
     /// The current address of a machine.
     pub(super) fn address(&self, machine: MachineId) -> String {
-        address(machine, self.machines[machine].launch.port)
+        match &self.hosting {
+            Some(hosting) => hosting.address(machine).to_string(),
+            None => address(machine, self.machines[machine].launch.port),
+        }
     }
 
     /// Adds an address at which `peer` is dialled (`transport::Network::learn_address`).

@@ -108,6 +108,11 @@ impl SimulatedNetwork {
         self.links.get(&(from, to)).is_some_and(|link| link.blocked > 0)
     }
 
+    /// Whether either direction between these machines is blocked.
+    pub fn is_cut(&self, one: MachineId, other: MachineId) -> bool {
+        self.is_blocked(one, other) || self.is_blocked(other, one)
+    }
+
     /// The maximum additional delay between these machines.
     pub fn delay(&self, from: MachineId, to: MachineId) -> Time {
         self.links.get(&(from, to)).map_or(0, |link| link.delay)
@@ -178,6 +183,8 @@ pub struct PeerConnections {
     pub pause: Time,
     /// Whether an attempt to dial is under way or scheduled.
     pub is_dialling: bool,
+    /// Whether the peer has announced the end of its connections. Only nodes of real applications do.
+    pub has_said_goodbye: bool,
 }
 
 impl PeerConnections {

@@ -369,6 +369,12 @@ impl Plan {
         plan
     }
 
+    /// A plan for real applications, which bring their machines, their workload and their faults.
+    pub fn for_hosting(seed: u64) -> Self {
+        let drawn = Self::first_edition(seed, None);
+        Self { edition: EDITION, uses_files: false, detects_process_ends: true, faults: Vec::new(), ..drawn }
+    }
+
     fn of(seed: u64, edition: u32, nodes: Option<usize>) -> Self {
         let has_guest = nodes.is_some();
         let stream = |number: u64| Rng::with_seed(seed ^ 0x5eed_0000_0000_0000 ^ number);

@@ -32,7 +32,7 @@ pub(super) enum RemoteEvent {
 /// A client, from its start until it is over.
 pub(super) struct RunningClient {
     /// The client, which is under test.
-    client: Client<RemoteConnection>,
+    pub client: Client<RemoteConnection>,
     /// What the application has asked for since the last round.
     pub inbox: InboxBatch,
     /// The size of the results that the application has yet to process.
@@ -48,7 +48,6 @@ pub(super) struct RunningClient {
 impl World {
     /// Starts a client of this group; `None` for the first group. It dials the machine `first` before the others.
     pub(super) fn start_remote_client(&mut self, remote: usize, group: Option<GroupId>, first: Option<MachineId>) {
-        let now = self.remote_moment();
         let rng = &mut self.callers.remotes.rng;
         let mut addresses = (0..self.plan.machines()).map(given_address).collect::<Vec<_>>();
         rng.shuffle(&mut addresses);
@@ -61,8 +60,14 @@ impl World {
             group,
             max_unapplied_bytes: if rng.bool() { 0 } else { 1 << 20 },
         };
+        self.start_client(remote, settings);
+    }
+
+    /// Starts the client of a remote.
+    pub(super) fn start_client(&mut self, remote: usize, settings: ClientSettings) {
+        let (now, timeout) = (self.remote_moment(remote), settings.silence_timeout.as_nanos() as Time);
         let running = RunningClient {
-            client: Client::new(settings, rng.u64(..), now),
+            client: Client::new(settings, self.callers.remotes.rng.u64(..), now),
             inbox: InboxBatch::default(),
             unapplied_bytes: 0,
             status: initial_status(),
@@ -74,8 +79,11 @@ impl World {
         self.wake_remote(remote, self.now);
     }
 
-    /// The clocks of remotes show the virtual time.
-    fn remote_moment(&self) -> ClockReading {
+    /// The clocks of remotes show the virtual time, unless they run on a machine.
+    fn remote_moment(&self, remote: usize) -> ClockReading {
+        if let Some(machine) = self.machine_of_remote(remote) {
+            return self.moment(machine);
+        }
         ClockReading { uptime: Duration::from_nanos(self.now), clock: Now { boottime_ns: self.now, wall_ns: 0 } }
     }
 
@@ -89,7 +97,7 @@ impl World {
     }
 
     pub(super) fn handle_remote_event(&mut self, remote: usize, event: RemoteEvent) {
-        let now = self.remote_moment();
+        let now = self.remote_moment(remote);
         let running = self.callers.remotes.all[remote].running.as_ref();
         let (current_dial, timeout) = running.map_or((0, 0), |running| (running.dial, running.dial_timeout));
         let dialled = match event {
@@ -116,11 +124,17 @@ impl World {
 
     /// Passes at most one event of a connection to the client, and runs a round.
     fn remote_round(&mut self, remote: usize) {
-        let (now, time) = (self.remote_moment(), self.now);
+        let (now, time) = (self.remote_moment(remote), self.now);
         let Some(mut running) = self.callers.remotes.all[remote].running.take_if(|it| it.round_at == time) else {
             return;
         };
         running.round_at = Time::MAX;
+        let paused_until = self.machine_of_remote(remote).map_or(0, |it| self.machines[it].faults.paused_until);
+        if paused_until > time {
+            self.callers.remotes.all[remote].running = Some(running);
+            return self.wake_remote(remote, paused_until);
+        }
+        let _logging = self.callers.remotes.all[remote].hosted.as_ref().map(|it| it.begin_round(&mut running));
         let mut machine = FIRST_REMOTE + remote;
         if let Some((id, event, host)) = running.next_link_event() {
             running.client.handle_link(now, id, event);
@@ -139,7 +153,10 @@ impl World {
             let finished = running.client.finish().map(|host| host.map(|mut connection| connection.flush()));
             self.pass_remote_completions(remote, machine, &mut running);
             drop(running);
-            self.handle_remote_stopped(remote, machine, finished.err());
+            match self.hosting {
+                Some(_) => self.end_hosted_client(remote, finished.err()),
+                None => self.handle_remote_stopped(remote, machine, finished.err()),
+            }
         } else {
             let is_due = running.client.has_more() || running.next_link_event().is_some();
             let timer = if is_due { 0 } else { running.client.next_timer().as_nanos() as Time };
@@ -152,6 +169,9 @@ impl World {
     /// The checkers get the ends of calls as events of `machine`: the host's machine if the host has answered,
     /// otherwise the client's own number, `FIRST_REMOTE + remote`.
     fn pass_remote_completions(&mut self, remote: usize, machine: MachineId, running: &mut RunningClient) {
+        if let Some(hosted) = &self.callers.remotes.all[remote].hosted {
+            return hosted.deliver(running);
+        }
         let session = running.status.id;
         running.client.update_status(|| &mut running.status);
         if session != running.status.id {

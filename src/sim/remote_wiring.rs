@@ -24,14 +24,14 @@ use crate::node::output::ToClient;
 
 /// A connection, until the simulator has closed it.
 pub(super) struct Wire {
-    remote: usize,
-    host: ProcessId,
+    pub remote: usize,
+    pub host: ProcessId,
     socket: Rc<RefCell<Socket>>,
     /// The maximum additional delay of each frame of requests.
     lag: Time,
     /// When the last request and the last reply arrive. Later ones arrive no earlier, so each direction keeps its
     /// order.
-    arrivals: (Time, Time),
+    pub arrivals: (Time, Time),
 }
 
 /// What the client's operating system keeps of a connection.
@@ -107,9 +107,10 @@ impl World {
         address: &Address,
     ) -> Option<Result<(ReachedNode, RemoteConnection), DialError>> {
         let refused = |reason: &str| Some(Err(DialError { reason: reason.to_owned(), is_misconfiguration: false }));
-        let Some(machine) = self.machine_at(address) else { return refused("no process listens there") };
+        let Some(machine) = self.machine_at(remote, address) else { return refused("no process listens there") };
         let machine_state = &self.machines[machine];
-        let is_cut_off = self.callers.remotes.all[remote].cut_off_until > self.now;
+        let is_cut_off = self.callers.remotes.all[remote].cut_off_until > self.now
+            || self.machine_of_remote(remote).is_some_and(|own| self.network.is_cut(own, machine));
         if is_cut_off || machine_state.faults.is_off || machine_state.faults.paused_until > self.now {
             return None;
         }
@@ -119,8 +120,8 @@ impl World {
         }
         let keepalive_interval = NetworkOptions::of_node(&self.plan.tuning).keepalive_interval;
         let reached = ReachedNode { keepalive_interval, ..ReachedNode::new(&process.network.gate.hello(0), None) };
+        let is_slow = self.callers.remotes.rng.u32(0..4) == 0 && self.is_unreliable();
         let remotes = &mut self.callers.remotes;
-        let is_slow = remotes.rng.u32(0..4) == 0 && self.now < HEALED_AT;
         let lag = if is_slow { remotes.rng.u64(100..4000) * MS } else { 0 };
         let socket = Rc::<RefCell<Socket>>::default();
         remotes.connections += 1;
@@ -134,7 +135,10 @@ impl World {
     }
 
     /// After the last fault, the given addresses lead only to members.
-    fn machine_at(&self, address: &Address) -> Option<MachineId> {
+    fn machine_at(&self, remote: usize, address: &Address) -> Option<MachineId> {
+        if let Address::Unix(_) = address {
+            return self.machine_of_remote(remote);
+        }
         let is_listed = |machine: MachineId| {
             let machine_state = &self.machines[machine];
             self.now < HEALED_AT
@@ -148,7 +152,7 @@ impl World {
     }
 
     /// The connections for which `predicate` is true.
-    fn wires_where(&self, predicate: impl Fn(&Wire) -> bool) -> Vec<ConnectionId> {
+    pub(super) fn wires_where(&self, predicate: impl Fn(&Wire) -> bool) -> Vec<ConnectionId> {
         self.callers.remotes.wires.iter().filter(|(_, wire)| predicate(wire)).map(|(id, _)| *id).collect()
     }
 
@@ -205,10 +209,11 @@ impl World {
     /// Closes a connection. Replies on their way are lost. The host notices later, and may or may not receive the
     /// requests that are on their way.
     pub(super) fn close_wire(&mut self, connection: ConnectionId, does_client_notice: bool) {
+        let is_unreliable = self.is_unreliable();
         let remotes = &mut self.callers.remotes;
         let Some(wire) = remotes.wires.remove(&connection) else { return };
         let mut delay = remotes.rng.u64(0..20 * MS);
-        if self.now < HEALED_AT && remotes.rng.bool() {
+        if is_unreliable && remotes.rng.bool() {
             delay = remotes.rng.u64(SECOND..5 * SECOND);
             if remotes.rng.bool() {
                 remotes.broken.insert(connection);
@@ -270,13 +275,14 @@ impl World {
     pub(super) fn drop_remote_connections(&mut self, host: ProcessId, silently: bool) {
         for connection in self.wires_where(|wire| wire.host == host) {
             match silently {
+                true if self.hosting.is_some() => self.silence_wire(connection),
                 true => self.close_wire(connection, false),
                 false => self.schedule_at_client(connection, RemoteEvent::Closed(connection)),
             }
         }
     }
 
-    fn send_reply(&mut self, connection: ConnectionId, reply: Reply<'_>) {
+    pub(super) fn send_reply(&mut self, connection: ConnectionId, reply: Reply<'_>) {
         let mut frame = Vec::new();
         reply.put(&mut frame);
         self.schedule_at_client(connection, RemoteEvent::Reply(connection, frame));
@@ -292,7 +298,10 @@ impl World {
     }
 
     pub(super) fn reply_arrives(&mut self, connection: ConnectionId, frame: Vec<u8>) {
-        let Some(wire) = self.callers.remotes.wires.get(&connection) else { return };
+        let remotes = &self.callers.remotes;
+        let Some(wire) = remotes.wires.get(&connection).filter(|_| !remotes.broken.contains(&connection)) else {
+            return;
+        };
         wire.socket.borrow_mut().received.push_back(frame);
         self.wake_remote(wire.remote, self.now);
     }

@@ -9,6 +9,7 @@ use fastrand::Rng;
 use super::application::{call_outcome_of, decode_answer};
 use super::clock::{Time, MS, SECOND};
 use super::event::{CallOutcome, MachineEvent};
+use super::hosted::HostedClient;
 use super::lockers::{FIRST_SINGLE_USE_LOCK, SHARED_LOCKS};
 use super::network::{ConnectionId, MachineId, FIRST_REMOTE};
 use super::objects::{encode, ObjectAction, Operation};
@@ -51,6 +52,8 @@ pub(super) struct Remote {
     pub running: Option<Box<RunningClient>>,
     /// Set if it is a session of the node on this machine, whose application makes the calls.
     pub node: Option<MachineId>,
+    /// Set if its application is a real one.
+    pub hosted: Option<HostedClient>,
     is_closing: bool,
     /// The numbers of the commands that this client has sent.
     pub sent: BTreeSet<u64>,
@@ -119,6 +122,10 @@ impl Remotes {
 }
 
 impl Remote {
+    pub fn hosted(hosted: HostedClient) -> Self {
+        Self { hosted: Some(hosted), ..Self::default() }
+    }
+
     pub fn of_node(machine: MachineId, group: GroupId) -> Self {
         Self { node: Some(machine), group: Some(group), ..Self::default() }
     }

@@ -122,6 +122,7 @@ impl Environment for RunningProcess<'_> {
 
     fn pass_network_events(&mut self) {
         let Self { world, process, .. } = self;
+        world.filter_events(process);
         for event in std::mem::take(&mut process.network.events) {
             if let messages::NetworkEvent::ToolRequest { request, .. } = &event {
                 world.report_tool_request(request.number);
@@ -141,6 +142,11 @@ impl Environment for RunningProcess<'_> {
 
     fn pass_calls(&mut self) -> Result<(), Halt> {
         let process = &mut *self.process;
+        let is_hung = process.is_hung();
+        if let Some(passed) = process.serve_ports(|mut service| service.pass_calls(is_hung)) {
+            self.world.send_keepalives(process);
+            return Ok(passed?);
+        }
         let inbox = std::mem::take(&mut process.queues.inbox);
         process.queues.cursor.set_applied(process.application.applied);
         let (node, routes) = process.node_and_routes();
@@ -164,7 +170,10 @@ impl Environment for RunningProcess<'_> {
     fn on_tick(&mut self) {
         self.world.readmit(self.machine, self.process);
         self.process.network.snapshot_bytes += u64::from(self.world.now < self.process.network.receives_until);
-        if self.world.plan.edition >= 38 && self.world.machines[self.machine].stalled_until() <= self.world.now {
+        if self.process.hosted.is_none()
+            && self.world.plan.edition >= 38
+            && self.world.machines[self.machine].stalled_until() <= self.world.now
+        {
             self.process.node.handle_application_heartbeat();
         }
         let node = &self.process.node;
@@ -189,6 +198,13 @@ impl Environment for RunningProcess<'_> {
     }
 
     fn unapplied_bytes(&self, group: GroupId) -> Option<usize> {
+        if let Some(hosted) = &self.process.hosted {
+            return hosted
+                .ports
+                .get(group)
+                .filter(|_| !self.process.is_hung())
+                .map(|port| port.completions.unapplied_bytes());
+        }
         match group {
             FIRST_GROUP => Some(self.process.application.unapplied_bytes),
             _ => self.process.groups.applications.get(&group).map(|application| application.unapplied_bytes),
@@ -196,16 +212,27 @@ impl Environment for RunningProcess<'_> {
     }
 
     fn unapplied_bytes_of_groups(&self) -> usize {
+        if let Some(hosted) = &self.process.hosted {
+            return hosted.ports.first().completions.unapplied_bytes_of_groups();
+        }
         self.process.groups.applications.values().map(|application| application.unapplied_bytes).sum()
     }
 
     fn on_entries_delivered(&mut self, group: GroupId, has_withheld: bool) {
+        self.process.serve_ports(|service| service.update_group_port(group, has_withheld));
         if let Some(application) = self.process.groups.applications.get_mut(&group) {
             application.has_withheld = has_withheld;
         }
     }
 
-    fn send_completions(&mut self, _: bool) {
+    fn send_completions(&mut self, has_ticked: bool) {
+        self.process.serve_ports(|mut service| service.update_status(has_ticked));
+        if self.process.is_hung() {
+            return;
+        }
+        if let Some(hosted) = &mut self.process.hosted {
+            return hosted.ports.push();
+        }
         self.world.pass_completions(self.process);
         self.world.report_state(self.machine, self.process);
     }
@@ -223,6 +250,14 @@ impl World {
         }
         let Some(mut process) = self.machines[machine].process.take() else { return };
         process.rounds += 1;
+        let _logging = process.hosted.as_ref().map(|hosted| tracing::dispatcher::set_default(&hosted.dispatch));
+        if process.take_crash_request() {
+            return self.stop(
+                machine,
+                process,
+                &StopReason::Unexpected("a test has crashed this node on purpose".into()),
+            );
+        }
         match round(&mut RunningProcess { world: self, machine, process: &mut process }) {
             Ok(ControlFlow::Break(())) => self.close_gracefully(machine, process),
             Ok(ControlFlow::Continue(())) => {
@@ -256,6 +291,7 @@ impl World {
     pub(super) fn carry_out(&mut self, machine: MachineId, process: &mut Process) -> Result<(), Halt> {
         while let Some(output) = process.node.next_output() {
             process.step()?;
+            let Some(output) = self.carry_out_hosted(process, output) else { continue };
             match output {
                 Output::Send { to, packet } => {
                     if let Packet::Raft(FIRST_GROUP, message) = &packet {
@@ -357,7 +393,7 @@ impl World {
         }
     }
 
-    fn report_leader(&mut self, machine: MachineId, id: NodeId, leadership: &Leadership) {
+    pub(super) fn report_leader(&mut self, machine: MachineId, id: NodeId, leadership: &Leadership) {
         let (term, leader) = (leadership.term, leadership.leader);
         let numbers = [3, machine as u64, term, leader.unwrap_or(0)];
         self.trace.note(self.now, &numbers, || format!("node {id}: term {term}, leader {leader:?}"));

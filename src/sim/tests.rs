@@ -4,7 +4,7 @@ use std::collections::BTreeSet;
 use std::process::ExitCode;
 use std::time::Duration;
 
-use super::cli::{find_mutant, new_seed, on_all_processors, run_seeds, SEEDS_PER_MUTANT};
+use super::cli::{find_mutant, on_all_processors, run_seeds, SEEDS_PER_MUTANT};
 use super::groups::BUSY_PAUSE;
 use super::plan::Plan;
 use super::run;
@@ -26,10 +26,10 @@ fn rounds(few: u64, nightly: u64) -> u64 {
     }
 }
 
+/// `make sim` runs new ones.
 #[test]
-fn new_seeds_find_nothing() {
-    let time = Duration::from_secs(rounds(10, 60));
-    assert_eq!(run_seeds(new_seed(), u64::from(u32::MAX), time), ExitCode::SUCCESS);
+fn the_first_seeds_find_nothing() {
+    assert_eq!(run_seeds(1, rounds(8, 300), Duration::from_secs(3600)), ExitCode::SUCCESS);
 }
 
 #[test]

@@ -494,7 +494,11 @@ fn reroute(process: &mut Process, peer: NodeId, hello: Option<Rc<Hello>>) {
         (Some(_), Some(_)) => Some(NetworkEvent::Rerouted { peer, connection: 0, lost }),
         (Some(_), None) => {
             process.network.outbox.retain(|(to, _)| *to != peer);
-            Some(NetworkEvent::Down { peer, reason: "it broke".into(), clean: false })
+            Some(NetworkEvent::Down {
+                peer,
+                reason: "it broke".into(),
+                clean: std::mem::take(&mut entry.has_said_goodbye),
+            })
         }
         (None, None) => None,
     };

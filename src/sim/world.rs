@@ -15,6 +15,7 @@ use super::event::{FinalClusterState, FinalState, MachineEvent, StopReason};
 use super::event_queue::EventQueue;
 use super::groups::GroupClients;
 use super::guest::Guest;
+use super::hosted::{HostedEvent, Hosting};
 use super::lockers::LockCalls;
 use super::machine::{address, name, Launch, Machine, PORT};
 use super::members::{has_quorum, NewestMembers};
@@ -93,6 +94,8 @@ pub(super) enum ScheduledEvent {
     Copy(usize),
     /// A node has handed its votes over, and closes for good.
     HandedOver(MachineId),
+    /// An event that only real applications cause.
+    Hosted(Box<HostedEvent>),
     /// All faults end.
     Heal,
 }
@@ -180,6 +183,8 @@ pub struct World {
     pub(super) callers: Callers,
     /// A user's state machine, which applies what the applications apply.
     pub(super) guest: Option<Box<dyn Guest>>,
+    /// Set if the applications are real ones.
+    pub(super) hosting: Option<Hosting>,
     pub(super) checkers: Checkers,
     pub(super) trace: Trace,
     pub(super) figures: RunFigures,
@@ -213,16 +218,17 @@ pub(super) struct FormationProgress {
 }
 
 impl World {
-    /// The world at the beginning of a run.
-    pub fn new(plan: &Plan, record: bool) -> Self {
+    /// A world without machines and events.
+    pub(super) fn empty(plan: &Plan, record: bool) -> Self {
         let mut rng = Rng::with_seed(plan.seed ^ 0x5eed_0000_0000_0001);
-        let mut world = Self {
+        Self {
             plan: plan.clone(),
             now: 0,
             events: EventQueue::default(),
             machines: Vec::new(),
             network: SimulatedNetwork::default(),
             guest: None,
+            hosting: None,
             checkers: Checkers::new(plan),
             trace: Trace::new(record),
             figures: RunFigures::default(),
@@ -238,7 +244,12 @@ impl World {
             },
             formation: FormationProgress::default(),
             rng,
-        };
+        }
+    }
+
+    /// The world at the beginning of a run.
+    pub fn new(plan: &Plan, record: bool) -> Self {
+        let mut world = Self::empty(plan, record);
         let founders = world.founders();
         for id in 0..plan.nodes {
             let clock = Clock::new(&mut world.rng);
@@ -274,13 +285,7 @@ impl World {
 
     /// Runs the plan until its end, or until a checker finds a violation or the guest ends the run.
     pub fn run(&mut self) -> Result<(), Violation> {
-        while let Some((at, event)) = self.events.next() {
-            if at > END {
-                break;
-            }
-            self.now = at;
-            self.figures.events += 1;
-            self.dispatch(event);
+        while self.step(END) {
             if let Some(violation) = self.checkers.violation() {
                 return Err(violation);
             }
@@ -295,6 +300,21 @@ impl World {
         let judged = self.checkers.history_counts();
         (self.figures.histories, self.figures.undecided) = (judged.histories, judged.undecided);
         self.checkers.violation().map_or(Ok(()), Err)
+    }
+
+    /// Runs the next event, unless it comes after `until`. Returns whether it has run one.
+    pub(super) fn step(&mut self, until: Time) -> bool {
+        let next = self.events.next_time().filter(|at| *at <= until).and_then(|_| self.events.next());
+        let Some((at, event)) = next else { return false };
+        self.now = at;
+        self.figures.events += 1;
+        self.dispatch(event);
+        true
+    }
+
+    /// Whether small faults happen beside those of the plan. Real applications get only the faults in their story.
+    pub(super) fn is_unreliable(&self) -> bool {
+        self.now < HEALED_AT && self.hosting.is_none()
     }
 
     /// Until when a suspended process or a blocked event loop delays `event`.
@@ -348,6 +368,7 @@ impl World {
             ScheduledEvent::Recover(machine) => self.recover(machine),
             ScheduledEvent::Copy(number) => self.copy_disk(number),
             ScheduledEvent::HandedOver(machine) => self.shut_down(machine),
+            ScheduledEvent::Hosted(event) => self.handle_hosted(*event),
             ScheduledEvent::Heal => self.heal(),
         }
     }
@@ -396,7 +417,10 @@ impl World {
 
     /// Passes an event to the checkers.
     pub(super) fn report(&mut self, machine: MachineId, event: &MachineEvent) {
-        self.checkers.on_event(self.now, machine, event);
+        // They know only the commands of the simulated applications.
+        if self.hosting.is_none() {
+            self.checkers.on_event(self.now, machine, event);
+        }
     }
 
     /// The machine that a fault hits if it begins now.

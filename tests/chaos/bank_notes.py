@@ -78,6 +78,10 @@ def check_bank(folder: pathlib.Path, seconds: float, clients: Container[int] = (
     decode = msgspec.json.Decoder(Run | End | Closing).decode
     # A process may be killed in the middle of its last line.
     notes: list[Any] = [decode(line) for path in folder.iterdir() for line in path.read_bytes().split(b"\n")[:-1]]
+    return check_notes(notes, seconds, clients)
+
+
+def check_notes(notes: list[Any], seconds: float, clients: Container[int] = ()) -> tuple[dict[str, int], list[str]]:
     runs = {note.name: note for note in notes if isinstance(note, Run)}
     ends = [note for note in notes if isinstance(note, End)]
     closings = [note for note in notes if isinstance(note, Closing)]

@@ -3,7 +3,9 @@
 from __future__ import annotations
 
 import collections
+import inspect
 import pathlib
+import random
 import signal
 import sys
 
@@ -12,13 +14,14 @@ import pytest
 
 from disks import Disks, build_shim, can_build_shim, preload
 from thorough import NIGHTLY
+from virtual_time import run_in_virtual_time
 from windows_skips import skip_on_windows
 
 HERE = pathlib.Path(__file__).parent
 FOLDERS = {
     "unit": "no cluster: objects, arguments, and the extension module over an echo instead of Raft",
     "raw": "aioraft.raw, by the sections of the Raft paper",
-    "simulation": "clusters in virtual time: aioraft.testing.Simulation",
+    "simulation": "clusters in virtual time: aioraft.testing.Simulation and World",
     "cluster": "nodes in the test's own process",
     "tools": "the command aioraft, and the benches",
     "documents": "README, docs and examples, run as they are written",
@@ -27,6 +30,8 @@ FOLDERS = {
 """The subject of each folder's tests, cheapest folder first."""
 MARKERS = {
     "nightly": "left out unless AIORAFT_NIGHTLY=1: another case of what a cheaper test shows, or the test of a measurement",
+    "virtual": "runs in virtual time, so that a busy machine changes nothing; with AIORAFT_NIGHTLY=1 in real time",
+    "real_time": "an exception in a file that is `virtual`: it needs threads, sockets, files or the time that work takes",
     "once_each(*names)": "of its parameters' combinations `make test` runs one for each value of these, and `make nightly` all",
 }
 
@@ -60,6 +65,8 @@ def no_timed_checkpoints(monkeypatch: pytest.MonkeyPatch) -> None:
 def pytest_configure(config: pytest.Config) -> None:
     for marker, meaning in (FOLDERS | MARKERS).items():
         config.addinivalue_line("markers", f"{marker}: {meaning}")
+    if not NIGHTLY and config.option.raft_seed is None:
+        config.option.raft_seed = 1
     # A shell starts background jobs with SIGINT ignored. The programs under test would inherit that, and miss the
     # Ctrl-C that tests send.
     if signal.getsignal(signal.SIGINT) == signal.SIG_IGN:
@@ -70,8 +77,19 @@ def pytest_configure(config: pytest.Config) -> None:
 
 
 def pytest_runtest_setup(item: pytest.Item) -> None:
+    if not NIGHTLY:
+        random.seed(item.nodeid)
     if sys.platform == "win32":
         skip_on_windows(item)
+
+
+@pytest.hookimpl(tryfirst=True)
+def pytest_pyfunc_call(pyfuncitem: pytest.Function) -> bool | None:
+    test, marked = inspect.unwrap(pyfuncitem.obj), pyfuncitem.get_closest_marker
+    if NIGHTLY or not marked("virtual") or marked("real_time") or not inspect.iscoroutinefunction(test):
+        return None
+    run_in_virtual_time(test, {name: pyfuncitem.funcargs[name] for name in inspect.signature(test).parameters})
+    return True
 
 
 def pytest_collection_modifyitems(config: pytest.Config, items: list[pytest.Item]) -> None:

@@ -10,11 +10,11 @@ import asyncio
 import contextlib
 import logging
 import sys
-import time
 from collections.abc import Awaitable, Callable, Generator, Iterable
 from typing import Any, Final
 
 from .._errors import ConfigError, FatalError, NodeClosedError, RaftError, WrongLoopError
+from .._runtime import runtime
 from .._runtime._pacing import acted_for
 from .._wire._metrics import TaskMetrics
 from .._wire._moved import CopyMovedError
@@ -112,9 +112,9 @@ class Worker:
     async def pause(self) -> None:
         """Wait before another attempt. The pauses grow while they follow each other closely."""
         if not self.is_stopping:
-            self._pauses = 1 if time.monotonic() > self._resumed_at + _DELAY_MAX_S else self._pauses + 1
+            self._pauses = 1 if runtime.monotonic() > self._resumed_at + _DELAY_MAX_S else self._pauses + 1
             await asyncio.sleep(retry_delay_s(self._pauses))
-            self._resumed_at = time.monotonic()
+            self._resumed_at = runtime.monotonic()
 
     def stop(self) -> None:
         if not self.is_stopping and not self.is_working and self.task not in acted_for():
@@ -132,7 +132,7 @@ class Loops:
 
     def __init__(self, close_timeout: float) -> None:
         self.close_timeout = close_timeout
-        self.workers: set[Worker] = set()
+        self.workers: dict[Worker, None] = {}
         self.is_closing = False
         self.closing_s = 0.0
         """How much of `Config.close_timeout` the loops have used."""
@@ -155,7 +155,7 @@ class Loops:
             raise NodeClosedError(f"{what} was not started: its node or client is closed", False)
         workers = [Worker(self, what, group, step) for _ in range(concurrency)]
         tasks = [worker.task for worker in workers]
-        self.workers.update(workers)
+        self.workers.update(dict.fromkeys(workers))
         try:
             await asyncio.wait(tasks, return_when=asyncio.FIRST_COMPLETED)
         finally:
@@ -164,7 +164,8 @@ class Loops:
                     await self._stop(workers)
                     await asyncio.wait(tasks)
             finally:
-                self.workers.difference_update(workers)
+                for worker in workers:
+                    del self.workers[worker]
                 errors = [task.exception() for task in tasks if task.done() and not task.cancelled()]
         for error in errors:
             if error is not None:
@@ -174,10 +175,10 @@ class Loops:
         """Stop all loops, while their node still works and holds its locks. Without loops, this does not yield."""
         if any(worker.task.get_loop() is not asyncio.get_running_loop() for worker in list(self.workers)):
             raise WrongLoopError("this node or client runs in another event loop: close it from that loop")
-        self.is_closing, began = True, time.monotonic()
+        self.is_closing, began = True, runtime.monotonic()
         if self.workers:
             await self._stop(self.workers)
-            self.closing_s = min(self.close_timeout, self.closing_s + time.monotonic() - began)
+            self.closing_s = min(self.close_timeout, self.closing_s + runtime.monotonic() - began)
 
     async def close_group(self, group: int) -> None:
         await self._stop(worker for worker in self.workers if worker.group == group)

@@ -17,6 +17,7 @@ from collections.abc import Callable
 from typing import Any, Final
 
 from .._errors import ConfigError, describe_type, safe_repr
+from .._runtime import runtime
 from .._runtime._pacing import Body, act_for
 from ._databases import clean_up_async, has_databases
 
@@ -127,7 +128,7 @@ class HandlerCall:
         act_for([supervisor])
         self._body = Body("a handler")
         try:
-            if not self._handler.is_on_thread and has_databases():
+            if not self._handler.is_on_thread and has_databases() and runtime.has_threads:
                 await clean_up_async()
             result = self._handler.function(argument)
             if inspect.isawaitable(result):

@@ -9,7 +9,6 @@ import asyncio
 import copy
 import datetime
 import math
-import time
 from collections.abc import Awaitable, Callable, Container, Iterable, Mapping
 from types import TracebackType
 from typing import Any, Generic, Literal, Self, TypeVar, TypeVarTuple, overload
@@ -35,6 +34,7 @@ from .._log._fences import Holding, LogId, fence_of
 from .._log._leadership import Leadership, LeadershipChanges, Leading, wait_until_leader_known
 from .._replica._objects import Objects
 from .._replica._replay import ReplayCheck
+from .._runtime import runtime
 from .._runtime._pacing import Deadline, paced_calls, paced_iterator, paces_itself, pause_after_failures
 from .._state_machine import StateMachine
 from .._transactions._channels import Channel
@@ -382,10 +382,10 @@ class CoordinationCalls(abc.ABC):
 
     async def _release_all_locks(self) -> float:
         """Release all locks, in half of `Config.close_timeout` at most; return how much of that timeout is left."""
-        began = time.monotonic()
+        began = runtime.monotonic()
         if self._held is not None:
             await self._held.close((self._config.close_timeout - self._loops.closing_s) / 2)
-        return max(0.0, self._config.close_timeout - (time.monotonic() - began))
+        return max(0.0, self._config.close_timeout - (runtime.monotonic() - began))
 
 
 Args = TypeVarTuple("Args")
@@ -506,9 +506,9 @@ class Calls(CoordinationCalls, Generic[R]):
                 self._running.prepare_to_close()
             remaining_s = max(0.0, await self._release_all_locks() - spent_s)
             if unfinished := self._background_calls():
-                began = time.monotonic()
+                began = runtime.monotonic()
                 await asyncio.wait(unfinished, timeout=remaining_s)
-                remaining_s = max(0.0, remaining_s - (time.monotonic() - began))
+                remaining_s = max(0.0, remaining_s - (runtime.monotonic() - began))
         finally:
             closed = self._close_core(remaining_s)
         return closed

@@ -4,13 +4,13 @@ from __future__ import annotations
 
 import asyncio
 import dataclasses
-import time
 from collections.abc import Callable, Iterable, Mapping
 from typing import TYPE_CHECKING, Any, Final, TypeVar
 
 from .. import _core
 from .._config import Config, check_cluster, check_socket_path, check_timeout, parse_address
 from .._errors import ConfigError, NodeClosedError, RaftError, ReadTimeoutError, safe_repr
+from .._runtime import runtime
 from .._runtime._pacing import Deadline, paced_calls
 from .._transactions._channels import Channel
 from .._wire import _outcomes
@@ -166,7 +166,7 @@ class Client(Calls[Any]):
         calls to groups do so after half of it. `aclose` may be called again. If it is cancelled, it stops waiting, but
         the client closes. For a task that holds a lock itself, see `Node.aclose`.
         """
-        own_locks, began = self._release_own_locks(), time.monotonic()
+        own_locks, began = self._release_own_locks(), runtime.monotonic()
         self._session.remote.has_ended = True
         try:
             await self._loops.close()
@@ -178,7 +178,7 @@ class Client(Calls[Any]):
         except BaseException:  # the client closes even if this call is cancelled
             self._close_core(self._config.close_timeout)
             raise
-        closed = await self._begin_to_close(time.monotonic() - began)
+        closed = await self._begin_to_close(runtime.monotonic() - began)
         if closed is not None:
             await closed
         self._raise_if_lost(own_locks)

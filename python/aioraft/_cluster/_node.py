@@ -9,7 +9,6 @@ import functools
 import os
 import shutil
 import socket
-import time
 import weakref
 from collections.abc import Callable, Iterable, Mapping, Sequence
 from typing import Any, Never, Required, TypeVar, Unpack, overload
@@ -31,6 +30,7 @@ from .._replica._blueprint import Blueprint
 from .._replica._compared_machine import ComparedMachine
 from .._replica._objects import Objects
 from .._replica._replay import CheckSchedule, ReplayCheck
+from .._runtime import runtime
 from .._runtime._pacing import Deadline, paced_calls
 from .._state_machine import (
     StateMachine,
@@ -343,7 +343,7 @@ class Node(ReplicaCalls[R], ChangesMembers):
             raise RaftError(f"{self._display_name} has been started already: start it once, or use `async with` alone")
         self._is_starting = True
         try:
-            bound = await bind(self._listen, insecure=self._config.insecure or self._config.tls is not None)
+            bound = await self._bind(self._listen, insecure=self._config.insecure or self._config.tls is not None)
             try:
                 if self._seeds is None:
                     await self._start_core(bound, None)
@@ -366,6 +366,9 @@ class Node(ReplicaCalls[R], ChangesMembers):
         if self._joins_anew and self._seeds is not None and self._blueprint is not None and not self._closing:
             self._loops.rejoining.watch(self._core, functools.partial(self._join_anew, self._seeds, self._blueprint))
 
+    async def _bind(self, listen: str | socket.socket, *, insecure: bool) -> socket.socket:
+        return runtime.given_socket(self) or await bind(listen, insecure=insecure)
+
     @property
     def _can_join_anew(self) -> bool:
         """A state machine that stores its own state cannot begin again with an empty log."""
@@ -380,7 +383,7 @@ class Node(ReplicaCalls[R], ChangesMembers):
             if self._checks is not None:
                 self._checks.close(0)
             await seeds.give_up_place(self._data_dir)
-            with await bind(self.address, insecure=True) as bound:  # `start` has checked the address
+            with await self._bind(self.address, insecure=True) as bound:  # `start` has checked the address
                 place = await self._discover_place(seeds)
                 handles += self._groups.handles()
                 if self._held is not None:
@@ -488,7 +491,7 @@ class Node(ReplicaCalls[R], ChangesMembers):
         host, colon, port = self._members[self._id].rpartition(":")
         members = self._members if int(port) else {self._id: f"{host}{colon}{bound.getsockname()[1]}"}
         core = Core(
-            loop=asyncio.get_running_loop(),
+            loop=runtime.running_loop(),
             node_id=self._id,
             members=members,
             cluster=self._cluster,
@@ -540,12 +543,12 @@ class Node(ReplicaCalls[R], ChangesMembers):
         return ReplayCheck(self._checks, wrapper, group)
 
     def _close_core(self, seconds: float) -> asyncio.Future[None] | None:
-        began = time.monotonic()
+        began = runtime.monotonic()
         if self._reminders is not None:
             self._reminders.cancel()
         if self._checks is not None:
             self._checks.close(seconds / 10)
-        return super()._close_core(max(0.0, seconds - (time.monotonic() - began)))
+        return super()._close_core(max(0.0, seconds - (runtime.monotonic() - began)))
 
     async def aclose(self, *, leave: bool = False) -> None:
         """Close the node, after a transfer of its leadership and the end of pending calls.
@@ -586,7 +589,7 @@ class Node(ReplicaCalls[R], ChangesMembers):
         except asyncio.CancelledError:
             self._close_core(self._config.close_timeout)
             raise
-        own_locks, began = self._release_own_locks(), time.monotonic()
+        own_locks, began = self._release_own_locks(), runtime.monotonic()
         try:
             await self._loops.close()
             self._has_left_groups = True
@@ -594,7 +597,7 @@ class Node(ReplicaCalls[R], ChangesMembers):
         except BaseException:  # the node closes even if this call is cancelled
             self._close_core(self._config.close_timeout)
             raise
-        closed = await self._begin_to_close(time.monotonic() - began)
+        closed = await self._begin_to_close(runtime.monotonic() - began)
         if discovery is not None:
             discovery.cancel()
             await asyncio.wait([discovery])

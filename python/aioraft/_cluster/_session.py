@@ -2,7 +2,6 @@
 
 from __future__ import annotations
 
-import asyncio
 import functools
 from collections.abc import Mapping
 from typing import Any
@@ -11,6 +10,7 @@ from .._config import Config
 from .._core import Core, Entry
 from .._log._fences import LogId
 from .._log._remote import Remote
+from .._runtime import runtime
 from .._transactions._channels import RemoteChannel
 from .._transactions._guarded import call_guarded
 from .._wire import _outcomes
@@ -40,7 +40,7 @@ class Session:
         """
         self._addresses = addresses
         return Core.connect(
-            loop=asyncio.get_running_loop(),
+            loop=runtime.running_loop(),
             addresses=addresses,
             cluster=self._cluster,
             session_ttl=self._ttl,

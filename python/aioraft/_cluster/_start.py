@@ -15,7 +15,6 @@ import errno
 import itertools
 import logging
 import os
-import secrets
 import socket
 import weakref
 from collections.abc import Callable, Collection, Iterable, Mapping, Sequence
@@ -25,6 +24,7 @@ from .._config import Config, canonical_host, check_reachable, is_loopback, is_s
 from .._core import AdminClient, Core, listeners, recorded
 from .._errors import ConfigError, RaftError, safe_repr
 from .._log._leadership import wait_until_leader_known
+from .._runtime import runtime
 from .._wire._admin import AdminError, Kind
 from .._wire._status import Status
 from ._forgotten import finish_setting_aside, is_retired, set_aside
@@ -84,7 +84,7 @@ async def bind(listen: str | socket.socket, *, insecure: bool) -> socket.socket:
         return listen
     host, port = parse_address("listen", listen, least_port=0)
     what = f"listen = {safe_repr(listen)}"
-    loop = asyncio.get_running_loop()
+    loop = runtime.running_loop()
     try:
         candidates = await loop.getaddrinfo(host, port, type=socket.SOCK_STREAM, flags=socket.AI_PASSIVE)
     except OSError as error:
@@ -108,7 +108,7 @@ async def bind(listen: str | socket.socket, *, insecure: bool) -> socket.socket:
             if error.errno == errno.EADDRINUSE:  # stop: peers that resolve the name could reach the port's owner
                 break
     if bind_error is not None and bind_error.errno == errno.EADDRINUSE:
-        holders = await asyncio.to_thread(listeners, port)
+        holders = await runtime.to_thread(listeners, port)
         raise ConfigError(
             f"{what}: cannot be bound, because {holders or 'another process'} listens there. Where several processes "
             "serve one application, as the workers of a web server do, one process is the node, and the others connect "
@@ -270,7 +270,7 @@ class Seeds:
             return stored
         # A node whose cluster was never formed has not voted, so its id may change. The directory keeps its `identity`,
         # because a cluster may have recorded that number when the node asked to join.
-        identity = secrets.randbits(128) if stored is None else stored.identity
+        identity = runtime.random.getrandbits(128) if stored is None else stored.identity
         place = await self._ask_all(identity)
         if place is None and not self._cluster_exists:
             place = self._founder_place(identity)
@@ -320,8 +320,8 @@ class Seeds:
 
     async def _set_aside_if_removed(self, data_dir: str) -> None:
         """Ask the seeds before the log is replayed: afterwards, the state machine could not begin again."""
-        self._cluster_exists |= await asyncio.to_thread(finish_setting_aside, data_dir)
-        found = await asyncio.to_thread(recorded, data_dir)
+        self._cluster_exists |= await runtime.to_thread(finish_setting_aside, data_dir)
+        found = await runtime.to_thread(recorded, data_dir)
         if found is None or found["cluster"] != self._cluster or not found["founders"]:
             return
         founder = int(found["founders"][0]["identity"], 16)
@@ -332,8 +332,8 @@ class Seeds:
     async def give_up_place(self, data_dir: str | None) -> None:
         """Let `find` ask for a new place, and never found a cluster: this node was removed from one."""
         self._cluster_exists = True
-        if data_dir is not None and (found := await asyncio.to_thread(recorded, data_dir)) is not None:
-            await asyncio.to_thread(set_aside, data_dir, f"forgotten-{found['id']}-{found['identity'][:8]}")
+        if data_dir is not None and (found := await runtime.to_thread(recorded, data_dir)) is not None:
+            await runtime.to_thread(set_aside, data_dir, f"forgotten-{found['id']}-{found['identity'][:8]}")
 
     async def _addresses(self) -> list[str]:
         """Return the addresses to ask. The name of a seed that is not a founder may stand for several nodes."""
@@ -375,7 +375,7 @@ class Seeds:
         await self._one_cluster.admit_lone_directory(data_dir, self._addresses, before)
 
     async def _recorded_place(self, data_dir: str) -> Place | None:
-        found = await asyncio.to_thread(recorded, data_dir)
+        found = await runtime.to_thread(recorded, data_dir)
         if found is None:
             return None
         if found["cluster"] != self._cluster:

@@ -13,6 +13,7 @@ from typing import Any, Final
 from zlib import crc32
 
 from .._core import Rows
+from .._runtime._frozen import thawed, unfrozen
 from ._hints import msgspec
 
 __all__ = ["ZONED", "UtcDigest", "UtcListDigest", "Zoned", "in_utc", "keep_offset", "row_number"]
@@ -21,6 +22,8 @@ _HEADER: Final = b"\xda\x00"
 """Comes before the length of the text. msgspec writes a shorter header, so no `str` is taken for a time."""
 
 ZONED: Final = re.compile(_HEADER + rb"[\x19\x20](\d{4}-\d\d-\d\dT\d\d:\d\d:\d\d(?:\.\d{6})?[+-]\d\d:\d\d)")
+
+_REAL: Final = (unfrozen(datetime, "datetime"),)
 
 
 class Zoned(datetime.datetime):
@@ -34,7 +37,9 @@ class Zoned(datetime.datetime):
 
 def keep_offset(value: Any) -> Any:
     """Lower a datetime. RFC 3339 has whole minutes only, so one with another offset stays a timestamp."""
-    if type(value) is not datetime.datetime or not (offset := value.utcoffset()) or offset.seconds % 60:
+    if type(value) not in _REAL and type(value := thawed(value)) not in _REAL:
+        return value
+    if not (offset := value.utcoffset()) or offset.seconds % 60:
         return value
     module = msgspec()
     text = module.to_builtins(value).encode()
@@ -48,7 +53,7 @@ def in_utc(data: bytes) -> bytes:
 
 def _timestamp(found: re.Match[bytes]) -> bytes:
     try:
-        data: bytes = msgspec().msgpack.encode(datetime.datetime.fromisoformat(found[1].decode()))
+        data: bytes = msgspec().msgpack.encode(_REAL[0].fromisoformat(found[1].decode()))
     except ValueError:
         return found[0]
     return data

@@ -2,10 +2,14 @@
 
 from __future__ import annotations
 
+import datetime
 import enum
 import operator
 from collections.abc import Callable
 from typing import Any, Final, NamedTuple
+
+from .._runtime._frozen import thawed, unfrozen
+from ._offsets import keep_offset
 
 __all__ = ["Scalar", "literal_of", "scalar_of", "without_enum"]
 
@@ -48,6 +52,9 @@ def scalar_of(cls: type) -> Scalar | None:
                 return Scalar((cls,), stored, operator.methodcaller("get_secret_value"), cls, is_secret=True)
             case "pydantic", "ByteSize":
                 return Scalar((cls,), int, int, cls)
+            case "freezegun", "FakeDatetime" | "FakeDate":
+                real = unfrozen(datetime, base.__name__.removeprefix("Fake").lower())
+                return Scalar((real,), real, keep_offset, thawed)
             case _:
                 pass
     return None

@@ -21,6 +21,7 @@ from collections.abc import Iterator
 from typing import Annotated, Any, Final, Literal, NewType, TypeVar, Union
 
 from .._errors import ConfigError
+from .._runtime._frozen import unfrozen
 from ._hints import Field, Style, fields_of, fill_in, hook_of, msgspec, style_of
 from ._migrations import Migrations, label_of, migrations_of
 from ._scalars import Scalar, literal_of, scalar_of, without_enum
@@ -184,8 +185,8 @@ _SCALARS: Final[dict[Any, str]] = {
     bytes: "bytes",
     bytearray: "bytes",
     memoryview: "bytes",
-    datetime.datetime: "datetime",
-    datetime.date: "date",
+    unfrozen(datetime, "datetime"): "datetime",
+    unfrozen(datetime, "date"): "date",
     datetime.time: "time",
     datetime.timedelta: "timedelta",
     decimal.Decimal: "Decimal",

@@ -10,7 +10,6 @@ import asyncio
 import contextlib
 import functools
 import math
-import time
 import typing
 from collections.abc import Awaitable, Callable, Coroutine, Iterable, Mapping, Sequence
 from typing import TYPE_CHECKING, Any, Final, Never, TypeAlias, TypeVar, cast
@@ -36,6 +35,7 @@ from .._replica._caller import CHECK_AGAIN_S, describe_unknown_version, not_sent
 from .._replica._gate import from_node
 from .._replica._imported import Converted, Exported
 from .._replica._lookup import OTHER_GENERATION
+from .._runtime import runtime
 from .._runtime._pacing import Deadline, paced_call, pause_after_failures
 from .._wire._entries import OBJECT, wait_for_room
 from .._wire._outcomes import DeclinedError, await_query
@@ -188,7 +188,7 @@ class Remote:
             core, admission = self._core, self._admission
             if core is None or admission is None:
                 raise self.refusal("a call")
-            began = time.monotonic()
+            began = runtime.monotonic()
             seconds = self._config.propose_timeout if timeout is DEFAULT_TIMEOUT else check_timeout(timeout)
             method, earlier = self._methods.get((id(target), name)) or self._look_up(target, name)
             arguments = method.signature.encode(args, kwargs)
@@ -210,7 +210,7 @@ class Remote:
                     raise
                 except DeclinedError:
                     is_unchecked = False
-                deadline = Deadline(None if seconds is None else max(0.0, seconds - (time.monotonic() - began)))
+                deadline = Deadline(None if seconds is None else max(0.0, seconds - (runtime.monotonic() - began)))
                 try:
                     if not await admission.admits(data, deadline.seconds()):
                         await self.wait_until_held(calls.items(), deadline)

@@ -3,11 +3,11 @@
 from __future__ import annotations
 
 import copy
-import time
 from typing import Final, NamedTuple
 
 from .._config import Config
 from .._errors import MemoryLimitError, format_bytes
+from .._runtime import runtime
 from .._wire._status import reserve_bytes
 from . import _system
 
@@ -72,16 +72,18 @@ class Gauge:
         has_shrunk = self._state_max_bytes - state_bytes > limit.limit_bytes // 64
         if limit.used_bytes < _HEAP_CHECK_FROM * limit.limit_bytes:
             self._free_heap_bytes = 0
-        elif has_shrunk or time.monotonic() >= self._heap_due:
-            began, self._state_max_bytes = time.monotonic(), state_bytes
+        elif has_shrunk or runtime.monotonic() >= self._heap_due:
+            began, self._state_max_bytes = runtime.monotonic(), state_bytes
             self._free_heap_bytes = _system.free_heap_bytes(limit)
-            self._heap_due = began + max(_HEAP_INTERVAL_S, 200 * (time.monotonic() - began))  # 0.5 % of the time
+            self._heap_due = began + max(_HEAP_INTERVAL_S, 200 * (runtime.monotonic() - began))  # 0.5 % of the time
             limit = _tightest_limit()
             self._used_at_heap_check_bytes = limit.used_bytes
         return limit
 
 
 def _tightest_limit() -> _system.Limit:
+    if (given := runtime.given_memory()) is not None:
+        return _system.Limit(*given)
     return min(_system.limits(), key=lambda it: it.limit_bytes - reserve_bytes(it.limit_bytes) - it.used_bytes)
 
 

@@ -49,7 +49,7 @@ from patroni.exceptions import DCSError, PatroniFatalException
 from .. import sync
 from .._config import Config
 from .._errors import ConfigError, RaftError
-from ..coordination._clock import steady
+from .._runtime import runtime
 from ..objects import Update
 from ._node import CLUSTER, OBJECT, Key, Keys, NodeSupervisor, Settings
 
@@ -151,7 +151,7 @@ class Raft(AbstractDCS):  # type: ignore[misc]  # Patroni has no types
     def _hold_leader_key(self, method: Callable[..., bool]) -> bool:
         """Take or renew the leader's key with `method`, and update `_held_until`. Return whether this member has it."""
         with self._clear_deadline_on_demotion():
-            sent_at = steady()
+            sent_at = runtime.steady()
             is_held = self._call(method, self.leader_path, self._name, self._ttl)
             self._held_until = sent_at + self._ttl - _DEMOTION_S if is_held else math.inf
             self._check_time_left_s()  # raises if the answer came too late
@@ -159,7 +159,7 @@ class Raft(AbstractDCS):  # type: ignore[misc]  # Patroni has no types
 
     def _check_time_left_s(self) -> float:
         """Return for how long Patroni can still wait for the store. Raises `StoreError` if no time is left."""
-        left_s = self._held_until - steady()
+        left_s = self._held_until - runtime.steady()
         if left_s <= 0:
             raise StoreError("the leader's key was not renewed in time")
         return left_s
@@ -174,7 +174,7 @@ class Raft(AbstractDCS):  # type: ignore[misc]  # Patroni has no types
         try:
             yield
         except StoreError:
-            if steady() >= self._held_until and threading.current_thread() is threading.main_thread():
+            if runtime.steady() >= self._held_until and threading.current_thread() is threading.main_thread():
                 self._held_until = math.inf
             raise
 
@@ -277,7 +277,7 @@ class Raft(AbstractDCS):  # type: ignore[misc]  # Patroni has no types
         """
         # Wake up no later than `_held_until`. That time can be near, because a cycle in which PostgreSQL does not
         # answer does not renew the key.
-        left_s = max(0.0, self._held_until - steady())
+        left_s = max(0.0, self._held_until - runtime.steady())
         try:
             return bool(super().watch(leader_version, min(timeout, left_s))) or left_s < timeout
         finally:

@@ -52,7 +52,7 @@ class ObjectDigests:
         for name, target in self._targets.items():
             schema, fields = target._schema(), logged.get(name, {})
             is_complete &= type(target).save is Replicated.save
-            for field in fields.keys() & schema.writers.keys():
+            for field in sorted(fields.keys() & schema.writers.keys()):
                 data = self._encode(f"{name}.{field}", schema, field, getattr(target, field), is_check=is_check)
                 if data is None:
                     is_complete = False

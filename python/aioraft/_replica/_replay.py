@@ -14,13 +14,13 @@ import functools
 import json
 import logging
 import shlex
-import time
 import weakref
 from collections import deque
 from collections.abc import Callable
 from typing import TYPE_CHECKING, Final, Protocol
 
 from .._errors import WrongLoopError
+from .._runtime import runtime
 from .._runtime._pacing import UNREACHABLE_INDEX, JobQueue
 
 if TYPE_CHECKING:
@@ -175,7 +175,7 @@ class ReplayCheck:
     def on_restore(self, index: int, results: int) -> None:
         # Any snapshot but the one with which the node starts is from another node, perhaps for a repair.
         is_received = self._is_passed and self._changed_at_s > 0
-        self._starts, self._must_compare, self._changed_at_s = {index: results}, True, time.monotonic()
+        self._starts, self._must_compare, self._changed_at_s = {index: results}, True, runtime.monotonic()
         self._first_changes = {}
         if self._expected is None:
             self._pass()
@@ -189,7 +189,7 @@ class ReplayCheck:
         self._starts[index] = results
 
     def on_change(self) -> None:
-        self._changed_at_s = time.monotonic()
+        self._changed_at_s = runtime.monotonic()
         self._first_changes = {it: self._first_changes.get(it, self._changed_at_s) for it in self._starts}
         self._schedule.add(self)
 
@@ -263,11 +263,11 @@ class ReplayCheck:
         self._core.store_check(self._encode, self._machine.copies.is_in_doubt)
 
     def _encode(self, results: int) -> bytes:
-        began_s = time.monotonic()
+        began_s = runtime.monotonic()
         parts: Digests = {}
         if began_s >= self._digests_at_s:
             parts, self.is_complete = self._digests()
-            pause_s = (time.monotonic() - began_s) * _PAUSE_PER_WORK
+            pause_s = (runtime.monotonic() - began_s) * _PAUSE_PER_WORK
             self._digests_at_s = began_s + pause_s if pause_s > _CHECK_PAUSE_MAX_S else 0.0
         else:  # the digests are slow: meanwhile only the results are checked
             self._schedule.add(self)
@@ -335,9 +335,9 @@ class CheckSchedule:
         for timer in (self._check_timer, self._checkpoint_timer):
             if timer is not None:
                 timer.cancel()
-        until_s = time.monotonic() + seconds
+        until_s = runtime.monotonic() + seconds
         for check in list(self._changed):
-            if time.monotonic() < until_s:
+            if runtime.monotonic() < until_s:
                 self._store(check)
         self._changed, self._unsaved, self._turns = {}, {}, deque()
 
@@ -359,10 +359,10 @@ class CheckSchedule:
     def _store(self, check: ReplayCheck) -> None:
         if self._changed.pop(check, False) is False:
             return
-        began_s = time.monotonic()
+        began_s = runtime.monotonic()
         with contextlib.suppress(WrongLoopError):
             check.store()
-        self._worked_s += time.monotonic() - began_s
+        self._worked_s += runtime.monotonic() - began_s
         if check not in self._unsaved and check.is_passed and not self._is_closed:
             self._unsaved[check] = began_s
             self._turns.append(check)
@@ -373,7 +373,7 @@ class CheckSchedule:
 
     def _checkpoint(self) -> None:
         """Take the next snapshot that is due, and pause according to its size."""
-        pause_s, now_s = _CHECK_PAUSE_S, time.monotonic()
+        pause_s, now_s = _CHECK_PAUSE_S, runtime.monotonic()
         if now_s >= self._sweep_at_s:
             # Groups can be removed much faster than they get their turns, and each check holds a whole state.
             self._sweep_at_s = now_s + len(self._turns) / _SWEPT_PER_S

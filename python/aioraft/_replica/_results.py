@@ -3,11 +3,11 @@
 from __future__ import annotations
 
 import asyncio
-import time
 from collections import deque
 from collections.abc import Iterable
 from typing import TYPE_CHECKING, Final
 
+from .._runtime import runtime
 from .._wire._outcomes import digest_of
 from ..objects._waiting import Waiters
 
@@ -88,9 +88,9 @@ class Results:
             asyncio.get_running_loop().call_soon(self._refresh, self._outdated)
 
     def _refresh(self, outdated: deque[_Result]) -> None:
-        began = time.monotonic()
+        began = runtime.monotonic()
         if not outdated:
-            outdated.extend(result for name in self._changed for result in self.watched.get(name, {}).values())
+            outdated.extend(result for name in sorted(self._changed) for result in self.watched.get(name, {}).values())
             self._changed.clear()
         if not outdated:
             self._outdated = None
@@ -102,6 +102,6 @@ class Results:
                     result.refresh(self._versions[result.target._name])
             except Exception:
                 result.waiters.wake()  # each runs the query itself, and gets an exception of its own
-            if time.monotonic() - began > _SLICE_S:
+            if runtime.monotonic() - began > _SLICE_S:
                 break
-        asyncio.get_running_loop().call_later(_PAUSE_FACTOR * (time.monotonic() - began), self._refresh, outdated)
+        asyncio.get_running_loop().call_later(_PAUSE_FACTOR * (runtime.monotonic() - began), self._refresh, outdated)

@@ -14,12 +14,11 @@ import asyncio
 import contextvars
 import io
 import logging
-import threading
-import time
 from collections.abc import AsyncIterable, Awaitable, Callable, Coroutine, Generator, Iterable, Iterator, Mapping
 from typing import TYPE_CHECKING, Any, Final
 
 from .._errors import describe_type, safe_repr
+from .._runtime import runtime
 
 if TYPE_CHECKING:
     from .._core import Capture, Chunks, Core
@@ -102,7 +101,7 @@ class _ChunkPump:
 
     def _read_slice(self, *, until: float | None = None) -> None:
         if until is None:
-            until = time.monotonic() + _SLICE_S
+            until = runtime.monotonic() + _SLICE_S
         try:
             for chunk in self._chunks:
                 has_room = self._capture.write(_as_bytes(chunk))
@@ -110,7 +109,7 @@ class _ChunkPump:
                     room = self._core.wait_capture_room(self._capture)
                     room.add_done_callback(lambda _: self._resume(), context=self._context)
                     return
-                if time.monotonic() >= until:
+                if runtime.monotonic() >= until:
                     self._loop.call_soon(self._resume, context=self._context)
                     return
             self._capture.finish()
@@ -128,10 +127,7 @@ class _ChunkPump:
 
 def _start_thread(capture: Capture, serialise: Callable[[], object]) -> None:
     context = contextvars.copy_context()
-    # A daemon, so that the interpreter need not wait for it.
-    threading.Thread(
-        target=context.run, args=(_serialise, capture, serialise), name="aioraft-serialise", daemon=True
-    ).start()
+    runtime.start_thread("aioraft-serialise", context.run, _serialise, capture, serialise)
 
 
 def _serialise(capture: Capture, serialise: Callable[[], object]) -> None:
@@ -146,14 +142,14 @@ def _serialise(capture: Capture, serialise: Callable[[], object]) -> None:
             return
         chunks = _as_iterator(returned)
         capture.open(chunked=True)
-        until = time.monotonic() + _SLICE_S
+        until = runtime.monotonic() + _SLICE_S
         for chunk in chunks:
             if not capture.write(_as_bytes(chunk)):
                 capture.wait_room()
-                until = time.monotonic() + _SLICE_S
-            elif time.monotonic() >= until:
-                time.sleep(_PAUSE_S)
-                until = time.monotonic() + _SLICE_S
+                until = runtime.monotonic() + _SLICE_S
+            elif runtime.monotonic() >= until:
+                runtime.pause_thread(_PAUSE_S)
+                until = runtime.monotonic() + _SLICE_S
             if capture.is_over:
                 _close(chunks)
                 return

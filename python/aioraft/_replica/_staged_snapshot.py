@@ -2,7 +2,6 @@
 
 from __future__ import annotations
 
-import time
 from collections.abc import Container, Iterator, Mapping
 from itertools import chain
 from typing import Any, Final, cast
@@ -11,6 +10,7 @@ from .._codec._conversion import TypeChanged
 from .._codec._values import decoder, encoder
 from .._errors import ConfigError, safe_repr
 from .._memory import is_half_used
+from .._runtime import runtime
 from ..objects._replicated import Replicated
 from ..objects._stored_types import Upgrade, types_of, upgrade_of
 from ..objects._table import Table
@@ -49,9 +49,9 @@ class StagedSnapshot:
     def read(self, data: Any) -> Iterator[None]:
         """Read the objects. Whenever this yields, they have their whole former state."""
         has_rows, may_yield = any(self._tables), True
-        until = time.monotonic() + _STEP_S
+        until = runtime.monotonic() + _STEP_S
         for _ in self._read(data):
-            if not may_yield or time.monotonic() < until:
+            if not may_yield or runtime.monotonic() < until:
                 continue
             if has_rows and is_half_used():
                 # Both states may not fit. Without the former one, no other task may run until the new one is complete.
@@ -60,7 +60,7 @@ class StagedSnapshot:
                     table._rows.free()
             else:
                 yield
-                until = time.monotonic() + _STEP_S
+                until = runtime.monotonic() + _STEP_S
 
     def install(self, initial: InitialFields) -> dict[int, Fields]:
         """Replace the tables and alarms. Return the fields that do not have their initial values, by `id(object)`."""

@@ -1,1 +1,14 @@
-"""What the other layers need of the event loop, and of the machine."""
+"""What the layers above get from the process in which they run. They use no other clock, randomness or thread, so a
+seed decides all that they do in `aioraft.testing.World`. ruff checks that (`banned-api` in pyproject.toml).
+
+| module | what |
+|---|---|
+| `_process` | `runtime`: clocks, randomness, threads, file locks, the environment |
+| `_clock` | the clock of leases |
+| `_frozen` | the real clocks and classes while a test uses freezegun |
+| `_pacing`, `_chores` | keep calls from blocking the event loop; spread the proposals of many groups over time |
+"""
+
+from ._process import runtime
+
+__all__ = ["runtime"]

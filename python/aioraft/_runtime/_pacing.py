@@ -15,13 +15,14 @@ import inspect
 import itertools
 import logging
 import sys
-import time
 import weakref
 from collections import deque
 from collections.abc import AsyncIterator, Callable, Collection, Coroutine, Iterable, Iterator
 from contextvars import ContextVar
 from typing import Any, Final, ParamSpec, TypeVar, cast
 from weakref import WeakKeyDictionary
+
+from ._process import runtime
 
 __all__ = [
     "UNREACHABLE_INDEX",
@@ -278,8 +279,6 @@ class _FailingIterator(AsyncIterator[Any]):
 _JOBS_PER_TURN_MIN: Final = 32
 # How long the jobs of one turn may take, together with the tasks that they wake, which run in the next turn.
 _TURN_BUDGET_S: Final = 0.002
-# Windows counts processor time in steps of 15.6 ms, so elapsed time stands in for it.
-_work_clock: Final = time.perf_counter if sys.platform == "win32" else time.thread_time
 
 
 class JobQueue:
@@ -302,7 +301,7 @@ class JobQueue:
 
     def _run(self) -> None:
         self._is_running = True
-        began_s = _work_clock()
+        began_s = runtime.work_time()
         # In the next turn, the tasks that the jobs have woken run between `_record_turn_start` and `_run_next_slice`.
         self._loop.call_soon(self._record_turn_start)
         try:
@@ -315,15 +314,15 @@ class JobQueue:
                     self._waiting.popleft()
         finally:
             self._is_running = False
-            self._worked_s = _work_clock() - began_s
+            self._worked_s = runtime.work_time() - began_s
             if self._waiting:
                 self._loop.call_soon(self._run_next_slice)
 
     def _record_turn_start(self) -> None:
-        self._turn_started_at_s = _work_clock()
+        self._turn_started_at_s = runtime.work_time()
 
     def _run_next_slice(self) -> None:
-        took_s = self._worked_s + _work_clock() - self._turn_started_at_s
+        took_s = self._worked_s + runtime.work_time() - self._turn_started_at_s
         is_short = took_s < _TURN_BUDGET_S
         self._jobs_per_turn = 2 * self._jobs_per_turn if is_short else max(_JOBS_PER_TURN_MIN, self._jobs_per_turn // 2)
         self._run()

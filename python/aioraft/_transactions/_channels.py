@@ -7,7 +7,6 @@ from __future__ import annotations
 import abc
 import asyncio
 import itertools
-import secrets
 from collections.abc import Collection, Sequence
 from typing import TYPE_CHECKING, Any, Final
 
@@ -19,6 +18,7 @@ from .._replica._admission import Admission, fingerprint_error, steps_of
 from .._replica._caller import CHECK_AGAIN_S, not_sent_error
 from .._replica._gate import from_node
 from .._replica._reader import Reader
+from .._runtime import runtime
 from .._runtime._pacing import Deadline
 from .._wire._entries import OBJECT, wait_for_room
 from .._wire._headers import split_header
@@ -66,7 +66,7 @@ class Channel(abc.ABC):
         self.config = config
         self.log = log
         self.lines = Lines()
-        self.numbers = itertools.count(secrets.randbits(63))
+        self.numbers = itertools.count(runtime.random.getrandbits(63))
 
     @abc.abstractmethod
     def generation(self, target: Replicated) -> int: ...

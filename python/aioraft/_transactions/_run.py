@@ -7,7 +7,6 @@ import contextlib
 import functools
 import inspect
 import re
-import time
 from collections.abc import Awaitable, Callable
 from typing import TYPE_CHECKING, Any, Final, Literal, NamedTuple
 
@@ -25,6 +24,7 @@ from .._errors import (
     describe_type,
 )
 from .._log._fences import Holding, claim_of
+from .._runtime import runtime
 from .._runtime._pacing import Deadline
 from .._wire._moved import CopyMovedError
 from .._wire._outcomes import error_of
@@ -143,7 +143,7 @@ class Run:
         while True:
             expected = [] if self._attempt is None else await self._wait_after(self._attempt)
             channel = self._find_channel()
-            self._began = time.monotonic()
+            self._began = runtime.monotonic()
             self._direct_writes += 0 if self._attempt is None else self._attempt._direct_writes
             self._attempt = attempt = Transaction(channel, self._deadline, expected)
             if self._key is not None:
@@ -162,7 +162,7 @@ class Run:
     async def _wait_after(self, attempt: Transaction) -> list[Ask]:
         """Wait until the next attempt may begin, and return what that should fetch at once."""
         attempt._has_ended = True
-        self._longest_s = max(self._longest_s, time.monotonic() - self._began)
+        self._longest_s = max(self._longest_s, runtime.monotonic() - self._began)
         self._conflicts += 1
         # If its keys change between its reads, a transaction could fail for ever.
         self._prefetches |= attempt._has_conflict

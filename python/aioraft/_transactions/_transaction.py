@@ -4,7 +4,6 @@ from __future__ import annotations
 
 import asyncio
 import functools
-import secrets
 from collections.abc import Callable, Coroutine
 from typing import TYPE_CHECKING, Any, Final, ParamSpec, TypeVar, cast
 
@@ -19,6 +18,7 @@ from .._errors import (
 )
 from .._replica._admission import own_command_error
 from .._replica._caller import not_sent_error
+from .._runtime import runtime
 from .._wire._moved import CopyMovedError
 from .._wire._transactions import KEY, PREFIX, READS_MAX, STEPS_MAX, Answer, Ask, Read
 from ..objects._queue import Queue
@@ -160,7 +160,7 @@ class Transaction:
         if command == "take" and ready_made_base(target.__class__) is Queue:
             # A lease is usually numbered by its entry, whose index is not known yet. No log is 2^47 entries
             # long, and JavaScript would round a number above 2^53.
-            command, args = "_take_as", (1 << 52 | 1 << 47 | secrets.randbits(52), *args)
+            command, args = "_take_as", (1 << 52 | 1 << 47 | runtime.random.getrandbits(52), *args)
         if (method := self._channel.agreed(target, command)) is None:
             left_s = self._deadline.seconds()
             try:

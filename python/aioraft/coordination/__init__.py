@@ -4,7 +4,7 @@
 
 Those methods of `Node` are defined in `aioraft._cluster._calls`. In this package, `_lock` has locks, semaphores and
 elections, `_timer` and `_schedules` the timers, and `_drop_in` the plug-in classes. All are built on `_holders`, which
-acquires and renews locks, and times their leases with `_clock`. So are `_presence` and `_shards`, for `Node.present`
+acquires and renews locks, and times their leases. So are `_presence` and `_shards`, for `Node.present`
 and `Node.share`.
 """
 

@@ -29,8 +29,6 @@ import dataclasses
 import functools
 import logging
 import math
-import os
-import socket
 from collections import OrderedDict
 from collections.abc import Callable, Iterable, Iterator
 from typing import TYPE_CHECKING, Any, Final, TypeAlias
@@ -49,11 +47,11 @@ from .._errors import (
     RaftError,
     safe_repr,
 )
+from .._runtime import runtime
 from .._runtime._pacing import Body, JobQueue
 from .._wire._metrics import LockMetrics
 from .._wire._moved import CopyMovedError
 from .._wire._status import NO_LEADER
-from . import _clock
 
 if TYPE_CHECKING:
     from .._core import Claims as Table
@@ -111,7 +109,7 @@ class Lease:
 
     def seconds_left(self) -> float:
         """Return how long the lease still lasts. May be called from any thread."""
-        return 0.0 if self.is_expired else self._leases.renewed_at + self.length_s - _clock.steady()
+        return 0.0 if self.is_expired else self._leases.renewed_at + self.length_s - runtime.steady()
 
 
 class Leases:
@@ -454,7 +452,7 @@ class Claims:
         except BaseException:
             self.drop(claim)
             raise
-        claim.token, claim.acquired_at = token, _clock.steady()
+        claim.token, claim.acquired_at = token, runtime.steady()
         self._held += 1
         self._totals.held += 1
         self._unrenewed[claim.number] = claim
@@ -559,7 +557,7 @@ class Claims:
 
         The text is appended to the error and to the log line.
         """
-        stalled_s = max(self._late_s, _clock.steady() - self._check_at)
+        stalled_s = max(self._late_s, runtime.steady() - self._check_at)
         if stalled_s < ttl / 2:
             return ""
         return (
@@ -580,7 +578,7 @@ class Claims:
         """Send `acquire`; `outcome` receives the token, or 0 while the claim waits. May be repeated with the same
         number.
         """
-        claim.requested_at = _clock.steady()
+        claim.requested_at = runtime.steady()
         answer = self.table.acquire(name, claim.number, permits, claim.ttl, claim.note)
         answer.add_done_callback(functools.partial(self._on_acquire_done, claim, name, permits, outcome))
 
@@ -612,7 +610,7 @@ class Claims:
             self._totals.claims += 1
             self._empty.clear()
             self._add_to_lease(claim)
-            if claim.lease is not None and _clock.steady() > claim.requested_at + claim.lease.length_s:
+            if claim.lease is not None and runtime.steady() > claim.requested_at + claim.lease.length_s:
                 # This answer took longer than a lease. The lease may count from a later renewal, whose answer came
                 # first, but the claim may have expired before that renewal. So the claim gets no lease yet.
                 self._leases.leave(claim.lease, claim)
@@ -665,7 +663,7 @@ class Claims:
         if self._next_check is not None:
             self._next_check.cancel()
             self._next_check = None
-        now = _clock.steady()
+        now = runtime.steady()
         self._late_s = now - self._check_at
         self._delay_s = max(self._delay_s * _DELAY_DECAY, self._late_s)
         self._mark_claims_lost(self._leases.pop_expired())
@@ -700,7 +698,7 @@ class Claims:
             yield claim.watch
 
     def _renew(self) -> None:
-        self._renewal_sent_at = sent_at = _clock.steady()
+        self._renewal_sent_at = sent_at = runtime.steady()
         self._renewing = self.table.renew()
         self._renewing.add_done_callback(functools.partial(self._on_renewal_done, sent_at))
 
@@ -714,7 +712,7 @@ class Claims:
 
     async def _next_renewal(self) -> None:
         """Wait for the next renewal. All claims that need one at this time share it."""
-        if self._renewing is None or _clock.steady() > self._renewal_sent_at + _RENEWAL_SHARE_WINDOW_S:
+        if self._renewing is None or runtime.steady() > self._renewal_sent_at + _RENEWAL_SHARE_WINDOW_S:
             self._renew()
         waiter: asyncio.Future[None] = self.loop.create_future()
         self._awaiting_renewal.append(waiter)
@@ -812,12 +810,7 @@ def holder_from_core(held: tuple[str, int, int, int | None, int, str]) -> LockHo
 
 def default_note() -> str:
     """Return the machine's host name and the id of this process."""
-    return f"{_host()}, process {os.getpid()}"
-
-
-@functools.cache
-def _host() -> str:
-    return socket.gethostname()
+    return f"{runtime.host()}, process {runtime.pid()}"
 
 
 DEFAULT_TTL: Final = 10.0

@@ -3,11 +3,11 @@
 from __future__ import annotations
 
 import datetime
-import time
 import zlib
 from typing import Final, Protocol
 
 from .._errors import ConfigError, safe_repr
+from .._runtime import runtime
 
 __all__ = ["MILLISECOND_NS", "SECOND_NS", "Cron", "Interval", "Schedule"]
 
@@ -87,7 +87,7 @@ class Cron:
         self._expression = expression
         self._tz = tz
         try:
-            self.after(time.time_ns())
+            self.after(runtime.wall_ns())
         except cronsim.CronSimError as error:
             raise ConfigError(
                 f"cron({safe_repr(expression)}): {error}; it takes minute, hour, day of the month, month and day of "

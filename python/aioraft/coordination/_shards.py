@@ -9,7 +9,6 @@ import contextlib
 import dataclasses
 import hashlib
 import logging
-import time
 from collections.abc import Awaitable, Callable
 from typing import Any, Final, cast
 
@@ -17,6 +16,7 @@ from .._background._loops import Worker, retry_delay_s
 from .._background._supervisor import Handler
 from .._core import plan_shards
 from .._errors import ConfigError, LockLostError, LockTimeoutError, RaftError, safe_repr
+from .._runtime import runtime
 from ._holders import Claim, Claims, LockHolder, Tokens, check_name, check_ttl, holder_from_core
 from ._lock import Grant, Lock
 from ._presence import announce, note_of, value_of
@@ -249,10 +249,10 @@ class Share:
         self._running[number] = shard
         try:
             while not self._is_ending(number):
-                began = time.monotonic()
+                began = runtime.monotonic()
                 await worker.call(self._handler, shard, lambda: shard._claim.is_lost)
                 if not self._is_ending(number):  # the handler may have caught its cancellation
-                    endings = 1 if time.monotonic() > began + _STEADY_S else endings + 1
+                    endings = 1 if runtime.monotonic() > began + _STEADY_S else endings + 1
                     await asyncio.sleep(retry_delay_s(endings))
         finally:
             del self._running[number]

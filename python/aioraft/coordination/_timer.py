@@ -7,7 +7,6 @@ import contextlib
 import functools
 import hashlib
 import itertools
-import time
 import weakref
 from collections.abc import AsyncIterator, Awaitable, Callable
 from types import TracebackType
@@ -24,9 +23,9 @@ from .._errors import (
     ReentrantCallError,
 )
 from .._log._fences import LogId
+from .._runtime import runtime
 from .._runtime._pacing import Body, paced_calls
 from .._wire._moved import CopyMovedError
-from ._clock import steady_ns
 from ._holders import Claim, Claims, default_note
 from ._schedules import MILLISECOND_NS, SECOND_NS, Schedule
 
@@ -285,7 +284,7 @@ class Timer(AsyncIterator[Tick]):
                 )
             except AppliedWithoutResultError:
                 continue  # no other node can have claimed the tick, so a repeated command only returns the result
-            self._now = (now, steady_ns())
+            self._now = (now, runtime.steady_ns())
             return token, was_done
         raise self._lost_error()
 
@@ -310,9 +309,9 @@ class Timer(AsyncIterator[Tick]):
         """Return the current time of the schedule, as far as it is known here."""
         if not self._schedule.is_replicated:
             skipped = skipped_ns(log.home) if calendars and isinstance(log := self._claims.log, LogId) else 0
-            return time.time_ns() - self._claims.clock_ahead_ns() + skipped
+            return runtime.wall_ns() - self._claims.clock_ahead_ns() + skipped
         now, received_at = self._now
-        return now + steady_ns() - received_at
+        return now + runtime.steady_ns() - received_at
 
     async def _is_due_or_sleep(self, due: int) -> bool:
         """Return True if the tick is due. Otherwise sleep until it is, at most `_LOOK_INTERVAL_S`, and return False:
@@ -358,7 +357,7 @@ class Timer(AsyncIterator[Tick]):
 
     def _record_run(self, due: int) -> None:
         """Remember the first tick of this node's unbroken series of ticks. A forward jump of the wall clock ends it."""
-        epoch = self._time() - steady_ns()
+        epoch = self._time() - runtime.steady_ns()
         first = (
             due
             if self._unbroken_run is None or epoch > self._unbroken_run[1] + _AHEAD_MAX_NS
@@ -453,7 +452,7 @@ def _call_weak(method: weakref.WeakMethod[Callable[[], None]]) -> None:
 
 
 def _interval_ns(schedule: Schedule) -> int:
-    due = schedule.after(time.time_ns())
+    due = schedule.after(runtime.wall_ns())
     return schedule.after(due) - due
 
 

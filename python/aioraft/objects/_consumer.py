@@ -13,8 +13,8 @@ from .._background._loops import Worker, is_passing, retry_delay_s
 from .._background._skipped_time import followers
 from .._background._supervisor import Handler, HandlerError
 from .._errors import ConfigError, RaftError, safe_repr
+from .._runtime import runtime
 from .._runtime._pacing import Body
-from ..coordination._clock import steady
 from ..coordination._holders import check_seconds
 
 __all__ = ["Consumer"]
@@ -97,8 +97,8 @@ class Consumer:
         body = Body("a job")
         renewing: asyncio.Task[None] | None = None
         try:
-            while steady() > asked_at + 2 * self._renewal_s:  # the lease may have begun that long ago
-                asked_at = steady()
+            while runtime.steady() > asked_at + 2 * self._renewal_s:  # the lease may have begun that long ago
+                asked_at = runtime.steady()
                 if not await self.queue.renew(job.lease, self.lease_s, timeout=None):
                     return False
             renewing = asyncio.create_task(self._renew(worker.what, job.lease, asked_at, body))
@@ -131,10 +131,10 @@ class Consumer:
 
         is_valid, renewed_at = True, asked_at
         while is_valid:
-            ending = self.loop.call_later(renewed_at + _LEASE_SHARE * self.lease_s - steady(), lose)
+            ending = self.loop.call_later(renewed_at + _LEASE_SHARE * self.lease_s - runtime.steady(), lose)
             try:
-                await asyncio.sleep(asked_at + self._renewal_s - steady())
-                asked_at = steady()
+                await asyncio.sleep(asked_at + self._renewal_s - runtime.steady())
+                asked_at = runtime.steady()
                 is_valid, renewed_at = await self.queue.renew(lease, self.lease_s, timeout=None), asked_at
             except RaftError as error:
                 is_valid = is_passing(error)

@@ -12,11 +12,11 @@ from .._config import DEFAULT_TIMEOUT, Timeout, check_timeout
 from .._core import ReadyItems
 from .._errors import RaftError, ReadTimeoutError
 from .._memory import ROW_BYTES
+from .._runtime import runtime
 from .._runtime._pacing import Deadline
 from .._wire._levels import since_level
 from .._wire._outcomes import DeclinedError
 from .._wire._status import NO_LEADER
-from ..coordination._clock import steady
 from ._consumer import Consumer
 from ._deadlines import Deadlines
 from ._growth import decoded_bytes, grows, handles
@@ -179,7 +179,7 @@ class Queue(Replicated, Generic[T]):
         deadline = Deadline(seconds)
         while True:
             await self._until("_has_ready", deadline.seconds(), "there was no item")
-            asked_at, taking = steady(), asyncio.ensure_future(self._take(lease, take_timeout))
+            asked_at, taking = runtime.steady(), asyncio.ensure_future(self._take(lease, take_timeout))
             try:
                 job = await asyncio.shield(taking)
             except asyncio.CancelledError:

@@ -4,12 +4,11 @@ from __future__ import annotations
 
 import asyncio
 import math
-import random
-import time
 from collections import deque
 from collections.abc import Callable
 from typing import TYPE_CHECKING, Final
 
+from .._runtime import runtime
 from ._waiting import Waiters
 
 if TYPE_CHECKING:
@@ -22,8 +21,6 @@ _TURN_S: Final = 0.5
 
 _HESITATION_S: Final = 0.01, 0.06
 """The range of the time for which a node that hesitates leaves a unit to the other nodes."""
-
-_random: Final = random.SystemRandom()  # leaves the application's seeded sequence alone
 
 
 class Turns:
@@ -90,7 +87,7 @@ class Turns:
     def note_missed(self) -> None:
         """A command has found no unit."""
         self._ends.clear()
-        self._hesitates |= time.monotonic() < self._last_end
+        self._hesitates |= runtime.monotonic() < self._last_end
 
     def pass_on(self) -> None:
         """A waiter does not use its turn."""
@@ -100,14 +97,14 @@ class Turns:
 
     def _count_free(self) -> float:
         """Return how many turns can be given now."""
-        now, units = time.monotonic(), self._count_units()
+        now, units = runtime.monotonic(), self._count_units()
         while self._ends and self._ends[0] <= now:
             self._ends.popleft()
             self._lapsed += 1
         return units + self._lapsed - len(self._ends) if units > 0 else 0
 
     def _open_turn(self) -> None:
-        self._last_end = time.monotonic() + _TURN_S
+        self._last_end = runtime.monotonic() + _TURN_S
         self._ends.append(self._last_end)
 
     def _give_turns(self) -> None:
@@ -118,10 +115,10 @@ class Turns:
         free = int(min(self._count_free(), len(waiting)))
         if self._hesitates and free > 0:
             self._left_to_others = self._count_units()
-            self._timer = loop.call_later(_random.uniform(*_HESITATION_S), self._give_turns)
+            self._timer = loop.call_later(runtime.random.uniform(*_HESITATION_S), self._give_turns)
             return
         for _ in range(free):
             self._open_turn()
             self._waiters.wake(1)
         if waiting and self._ends:
-            self._timer = loop.call_later(self._ends[0] - time.monotonic(), self._give_turns)
+            self._timer = loop.call_later(self._ends[0] - runtime.monotonic(), self._give_turns)

@@ -1,8 +1,9 @@
-"""For tests: `Cluster`, real nodes in one process, and `Simulation`, a state machine in a simulated cluster.
+"""For tests: `Cluster`, real nodes in one process; `Simulation`, a state machine in a simulated cluster; and `World`,
+a whole application on simulated machines.
 
-The pytest fixtures `raft_cluster` and `raft_simulation` make them: see `aioraft.testing.plugin`.
+The pytest fixtures `raft_cluster`, `raft_simulation` and `raft_world` make them: see `aioraft.testing.plugin`.
 
-Inside, `_cluster` and `_simulation` have these classes, and `_replicas` checks that the simulated replicas agree, by
+Inside, `_cluster`, `_simulation` and `_world` have these classes. `_replicas` checks that simulated replicas agree, by
 `_texts`. `_clocks` and `_sets` let them differ as on several machines, and `_round_trips` checks their snapshots.
 `_states` makes the state of each node. `_time` moves the time, and waits for timers and consumers by `_followers`.
 """
@@ -12,9 +13,22 @@ if TYPE_CHECKING:
     from ._cluster import TEST_CONFIG, Cluster
     from ._simulation import Simulation, SimulationError, SimulationReport
     from ._time import advance, advance_sync
+    from ._world import Machine, Process, World, WorldReport
 
-    __all__ = ["TEST_CONFIG", "Cluster", "Simulation", "SimulationError", "SimulationReport", "advance", "advance_sync"]
+    __all__ = [
+        "TEST_CONFIG",
+        "Cluster",
+        "Machine",
+        "Process",
+        "Simulation",
+        "SimulationError",
+        "SimulationReport",
+        "World",
+        "WorldReport",
+        "advance",
+        "advance_sync",
+    ]
 else:  # import lazily: pytest imports `plugin` in every test run, and that must not load the code of a node
     from .._importing import lazy_exports as _lazy_exports
 
-    __getattr__, __dir__ = _lazy_exports(__name__, "._cluster", "._simulation", "._time")
+    __getattr__, __dir__ = _lazy_exports(__name__, "._cluster", "._simulation", "._time", "._world")

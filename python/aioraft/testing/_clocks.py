@@ -9,7 +9,9 @@ import gc
 import threading
 import time
 from collections.abc import Callable, Generator, Iterable
-from typing import Any, Final, cast
+from typing import Any, Final, Protocol, cast
+
+from .._runtime._frozen import unfrozen
 
 __all__ = ["Clock", "Clocks"]
 
@@ -17,7 +19,7 @@ __all__ = ["Clock", "Clocks"]
 TICK_NS: Final = 1_000_003
 CLOCK_FUNCTIONS: Final = ("time", "monotonic", "perf_counter", "clock_gettime")
 REAL_FUNCTIONS: Final = {
-    name: getattr(time, name)
+    name: unfrozen(time, name)
     for name in (
         *CLOCK_FUNCTIONS,
         *(f"{name}_ns" for name in CLOCK_FUNCTIONS),
@@ -25,6 +27,10 @@ REAL_FUNCTIONS: Final = {
     )
     if hasattr(time, name)  # Windows has no `clock_gettime`
 }
+
+
+class Readable(Protocol):
+    def read_ns(self, *, is_wall: bool) -> int: ...
 
 
 class Clock:
@@ -40,7 +46,7 @@ class Clock:
         """Advance to this simulated time, in nanoseconds."""
         self._ns = max(self._ns, self._base_ns + self._speed * now)
 
-    def read_ns(self) -> int:
+    def read_ns(self, *, is_wall: bool) -> int:
         self._ns += TICK_NS
         return self._ns
 
@@ -54,7 +60,7 @@ class Clocks:
     """
 
     def __init__(self) -> None:
-        self.current: Clock | None = None
+        self.current: Readable | None = None
         self._thread = threading.get_ident()
         self._replaced: list[tuple[dict[str, Any], str, Any]] = []
 
@@ -68,7 +74,7 @@ class Clocks:
             for name, substitute in self._datetime_substitutes().items():
                 self._replace(_writable_attributes(datetime.datetime), name, classmethod(substitute))
             _invalidate_type_cache(datetime.datetime)
-            for names in _globals(type(machine) for machine in machines):
+            for names in _globals(machines):
                 for name, value in list(names.items()):
                     if id(value) in substitutes and names is not time.__dict__:
                         self._replace(names, name, substitutes[id(value)])
@@ -92,9 +98,9 @@ class Clocks:
         self._replaced.append((names, name, names[name]))
         names[name] = substitute
 
-    def _read_ns(self) -> int | None:
+    def _read_ns(self, *, is_wall: bool = True) -> int | None:
         clock = self.current
-        return None if clock is None or threading.get_ident() != self._thread else clock.read_ns()
+        return None if clock is None or threading.get_ident() != self._thread else clock.read_ns(is_wall=is_wall)
 
     def _read_seconds(self) -> float | None:
         ns = self._read_ns()
@@ -109,7 +115,7 @@ class Clocks:
             elif name in ("asctime", "strftime"):
                 found[id(real)] = self._struct_time_substitute(real, takes_format=name == "strftime")
             else:
-                found[id(real)] = self._clock_substitute(real, nanoseconds=name.endswith("_ns"))
+                found[id(real)] = self._clock_substitute(real, name)
         return found
 
     def _datetime_substitutes(self) -> dict[str, Callable[..., Any]]:
@@ -128,9 +134,11 @@ class Clocks:
 
         return {"now": now, "utcnow": utcnow}
 
-    def _clock_substitute(self, real: Callable[..., Any], *, nanoseconds: bool) -> Callable[..., Any]:
+    def _clock_substitute(self, real: Callable[..., Any], name: str) -> Callable[..., Any]:
+        nanoseconds, is_wall = name.endswith("_ns"), name.startswith("time")
+
         def read(*arguments: Any) -> Any:
-            ns = self._read_ns()
+            ns = self._read_ns(is_wall=is_wall)
             if ns is None:
                 return real(*arguments)
             return ns if nanoseconds else ns / 1e9
@@ -151,11 +159,11 @@ class Clocks:
         return convert
 
 
-def _globals(kinds: Iterable[type]) -> Iterable[dict[str, Any]]:
-    """Return the global variables of the modules that define the state machines and their bases."""
+def _globals(machines: Iterable[object]) -> Iterable[dict[str, Any]]:
+    """Return the variables of the modules that define the state machines and their bases, or these functions."""
     found: dict[int, dict[str, Any]] = {}
-    for one in (one for kind in kinds for one in kind.__mro__):
-        for value in vars(one).values():
+    for machine in machines:
+        for value in (machine, *(it for kind in type(machine).__mro__ for it in vars(kind).values())):
             names = getattr(getattr(value, "__wrapped__", value), "__globals__", None)
             if names is not None and not str(names.get("__name__", "")).startswith(("aioraft.", "abc", "typing")):
                 found[id(names)] = names

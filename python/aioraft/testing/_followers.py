@@ -4,7 +4,6 @@ from __future__ import annotations
 
 import asyncio
 import contextlib
-import time
 from collections.abc import Callable, Coroutine
 from typing import Any, Final, NamedTuple, TypeVar
 
@@ -12,6 +11,7 @@ from .._background._loops import Loops
 from .._background._skipped_time import followers
 from .._errors import RaftError
 from .._log._fences import LogId
+from .._runtime import runtime
 from ..coordination._timer import Timer
 from ..objects._consumer import Consumer
 
@@ -79,18 +79,18 @@ class Followers:
 
     async def settle(self) -> None:
         """Wait until all ticks and jobs that are due have run."""
-        last, changed_at = None, time.monotonic()
+        last, changed_at = None, runtime.monotonic()
         while True:
             await asyncio.sleep(POLL_S)
             found = self._all()
             timers = [it for it, _ in found if isinstance(it, Timer)]
             now = [await on_loop(loop, _activity(it, timers)) for it, loop in found]
             if now != last or any(it.is_calling for it in now):
-                last, changed_at = now, time.monotonic()
+                last, changed_at = now, runtime.monotonic()
             elif (
                 not any(it.is_handling for it in now)
                 or now == self._settled
-                or time.monotonic() > changed_at + _HANDLER_S
+                or runtime.monotonic() > changed_at + _HANDLER_S
             ):
                 self._settled = now
                 return

@@ -40,7 +40,7 @@ CLOCK_SPEEDS: Final = (1, 60, 3600)
 
 TRANSCRIPT_LINES: Final = 40
 
-_simulation_lock = threading.RLock()
+simulation_lock = threading.RLock()
 
 
 class SimulationError(AssertionError):
@@ -215,7 +215,7 @@ class Simulation(Generic[R]):
         faults: dict[str, int] = {}
         snapshots: int | None = None
         log_digest = hashlib.blake2b(digest_size=8)
-        with _simulation_lock:
+        with simulation_lock:
             for seed in seeds:
                 program = _Program(seed, self._factory, self._command)
                 figures = self._run_cluster(program)
@@ -283,7 +283,7 @@ class Simulation(Generic[R]):
         program = _Program(seed, self._factory, self._command)
         world = World(seed, self._n)
         try:
-            with _simulation_lock, program.simulated_environment():
+            with simulation_lock, program.simulated_environment():
                 world.run(program, True)
         except Disagreement as repeated:
             if (repeated.check, repeated.entry) == (disagreement.check, disagreement.entry):

@@ -20,6 +20,7 @@ from .._cluster._calls import Calls
 from .._cluster._groups._copy import LocalGroup
 from .._cluster._node import Node
 from .._errors import ConfigError, NotCommittedError, ReentrantCallError, describe_type
+from .._runtime import runtime
 from ..coordination._holders import check_seconds
 from ._followers import POLL_S, Followers, on_loop
 
@@ -93,6 +94,7 @@ class ClusterTime:
     async def advance(self, seconds: float, timeout: float) -> None:
         seconds = check_seconds("seconds", seconds, least=0, most=1e9)
         calendars[self] = None
+        runtime.running_loop()  # the test may have imported freezegun since the node's start
         limit = asyncio.timeout(timeout)
         try:
             async with self._one_at_a_time, limit:

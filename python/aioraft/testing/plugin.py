@@ -1,4 +1,4 @@
-"""The pytest plugin: the fixtures `raft_cluster` and `raft_simulation`; pytest loads it once aioraft is installed.
+"""The pytest plugin: the fixtures `raft_cluster`, `raft_simulation` and `raft_world`; pytest loads it by itself.
 
 ```python
 @pytest.mark.asyncio
@@ -15,7 +15,7 @@ It works with every plugin for asyncio tests, and with pytest-asyncio in strict 
 
 | option | |
 |---|---|
-| `--raft-seeds N` | runs each test that uses `raft_simulation` with the seeds 1 to N |
+| `--raft-seeds N` | runs each test that uses `raft_simulation` or `raft_world` with the seeds 1 to N |
 | `--raft-seed SEED` | runs them with this seed, or with N seeds from this one on; the default is a random seed |
 | `--raft-once` | does not run them a second time in another process (see `raft_simulation`) |
 """
@@ -35,7 +35,7 @@ import sys
 import tempfile
 import warnings
 from collections import deque
-from collections.abc import Callable, Generator, Iterator, Sequence
+from collections.abc import Callable, Collection, Generator, Iterator, Mapping, Sequence
 from typing import TYPE_CHECKING, Any, Final, Protocol, TypeVar
 from weakref import WeakKeyDictionary
 
@@ -48,8 +48,10 @@ if TYPE_CHECKING:
     from ._cluster import Cluster
     from ._simulation import ClusterLog, Command, Simulation, SimulationError
     from ._states import GivenGroups, GivenObjects
+    from ._world import World
+    from ._world._machines import Main
 
-__all__ = ["RaftCluster", "RaftSimulation", "raft_cluster", "raft_seed", "raft_simulation"]
+__all__ = ["RaftCluster", "RaftSimulation", "RaftWorld", "raft_cluster", "raft_seed", "raft_simulation", "raft_world"]
 
 if TYPE_CHECKING:
     import typing_extensions
@@ -91,6 +93,24 @@ class RaftSimulation(Protocol):
         command: Command | Sequence[bytes],
     ) -> Simulation[R]:
         """Make a simulation with the test's seed, to be `run`."""
+        ...
+
+
+class RaftWorld(Protocol):
+    """The type of the fixture `raft_world`: called as `World` is, without a seed."""
+
+    def __call__(
+        self,
+        *,
+        main: Main,
+        processes: int = 3,
+        workers: int = 1,
+        clients: int = 0,
+        spares: int = 0,
+        environment: Mapping[str, str] | None = None,
+        restarts_after: Collection[type[BaseException]] = (),
+    ) -> World:
+        """Make a world with the test's seed, to be `run`."""
         ...
 
 
@@ -144,7 +164,7 @@ COMPARED_TESTS: Final[WeakKeyDictionary[pytest.Config, set[str]]] = WeakKeyDicti
 
 def pytest_addoption(parser: pytest.Parser) -> None:
     """Called by pytest."""
-    group = parser.getgroup("aioraft", "tests with raft_simulation")
+    group = parser.getgroup("aioraft", "tests with raft_simulation or raft_world")
     group.addoption("--raft-seeds", type=_positive, metavar="N", help="run them with N seeds: 1 to N")
     group.addoption(
         "--raft-seed", type=_seed, metavar="SEED", help="run them with this seed, or with N from this one on"
@@ -300,6 +320,21 @@ def raft_simulation(request: pytest.FixtureRequest, raft_seed: int) -> RaftSimul
         simulation._logs = []
         usage.simulations.append(simulation)
         return simulation
+
+    return make
+
+
+@pytest.fixture
+def raft_world(request: pytest.FixtureRequest, raft_seed: int) -> RaftWorld:
+    """Run a whole application under faults: `raft_world(processes=3, main=shop).run(seconds=600, check=...)`."""
+    from ._world import World
+
+    _usage_of(request).seed = raft_seed
+
+    def make(**settings: Any) -> World:
+        world = World(raft_seed, **settings)
+        world._repeat_command = repeat_command(request.node, raft_seed)
+        return world
 
     return make
 

@@ -17,6 +17,7 @@ use super::dicts::AsDict;
 use super::errors::RaftError;
 use super::group_rows::{self, GroupRow};
 use super::locks::{self, GroupLockRow, LockRow};
+use super::machines;
 use super::rare_calls::RareCalls;
 use super::settings::{duration, tls_files};
 use crate::engine::formation::Identity;
@@ -308,15 +309,12 @@ impl AdminClient {
     ) -> PyResult<FutureOf<'py, (NodeId, BTreeMap<NodeId, String>)>> {
         let join = Join { name, identity: identity.to_be_bytes().to_vec(), address, metadata };
         let (call, cancelled) = (self.prepare_call(AdminOperation::Join(join), timeout)?, self.is_cancelled.clone());
+        if machines::is_simulated() {
+            return machines::join(py, call).map(FutureOf::from);
+        }
         let runtime = RareCalls::get(py)?;
         let answer = runtime.run_blocking(move || call.run(&cancelled))?;
-        let joined = runtime.to_future(py, async move {
-            match answer.await.map_err(|_| panic_error())?.map_err(to_exception)? {
-                Answer::Joined(Joined { id, members }) => Ok((id, members)),
-                _ => Err(wrong_answer_error()),
-            }
-        });
-        joined.map(FutureOf::from)
+        runtime.to_future(py, async move { joined(answer.await.map_err(|_| panic_error())?) }).map(FutureOf::from)
     }
 
     /// Change the members, all of `changes` at once. Return the index of the change and the ids of the changed members,
@@ -363,6 +361,9 @@ impl AdminClient {
         py: Python<'_>,
         work: impl FnOnce(&AtomicBool) -> Result<T, CallError> + Send + 'static,
     ) -> PyResult<T> {
+        if machines::is_simulated() {
+            return Err(RaftError::new_err("operators' commands cannot reach a simulated node: call its methods"));
+        }
         let cancelled = Arc::clone(&self.is_cancelled);
         let (sender, mut receiver) = sync_channel(1);
         RareCalls::get(py)?.run_blocking(move || {
@@ -381,6 +382,14 @@ impl AdminClient {
                 Err(RecvTimeoutError::Disconnected) => return Err(panic_error()),
             }
         }
+    }
+}
+
+/// The result of `AdminClient.join`.
+pub(super) fn joined(answer: Result<Answer, CallError>) -> PyResult<(NodeId, BTreeMap<NodeId, String>)> {
+    match answer.map_err(to_exception)? {
+        Answer::Joined(Joined { id, members }) => Ok((id, members)),
+        _ => Err(wrong_answer_error()),
     }
 }
 

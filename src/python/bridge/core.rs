@@ -3,7 +3,6 @@
 use std::collections::BTreeMap;
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::sync::{Arc, OnceLock};
-use std::time::Instant;
 
 use parking_lot::Mutex;
 use pyo3::exceptions::{PyBaseException, PyValueError};
@@ -13,6 +12,7 @@ use pyo3::PyTraverseError;
 use super::calls::{Call, ProposalList, SentProposal, Waiter};
 use super::capture::Capture;
 use super::changes::{self, ChangeRow};
+use super::clock::{instant, now_ns};
 use super::cursor_waiters::CursorWaiters;
 use super::entry::Entry;
 use super::errors::{
@@ -48,7 +48,6 @@ use crate::port::measures::Limit;
 use crate::port::{
     ApplicationAnswer, Fatal, Port, Proposal, ReplayRequest, Request, Status, Token, Wake, UNCHECKED_TOKEN,
 };
-use crate::system::clock::now_ns;
 
 /// A node or a client of a cluster. Private: use `aioraft.Node`.
 ///
@@ -185,7 +184,7 @@ impl Core {
             joins: joins.map(|(name, identity)| JoinOptions { name, identity }),
             faults: faults.map(|faults| faults.0.clone()),
         };
-        if let Some(dir) = &options.data_dir {
+        if let Some(dir) = options.data_dir.as_ref().filter(|_| !super::machines::is_simulated()) {
             owner::close_in_children(dir);
         }
         core.state.get_mut().lifecycle.options = Some(Start::Node(Box::new(options)));
@@ -834,7 +833,7 @@ impl Core {
             PyValueError::new_err(format!("drain = {drain}: it must be a number of seconds, not negative"))
         })?;
         let future = this.futures.create(py)?;
-        let until = Instant::now().checked_add(drain);
+        let until = instant().checked_add(drain);
         let mut state = this.state.lock();
         if state.lifecycle.phase == Phase::New
             || (state.lifecycle.phase == Phase::Stopped && state.lifecycle.thread.is_none())

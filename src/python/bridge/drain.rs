@@ -17,6 +17,7 @@ use super::call_stats::CallOutcome;
 use super::calls::{Call, Waiter};
 use super::chunks::Restoring;
 use super::claims;
+use super::clock::{instant, now_ns};
 use super::core::Core;
 use super::entry::Entry;
 use super::errors::{self, Compacted};
@@ -33,7 +34,6 @@ use crate::port::{
     ApplicationAnswer, AppliedCommand, CallEnd, ClaimAnswer, Completion, Failure, Port, ReplayRequest, Request, Token,
     URGENT_TOKEN,
 };
-use crate::system::clock::now_ns;
 
 /// How long a slice may block the loop. A single call of `apply` may take longer.
 pub(super) const SLICE: Duration = Duration::from_micros(500);
@@ -69,7 +69,7 @@ struct Slice {
 impl Slice {
     fn new() -> Self {
         let started_ns = now_ns();
-        Self { started: Instant::now(), started_ns, now_ns: started_ns, steps: 0, is_over: false }
+        Self { started: instant(), started_ns, now_ns: started_ns, steps: 0, is_over: false }
     }
 
     fn step(&mut self) {
@@ -80,7 +80,7 @@ impl Slice {
     }
 
     fn read_clock(&mut self) {
-        let elapsed = self.started.elapsed();
+        let elapsed = instant() - self.started;
         self.now_ns = self.started_ns + nanoseconds(elapsed);
         self.is_over |= elapsed >= SLICE;
     }
@@ -153,7 +153,7 @@ impl Drain<'_> {
             self.core.schedule_flush(this);
         }
         self.rearm(this, backlog, has_more_waiters)?;
-        let elapsed_ns = nanoseconds(self.slice.started.elapsed());
+        let elapsed_ns = nanoseconds(instant() - self.slice.started);
         self.core.state.lock().stats.record_drain(elapsed_ns);
         loop_error
     }
@@ -176,8 +176,10 @@ impl Drain<'_> {
             self.port.completions.take(&mut backlog.completions);
             let has_room =
                 self.core.state.lock().capture_room_waiters.iter().any(|(capture, _)| capture.get().inner.has_room());
-            if !backlog.is_empty() || !self.core.logs.queue.is_empty() || has_room {
+            if !backlog.is_empty() || has_room {
                 waker.wake();
+            } else if !self.core.logs.queue.is_empty() {
+                waker.wake_for_logs();
             }
         } else if waker.fd().is_none() {
             waker.wake();
@@ -729,8 +731,7 @@ impl Core {
         match state.lifecycle.phase {
             Phase::New | Phase::Running => false,
             Phase::Closing | Phase::Stopped => {
-                state.lifecycle.failure.is_some()
-                    || state.lifecycle.drain_until.is_some_and(|until| Instant::now() >= until)
+                state.lifecycle.failure.is_some() || state.lifecycle.drain_until.is_some_and(|until| instant() >= until)
             }
         }
     }

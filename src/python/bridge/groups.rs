@@ -6,7 +6,6 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::ops::Bound::{Excluded, Unbounded};
 use std::sync::atomic::{AtomicU64, Ordering};
 use std::sync::{Arc, OnceLock};
-use std::time::Instant;
 
 use parking_lot::Mutex;
 use pyo3::exceptions::PyValueError;
@@ -15,6 +14,7 @@ use pyo3::PyTraverseError;
 
 use super::call_stats::CallStats;
 use super::calls::Call;
+use super::clock::instant;
 use super::core::Core;
 use super::drain::{self, SLICE};
 use super::group_rows::GroupRow;
@@ -113,7 +113,7 @@ pub fn next_number() -> u64 {
 /// that the event loop must raise.
 pub fn drain(this: &Bound<'_, Core>) -> PyResult<()> {
     let (py, core) = (this.py(), this.get());
-    let (groups, started) = (&core.groups, Instant::now());
+    let (groups, started) = (&core.groups, instant());
     // Once the node has stopped, the event loop does not call this function again, so this call must end all groups.
     let has_node_stopped = core.state.lock().lifecycle.phase == Phase::Stopped;
     let mut outcome = Ok(());
@@ -130,7 +130,7 @@ pub fn drain(this: &Bound<'_, Core>) -> PyResult<()> {
                 outcome = outcome.and(Core::reap(found.bind(py)));
             }
         }
-        if outcome.is_err() || started.elapsed() >= SLICE && !has_node_stopped {
+        if outcome.is_err() || instant() - started >= SLICE && !has_node_stopped {
             break;
         }
     }

@@ -40,7 +40,10 @@ pub fn inspect<'py>(py: Python<'py>, data_dir: PathBuf, group: Option<GroupName>
 #[pyfunction]
 #[pyo3(signature = (data_dir: "str"))]
 pub fn recorded<'py>(py: Python<'py>, data_dir: PathBuf) -> PyResult<Option<AnyDict<'py>>> {
-    let record = py.detach(|| crate::driver::inspect::stored_node_record(&data_dir));
+    let record = match super::machines::is_simulated() {
+        true => Ok(super::machines::node_record(&data_dir)),
+        false => py.detach(|| crate::driver::inspect::stored_node_record(&data_dir)),
+    };
     let record = record.map_err(|error| match error.is_misconfiguration() {
         true => ConfigError::new_err(error.to_string()),
         false => FatalError::new_err(error.to_string()),

@@ -7,6 +7,7 @@ use pyo3::exceptions::{PyBaseException, PyNotImplementedError};
 use pyo3::prelude::*;
 use pyo3::types::PyDict;
 
+use super::clock::instant;
 use super::core::Core;
 use super::errors;
 use super::futures::Future;
@@ -129,7 +130,7 @@ impl Core {
     /// Stops the event loop from calling `_drain`.
     pub(super) fn unwatch(&self, py: Python<'_>) {
         let _call = PythonCall::begin();
-        if let Some(fd) = self.waker.fd().filter(|_| self.waker.is_level_triggered()) {
+        if let Some(fd) = self.waker.fd().filter(|_| !self.waker.has_thread()) {
             let removed = self.futures.event_loop(py).call_method1("remove_reader", (fd,));
             if let Err(error) = removed {
                 error.write_unraisable(py, None);
@@ -189,7 +190,7 @@ impl Core {
         let mut state = self.state.lock();
         // Set the phase first: a call that another thread adds after `fail_all` would wait for ever.
         state.lifecycle.phase = Phase::Stopped;
-        state.lifecycle.join_until = Some(Instant::now() + JOIN_TIMEOUT);
+        state.lifecycle.join_until = Some(instant() + JOIN_TIMEOUT);
         drop(state);
         self.fail_all(py, reason.map(|reason| (reason, None)));
     }
@@ -197,7 +198,7 @@ impl Core {
     /// Closes this group because its `node` has ended. Remaining entries are applied only until the node's deadline for
     /// closing.
     pub(super) fn close_with(&self, node: &Self) {
-        let until = node.state.lock().lifecycle.drain_until.unwrap_or_else(Instant::now);
+        let until = node.state.lock().lifecycle.drain_until.unwrap_or_else(instant);
         let mut state = self.state.lock();
         if state.lifecycle.phase == Phase::Running {
             (state.lifecycle.phase, state.lifecycle.drain_until) = (Phase::Closing, Some(until));
@@ -253,7 +254,9 @@ impl Core {
     /// Starts to join the driver's thread, if the driver has ended.
     pub(super) fn reap_if_stopped(this: &Bound<'_, Self>) -> PyResult<()> {
         let state = this.get().state.lock();
-        let is_due = state.lifecycle.phase == Phase::Stopped && state.lifecycle.thread.is_some();
+        // A simulated driver has no thread.
+        let is_awaited = state.lifecycle.thread.is_some() || !state.lifecycle.close_waiters.is_empty();
+        let is_due = state.lifecycle.phase == Phase::Stopped && is_awaited;
         drop(state);
         if is_due {
             Self::reap(this)?;
@@ -267,7 +270,7 @@ impl Core {
         let (py, core) = (this.py(), this.get());
         let mut state = core.state.lock();
         let has_ended = state.lifecycle.thread.as_ref().is_none_or(JoinHandle::is_finished);
-        let has_timed_out = state.lifecycle.join_until.is_some_and(|until| Instant::now() >= until);
+        let has_timed_out = state.lifecycle.join_until.is_some_and(|until| instant() >= until);
         if !has_ended && !has_timed_out {
             drop(state);
             return core.reap_later(this);

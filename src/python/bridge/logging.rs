@@ -78,7 +78,7 @@ impl LogQueue {
         records.push_back(record);
         drop(records);
         if !self.is_wake_pending.swap(true, Ordering::AcqRel) {
-            self.waker.wake();
+            self.waker.wake_for_logs();
         }
     }
 

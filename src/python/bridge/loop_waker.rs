@@ -9,6 +9,7 @@ use pyo3::prelude::*;
 use super::core::Core;
 use super::descriptor::Descriptor;
 use super::groups::WokenGroups;
+use super::machines::{self, Readable};
 use crate::exit::attach;
 use crate::port::Wake;
 
@@ -24,6 +25,8 @@ pub struct LoopWaker {
 enum Target {
     /// A file descriptor for `loop.add_reader`, which is readable while the waker is set.
     Descriptor(Descriptor),
+    /// The same in a simulated process. Its loop calls the reader once for each time that it is added to the list.
+    Simulated(i32, Readable),
     /// For a group: the number of its `Core`, and the node's waker and set of woken groups. The node's `_drain` handles
     /// the completions of the groups in that set.
     OfGroup(u64, Arc<LoopWaker>, Arc<WokenGroups>),
@@ -32,7 +35,11 @@ enum Target {
 impl LoopWaker {
     /// A waker that is not set.
     pub fn new() -> io::Result<Self> {
-        Ok(Self { target: Target::Descriptor(Descriptor::new()?), thread: OnceLock::new() })
+        let target = match machines::new_descriptor() {
+            Some((number, readable)) => Target::Simulated(number, readable),
+            None => Target::Descriptor(Descriptor::new()?),
+        };
+        Ok(Self { target, thread: OnceLock::new() })
     }
 
     /// A waker for a group. It wakes the loop through the waker of its node.
@@ -44,6 +51,7 @@ impl LoopWaker {
     pub fn fd(&self) -> Option<i32> {
         match &self.target {
             Target::Descriptor(descriptor) => Some(descriptor.fd()),
+            Target::Simulated(number, _) => Some(*number),
             Target::OfGroup(..) => None,
         }
     }
@@ -53,10 +61,23 @@ impl LoopWaker {
         match (&self.target, self.thread.get()) {
             (_, Some(thread)) => thread.wake(),
             (Target::Descriptor(descriptor), None) => descriptor.set(),
+            (Target::Simulated(number, readable), None) => readable.lock().push(*number),
             (Target::OfGroup(number, node, woken), None) => {
                 woken.lock().insert(*number);
                 node.wake();
             }
+        }
+    }
+
+    /// As [`Self::wake`], for log records. In a simulation they wait for the next completion, so that the log level does
+    /// not change what a seed stands for.
+    pub fn wake_for_logs(&self) {
+        let root = match &self.target {
+            Target::OfGroup(_, node, _) => &node.target,
+            own => own,
+        };
+        if !matches!(root, Target::Simulated(..)) {
+            self.wake();
         }
     }
 
@@ -70,7 +91,12 @@ impl LoopWaker {
     /// Whether the loop calls `_drain` again and again until the waker is cleared. If not, an unfinished drain must
     /// schedule the next one.
     pub fn is_level_triggered(&self) -> bool {
-        self.thread.get().is_none() && self.fd().is_some()
+        !self.has_thread() && matches!(self.target, Target::Descriptor(_))
+    }
+
+    /// Whether [`Self::use_thread`] was called.
+    pub fn has_thread(&self) -> bool {
+        self.thread.get().is_some()
     }
 
     /// Uses a thread in place of the descriptor. It calls `event_loop.call_soon_threadsafe(target()._drain)` once for

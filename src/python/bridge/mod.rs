@@ -32,6 +32,7 @@
 //! | [`start`] | starts a driver |
 //! | [`groups`] | `Groups`: the Raft groups that a node runs in addition to its own log |
 //! | [`world`] | a simulated cluster with Python state machines |
+//! | [`machines`], [`clock`] | simulated machines, on which whole applications run; their clocks, or the real ones |
 //! | `echo` | a driver without Raft, to test and measure the Python classes alone (feature `echo`) |
 //!
 //! Two rules hold in this module. First, the driver's threads never take the GIL, so they own no Python objects. The
@@ -53,6 +54,7 @@ pub mod capture;
 pub mod changes;
 pub mod chunks;
 pub mod claims;
+pub mod clock;
 pub mod core;
 pub mod cursor_waiters;
 pub mod descriptor;
@@ -75,6 +77,7 @@ pub mod locks;
 pub mod logging;
 pub mod loop_waker;
 pub mod machine;
+pub mod machines;
 pub mod metrics;
 pub mod outbox;
 pub mod owner;

@@ -1,5 +1,6 @@
 //! Starts the driver behind a `Core`: the thread that runs the node or client for that Python object.
 
+use super::machines;
 use crate::driver::client;
 use crate::port::{Port, Request, Wake};
 
@@ -29,6 +30,10 @@ pub enum Start {
 
 /// Starts the driver's thread. `application` wakes the event loop when the driver has completions.
 pub fn start(start: Start, application: Box<dyn Wake>) -> Result<Spawned, SpawnError> {
+    if machines::is_simulated() {
+        let port = machines::start(start, application).ok_or_else(|| std::io::Error::other("its world has ended"))?;
+        return Ok(Spawned { port, thread: None });
+    }
     match start {
         Start::Node(options) => crate::driver::spawn(*options, application),
         #[cfg(feature = "echo")]

@@ -3,12 +3,12 @@
 use pyo3::prelude::*;
 use pyo3::types::PyDict;
 
+use super::clock;
 use super::dicts::AsDict;
 use crate::engine::epoch;
 use crate::hints::dict;
 use crate::port::PeerTraffic;
 use crate::port::{PeerStatus, Status};
-use crate::system::clock;
 
 /// The parts of the status that `Core` itself knows.
 pub struct ApplicationStatus {

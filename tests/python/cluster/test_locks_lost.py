@@ -16,7 +16,8 @@ from collections.abc import AsyncIterator, Callable
 import pytest
 
 import aioraft
-from aioraft.coordination import DistributedLock, _clock
+from aioraft._runtime import runtime
+from aioraft.coordination import DistributedLock
 from aioraft.testing import TEST_CONFIG
 from aioraft.testing.plugin import RaftCluster
 from beside import Place, beside, for_ever
@@ -24,7 +25,7 @@ from core_help import DEADLINE, outcome
 from machines import Adder
 from waiting import until
 
-pytestmark = pytest.mark.asyncio
+pytestmark = [pytest.mark.asyncio, pytest.mark.virtual]
 
 TTL_S = 0.5
 
@@ -115,8 +116,10 @@ async def test_a_holder_whose_clock_has_stopped_learns_of_the_loss_from_the_clus
         with pytest.raises(aioraft.LockLostError):
             async with asyncio.timeout(DEADLINE), one.lock("one", ttl=TTL_S) as first:
                 await until(lambda: first._claim._watching is not None, "the lock to be renewed")
-                now = _clock.steady()
-                monkeypatch.setattr(_clock, "steady", lambda: now)  # the node neither renews nor sees the lease expire
+                now = runtime.steady()
+                monkeypatch.setitem(
+                    vars(runtime), "steady", lambda: now
+                )  # the node neither renews nor sees the lease expire
                 await for_ever()
         monkeypatch.undo()
         async with other.lock("one", ttl=TTL_S, timeout=DEADLINE) as second:

@@ -248,7 +248,12 @@ def test_a_timer_ticks_on_while_its_processes_are_killed(tmp_path: pathlib.Path)
 
 def run_tests_of(pytester: pytest.Pytester, example: str) -> pytest.RunResult:
     (pytester.path / example).write_text((EXAMPLES / example).read_text())
-    return pytester.runpytest_subprocess(example, "-p", "no:cacheprovider", "-p", "no:asyncio")
+    return pytester.runpytest_subprocess(example, "-p", "no:cacheprovider", "-p", "no:asyncio", "--raft-seed", "1")
+
+
+def test_a_seed_finds_the_write_without_holding() -> None:
+    said = subprocess.check_output([sys.executable, EXAMPLES / "bad_days.py"], text=True)
+    assert re.search(r"(?s)with seed (\d+) .*sold twice.*What happened before.*With holding=, seed \1 passes", said)
 
 
 def test_three_mistakes_are_caught_by_the_fixture(pytester: pytest.Pytester) -> None:

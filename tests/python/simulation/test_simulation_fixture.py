@@ -40,8 +40,10 @@ MACHINES = """
 """
 
 
-def run(pytester: pytest.Pytester, test: str, *options: str) -> pytest.RunResult:
+def run(pytester: pytest.Pytester, test: str, *options: str, has_fixed_seed: bool = True) -> pytest.RunResult:
     pytester.makepyfile(MACHINES + test)
+    if has_fixed_seed and not any(it.startswith("--raft-seed") for it in options):
+        options += ("--raft-seed=1",)
     options = (*options, *PLAIN)
     return pytester.runpytest_subprocess(*options)
 
@@ -64,7 +66,7 @@ def test_a_test_passes_with_a_new_seed_each_time(pytester: pytest.Pytester) -> N
         assert simulation.seed == raft_seed
         print("seed", raft_seed)
 """
-    outputs = [run(pytester, seeds, "-s").stdout.str() for _ in range(2)]
+    outputs = [run(pytester, seeds, "-s", has_fixed_seed=False).stdout.str() for _ in range(2)]
     seed = [next(line for line in output.splitlines() if "seed " in line) for output in outputs]
     assert seed[0] != seed[1]
 
@@ -335,7 +337,9 @@ def test_a_failure_that_is_expected_needs_no_second_process(pytester: pytest.Pyt
 def test_the_document_shows_tests_that_pass(pytester: pytest.Pytester, place: int) -> None:
     shown = blocks("docs/testing.md", "python")[place].replace("seconds=600", "seconds=60")
     pytester.makepyfile(shown)
-    pytester.runpytest_subprocess("--asyncio-mode=auto", *PLAIN).assert_outcomes(passed=shown.count("def test_"))
+    pytester.runpytest_subprocess("--asyncio-mode=auto", "--raft-seed=1", *PLAIN).assert_outcomes(
+        passed=shown.count("def test_")
+    )
 
 
 # Clusters

@@ -19,6 +19,7 @@ from typing import Any, TypeVar
 import aioraft
 from aioraft.testing._cluster import reserved_port
 from counting_node import ACKNOWLEDGED, NOT_COMMITTED, UNKNOWN, WITHOUT_RESULT
+from thorough import NIGHTLY
 
 T = TypeVar("T")
 P = TypeVar("P", bound="Processes")
@@ -39,8 +40,8 @@ CROWDED = re.compile(
 
 
 def make_random() -> random.Random:
-    """Return a random generator, and print its seed. Set `AIORAFT_TEST_SEED` to use that seed again."""
-    seed = os.environ.get(SEED_VARIABLE) or str(random.SystemRandom().randrange(10**9))
+    """Return a random generator, and print its seed, which is new only in `make nightly`. `AIORAFT_TEST_SEED` sets it."""
+    seed = os.environ.get(SEED_VARIABLE) or str(random.SystemRandom().randrange(10**9) if NIGHTLY else 1)
     sys.stdout.write(f"{SEED_VARIABLE}={seed}\n")
     return random.Random(seed)
 

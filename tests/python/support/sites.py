@@ -32,13 +32,17 @@ class Site:
         await asyncio.gather(*(node.start() for node in nodes))
         return nodes
 
+    async def aclose(self) -> None:
+        nodes, self.nodes = self.nodes, []
+        await asyncio.gather(*(node.aclose() for node in nodes))
+
 
 @contextlib.asynccontextmanager
 async def open_site(folder: pathlib.Path) -> AsyncIterator[Site]:
     with reserved_addresses(6) as addresses:
         site = Site(list(addresses.values()), folder)
         yield site
-        await asyncio.gather(*(node.aclose() for node in site.nodes))
+        await site.aclose()
 
 
 def voters(node: aioraft.Node[int]) -> str:

@@ -17,7 +17,8 @@ from typing import TYPE_CHECKING, Any, cast
 import pytest
 
 import aioraft
-from aioraft.coordination import _clock, _holders
+from aioraft._runtime import runtime
+from aioraft.coordination import _holders
 from aioraft.coordination._holders import Claim, Claims
 from aioraft.coordination._schedules import Interval
 from aioraft.coordination._timer import Timer
@@ -94,7 +95,7 @@ class Clock:
 @pytest.fixture
 def clock(monkeypatch: pytest.MonkeyPatch) -> Clock:
     clock = Clock()
-    monkeypatch.setattr(_clock, "steady", clock)
+    monkeypatch.setitem(vars(runtime), "steady", clock)
     return clock
 
 

@@ -4,7 +4,6 @@ from __future__ import annotations
 
 import asyncio
 import contextlib
-import time
 from collections.abc import Awaitable, Callable, Mapping
 from typing import TYPE_CHECKING, Any, Protocol, TypeVar, cast
 
@@ -16,6 +15,7 @@ from ..._errors import (
 )
 from ..._log._fences import Holding
 from ..._log._leadership import Leadership, LeadershipChanges, Leading, Term
+from ..._runtime import runtime
 from ..._runtime._pacing import UNREACHABLE_INDEX, Deadline, paced_calls, paced_iterator, paces_itself
 from ..._state_machine import StateMachine
 from ..._transactions._channels import Channel
@@ -205,7 +205,7 @@ class Handle(Group[S]):
     async def propose(
         self, data: Data, *, key: str | None = None, timeout: Timeout = DEFAULT_TIMEOUT, holding: Holding | None = None
     ) -> Any:
-        began = time.monotonic()
+        began = runtime.monotonic()
         try:
             if self._is_diverted:
                 self._open_session()
@@ -213,7 +213,7 @@ class Handle(Group[S]):
         except CopyMovedError as error:
             error.raise_if_sent()
             seconds = resolve_timeout(timeout, self._propose_timeout)
-            left = None if seconds is None else max(0.0, seconds - (time.monotonic() - began))
+            left = None if seconds is None else max(0.0, seconds - (runtime.monotonic() - began))
             return await self._current_route().propose(data, key=key, timeout=left, holding=holding)
 
     def _channel(self) -> Channel:

@@ -6,7 +6,6 @@ from __future__ import annotations
 
 import asyncio
 import contextlib
-import time
 from collections.abc import Callable, Mapping
 from typing import TYPE_CHECKING, Any, Final, Generic, Never, TypeVar
 from weakref import WeakValueDictionary
@@ -20,6 +19,7 @@ from ..._errors import (
     SnapshotError,
 )
 from ..._replica._objects import Objects
+from ..._runtime import runtime
 from ..._runtime._pacing import Deadline, paced_calls
 from ..._transactions._channels import Channel
 from ..._wire._entries import OBJECT
@@ -120,11 +120,11 @@ class RemoteGroup(Group[S]):
 
     async def aclose(self) -> None:
         """Release locks, let pending calls end, and close the session. `open` connects again."""
-        began = time.monotonic()
+        began = runtime.monotonic()
         try:
             await self._loops.close_group(self._group_id)
         finally:
-            await self._close(time.monotonic() - began)
+            await self._close(runtime.monotonic() - began)
 
     async def close_with_home(self) -> None:
         """Close as `aclose` does, within half of `Config.close_timeout`. The node or client needs the other half."""

@@ -4,12 +4,12 @@ from __future__ import annotations
 
 import dataclasses
 import difflib
-import os
 from collections.abc import Mapping
 from typing import Any, Final
 
 from ..._config import Config, check_data_dir
 from ..._errors import ConfigError
+from ..._runtime import runtime
 from .._settings import (
     SECTIONS,
     VARIABLE_PREFIX,
@@ -45,7 +45,7 @@ class Environment:
 
 
 def own_variables() -> dict[str, str]:
-    return {name: text for name, text in os.environ.items() if name.startswith(_PREFIX)}
+    return {name: text for name, text in runtime.environment().items() if name.startswith(_PREFIX)}
 
 
 def read_environment() -> Environment:

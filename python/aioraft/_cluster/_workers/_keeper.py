@@ -17,6 +17,7 @@ from collections.abc import Callable, Generator
 from typing import Final, Protocol, TypeAlias
 
 from ..._errors import ConfigError, RemovedError
+from ..._runtime import runtime
 from ..._system import files
 from .._calls import wait_uninterrupted
 from .._groups import NodeGroups
@@ -34,7 +35,6 @@ _RELOADED: Final = ("WERKZEUG_RUN_MAIN", "RUN_MAIN")
 """The reloaders of Flask and Django set one of these to "true" for the child that runs the current code."""
 
 _log: Final = logging.getLogger("aioraft.node")
-_open_files: Final[set[int]] = set()
 
 
 class KeptNode(Protocol):
@@ -62,10 +62,9 @@ class Keeper:
         try:
             _create_durably(pathlib.Path(data_dir))
             prepare_socket(client_socket)
-            self._file = os.open(os.path.join(data_dir, _FILE_NAME), os.O_RDWR | os.O_CREAT, 0o600)
+            self._file = runtime.open_file(os.path.join(data_dir, _FILE_NAME), os.O_RDWR | os.O_CREAT, 0o600)
         except OSError as error:
             raise ConfigError(f"data_dir = {data_dir!r} cannot be used ({error}): name a writable directory") from error
-        _open_files.add(self._file)
         self._make = make
         self._beside = functools.partial(beside, client_socket)
         self._is_closing = False
@@ -91,7 +90,7 @@ class Keeper:
         while not self._is_closing:
             while not self._try_lock():
                 # A reloader's parent imports the application too, and never again: it must not keep the node.
-                if any(os.environ.get(it) == "true" for it in _RELOADED):
+                if any(runtime.environment().get(it) == "true" for it in _RELOADED):
                     os.write(self._rewound(), b"".join(map(_request_to, _parents())))
                 self._settle()
                 await asyncio.sleep(_POLL_S)
@@ -102,7 +101,7 @@ class Keeper:
             except ConfigError as error:  # for example, a killed process has lost the lock, but not yet its port
                 if not self.settled.done():
                     raise
-                _log.warning("process %d cannot take the node over, and tries again: %s", os.getpid(), error)
+                _log.warning("process %d cannot take the node over, and tries again: %s", runtime.pid(), error)
             except RemovedError:
                 if not self._can_join_anew:
                     raise
@@ -114,7 +113,7 @@ class Keeper:
 
     def _try_lock(self) -> bool:
         try:
-            files.lock(self._file)
+            runtime.lock_file(self._file)
         except BlockingIOError:
             return False
         return True
@@ -125,8 +124,7 @@ class Keeper:
             os.ftruncate(self._file, 0)  # an old request may name an earlier process with this id
             yield
         finally:
-            if self._file in _open_files:
-                files.unlock(self._file)
+            runtime.unlock_file(self._file)
 
     async def _run_node(self) -> None:
         node = self.node = self._make()
@@ -134,9 +132,9 @@ class Keeper:
         try:
             await node.start()
             self.has_started = True
-            _log.info("process %d runs node %d for the workers of this machine", os.getpid(), node.id)
+            _log.info("process %d runs node %d for the workers of this machine", runtime.pid(), node.id)
             self._settle()
-            request = _request_to(os.getpid())
+            request = _request_to(runtime.pid())
             while request not in os.read(self._rewound(), 3 * len(request)):
                 with contextlib.suppress(TimeoutError):
                     async with asyncio.timeout(5 * _POLL_S):
@@ -150,10 +148,9 @@ class Keeper:
             self.settled.set_result(None)
 
     def _on_end(self, task: asyncio.Task[None]) -> None:
-        _open_files.discard(self._file)
-        os.close(self._file)
+        runtime.close_file(self._file)
         if not task.cancelled() and task.exception() is not None:
-            _log.error("process %d cannot run the node, and leaves it to others: %s", os.getpid(), task.exception())
+            _log.error("process %d cannot run the node, and leaves it to others: %s", runtime.pid(), task.exception())
         self._settle()
 
 
@@ -167,7 +164,7 @@ def _parents() -> list[int]:
     if sys.platform == "win32":  # launchers can stand in between: a virtual environment's, and a script's
         from ..._system.windows import parent_of
 
-        return [parent := parent_of(os.getpid()), second := parent_of(parent), parent_of(second)]
+        return [parent := parent_of(runtime.pid()), second := parent_of(parent), parent_of(second)]
     return [os.getppid()]
 
 
@@ -177,14 +174,3 @@ def _create_durably(folder: pathlib.Path, mode: int = 0o700) -> None:
             _create_durably(folder.parent, 0o777)
         folder.mkdir(mode, exist_ok=True)
         files.sync_directory(folder.parent)
-
-
-def _close_in_child() -> None:
-    """A forked child's copy of the file would keep the lock after its parent was killed."""
-    while _open_files:
-        with contextlib.suppress(OSError):
-            os.close(_open_files.pop())
-
-
-if sys.platform != "win32":
-    os.register_at_fork(after_in_child=_close_in_child)

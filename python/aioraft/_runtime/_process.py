@@ -1,0 +1,101 @@
+"""`runtime`: this process, or a simulated one."""
+
+from __future__ import annotations
+
+import asyncio
+import contextlib
+import os
+import random
+import socket
+import sys
+import threading
+import time
+from collections.abc import Callable, Mapping
+from typing import Any, Final, TypeVar
+
+from .._system import files
+from . import _clock
+from ._frozen import running_loop, unfrozen
+
+__all__ = ["Runtime", "runtime"]
+
+T = TypeVar("T")
+
+_open_files: Final[set[int]] = set()
+
+
+class Runtime(threading.local):
+    """The real process. A simulation sets attributes of the same names, which only its own thread sees."""
+
+    monotonic: staticmethod[[], float] = staticmethod(unfrozen(time, "monotonic"))
+    # Windows counts processor time in steps of 15.6 ms, so elapsed time stands in for it.
+    work_time: staticmethod[[], float] = staticmethod(
+        unfrozen(time, "perf_counter" if sys.platform == "win32" else "thread_time")
+    )
+    steady_ns = staticmethod(_clock.steady_ns)
+    running_loop = staticmethod(running_loop)
+    lock_file = staticmethod(files.lock)
+    random: random.Random = random.SystemRandom()  # leaves the application's seeded sequence alone
+    has_threads = True
+    _host: Final = socket.gethostname()
+
+    def steady(self) -> float:
+        """Return the clock of leases, in seconds."""
+        return self.steady_ns() / 1e9
+
+    def wall_ns(self) -> int:
+        return time.time_ns()
+
+    def pid(self) -> int:
+        return os.getpid()
+
+    def host(self) -> str:
+        return self._host
+
+    def environment(self) -> Mapping[str, str]:
+        return os.environ
+
+    def open_file(self, path: str, flags: int, mode: int) -> int:
+        """Open a file whose lock ends with this process."""
+        _open_files.add(file := os.open(path, flags, mode))
+        return file
+
+    def unlock_file(self, file: int) -> None:
+        if file in _open_files:
+            files.unlock(file)
+
+    def close_file(self, file: int) -> None:
+        _open_files.discard(file)
+        os.close(file)
+
+    async def to_thread(self, function: Callable[..., T], *args: object) -> T:
+        return await asyncio.to_thread(function, *args)
+
+    def start_thread(self, name: str, function: Callable[..., object], *args: object) -> None:
+        """Start a daemon, for which the interpreter need not wait."""
+        threading.Thread(target=function, args=args, name=name, daemon=True).start()
+
+    def pause_thread(self, seconds: float) -> None:
+        time.sleep(seconds)
+
+    def given_memory(self) -> tuple[int, int] | None:
+        """Return the limit and the use of memory in bytes, unless the operating system decides them."""
+        return None
+
+    def given_socket(self, node: Any) -> socket.socket | None:
+        """Return where a `Node` that starts listens, unless it binds an address itself."""
+        return None
+
+
+runtime: Final = Runtime()
+
+
+def _close_in_child() -> None:
+    """A forked child's copy of a file would keep the lock after its parent was killed."""
+    while _open_files:
+        with contextlib.suppress(OSError):
+            os.close(_open_files.pop())
+
+
+if sys.platform != "win32":
+    os.register_at_fork(after_in_child=_close_in_child)

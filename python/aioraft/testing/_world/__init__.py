@@ -1,0 +1,16 @@
+"""`World`: whole applications, with their real nodes and clients, on the simulator's machines (src/sim/hosted.rs).
+
+| module | what |
+|---|---|
+| `_world` | `World`: a run from its start to its report |
+| `_machines` | `Machine` and `Process`: how they start, fail and end |
+| `_faults` | the faults and deployments that a seed draws |
+| `_verdict` | what must hold after the last fault |
+| `_scheduler`, `_loop` | virtual time, in which each process has an event loop |
+| `_borders` | gives a process its clocks and randomness, and keeps it from sockets and threads |
+"""
+
+from ._machines import Machine, Process
+from ._world import World, WorldReport
+
+__all__ = ["Machine", "Process", "World", "WorldReport"]

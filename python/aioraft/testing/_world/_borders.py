@@ -1,0 +1,199 @@
+"""What a simulated process finds in place of the operating system. Other threads keep the real one."""
+
+from __future__ import annotations
+
+import asyncio
+import contextlib
+import gc
+import logging
+import os
+import random
+import socket
+import subprocess
+import sys
+import threading
+import time
+import warnings
+import weakref
+from collections.abc import Callable, Generator
+from typing import Any, Final
+from unittest import mock
+
+from ..._cluster._node import Node
+from ..._cluster._settings import VARIABLE_PREFIX
+from ..._cluster._workers._environment import CONNECT
+from ..._errors import ConfigError
+from ..._runtime import runtime
+from ..._system import files
+from .._clocks import Clocks
+from ._machines import Process, Site
+
+__all__ = ["Listening", "on_this_thread", "simulated"]
+
+_BASE_BYTES: Final = 32 << 20
+_THREAD_MAX_S: Final = 0.005
+
+_WAYS_OUT: Final = (
+    (threading.Thread, "start", "starts a thread"),
+    (socket.socket, "__init__", "opens a socket"),
+    (socket, "getaddrinfo", "looks up a name for a socket"),
+    (subprocess.Popen, "__init__", "starts a program"),
+    (time, "sleep", "calls time.sleep"),
+)
+
+
+class Listening(contextlib.AbstractContextManager["Listening"]):
+    """Stands for a bound socket. `Core` takes an address in place of a descriptor."""
+
+    def __init__(self, address: str) -> None:
+        self._address = address
+
+    def fileno(self) -> str:
+        return self._address
+
+    def getsockname(self) -> list[str]:
+        return self._address.split(":")
+
+    def close(self) -> None:
+        pass
+
+    def __exit__(self, *_: object) -> None:
+        pass
+
+
+class _SimulatedRuntime:
+    """Each public attribute replaces that of `Runtime`."""
+
+    has_threads = False
+
+    def __init__(self, site: Site) -> None:
+        self._site, self._scheduler = site, site.scheduler
+        self.random = site.scheduler.random
+
+    def _process(self) -> Process:
+        if (process := self._site.processes.get(self.pid())) is None:
+            raise ConfigError("the test itself has no machine for a node: start that in main, or use aioraft.connect")
+        return process
+
+    def monotonic(self) -> float:
+        return self._scheduler.read_ns() / 1e9
+
+    work_time = monotonic
+
+    def steady_ns(self) -> int:
+        return self._scheduler.now_ns + self._scheduler.steady_offset_ns
+
+    def pid(self) -> int:
+        return self._scheduler.current.pid
+
+    def host(self) -> str:
+        return f"machine-{self._scheduler.current.machine}"
+
+    def environment(self) -> dict[str, str]:
+        seeds = ",".join(self._site.seeds)
+        if not self.pid() or self._process().machine.is_client:
+            return self._site.environment | {CONNECT: seeds}
+        settings = self._process().settings | {"seeds": seeds}
+        return self._site.environment | {f"{VARIABLE_PREFIX}NODE_{k.upper()}": str(it) for k, it in settings.items()}
+
+    def open_file(self, path: str, flags: int, mode: int) -> int:
+        self._process()._files.add(file := os.open(path, flags, mode))
+        return file
+
+    def unlock_file(self, file: int) -> None:
+        if file in self._process()._files:
+            files.unlock(file)
+
+    def close_file(self, file: int) -> None:
+        self._process()._files.remove(file)
+        os.close(file)
+
+    async def to_thread(self, function: Callable[..., object], *args: object) -> object:
+        await asyncio.sleep(self.random.uniform(0, _THREAD_MAX_S))
+        return function(*args)
+
+    def start_thread(self, _: str, function: Callable[..., object], *args: object) -> None:
+        self._scheduler.current.call_later(self.random.uniform(0, _THREAD_MAX_S), function, *args)
+
+    def pause_thread(self, _: float) -> None:
+        pass
+
+    def given_memory(self) -> tuple[int, int]:
+        if not self.pid():
+            return 8 << 30, _BASE_BYTES
+        node = self._process()._node()
+        return self._process().machine.memory, _BASE_BYTES + (node._budget._state_bytes if node and node._budget else 0)
+
+    def given_socket(self, node: Node[Any]) -> Listening:
+        process = self._process()
+        if node._data_dir not in (None, process.machine.data_dir):
+            raise ConfigError(
+                f"data_dir = {node._data_dir!r} is not on the simulated disk: use Node.from_env, or "
+                "Node(**process.settings)"
+            )
+        if process.node is None:
+            process._node = weakref.ref(node)
+        return Listening(process.machine.address)
+
+
+class _ApplicationClock:
+    """Reading it takes no time: otherwise a log record would change the run."""
+
+    def __init__(self, site: Site) -> None:
+        self._scheduler = site.scheduler
+
+    def read_ns(self, *, is_wall: bool) -> int:
+        return self._scheduler.now_ns + is_wall * self._scheduler.wall_offset_ns
+
+
+def on_this_thread(owner: object, name: str, substitute: Callable[..., object]) -> Any:
+    real, thread = getattr(owner, name), threading.get_ident()
+
+    def choose(*args: object, **keywords: object) -> object:
+        return (substitute if threading.get_ident() == thread else real)(*args, **keywords)
+
+    return mock.patch.object(owner, name, choose)
+
+
+@contextlib.contextmanager
+def simulated(site: Site, seed: int, *mains: object) -> Generator[None]:
+    """Put the code on this thread into the simulation. Afterwards, end all its processes."""
+    scheduler, substitute, clocks = site.scheduler, _SimulatedRuntime(site), Clocks()
+
+    def refusal(what: str) -> Callable[..., object]:
+        return lambda *_, **__: scheduler.refuse(what)
+
+    with contextlib.ExitStack() as stack:
+        if gc.isenabled():
+            stack.callback(gc.enable)
+        gc.disable()
+        gc.collect(1)
+        stack.callback(random.setstate, random.getstate())
+        random.seed(f"random {seed}")
+        stack.callback(sys.set_asyncgen_hooks, *sys.get_asyncgen_hooks())
+        stack.callback(asyncio._set_running_loop, None)
+        names = [name for name in dir(substitute) if not name.startswith("_")]
+        stack.enter_context(mock.patch.dict(vars(runtime), {name: getattr(substitute, name) for name in names}))
+        stack.enter_context(clocks.installed(*mains))
+        clocks.current = _ApplicationClock(site)
+        entropy = random.Random(f"entropy {seed}").randbytes
+        stack.enter_context(on_this_thread(os, "urandom", entropy))
+        stack.enter_context(on_this_thread(random, "_urandom", entropy))  # for `secrets`
+        for owner, name, what in _WAYS_OUT:
+            stack.enter_context(on_this_thread(owner, name, refusal(what)))
+        stack.callback(_dispose, site)
+        yield
+
+
+def _dispose(site: Site) -> None:
+    """Tasks of killed processes end in the middle of their work. What they would complain of is of no interest."""
+    with contextlib.ExitStack() as stack:
+        stack.enter_context(warnings.catch_warnings(action="ignore"))
+        stack.enter_context(on_this_thread(sys, "unraisablehook", id))
+        stack.callback(logging.disable, logging.root.manager.disable)
+        logging.disable()
+        for process in site.processes.values():
+            process._end()
+        site.scheduler.dispose()
+        site.processes.clear()
+        gc.collect(1)

@@ -1,0 +1,209 @@
+"""`BadDay`: the faults and deployments that a seed draws.
+
+Each seed has only some kinds of faults, and many or few. If everything failed all the time, no application would get
+far enough for its rare bugs.
+"""
+
+from __future__ import annotations
+
+import asyncio
+import collections
+import contextlib
+import itertools
+import random
+from collections.abc import Awaitable, Callable, Collection, Generator, Sequence
+from typing import Final
+
+from ._machines import Machine, Main
+from ._scheduler import Scheduler
+
+__all__ = ["FAULTS", "BadDay", "cut_off"]
+
+_MEAN_PAUSES_S: Final = (2.0, 4.0, 8.0)
+_LONGEST_S: Final = (1.0, 4.0, 4.0, 15.0)
+_READY_S: Final = 20.0
+"""How long a deployment waits for a node to start, before it goes on without."""
+
+
+@contextlib.contextmanager
+def cut_off(
+    scheduler: Scheduler, inside: Sequence[Machine], outside: Sequence[Machine], *, one_way: bool = False
+) -> Generator[None]:
+    links = [(one.number, other.number) for one, other in itertools.product(inside, outside)]
+    links += [] if one_way else [(other, one) for one, other in links]
+    one, other = (", ".join(str(it.number) for it in side) for side in (inside, outside))
+    what = f"the network from machine {one} to {other}" + ("" if one_way else " and back")
+    scheduler.tell(f"{what} fails")
+    for link in links:
+        scheduler.machines.block_link(*link, True)
+    try:
+        yield
+    finally:
+        scheduler.tell(f"{what} works again")
+        for link in links:
+            scheduler.machines.block_link(*link, False)
+
+
+class BadDay:
+    def __init__(self, scheduler: Scheduler, machines: Sequence[Machine], spares: Sequence[Machine]) -> None:
+        self.counts = collections.Counter[str]()
+        self._scheduler, self._machines, self._spares = scheduler, machines, spares
+        self._random = random.Random(scheduler.random.getrandbits(64))
+        self._turns = {machine: asyncio.Lock() for machine in machines}
+        """Held by the one fault that keeps a machine's processes down."""
+        self._away = set(spares)
+        self._end_s = 0.0
+
+    async def run(self, seconds: float, kinds: Collection[str], builds: Sequence[Main]) -> None:
+        """Return when all faults have ended, and all machines have the last build."""
+        rng, self._end_s = self._random, self._scheduler.director.time() + seconds
+        kinds = rng.sample(sorted(kinds), rng.randint(min(2, len(kinds)), len(kinds)))
+        mean_s = rng.choice(_MEAN_PAUSES_S)
+        async with asyncio.TaskGroup() as tasks:
+            tasks.create_task(self._deploy(builds))
+            for spare in self._spares:
+                tasks.create_task(self._come_and_go(spare))
+            while await self._sleep(rng.expovariate(1 / mean_s)):
+                if kinds:
+                    tasks.create_task(self._strike(rng.choice(kinds)))
+        for spare in self._spares:
+            if spare in self._away and self._is_member(spare):  # it could not leave, and others may need its vote
+                spare.start()
+        self._scheduler.tell("all faults have ended")
+
+    def _left_s(self) -> float:
+        return max(0.0, self._end_s - self._scheduler.director.time())
+
+    async def _sleep(self, seconds: float) -> bool:
+        """Return whether the day goes on."""
+        await asyncio.sleep(min(seconds, self._left_s()))
+        return self._left_s() > 0
+
+    async def _strike(self, kind: str) -> None:
+        rng = self._random
+        if running := [it for it in self._machines if it.processes and not self._turns[it].locked()]:
+            leaders = [it for it in running if it.node is not None and it.node._core.leads]
+            machine = rng.choice(leaders if leaders and rng.random() < 0.3 else running)
+            self.counts[kind] += 1
+            await FAULTS[kind](self, machine, min(self._left_s(), rng.uniform(0, rng.choice(_LONGEST_S))))
+
+    def _others(self, machine: Machine) -> list[Machine]:
+        return [it for it in self._machines if it is not machine]
+
+    async def _crash(self, machine: Machine, seconds: float) -> None:
+        async with self._turns[machine]:
+            self._random.choice(machine.processes).kill()
+            await self._sleep(seconds)
+            machine.start()
+
+    async def _lose_power(self, machine: Machine, seconds: float) -> None:
+        async with self._turns[machine]:
+            machine.cut_power()
+            await self._sleep(seconds)
+            machine.start()
+
+    async def _restart(self, machine: Machine, seconds: float) -> None:
+        async with self._turns[machine]:
+            await self._random.choice(machine.processes).stop()
+            await self._sleep(seconds)
+            machine.start()
+
+    async def _pause(self, machine: Machine, seconds: float) -> None:
+        machine.pause(seconds)
+
+    async def _block(self, machine: Machine, seconds: float) -> None:
+        self._random.choice(machine.processes).block(seconds)
+
+    async def _partition(self, machine: Machine, seconds: float) -> None:
+        others = self._random.sample(self._others(machine), len(self._machines) - 1)
+        count = self._random.choice((0, 0, len(others) // 2))
+        with cut_off(self._scheduler, [machine, *others[:count]], others[count:]):
+            await self._sleep(seconds)
+
+    async def _cut_link(self, machine: Machine, seconds: float) -> None:
+        if others := self._others(machine):
+            with cut_off(
+                self._scheduler, [machine], [self._random.choice(others)], one_way=self._random.random() < 0.5
+            ):
+                await self._sleep(seconds)
+
+    async def _slow_links(self, machine: Machine, seconds: float) -> None:
+        delay_ms = self._random.choice((50, 400, 1500))
+        self._scheduler.tell(f"packets from {machine} are up to {delay_ms} ms late, for {seconds:.1f} s")
+        for delay_ns, lasts_s in (delay_ms * 10**6, seconds), (0, 0):
+            for other in self._others(machine):
+                self._scheduler.machines.delay_link(machine.number, other.number, delay_ns)
+            await self._sleep(lasts_s)
+
+    async def _break_connections(self, machine: Machine, _: float) -> None:
+        self._scheduler.tell(f"the connections of {machine} break")
+        for other in self._others(machine):
+            self._scheduler.machines.break_connections(machine.number, other.number)
+
+    async def _slow_disk(self, machine: Machine, seconds: float) -> None:
+        fsync_ms = self._random.choice((100, 500, 3000))
+        self._scheduler.tell(f"an fsync on {machine} takes {fsync_ms} ms, for {seconds:.1f} s")
+        self._scheduler.machines.slow_disk(machine.number, fsync_ms * 10**6, self._scheduler.after_ns(seconds))
+
+    async def _set_clock(self, machine: Machine, seconds: float) -> None:
+        by_s = self._random.randint(-3600, 3600)
+        self._scheduler.tell(f"the wall clock of {machine} is wrong by {by_s} s, for {seconds:.1f} s")
+        self._scheduler.machines.shift_wall_clock(machine.number, by_s * 10**9)
+        await self._sleep(seconds)
+        self._scheduler.machines.shift_wall_clock(machine.number, -by_s * 10**9)
+
+    async def _deploy(self, builds: Sequence[Main]) -> None:
+        rng, history = self._random, [self._machines[0].main, *builds]
+        for number, build in enumerate(builds):
+            await self._sleep(rng.uniform(0.2, 0.8) * self._left_s() / (len(builds) - number))
+            machines = [it for it in rng.sample(self._machines, len(self._machines)) if it.main is not build]
+            if history[number + 2 : number + 3] == [history[number]] and rng.random() < 0.5:
+                del machines[rng.randint(1, len(machines) or 1) :]  # it is rolled back half-way
+            for machine in machines:
+                await self._replace(machine, build)
+                await self._sleep(rng.uniform(0, 3))
+
+    async def _replace(self, machine: Machine, build: Main) -> None:
+        async with self._turns[machine]:
+            machine.main = build
+            if machine in self._away:
+                return
+            self.counts["deployment"] += 1
+            await machine.stop()
+            machine.start()
+        if not machine.is_client:
+            with contextlib.suppress(TimeoutError, ProcessLookupError):
+                await asyncio.wait_for(machine.call(id), _READY_S)
+
+    async def _come_and_go(self, machine: Machine) -> None:
+        while await self._sleep(self._random.uniform(1, 10 if machine in self._away else 30)):
+            async with self._turns[machine]:
+                self._away ^= {machine}
+                self.counts["leave" if machine in self._away else "join"] += 1
+                if machine in self._away:
+                    self._scheduler.tell(f"{machine} leaves the cluster")
+                    await machine.stop(leave=True)
+                else:
+                    if not self._is_member(machine):
+                        machine.wipe()
+                    machine.start()
+
+    def _is_member(self, machine: Machine) -> bool:
+        """It counts as one unless all founders run, and know otherwise."""
+        nodes = [it.node for it in self._machines if not it.is_client and it not in self._spares]
+        return any(it is None or any(peer.address == machine.address for peer in it.status().peers) for it in nodes)
+
+
+FAULTS: Final[dict[str, Callable[[BadDay, Machine, float], Awaitable[None]]]] = {
+    "crash": BadDay._crash,
+    "power loss": BadDay._lose_power,
+    "restart": BadDay._restart,
+    "pause": BadDay._pause,
+    "blocked loop": BadDay._block,
+    "partition": BadDay._partition,
+    "cut link": BadDay._cut_link,
+    "slow link": BadDay._slow_links,
+    "broken connection": BadDay._break_connections,
+    "slow disk": BadDay._slow_disk,
+    "clock": BadDay._set_clock,
+}

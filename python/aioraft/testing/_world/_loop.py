@@ -1,0 +1,169 @@
+"""`Loop`: the event loop of one simulated process. It never waits: the `Scheduler` gives it turns."""
+
+from __future__ import annotations
+
+import asyncio
+import collections
+import contextlib
+import contextvars
+import heapq
+import math
+import socket
+import sys
+from collections.abc import AsyncGenerator, Callable, Iterator
+from typing import Any, Final, NoReturn, Protocol
+
+from ..._errors import RaftError
+
+__all__ = ["NEVER", "Loop"]
+
+NEVER: Final = 1 << 62
+_CLOSE_ATTEMPTS: Final = 20
+
+
+class Surroundings(Protocol):
+    now_ns: int
+    numbers: Iterator[int]
+    readers: dict[int, tuple[Loop, asyncio.Handle]]
+
+    def fail(self, check: str, details: str, cause: BaseException | None = None) -> None: ...
+    def refuse(self, what: str) -> NoReturn: ...
+
+
+class _Future(asyncio.Future[Any]):
+    """Hashed by number, not by address. So sets of futures, as in `asyncio.wait`, have one order in every run."""
+
+    number: int
+
+    def __hash__(self) -> int:
+        return self.number
+
+
+class _Task(asyncio.Task[Any]):
+    def __init__(self, number: int, coroutine: Any, **options: Any) -> None:
+        self.number = number
+        super().__init__(coroutine, **options)
+
+    def __hash__(self) -> int:
+        return self.number
+
+
+class Loop(asyncio.BaseEventLoop):
+    def __init__(self, world: Surroundings, name: str, machine: int, pid: int) -> None:
+        self.blocked_until_ns = NEVER  # `set_debug` would schedule a call in a running loop
+        super().__init__()
+        self.set_debug(False)
+        self.name, self.machine, self.pid = name, machine, pid
+        self.ready: collections.deque[asyncio.Handle] = collections.deque()
+        self.blocked_until_ns = 0
+        self.signal_handlers: dict[int, asyncio.Handle] = {}
+        self._world = world
+        self._timers: list[tuple[int, int, asyncio.TimerHandle]] = []
+        self._unfinished: list[asyncio.Task[Any]] = []
+
+    def due_ns(self) -> int:
+        """Return when it needs its next turn."""
+        if self.ready:
+            return self.blocked_until_ns
+        timers = self._timers
+        while timers and timers[0][2].cancelled():
+            heapq.heappop(timers)
+        return max(timers[0][0], self.blocked_until_ns) if timers else NEVER
+
+    def take_turn(self) -> None:
+        ready, timers, world = self.ready, self._timers, self._world
+        while timers and timers[0][0] <= world.now_ns:
+            ready.append(heapq.heappop(timers)[2])
+        asyncio._set_running_loop(self)
+        sys.set_asyncgen_hooks(None, self._close_generator)
+        for _ in range(len(ready)):
+            if self.blocked_until_ns > world.now_ns:
+                return
+            if not (handle := ready.popleft()).cancelled():
+                handle._run()
+
+    def kill(self) -> None:
+        """Take no more turns. The tasks stay referenced, so that no `finally` of theirs runs while the world does."""
+        self.blocked_until_ns = NEVER
+        self._unfinished = list(asyncio.all_tasks(self))
+
+    def dispose(self) -> None:
+        """Free what a killed process has left, once its world is over."""
+        asyncio._set_running_loop(self)
+        while self._unfinished:
+            coroutine: Any = self._unfinished.pop().get_coro()
+            for _ in range(_CLOSE_ATTEMPTS):  # each `await` in a `finally` defeats one
+                with contextlib.suppress(Exception, BaseExceptionGroup, asyncio.CancelledError):
+                    coroutine.close()
+                    break
+        self.ready.clear()
+        self._timers.clear()
+        self.signal_handlers.clear()
+        self.close()
+
+    def _close_generator(self, generator: AsyncGenerator[Any, Any]) -> None:
+        self.call_soon(lambda: self.create_task(generator.aclose()))
+
+    # asyncio's methods
+
+    def time(self) -> float:
+        return self._world.now_ns / 1e9
+
+    def is_running(self) -> bool:
+        return self.blocked_until_ns != NEVER
+
+    def call_soon(self, callback: Callable[..., object], *args: Any, context: Any = None) -> asyncio.Handle:  # type: ignore[override]
+        self.ready.append(handle := asyncio.Handle(callback, args, self, context))
+        return handle
+
+    call_soon_threadsafe = call_soon  # type: ignore[assignment]
+
+    def call_at(  # type: ignore[override]
+        self, when: float, callback: Callable[..., object], *args: Any, context: contextvars.Context | None = None
+    ) -> asyncio.TimerHandle:
+        handle = asyncio.TimerHandle(when, callback, args, self, context)
+        heapq.heappush(self._timers, (math.ceil(max(0, min(when * 1e9, NEVER))), next(self._world.numbers), handle))
+        return handle
+
+    def create_future(self) -> asyncio.Future[Any]:
+        future = _Future(loop=self)
+        future.number = next(self._world.numbers)
+        return future
+
+    def create_task(self, coro: Any, **options: Any) -> asyncio.Task[Any]:
+        return _Task(next(self._world.numbers), coro, loop=self, **options)
+
+    def add_reader(self, fd: Any, callback: Callable[..., object], *args: Any) -> None:  # type: ignore[override]
+        if not isinstance(fd, int) or fd >= 0:
+            self._world.refuse("waits for a file or a socket")
+        self._world.readers[fd] = self, asyncio.Handle(callback, args, self)
+
+    def remove_reader(self, fd: Any) -> bool:
+        if (reader := self._world.readers.pop(fd, None)) is not None:
+            reader[1].cancel()
+        return reader is not None
+
+    def add_signal_handler(self, sig: int, callback: Callable[..., object], *args: Any) -> None:  # type: ignore[override]
+        self.signal_handlers[sig] = asyncio.Handle(callback, args, self)
+
+    def remove_signal_handler(self, sig: int) -> bool:
+        return self.signal_handlers.pop(sig, None) is not None
+
+    async def getaddrinfo(self, host: Any, port: Any, **_: Any) -> Any:
+        if not str(host).startswith("192.0.2."):
+            self._world.refuse(f"looks up {host!r} for a socket")
+        return [(socket.AF_INET, socket.SOCK_STREAM, 0, "", (host, port))]
+
+    def run_in_executor(self, *_: Any, **__: Any) -> NoReturn:
+        self._world.refuse("uses a thread")
+
+    async def subprocess_exec(self, *_: Any, **__: Any) -> NoReturn:
+        self._world.refuse("starts a program")
+
+    subprocess_shell = subprocess_exec
+
+    def call_exception_handler(self, context: dict[str, Any]) -> None:
+        """A call that fails unawaited is no mistake on a bad day. Any other unhandled exception is."""
+        error = context.get("exception")
+        if self.is_running() and error is not None and ("handle" in context or not isinstance(error, RaftError)):
+            self._world.fail("no exception goes unhandled", f"{self.name}: {context['message']}: {error!r}", error)

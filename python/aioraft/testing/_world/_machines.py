@@ -1,0 +1,287 @@
+"""`Machine` and `Process`."""
+
+from __future__ import annotations
+
+import asyncio
+import contextvars
+import dataclasses
+import inspect
+import os
+import random
+import shutil
+import signal
+import weakref
+from collections.abc import AsyncIterator, Awaitable, Callable
+from typing import Any, Final, TypeAlias, cast
+
+from ..._background._supervisor import takes_arguments
+from ..._cluster._node import Node
+from ..._errors import ApplyError, ConfigError, FatalError, RaftError, RemovedError, WrongLoopError
+from ._scheduler import Scheduler
+
+__all__ = ["Machine", "Main", "Process", "Site"]
+
+Main: TypeAlias = "Callable[[Process], Awaitable[object]] | Callable[[], Awaitable[object]]"
+
+_RESTART_S: Final = 1.0
+_GRACE_S: Final = 60.0
+"""From SIGTERM to SIGKILL."""
+
+
+@dataclasses.dataclass
+class Site:
+    """What the machines of one run share."""
+
+    scheduler: Scheduler
+    folder: str
+    workers: int
+    environment: dict[str, str]
+    restarts_after: tuple[type[BaseException], ...]
+    seeds: list[str] = dataclasses.field(default_factory=list[str])
+    processes: dict[int, Process] = dataclasses.field(default_factory=dict[int, "Process"])
+    """All that have started, by their ids."""
+    is_work_over: bool = False
+
+
+class Machine:
+    """A machine of a `World`. It has a disk, and room for one node. Its methods are for the script of `World.play`."""
+
+    def __init__(self, site: Site, main: Main, *, is_client: bool = False) -> None:
+        """Private: see `World.machines`."""
+        self._site, self._scheduler = site, site.scheduler
+        number, address = site.scheduler.machines.add()
+        self.number = number
+        """From 1 on. The nodes that found the cluster have these numbers as their ids."""
+        self.address = address
+        """Where its node listens."""
+        self.data_dir = os.path.join(site.folder, str(number))
+        """Its node's directory. Other files in it are real ones, and survive every crash."""
+        self.is_client = is_client
+        """Whether it is meant to run without a node."""
+        self.main = main
+        """The build that its next processes run."""
+        self.memory = 8 << 30
+        """The memory limit of each process, in bytes. A process uses 32 MiB and the size of its node's state."""
+        self.processes: list[Process] = []
+        """Those that run."""
+        self._is_on = False
+        self._paused_until_ns = 0
+        os.mkdir(self.data_dir)
+
+    def __repr__(self) -> str:
+        return f"machine {self.number}"
+
+    @property
+    def node(self) -> Node[Any] | None:
+        """The node that runs here. Use it through `call`, apart from `status` and `members`."""
+        return next((it.node for it in self.processes if it.node is not None), None)
+
+    async def call(self, function: Callable[[Node[Any]], object]) -> Any:
+        """Wait until a node runs here. Then call `function` with it, as `Process.call` does."""
+        while (process := next((it for it in self.processes if it.node is not None), None)) is None:  # noqa: ASYNC110
+            await asyncio.sleep(0.05)
+        return await process.call(function, process.node)
+
+    def start(self, main: Main | None = None) -> None:
+        """Start the processes that are missing, with another build if one is given."""
+        self.main, self._is_on = main or self.main, True
+        while len(self.processes) < self._site.workers:
+            self.processes.append(Process(self))
+
+    async def stop(self, *, leave: bool = False) -> None:
+        """Stop all processes. With `leave`, the node closes as by `aclose(leave=True)`."""
+        self._is_on = False
+        if leave and self.node is not None:
+            self.node._leaves = True
+        await asyncio.gather(*(it.stop() for it in self.processes))
+
+    def cut_power(self) -> None:
+        """End all processes without a word to the peers. The disk may lose what was not synced."""
+        self._scheduler.tell(f"{self} loses power")
+        self._is_on = False
+        for process in list(self.processes):
+            process._end(loses_power=True)
+
+    def wipe(self) -> None:
+        """Replace the disk by an empty one. The machine loses power if it runs."""
+        if self.processes:
+            self.cut_power()
+        self._scheduler.tell(f"{self} gets an empty disk")
+        shutil.rmtree(self.data_dir)
+        os.mkdir(self.data_dir)
+
+    def pause(self, seconds: float) -> None:
+        """Suspend everything on it, as when a virtual machine is moved. Its clocks go on."""
+        self._paused_until_ns = until_ns = max(self._paused_until_ns, self._scheduler.after_ns(seconds))
+        self._scheduler.tell(f"{self} is suspended for {seconds:.1f} s")
+        self._scheduler.machines.pause(self.number, until_ns)
+        for process in self.processes:
+            process._loop.blocked_until_ns = max(process._loop.blocked_until_ns, until_ns)
+
+    def _restart(self, *, is_removed: bool) -> None:
+        if self._is_on:
+            if is_removed:
+                self.wipe()
+            self.start()
+
+
+class Process:
+    """A process of a `World`, from its start to its end. `main` gets it, if that takes an argument."""
+
+    def __init__(self, machine: Machine) -> None:
+        """Private: see `Machine.start`."""
+        self._site, self._scheduler = site, scheduler = machine._site, machine._scheduler
+        self.machine = machine
+        """The machine on which it runs."""
+        self.pid = len(site.processes) + 1
+        """No other process of this run has this number."""
+        self.random = random.Random(scheduler.random.getrandbits(64))
+        """Its own random numbers, which the seed decides."""
+        self._loop = scheduler.new_loop(repr(self), machine.number)
+        self._loop.blocked_until_ns = machine._paused_until_ns
+        self._node: Callable[[], Node[Any] | None] = lambda: None
+        self._files: set[int] = set()
+        self._rounds = weakref.WeakKeyDictionary[_Rounds, None]()
+        self._is_stopping = False
+        self._ended = scheduler.director.create_future()
+        site.processes[self.pid] = self
+        scheduler.tell(f"{self} starts {getattr(machine.main, '__name__', 'its build')}")
+        self._task = self._loop.create_task(self._run(machine.main), context=contextvars.Context())
+        self._task.add_done_callback(lambda _: self._end())
+
+    def __repr__(self) -> str:
+        return f"process {self.pid} on {self.machine}"
+
+    @property
+    def seeds(self) -> list[str]:
+        """The addresses of the cluster's first nodes, also for `aioraft.connect`."""
+        return list(self._site.seeds)
+
+    @property
+    def settings(self) -> dict[str, Any]:
+        """The arguments that place a node here: `aioraft.Node(**process.settings, objects=...)`."""
+        return {
+            "name": f"machine-{self.machine.number}",
+            "seeds": self.seeds,
+            "bootstrap_expect": len(self.seeds),
+            "advertise": self.machine.address,
+            "data_dir": self.machine.data_dir,
+        }
+
+    @property
+    def node(self) -> Node[Any] | None:
+        """The node in this process, from the end of its start until it stops."""
+        node = self._node()
+        return None if node is None or node._is_starting or not node._running or node._running.stopped else node
+
+    def rounds(self, pause: float = 0.2) -> AsyncIterator[int]:
+        """Count from 1, with random pauses of this mean in seconds: `async for number in process.rounds():`.
+
+        Soon after the last fault, the next round never comes. So `check` finds the cluster at rest, and a round that
+        does not end fails the test.
+        """
+        rounds = _Rounds(self, pause)
+        self._rounds[rounds] = None
+        return rounds
+
+    async def call(self, function: Callable[..., object], *args: object) -> Any:
+        """Call a function in this process, and await its result there. Raises ProcessLookupError if that ends first."""
+
+        async def run() -> Any:
+            result = function(*args)
+            return await result if inspect.isawaitable(result) else result
+
+        task, done = self._loop.create_task(run()), asyncio.Event()
+        for ending in task, self._ended:
+            ending.add_done_callback(lambda _: done.set())
+        try:
+            await done.wait()
+        finally:
+            task.cancel()
+        if not task.done() or task.cancelled():
+            raise ProcessLookupError(f"{self} has ended during the call")
+        return task.result()
+
+    def block(self, seconds: float) -> None:
+        """Block its event loop, as a long computation does. Its node's own threads go on."""
+        self._loop.blocked_until_ns = max(self._loop.blocked_until_ns, self._scheduler.after_ns(seconds))
+        self._scheduler.tell(f"the event loop of {self} is blocked for {seconds:.1f} s")
+
+    def kill(self) -> None:
+        """End it as by SIGKILL."""
+        self._scheduler.tell(f"{self} is killed")
+        self._end()
+
+    async def stop(self) -> None:
+        """Call its loop's handler of SIGTERM, or else cancel `main`. Kill it if it has not ended after a minute."""
+        self._terminate()
+        if not (await asyncio.wait([self._ended], timeout=_GRACE_S))[0]:
+            self.kill()
+
+    def _terminate(self) -> None:
+        if not self._is_stopping and not self._ended.done():
+            self._is_stopping = True
+            self._scheduler.tell(f"{self} is asked to stop")
+            cancel = asyncio.Handle(self._task.cancel, (), self._loop)
+            self._loop.ready.append(self._loop.signal_handlers.get(signal.SIGTERM, cancel))
+
+    async def _run(self, main: Any) -> None:
+        try:
+            await (main() if takes_arguments(main, 0) else main(self))
+        except (Exception, BaseExceptionGroup, asyncio.CancelledError, SystemExit) as error:
+            self._judge(error)
+        else:
+            if not self._is_stopping:
+                advice = "let it wait, as with `await node.wait_stopped()`"
+                self._scheduler.fail("main runs until it is stopped", f"main has returned in {self}: {advice}")
+        if others := sorted(asyncio.all_tasks() - {self._task}, key=hash):  # as `asyncio.run` does
+            for task in others:
+                task.cancel()
+            await asyncio.wait(others)
+
+    def _judge(self, error: BaseException) -> None:
+        """A call that fails on a bad day may end a process, and a supervisor then starts the next."""
+        if self._ended.done() or (self._is_stopping and isinstance(error, asyncio.CancelledError | SystemExit)):
+            return
+        errors = _leaves(error)
+        for it in errors:
+            is_mistake = isinstance(it, ApplyError | ConfigError | FatalError | WrongLoopError)
+            if (is_mistake or not isinstance(it, RaftError)) and not isinstance(it, self._site.restarts_after):
+                return self._scheduler.fail("no process fails", f"{self} has raised {it!r}", it)
+        self._scheduler.tell(f"{self} ends with {type(errors[0]).__name__}")
+        is_removed = any(isinstance(it, RemovedError) for it in errors)
+
+        def restart_soon(_: object) -> None:
+            self._scheduler.director.call_later(_RESTART_S, lambda: self.machine._restart(is_removed=is_removed))
+
+        if not self._is_stopping:
+            self._ended.add_done_callback(restart_soon)
+
+    def _end(self, *, loses_power: bool = False) -> None:
+        if not self._ended.done():
+            self._ended.set_result(None)
+            self.machine.processes.remove(self)
+            self._scheduler.kill(self._loop, loses_power=loses_power)
+            while self._files:
+                os.close(self._files.pop())
+
+
+class _Rounds(AsyncIterator[int]):
+    def __init__(self, process: Process, pause_s: float) -> None:
+        self._process, self._pause_s, self._number = process, pause_s, 0
+        self.worker: asyncio.Task[Any] | None = None
+        """The task that is inside a round."""
+
+    async def __anext__(self) -> int:
+        self.worker = None
+        await asyncio.sleep(self._process.random.uniform(0, 2 * self._pause_s))
+        if self._process._site.is_work_over:
+            await asyncio.sleep(1e9)
+        self.worker, self._number = asyncio.current_task(), self._number + 1
+        return self._number
+
+
+def _leaves(error: BaseException) -> list[BaseException]:
+    if not isinstance(error, BaseExceptionGroup):
+        return [error]
+    return [leaf for it in cast("BaseExceptionGroup[BaseException]", error).exceptions for leaf in _leaves(it)]

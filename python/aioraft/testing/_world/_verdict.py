@@ -1,0 +1,112 @@
+"""What must hold after the last fault. None of these checks proposes anything: an entry could hide a stuck protocol."""
+
+from __future__ import annotations
+
+import asyncio
+import itertools
+from collections.abc import Callable, Iterator, Sequence
+from typing import Any, Final
+
+from ..._cluster._groups._copy import LocalGroup
+from ..._cluster._node import Node
+from ..._replica._compared_machine import digests_of
+from ..._replica._comparison import Digests
+from ..._replica._objects import Objects
+from ._machines import Machine, Process, Site
+
+__all__ = ["LIMIT_S", "ViolationError", "settle", "stop_all", "waiting_place"]
+
+LIMIT_S: Final = 120.0
+"""How long each step of the recovery may take."""
+
+_POLL_S: Final = 0.1
+_CALM_S: Final = 3.0
+"""How long the work goes on in a healthy cluster."""
+
+
+class ViolationError(Exception):
+    """Has the property that does not hold, and the details."""
+
+
+async def settle(site: Site, machines: Sequence[Machine]) -> None:
+    """Wait until all nodes run, all rounds of work have ended, and the copies of each log are equal."""
+    await _until("every node runs again", lambda: _missing_nodes(machines))
+    await asyncio.sleep(_CALM_S)
+    site.is_work_over = True
+    await _until("no call hangs", lambda: _unfinished_rounds(machines))
+    equal: set[str] = set()
+    await _until(
+        "the copies are equal", lambda: itertools.chain(_missing_nodes(machines), _differences(machines, equal))
+    )
+
+
+async def stop_all(machines: Sequence[Machine]) -> None:
+    for machine in machines:
+        machine._is_on = False
+    for process in _processes(machines):
+        process._terminate()
+    await _until(
+        "a process ends when it is asked to",
+        lambda: (f"{it} waits at{waiting_place(it._task)}" for it in _processes(machines)),
+    )
+
+
+def waiting_place(task: asyncio.Task[Any]) -> str:
+    place, awaited = "", [task.get_coro()]
+    while (frame := getattr(awaited[-1], "cr_frame", None)) is not None:
+        place += f"\n  {frame.f_code.co_filename}:{frame.f_lineno} in {frame.f_code.co_name}"
+        awaited.append(getattr(awaited[-1], "cr_await"))  # noqa: B009
+    return place
+
+
+async def _until(check: str, problems: Callable[[], Iterator[str]]) -> None:
+    for _ in range(round(LIMIT_S / _POLL_S)):
+        if next(problems(), None) is None:
+            return
+        await asyncio.sleep(_POLL_S)
+    raise ViolationError(check, f"After {LIMIT_S:g} s without a fault, {next(problems(), 'it has only just begun to')}")
+
+
+def _processes(machines: Sequence[Machine]) -> list[Process]:
+    return [process for machine in machines for process in machine.processes]
+
+
+def _missing_nodes(machines: Sequence[Machine]) -> Iterator[str]:
+    for machine in machines:
+        if machine._is_on and not machine.is_client:
+            if machine.node is None:
+                yield f"{machine} has no node" + "".join(waiting_place(it._task) for it in machine.processes[:1])
+            elif machine.node.status().leader is None:
+                yield f"the node on {machine} has no leader"
+
+
+def _unfinished_rounds(machines: Sequence[Machine]) -> Iterator[str]:
+    for process in _processes(machines):
+        for rounds in process._rounds:
+            if rounds.worker is not None and not rounds.worker.done():
+                yield f"a round of {process} waits at{waiting_place(rounds.worker)}"
+
+
+def _differences(machines: Sequence[Machine], equal: set[str]) -> Iterator[str]:
+    """`equal` collects the logs that were equal at some moment. Busy ones need not all be so at the same one."""
+    logs: dict[str, list[Node[Any] | LocalGroup[Any]]] = {}
+    for node in (it.node for it in machines if it.node is not None):
+        logs.setdefault("the cluster's log", []).append(node)
+        for group in node._groups:
+            if isinstance(group, LocalGroup) and group._core.stopped is None:
+                logs.setdefault(f"group {group.kind}/{group.name}", []).append(group)
+    for log, (first, *others) in logs.items():
+        for other in () if log in equal else others:
+            where = f"on node {first.id} and node {other.id}"
+            if first._core.applied != other._core.applied:
+                yield f"{log} is applied through {first._core.applied} and {other._core.applied} {where}"
+            ours, theirs = _digests(first), _digests(other)
+            for part in sorted(ours.keys() & theirs.keys()):
+                if ours[part][0] == theirs[part][0] and ours[part][1] != theirs[part][1]:
+                    yield f"{part} of {log} differs {where}"
+        equal.add(log)
+
+
+def _digests(copy: Node[Any] | LocalGroup[Any]) -> Digests:
+    state = copy._state_machine
+    return state.digests_for_check()[0] if isinstance(state, Objects) else digests_of(state, None)

@@ -1,0 +1,232 @@
+"""`World`."""
+
+from __future__ import annotations
+
+import asyncio
+import contextlib
+import dataclasses
+import functools
+import inspect
+import os
+import tempfile
+from collections.abc import Awaitable, Callable, Collection, Mapping, Sequence
+from typing import Any, Final
+
+from ..._background._supervisor import takes_arguments
+from ..._cluster._node import Node
+from ..._errors import RemovedError, describe_type
+from ..._runtime import runtime
+from .._simulation import SimulationError, simulation_lock
+from ._borders import simulated
+from ._faults import FAULTS, BadDay, cut_off
+from ._machines import Machine, Main, Site
+from ._scheduler import Scheduler
+from ._verdict import LIMIT_S, ViolationError, settle, stop_all, waiting_place
+
+__all__ = ["World", "WorldReport"]
+
+_STORY_LINES: Final = 25
+_COUNT_MAX: Final = 64
+_TRANSCRIPT_VARIABLE: Final = "RAFT_WORLD_TRANSCRIPT"
+"""Names a file for every packet and entry of a run. Two such files show where two runs of one seed part."""
+
+
+@dataclasses.dataclass(frozen=True)
+class WorldReport:
+    """The figures of a run in which every check held."""
+
+    seed: int
+    """The seed of the run."""
+    seconds: float
+    """Virtual seconds, with the time to recover and to stop."""
+    took: float
+    """Real seconds."""
+    applied: int
+    """Commands that the nodes have applied, each on every node."""
+    leaders: int
+    """Elected leaders of the cluster's own log."""
+    restored: int
+    """Snapshots that were restored."""
+    faults: Mapping[str, int]
+    """How often each kind of fault began."""
+    story: Sequence[str] = dataclasses.field(repr=False)
+    """The faults, starts and ends, with their times."""
+    digest: str
+    """A digest of all packets and entries, with their times. One seed gives one digest."""
+
+
+class World:
+    """An application in several processes, with real nodes, but virtual clocks, disks and network (docs/testing.md).
+
+    ```python
+    World(1, processes=3, main=shop).run(seconds=600, deploy=[shop_v2, shop], check=no_double_sale)
+    ```
+
+    - `main`: a coroutine function that makes its objects, starts its node, and works until it is cancelled. It may take
+      its `Process`. If a call's error ends it, such as a timeout, it is started again. Other exceptions fail the test.
+    - `processes`: how many machines found the cluster. Each runs `main`.
+    - `workers`: how many processes run on each machine. They share a node through `Node.from_env`.
+    - `clients`: further machines, without a node. There, `Node.from_env` only connects.
+    - `spares`: further machines, which join and leave during `run`.
+    - `environment`: variables for `Node.from_env`, besides those that place its node.
+    - `restarts_after`: further exceptions after which a process is started again.
+    """
+
+    def __init__(
+        self,
+        seed: int,
+        *,
+        main: Main,
+        processes: int = 3,
+        workers: int = 1,
+        clients: int = 0,
+        spares: int = 0,
+        environment: Mapping[str, str] | None = None,
+        restarts_after: Collection[type[BaseException]] = (),
+    ) -> None:
+        """Nothing runs before `run` or `play`, each of which begins with empty disks."""
+        if not 0 <= seed < 1 << 64:
+            raise ValueError(f"a seed of {seed}: it must be between 0 and 2**64 - 1")
+        counts = ("processes", processes, 1), ("workers", workers, 1), ("clients", clients, 0), ("spares", spares, 0)
+        for name, count, least in counts:
+            if type(count) is not int or not least <= count <= _COUNT_MAX:
+                raise ValueError(f"{name} = {count!r}: it must be a whole number from {least} to {_COUNT_MAX}")
+        _check_function("main", main, "its Process")
+        self.seed = seed
+        """The seed, which decides what happens."""
+        self.machines: list[Machine] = []
+        """During a run: the founders, then the clients, then the spares."""
+        self._main, self._workers, self._environment = main, workers, dict(environment or {})
+        self._founders, self._clients, self._spares = processes, clients, spares
+        self._restarts_after = (RemovedError, *restarts_after)
+        self._repeat_command = f"World({seed}, ...)"
+        self._faults: Mapping[str, int] = {}
+
+    def run(
+        self,
+        *,
+        seconds: float = 60.0,
+        deploy: Sequence[Main] = (),
+        check: Callable[[Node[Any]], object] | Callable[[], object] | None = None,
+        faults: Collection[str] | None = None,
+    ) -> WorldReport:
+        """Cause faults for this many virtual seconds, let the cluster recover, and check it. Raises `SimulationError`.
+
+        - `deploy`: builds that replace `main` meanwhile, in this order, on one machine after the other. One that is
+          followed by its predecessor may be rolled back half-way.
+        - `check`: a function or coroutine function with assertions, called at the end. If it takes an argument, it is
+          called with each `Node`, in that one's process.
+        - `faults`: the kinds from which the seed chooses; by default all.
+        """
+        __tracebackhide__ = True
+        if not 0 < seconds < 1e8:
+            raise ValueError(f"seconds = {seconds}: it must be a positive number below 1e8")
+        if faults is not None and not set(faults) <= FAULTS.keys():
+            raise ValueError(f"faults = {faults!r}: it must list some of {', '.join(map(repr, FAULTS))}")
+        for build in deploy:
+            _check_function("a build in deploy", build, "its Process")
+        if check is not None:
+            _check_function("check", check, "a Node")
+
+        async def script() -> None:
+            day = BadDay(self._site.scheduler, self.machines, self.machines[self._founders + self._clients :])
+            self._faults = day.counts
+            await day.run(seconds, FAULTS if faults is None else faults, deploy)
+            await self.settle()
+            if check is not None:
+                await self._check(check)
+
+        return self._play(script, 1e9 - 1, deploy)
+
+    def play(self, script: Callable[[], Awaitable[object]], *, timeout: float = 3600.0) -> WorldReport:
+        """Run a coroutine function that causes the faults itself, through `machines`. Raises `SimulationError`.
+
+        It has a machine of its own, on which it may use `aioraft.connect`, and `timeout` virtual seconds.
+        """
+        __tracebackhide__ = True
+        return self._play(script, timeout, ())
+
+    def isolate(self, *machines: Machine) -> contextlib.AbstractContextManager[None]:
+        """For a script: cut these machines off from the others, inside a `with`."""
+        return cut_off(self._site.scheduler, machines, [it for it in self.machines if it not in machines])
+
+    async def settle(self) -> None:
+        """For a script: wait until the nodes run, `Process.rounds` have ended, and all copies are equal."""
+        await settle(self._site, self.machines)
+
+    @property
+    def _site(self) -> Site:
+        if not self.machines:
+            raise RuntimeError("this world does not run: call this in the script of play()")
+        return self.machines[0]._site
+
+    async def _check(self, check: Any) -> None:
+        async def run() -> None:
+            if not takes_arguments(check, 0):
+                for machine in [it for it in self.machines if it.node is not None]:
+                    await machine.call(check)
+            elif inspect.isawaitable(result := check()):
+                await result
+
+        await _within(getattr(check, "__name__", "check"), run, 5 * LIMIT_S)
+
+    async def _direct(self, script: Callable[[], Awaitable[object]], timeout: float) -> None:
+        for machine in self.machines[: self._founders + self._clients]:
+            machine.start()
+        try:
+            await _within(getattr(script, "__name__", "script"), script, timeout)
+            await stop_all(self.machines)
+        except ViolationError as violation:
+            self._site.scheduler.fail(violation.args[0], violation.args[1], violation.__cause__)
+
+    def _play(self, script: Callable[[], Awaitable[object]], timeout: float, builds: Sequence[Main]) -> WorldReport:
+        __tracebackhide__ = True
+        if asyncio._get_running_loop() is not None:  # pyright: ignore[reportUnnecessaryComparison]
+            raise RuntimeError("a world has its own event loops: run it in a plain function, not in an `async def`")
+        began, self._faults = runtime.monotonic(), {}
+        with simulation_lock, tempfile.TemporaryDirectory() as folder, contextlib.ExitStack() as stack:
+            scheduler = Scheduler(self.seed, record=_TRANSCRIPT_VARIABLE in os.environ)
+            stack.callback(self._close, scheduler)
+            site = Site(scheduler, os.path.realpath(folder), self._workers, self._environment, self._restarts_after)
+            roles = [False] * self._founders + [True] * self._clients + [False] * self._spares
+            self.machines = [Machine(site, self._main, is_client=is_client) for is_client in roles]
+            site.seeds = [it.address for it in self.machines[: self._founders]]
+            with simulated(site, self.seed, self._main, *builds):
+                scheduler.run(directing := scheduler.director.create_task(self._direct(script, timeout)))
+                failure, story, seconds = scheduler.failure, list(scheduler.story), scheduler.now_ns / 1e9
+                trace, applied, leaders, restored = scheduler.machines.summary()
+                if failure is None:
+                    directing.result()
+        if failure is not None:
+            told = "\n".join(story[-_STORY_LINES:])
+            raise SimulationError(
+                failure.check,
+                seed=self.seed,
+                entry=None,
+                details=f"{failure.details}\nWhat happened before, in virtual time:\n{told}",
+                again=self._repeat_command,
+                tell=functools.partial(list, story if len(story) > _STORY_LINES else ()),
+            ) from failure.cause
+        took = runtime.monotonic() - began
+        return WorldReport(self.seed, seconds, took, applied, leaders, restored, self._faults, story, f"{trace:016x}")
+
+    def _close(self, scheduler: Scheduler) -> None:
+        self.machines = []
+        if transcript := scheduler.machines.close():
+            with open(os.environ[_TRANSCRIPT_VARIABLE], "w", encoding="utf-8") as file:
+                file.writelines(f"{line}\n" for line in transcript)
+
+
+async def _within(name: str, function: Callable[[], Any], seconds: float) -> None:
+    task: asyncio.Task[object] = asyncio.create_task(function())
+    if not (await asyncio.wait([task], timeout=seconds))[0]:
+        raise ViolationError("no call hangs", f"After {seconds:g} s, {name} waits at{waiting_place(task)}")
+    if isinstance(error := task.exception(), ViolationError):
+        raise error
+    if error is not None:
+        raise ViolationError(name, f"{type(error).__name__}: {error}") from error
+
+
+def _check_function(name: str, function: object, argument: str) -> None:
+    if not takes_arguments(function, 0) and not takes_arguments(function, 1):
+        raise TypeError(f"{name} = {describe_type(function)}: it must be a function that takes {argument}, or nothing")

@@ -1,0 +1,129 @@
+//! The clients of real applications. Each is a remote, with connections of its own.
+
+use std::sync::Arc;
+
+use tracing::dispatcher::DefaultGuard;
+
+use super::{Host, HostedEvent, Owner};
+use crate::client::initial_status;
+use crate::clock::{Time, MS};
+use crate::driver::client::ClientOptions;
+use crate::messages::NetworkEvent;
+use crate::network::{ConnectionId, MachineId};
+use crate::port::{Completion, Fatal, Port, Wake};
+use crate::remote_round::{RemoteEvent, RunningClient};
+use crate::remotes::Remote;
+use crate::world::{ScheduledEvent, World};
+
+/// What a remote has while it runs for a real application.
+pub(crate) struct HostedClient {
+    owner: Owner,
+    port: Port,
+    /// For the client of a group: the port of the node or client that has opened it.
+    home: Option<Port>,
+    options: ClientOptions,
+}
+
+impl HostedClient {
+    /// Takes the application's calls. Until the result is dropped, the application gets what is logged.
+    pub fn begin_round(&self, running: &mut RunningClient) -> DefaultGuard {
+        self.port.inbox.take(&mut running.inbox);
+        running.unapplied_bytes = self.port.completions.unapplied_bytes();
+        if let Some(home) = &self.home {
+            running.client.learn_addresses(|| home.status.lock());
+        }
+        tracing::dispatcher::set_default(&self.options.dispatch)
+    }
+
+    /// Passes the status and all completions to the application.
+    pub fn deliver(&self, running: &mut RunningClient) {
+        running.client.update_status(|| self.port.status.lock());
+        self.port.completions.push(running.client.completions());
+    }
+}
+
+impl Host {
+    /// As `driver::client::spawn`. A client with a `home` ends with that.
+    pub fn start_client(
+        &mut self,
+        owner: Owner,
+        options: ClientOptions,
+        home: Option<Port>,
+        application: Box<dyn Wake>,
+    ) -> Port {
+        let (remote, settings) = (self.0.callers.remotes.all.len(), options.settings());
+        let port = self.0.new_port(0, initial_status(), (HostedEvent::ClientCalled, remote), application);
+        self.0.callers.remotes.all.push(Remote::hosted(HostedClient { owner, port: port.clone(), home, options }));
+        self.0.start_client(remote, settings);
+        port
+    }
+}
+
+impl World {
+    /// The machine of a real application's client. Other remotes have none.
+    pub(crate) fn machine_of_remote(&self, remote: usize) -> Option<MachineId> {
+        Some(self.callers.remotes.all[remote].hosted.as_ref()?.owner.machine)
+    }
+
+    fn clients_where(&self, predicate: impl Fn(&HostedClient) -> bool) -> Vec<usize> {
+        let all = &self.callers.remotes.all;
+        (0..all.len()).filter(|remote| all[*remote].hosted.as_ref().is_some_and(&predicate)).collect()
+    }
+
+    fn remove_client(&mut self, remote: usize) -> Option<HostedClient> {
+        std::mem::take(&mut self.callers.remotes.all[remote]).hosted
+    }
+
+    pub(crate) fn end_hosted_client(&mut self, remote: usize, fatal: Option<Fatal>) {
+        if let Some(client) = self.remove_client(remote) {
+            self.stop_port(&client.port, fatal);
+        }
+    }
+
+    /// Sends the last completion of a node or client, after those of the clients that would share its thread.
+    pub(super) fn stop_port(&mut self, port: &Port, fatal: Option<Fatal>) {
+        for remote in
+            self.clients_where(|it| it.home.as_ref().is_some_and(|home| Arc::ptr_eq(&home.inbox, &port.inbox)))
+        {
+            let reason = "this client shares the thread of a node or client that has stopped";
+            self.end_hosted_client(remote, Some(Fatal::new(reason.to_owned())));
+            self.send_to_hosts(remote);
+        }
+        port.completions.push(&mut vec![Completion::Stopped { fatal }]);
+    }
+
+    /// Ends the clients of a process that is gone. A node on its machine sees that it has exited (rule L3).
+    pub(super) fn kill_clients(&mut self, owner: Owner, silently: bool) {
+        for remote in self.clients_where(|it| it.owner == owner) {
+            let connections = self.wires_where(|wire| wire.remote == remote);
+            if silently {
+                connections.iter().for_each(|connection| self.silence_wire(*connection));
+            }
+            let is_marked = self.remove_client(remote).is_some_and(|it| it.options.dialling.sends_process_mark);
+            for connection in connections.into_iter().filter(|_| !silently) {
+                let Some(wire) = self.callers.remotes.wires.remove(&connection) else { continue };
+                let exit = (is_marked && wire.host.machine == owner.machine)
+                    .then_some(NetworkEvent::ClientExited { connection });
+                for event in [NetworkEvent::ClientDisconnected { connection }].into_iter().chain(exit) {
+                    self.schedule(
+                        wire.arrivals.0.max(self.now + MS),
+                        ScheduledEvent::Arrival(wire.host, Box::new(event)),
+                    );
+                }
+            }
+        }
+    }
+
+    /// A connection carries nothing any more, until its pings time out (`driver::client::connection`).
+    pub(crate) fn silence_wire(&mut self, connection: ConnectionId) {
+        let remotes = &mut self.callers.remotes;
+        let Some(remote) = remotes.wires.get(&connection).map(|wire| wire.remote) else { return };
+        remotes.broken.insert(connection);
+        let timeout =
+            remotes.all[remote].hosted.as_ref().map_or(0, |it| it.options.dialling.silence_timeout.as_nanos());
+        self.schedule(
+            self.now + timeout as Time,
+            ScheduledEvent::Remote(remote, Box::new(RemoteEvent::Closed(connection))),
+        );
+    }
+}

@@ -1,0 +1,217 @@
+//! The nodes of real applications.
+
+use std::path::Path;
+use std::sync::Arc;
+
+use prost::Message as _;
+
+use super::keepalives::{Keepalives, SimulatedTransport};
+use super::loopback::Injected;
+use super::{address, Host, HostedEvent, Owner};
+use crate::disk::Disk;
+use crate::driver::start::{resume, Resumed, StartError};
+use crate::driver::NodeOptions;
+use crate::engine::{GroupId, FIRST_GROUP};
+use crate::event::StopReason;
+use crate::machine::{Process, StorageImage};
+use crate::messages::client::Reply;
+use crate::network::{MachineId, ProcessId};
+use crate::node::identity::{self, NodeRecord, StartNonces};
+use crate::node::ports::{GroupPorts, PortService};
+use crate::node::{Node, Output, Replica, APPLY_BATCH_BYTES};
+use crate::port::{Completion, Exclusion, Fatal, Port, Status, Wake};
+use crate::trace::hash_of;
+use crate::world::World;
+
+/// This empty file in the real data directory stands for the log on the simulated disk. So an application that moves
+/// or deletes its node's files finds an empty disk.
+const LOG_FILE: &str = "log";
+
+/// What a process has if its application is a real one.
+pub struct HostedNode {
+    pub ports: GroupPorts,
+    pub dispatch: tracing::Dispatch,
+    pub(super) owner: Owner,
+    pub(super) keepalives: Keepalives,
+    pub(super) injected: Option<Injected>,
+    _work_mark: Arc<dyn Send + Sync>,
+}
+
+impl Process {
+    /// Calls `serve` if the application is a real one.
+    pub(crate) fn serve_ports<T>(&mut self, serve: impl FnOnce(PortService<'_>) -> T) -> Option<T> {
+        let hosted = self.hosted.as_mut()?;
+        let network = &SimulatedTransport(self.network.routes(), &hosted.keepalives);
+        Some(serve(PortService { ports: &mut hosted.ports, node: &mut self.node, network }))
+    }
+}
+
+impl Host {
+    /// As `driver::spawn`.
+    pub fn start_node(&mut self, owner: Owner, options: &NodeOptions, application: Box<dyn Wake>) -> Port {
+        let _logging = tracing::dispatcher::set_default(&options.dispatch);
+        let owner = Owner { machine: self.place_on_loopback(options).unwrap_or(owner.machine), ..owner };
+        let applied = options.durable_applied.map_or(0, |(index, _)| index);
+        let status = Status { id: options.id, role: "forming", ..Status::default() };
+        let port = self.0.new_port(applied, status, (HostedEvent::NodeCalled, owner.machine), application);
+        let fatal = match self.0.take_disk(owner.machine, options) {
+            Err(reason) => Fatal { is_misconfigured: true, ..Fatal::new(reason) },
+            Ok(()) => match self.0.start_hosted(owner, options, &port) {
+                Ok(()) => return port,
+                Err(error) => Fatal { is_misconfigured: error.is_misconfiguration(), ..Fatal::new(error.to_string()) },
+            },
+        };
+        port.completions.push(&mut vec![Completion::Stopped { fatal: Some(fatal) }]);
+        port
+    }
+
+    /// As `driver::inspect::stored_node_record`.
+    pub fn node_record(&self, machine: usize, dir: &Path) -> Option<NodeRecord> {
+        let machine = match &self.0.hosting.as_ref()?.loopback {
+            Some(loopback) => *loopback.machines.get(dir)?,
+            None => machine,
+        };
+        match &self.0.machines[machine].storage.disk {
+            Disk::Batches(disk) if dir.join(LOG_FILE).exists() => {
+                NodeRecord::read(&disk.node_record(identity::KEY)?).ok()
+            }
+            _ => None,
+        }
+    }
+}
+
+impl World {
+    fn take_disk(&mut self, machine: MachineId, options: &NodeOptions) -> Result<(), String> {
+        if self.machines[machine].process.is_some() {
+            return Err("a node runs on this simulated machine already: use Node.from_env, or aioraft.connect".into());
+        }
+        if options.members.len() > 1 && options.advertise != Some(self.address(machine)) {
+            return Err(format!(
+                "this simulated machine is {}: use Node(**process.settings), or Node.from_env",
+                address(machine)
+            ));
+        }
+        if options.data_dir.as_ref().is_some_and(|dir| dir.join(LOG_FILE).exists()) {
+            return Ok(());
+        }
+        self.machines[machine].storage.restore_image(StorageImage::default());
+        let Some(dir) = &options.data_dir else { return Ok(()) };
+        std::fs::create_dir_all(dir)
+            .and_then(|()| std::fs::write(dir.join(LOG_FILE), b""))
+            .map_err(|error| format!("{} cannot be used: {error}", dir.display()))
+    }
+
+    fn start_hosted(&mut self, owner: Owner, options: &NodeOptions, port: &Port) -> Result<(), StartError> {
+        let machine = &mut self.machines[owner.machine];
+        (machine.node, machine.faults.is_off) = (options.id, false);
+        machine.start_count += 1;
+        let pid = ProcessId { machine: owner.machine, start_number: machine.start_count };
+        let mut opened = machine.storage.disk.open()?;
+        opened.snapshots = machine.storage.snapshots.clone();
+        let reader = Arc::clone(&opened.reader);
+        let identity = options.joins.as_ref().and_then(|joins| joins.identity).unwrap_or_else(|| self.rng.u128(..));
+        let nonces = StartNonces { identity, nonce: self.rng.u64(..), seed: self.rng.u64(..) };
+        let Resumed { engine, groups, writer, members, .. } = resume(options, opened, &nonces)?;
+
+        let (work_mark, marks) = (Arc::new(()) as Arc<dyn Send + Sync>, &mut self.hosting().work_marks);
+        marks.retain(|(_, mark)| mark.strong_count() > 0);
+        if marks.iter().any(|(earlier, _)| earlier.machine == owner.machine) {
+            let record = &mut members.borrow_mut().record;
+            record.lingering_boot = record.lingering_boot.max(record.boot - 1);
+        }
+        marks.push((owner, port.work_mark.get_or_init(|| Arc::downgrade(&work_mark)).clone()));
+
+        let replica = Replica::new(engine, port.results.clone(), APPLY_BATCH_BYTES);
+        let mut node =
+            Node::new(options.node_settings(), replica, port.cursor.clone(), groups, members, self.moment(pid.machine));
+        node.handle_disk_usage(0, u64::MAX);
+        let mut process = Process::new(pid, options, node, (writer, reader), port.cursor.clone(), port.results.clone());
+        let mut ports = GroupPorts::new(port.clone());
+        ports.deliver(FIRST_GROUP, Completion::Listening { address: self.hosting().address(pid.machine) });
+        let (dispatch, keepalives) = (options.dispatch.clone(), Keepalives::default());
+        process.hosted = Some(HostedNode {
+            ports,
+            dispatch,
+            owner,
+            keepalives,
+            injected: Injected::of(options),
+            _work_mark: work_mark,
+        });
+        process.serve_ports(|mut service| service.publish_status());
+        // The simulated transport takes its intervals from the plan.
+        self.plan.tuning = options.tuning.clone();
+        self.figures.starts += 1;
+        self.dial_peers(&mut process);
+        self.machines[pid.machine].process = Some(Box::new(process));
+        self.wake_soon(pid.machine);
+        Ok(())
+    }
+
+    /// Carries out an output that concerns a real application, and returns any other.
+    pub(crate) fn carry_out_hosted(&mut self, process: &mut Process, output: Output) -> Option<Output> {
+        let Some(HostedNode { ports, .. }) = &mut process.hosted else { return Some(output) };
+        let machine = process.pid.machine;
+        match output {
+            Output::Deliver(group, completion) => {
+                match &completion {
+                    Completion::Leadership(leadership) if group == FIRST_GROUP => {
+                        self.report_leader(machine, process.id, leadership)
+                    }
+                    other => self.trace_entries(machine, group, other),
+                }
+                ports.deliver(group, completion);
+            }
+            Output::Capture { group, marker } => {
+                ports.deliver(group, Completion::Capture(self.begin_capture(process.pid, group, &marker)))
+            }
+            Output::Restore(name) => {
+                let file = self.machines[machine].storage.snapshots.open(&name).expect("the log names it");
+                self.figures.restored += 1;
+                ports.deliver(name.group, Completion::Restore { file });
+            }
+            Output::CloseGroup { group, reason } => ports.close(group, reason),
+            Output::MembersChanged => ports.outdate_status(),
+            Output::AnswerTool(caller, answer) => self.answer_request(machine, caller.number, answer),
+            Output::RefuseClient { connection, .. } => self.close_wire(connection, true),
+            Output::AnswerStatus { group, connection, call } => {
+                let status = process.serve_ports(|mut service| service.status_for_clients(group))?;
+                let (index, answer) = (status.application_applied, &status.encode_to_vec());
+                self.send_reply(connection, Reply::Answered { call, index, answer });
+            }
+            other => return Some(other),
+        }
+        None
+    }
+
+    fn trace_entries(&mut self, machine: MachineId, group: GroupId, completion: &Completion) {
+        let Completion::Apply { entries, .. } = completion else { return };
+        self.figures.applied += entries.len() as u64;
+        for entry in entries {
+            let payload = entry.command.payload();
+            self.trace.note(self.now, &[70, group, entry.index, hash_of(payload)], || {
+                format!("machine {machine} gets entry {} of group {group}: {}", entry.index, payload.escape_ascii())
+            });
+        }
+    }
+
+    /// Informs the application and the peers of a node that has ended, unless its process has crashed.
+    pub(crate) fn end_hosted(&mut self, process: Process, why: &StopReason) {
+        let Some(mut hosted) = process.hosted else { return };
+        let excluded = |why: Exclusion| Fatal { exclusion: Some(why), ..Fatal::new(why.to_string()) };
+        let fatal = match why {
+            StopReason::Crashed => return,
+            StopReason::Closed => None,
+            StopReason::Removed(_) => Some(excluded(Exclusion::Removed)),
+            StopReason::Superseded(_) => Some(excluded(Exclusion::Superseded)),
+            other => Some(Fatal::new(format!("this node cannot continue: {other:?}"))),
+        };
+        let is_clean = fatal.as_ref().is_none_or(|fatal| fatal.exclusion.is_some());
+        for other in self.machines.iter_mut().filter_map(|machine| machine.process.as_mut()) {
+            if let Some(peer) = other.network.peers.get_mut(&process.id).filter(|peer| peer.route().is_some()) {
+                peer.has_said_goodbye = is_clean && !self.network.is_blocked(process.pid.machine, other.pid.machine);
+            }
+        }
+        hosted.ports.close_all(fatal.as_ref());
+        self.stop_port(hosted.ports.first(), fatal);
+    }
+}

@@ -1,0 +1,44 @@
+# mypy: ignore-errors
+"""The bank of `make chaos`, in a group whose copies move: its transactions are strictly serializable."""
+
+import asyncio
+import itertools
+
+import bank_bugs
+from aioraft.testing import World
+from bank_callers import Teller, make_bank
+from bank_notes import check_notes
+
+from . import config_of, despite_faults, node_or_client
+
+BUGS = {name: (patch, "is_serializable") for name, patch in bank_bugs.BUGS.items()}
+
+
+def run(seed):
+    notes, tellers = [], {}
+
+    async def bank(process):
+        names = (f"{process.pid}.{number}" for number in itertools.count())
+        home = node_or_client(process, config_of(seed, absence_timeout=3))
+        banks = home.groups("banks", make_bank, **({} if process.machine.is_client else {"replicas": 3}))
+
+        async def teller():
+            return Teller(await banks.open("bank"), process.random, names.__next__, notes.append)
+
+        async def repeat(step, pause):
+            async for _ in process.rounds(pause):
+                with despite_faults():
+                    await step(await teller())
+
+        tellers[home] = teller
+        async with home, asyncio.TaskGroup() as tasks:
+            for step, pause in (Teller.serve, 0.4), (Teller.deliver_mail, 1), (Teller.write_under_lock, 3):
+                tasks.create_task(repeat(step, pause))
+
+    async def is_serializable(node):
+        await (await tellers[node]()).close()
+        counts, problems = check_notes(notes, 0)
+        assert not problems, problems[0]
+        assert counts["transactions"]
+
+    return World(seed, processes=4, clients=1, main=bank).run(seconds=30, check=is_serializable)

@@ -1,0 +1,38 @@
+# mypy: ignore-errors
+"""The scenarios, with fixed seeds. `make sim-python` runs new ones."""
+
+import logging
+import os
+import subprocess
+import sys
+
+import pytest
+
+import run_scenarios
+from scenarios import scenarios
+
+SCENARIOS = scenarios()
+
+
+@pytest.fixture(autouse=True)
+def all_is_logged(caplog):
+    caplog.set_level(logging.INFO)
+
+
+@pytest.mark.parametrize("name", SCENARIOS)
+def test_a_scenario_passes(name):
+    assert SCENARIOS[name].run(1).applied > 50
+
+
+@pytest.mark.parametrize(
+    "name", [pytest.param(it, marks=[] if it == "releases" else pytest.mark.nightly) for it in SCENARIOS]
+)
+def test_a_seed_gives_one_trace_with_other_string_hashes_and_log_levels(name):
+    environment = os.environ | {"PYTHONHASHSEED": "2" if os.environ.get("PYTHONHASHSEED") == "1" else "1"}
+    command = [sys.executable, run_scenarios.__file__, name, "--seed", "2"]
+    assert subprocess.check_output(command, env=environment, text=True) == f"{name} {SCENARIOS[name].run(2).digest}\n"
+
+
+def test_a_planted_bug_is_found():
+    """`make sim-mutants` tries all."""
+    assert run_scenarios.find_bug(SCENARIOS["takeover"], "keys-not-restored")

@@ -1,0 +1,206 @@
+# mypy: ignore-errors
+"""`aioraft.testing.World`, and the fixture `raft_world`."""
+
+import asyncio
+import contextlib
+import datetime
+import os
+import random
+import re
+import secrets
+import shlex
+import signal
+import socket
+import threading
+import time
+import uuid
+
+import pytest
+
+import aioraft
+from aioraft.objects import Counter, Dict
+from aioraft.testing import SimulationError, World
+
+
+async def idle():
+    async with aioraft.Node.from_env(objects={"hits": Counter()}) as node:
+        await node.wait_stopped()
+
+
+def test_the_seed_decides_what_the_application_reads_and_the_real_world_comes_back():
+    def run(seed):
+        seen = []
+
+        async def main():
+            tasks = [asyncio.create_task(asyncio.sleep(1, it)) for it in range(20)]
+            order = [it.result() for it in (await asyncio.wait(tasks))[0]]
+            seen.append(
+                (order, random.random(), uuid.uuid4(), secrets.token_hex(), time.time(), datetime.datetime.now())
+            )
+            await idle()
+
+        return World(seed, main=main).run(seconds=3).digest, seen
+
+    real = time.time, os.urandom, threading.Thread.start, random.getstate()
+    first = run(1)
+    assert first == run(1)
+    assert first[0] != run(2)[0]
+    assert real == (time.time, os.urandom, threading.Thread.start, random.getstate())
+
+
+def test_a_failure_tells_its_story_and_its_command_repeats_it(pytester):
+    pytester.makepyfile(
+        """
+        import aioraft
+
+        async def shop():
+            async with aioraft.Node.from_env() as node:
+                await node.wait_stopped()
+
+        def has_never_restarted(node):
+            assert node.status().boot == 1
+
+        def test_shop(raft_world):
+            raft_world(processes=3, main=shop).run(seconds=30, faults=["crash"], check=has_never_restarted)
+        """
+    )
+
+    def run(*arguments):
+        result = pytester.runpytest_inprocess("-p", "no:asyncio", *arguments)
+        result.assert_outcomes(failed=1)
+        return re.search(
+            r"(?s)with seed 7 .*?has_never_restarted.*?is killed.*?again: pytest (.*?)\n", str(result.stdout)
+        )
+
+    first = run("--raft-seed", "7")
+    assert run(*shlex.split(first[1]))[0] == first[0]
+
+
+@pytest.mark.parametrize(
+    ("word", "leave"),
+    [
+        ("socket", socket.socket),
+        ("socket", lambda: asyncio.start_server(print, "127.0.0.1", 0)),
+        ("thread", lambda: threading.Thread(target=int).start()),
+        ("thread", lambda: asyncio.to_thread(int)),
+        ("program", lambda: asyncio.create_subprocess_exec("true")),
+        ("time.sleep", lambda: time.sleep(0)),
+    ],
+)
+def test_code_that_leaves_the_simulation_fails_even_if_it_catches_the_error(word, leave):
+    async def main():
+        with contextlib.suppress(Exception):
+            await leave()
+        await idle()
+
+    with pytest.raises(SimulationError, match=f"inside the simulation\nprocess 1 on machine 1 .*{word}"):
+        World(1, main=main).run()
+
+
+def test_a_real_data_directory_is_refused(tmp_path):
+    async def main(process):
+        await aioraft.Node(**process.settings | {"data_dir": tmp_path}).start()
+
+    with pytest.raises(SimulationError, match="not on the simulated disk"):
+        World(1, main=main).run()
+    assert not list(tmp_path.iterdir())
+
+
+def test_a_round_that_hangs_is_named():
+    async def main(process):
+        async with aioraft.Node(**process.settings):
+            async for _ in process.rounds():
+                await asyncio.Event().wait()
+
+    with pytest.raises(SimulationError, match=r"(?s)no call hangs.*test_world.py:\d+ in main"):
+        World(1, processes=1, main=main).run(seconds=1)
+
+
+def test_copies_that_differ_are_found_without_a_further_write():
+    class Dice(aioraft.Replicated):
+        last: float = 0.0
+
+        @aioraft.command
+        def roll(self) -> None:
+            self.last = random.random()
+
+    async def main(process):
+        async with aioraft.Node(**process.settings, objects={"dice": Dice()}) as node:
+            await node.objects["dice"].roll()
+            await node.wait_stopped()
+
+    with pytest.raises(SimulationError, match=r"dice\.last of the cluster's log differs"):
+        World(1, processes=2, main=main).run(seconds=1, faults=[])
+
+
+def test_only_the_error_of_a_call_restarts_a_process():
+    async def main(process):
+        raise aioraft.ReadTimeoutError("no leader") if process.pid < 3 else KeyError("a bug")
+
+    with pytest.raises(SimulationError, match="process 3 on machine 1 has raised KeyError") as caught:
+        World(1, processes=1, main=main).run(faults=[])
+    assert isinstance(caught.value.__cause__, KeyError)
+
+
+def test_a_killed_process_runs_no_finally_and_a_stopped_one_gets_sigterm():
+    ended = []
+
+    async def main(process):
+        stop = asyncio.Event()
+        asyncio.get_running_loop().add_signal_handler(signal.SIGTERM, stop.set)
+        try:
+            async with aioraft.Node(**process.settings):
+                await stop.wait()
+        finally:
+            ended.append((process.pid, stop.is_set()))
+
+    async def script():
+        await world.settle()
+        world.machines[0].processes[0].kill()
+        await world.machines[1].stop()
+        await asyncio.sleep(60)
+        assert ended == [(2, True)]
+
+    (world := World(1, main=main)).play(script)
+
+
+def test_builds_are_deployed_and_rolled_back_while_a_spare_joins_and_leaves():
+    sizes = set()
+
+    async def old(process):
+        async with aioraft.Node(**process.settings) as node:
+            async for _ in process.rounds():
+                sizes.add(len(node.members()))
+
+    async def new(process):
+        await old(process)
+
+    def all_are_back():
+        assert {it.main for it in world.machines} == {old}
+
+    world = World(1, spares=1, main=old)
+    report = world.run(seconds=45, faults=[], deploy=[new, old], check=all_are_back)
+    assert any(it.endswith("starts new") for it in report.story)
+    assert report.faults.keys() == {"deployment", "join", "leave"}
+    assert sizes >= {3, 4}
+
+
+def test_the_memory_of_one_machine_limits_all():
+    async def main(process):
+        async with aioraft.Node(**process.settings, objects={"blobs": Dict[bytes]()}) as node:
+            await node.wait_stopped()
+
+    async def script():
+        world.machines[2].memory = 33 << 20
+        await world.settle()
+        async with aioraft.connect(world.machines[0].address, objects={"blobs": Dict[bytes]()}) as client:
+            with pytest.raises(aioraft.MemoryLimitError, match="node 3"):
+                await client.objects["blobs"].put("large", bytes(1 << 20))
+
+    (world := World(1, main=main)).play(script)
+
+
+@pytest.mark.parametrize("wrong", [{"faults": ["flood"]}, {"seconds": 0}, {"check": 5}, {"deploy": ["v2"]}])
+def test_a_wrong_argument_is_named(wrong):
+    with pytest.raises((TypeError, ValueError), match=next(iter(wrong))):
+        World(1, main=idle).run(**wrong)
