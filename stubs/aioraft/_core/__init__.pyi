@@ -770,6 +770,69 @@ class Groups:
         """
 
 @final
+class Machines:
+    """
+    The machines, disks and network of this thread's simulation. Private: use `aioraft.testing.World`.
+
+    Times are virtual nanoseconds. Each reading of the clock that times a slice of work advances it by `clock_step`.
+    """
+    def __new__(cls, /, seed: SupportsIndex, clock_step: SupportsIndex, record: bool) -> Machines: ...
+    def add(self, /) -> tuple[int, str]:
+        """
+        Add a machine, and return its number and the address of its node.
+        """
+    def block_link(self, /, one: SupportsIndex, other: SupportsIndex, is_blocked: bool) -> None:
+        """
+        Block the link from one machine to the other, or end one such block.
+        """
+    def break_connections(self, /, one: SupportsIndex, other: SupportsIndex) -> None:
+        """
+        Break all connections between two machines.
+        """
+    def close(self, /) -> list[str]:
+        """
+        End the simulation. With `record`, return its events, one line each.
+        """
+    def delay_link(self, /, one: SupportsIndex, other: SupportsIndex, delay: SupportsIndex) -> None:
+        """
+        Delay each packet from the node on one machine to that on the other by up to `delay`.
+        """
+    def enter(self, /, machine: SupportsIndex, pid: SupportsIndex, now: SupportsIndex) -> tuple[int, int]:
+        """
+        Let this process run from `now` on. Return its machine's steady clock and wall clock.
+        """
+    def kill(self, /, machine: SupportsIndex, pid: SupportsIndex, loses_power: bool) -> None:
+        """
+        End the node and the clients of a process at once.
+        """
+    def pause(self, /, machine: SupportsIndex, until: SupportsIndex) -> None:
+        """
+        Suspend the node and the clients on a machine.
+        """
+    def run_until(self, /, now: SupportsIndex, until: SupportsIndex) -> tuple[int, list[int]]:
+        """
+        Run from `now` until `until`, or until a process has work. Return the time, and the descriptors of
+        `loop.add_reader` that have become readable. Those are negative.
+        """
+    def shift_wall_clock(self, /, machine: SupportsIndex, by: SupportsIndex) -> None:
+        """
+        Set the wall clock of a machine forward or back.
+        """
+    def slow_disk(self, /, machine: SupportsIndex, fsync: SupportsIndex, until: SupportsIndex) -> None:
+        """
+        Let each fsync on a machine take this long.
+        """
+    def summary(self, /) -> tuple[int, int, int, int]:
+        """
+        Return a hash of all packets and entries so far, and the numbers of applied commands, of elected leaders, and of
+        restored snapshots.
+        """
+    def use_loopback(self, /) -> None:
+        """
+        Let machine 0 run any number of nodes, at the addresses and in the directories that they are given.
+        """
+
+@final
 class ReadyItems:
     """
     The numbers of a queue's items, by descending priority and then ascending. Private.

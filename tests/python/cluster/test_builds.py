@@ -13,7 +13,7 @@ from records import Item, record
 from test_objects_versions import builds
 from waiting import until
 
-pytestmark = pytest.mark.asyncio
+pytestmark = [pytest.mark.asyncio, pytest.mark.virtual]
 
 Paid = record(name=str, count=int, paid=(bool, False))
 PAID, UNPAID = Paid("bolt", 7, True), Paid("bolt", 7)

@@ -17,13 +17,14 @@ from processes import DEADLINE_S
 from relay import Relay
 from waiting import until
 
-pytestmark = pytest.mark.asyncio
+pytestmark = [pytest.mark.asyncio, pytest.mark.virtual]
 
 
 def make() -> Objects:
     return Objects({"hits": Counter()})
 
 
+@pytest.mark.real_time
 async def test_s4_a_repeated_command_that_is_not_admitted_gets_its_first_result(
     tmp_path: pathlib.Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:

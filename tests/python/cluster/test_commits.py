@@ -15,7 +15,7 @@ from aioraft.testing import Cluster
 from machines import Adder
 from stub_core import StubCore, settle
 
-pytestmark = pytest.mark.asyncio
+pytestmark = [pytest.mark.asyncio, pytest.mark.virtual]
 
 
 async def test_a_wait_cancelled_before_and_after_the_entry_arrives_loses_nothing() -> None:
@@ -79,6 +79,7 @@ async def _read_all(commits: aioraft.Commits) -> list[bytes]:
 
 
 @pytest.mark.skipif(sys.platform != "linux", reason="looks into /proc")
+@pytest.mark.real_time
 async def test_a_stalled_commits_reader_does_not_buffer_entries_in_memory(tmp_path: pathlib.Path) -> None:
     config = aioraft.Config(entry_cache_bytes=64 * 1024, max_unapplied_bytes=64 * 1024)
     count, size = 20_000, 1000

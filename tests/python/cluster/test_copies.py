@@ -19,7 +19,7 @@ from aioraft.testing import Cluster
 from machines import Adder, BatchAdder, Kept
 from test_objects_versions import builds
 
-pytestmark = pytest.mark.asyncio
+pytestmark = [pytest.mark.asyncio, pytest.mark.virtual]
 
 
 @pytest.fixture(autouse=True)
@@ -214,6 +214,7 @@ async def test_the_state_is_compared_once_in_each_period(monkeypatch: pytest.Mon
     assert compared == sorted(set(periods))[1:]
 
 
+@pytest.mark.real_time
 async def test_state_mutated_in_place_on_one_node_is_reported_as_a_difference(
     capsys: pytest.CaptureFixture[str],
 ) -> None:

@@ -16,7 +16,7 @@ from machines import Adder
 from rooms import groups_of, open_on_all
 from waiting import until
 
-pytestmark = pytest.mark.asyncio
+pytestmark = [pytest.mark.asyncio, pytest.mark.virtual]
 
 DELAY_S = 1.2
 

@@ -15,7 +15,7 @@ from core_help import DEADLINE, outcome
 from machines import Adder
 from waiting import until
 
-pytestmark = pytest.mark.asyncio
+pytestmark = [pytest.mark.asyncio, pytest.mark.virtual]
 
 LONG_S = 1000.0
 

@@ -17,7 +17,7 @@ from machines import Adder, Kept, Lagging, lag
 from rooms import Room, groups_of, open_on_all
 from waiting import until
 
-pytestmark = pytest.mark.asyncio
+pytestmark = [pytest.mark.asyncio, pytest.mark.virtual]
 
 
 # Creating, listing and removing groups
@@ -320,6 +320,7 @@ async def test_calls_before_the_start_and_after_the_end_of_a_node(raft_cluster: 
             await call()
 
 
+@pytest.mark.real_time
 async def test_metrics_count_the_groups_of_each_kind_and_those_that_a_node_leads(raft_cluster: RaftCluster) -> None:
     async with raft_cluster(3, Adder, config=STEADY) as cluster:
         rooms, sums = groups_of(cluster.nodes, "rooms", Room), groups_of(cluster.nodes, "sums", Kept)

@@ -16,7 +16,7 @@ from core_help import DEADLINE, outcome
 from machines import Adder, Kept
 from rooms import groups_of, open_on_all
 
-pytestmark = pytest.mark.asyncio
+pytestmark = [pytest.mark.asyncio, pytest.mark.virtual]
 
 
 async def hold(copy: aioraft.Group[Any], entered: asyncio.Event) -> None:

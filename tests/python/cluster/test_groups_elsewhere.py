@@ -26,7 +26,7 @@ from processes import DEADLINE_S
 from rooms import Room, groups_of, has_copy, open_on_all
 from waiting import until
 
-pytestmark = pytest.mark.asyncio
+pytestmark = [pytest.mark.asyncio, pytest.mark.virtual]
 
 SHORT_ABSENCE = dataclasses.replace(TEST_CONFIG, absence_timeout=1)
 

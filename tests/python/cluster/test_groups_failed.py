@@ -19,7 +19,7 @@ from processes import DEADLINE_S
 from rooms import groups_of, open_on_all
 from waiting import until
 
-pytestmark = pytest.mark.asyncio
+pytestmark = [pytest.mark.asyncio, pytest.mark.virtual]
 
 SHORT_LOG = dataclasses.replace(TEST_CONFIG, snapshot_entries=20)
 

@@ -20,7 +20,7 @@ from processes import DEADLINE_S
 from rooms import Room, has_copy
 from waiting import until
 
-pytestmark = pytest.mark.asyncio
+pytestmark = [pytest.mark.asyncio, pytest.mark.virtual]
 
 
 @dataclasses.dataclass

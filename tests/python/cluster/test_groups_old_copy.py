@@ -14,7 +14,7 @@ from machines import Kept
 from rooms import groups_of, open_on_all
 from waiting import until
 
-pytestmark = pytest.mark.asyncio
+pytestmark = [pytest.mark.asyncio, pytest.mark.virtual]
 
 
 def with_data_dir(node: aioraft.Node[int], data_dir: pathlib.Path, members: dict[int, str]) -> aioraft.Node[int]:
@@ -35,6 +35,7 @@ async def wait_for_refusal(node: aioraft.Node[int], by: int) -> None:
     await until(lambda: reason in (node.members()[by].trouble or ""), "the refusal")
 
 
+@pytest.mark.real_time
 async def test_an_older_directory_that_lacks_entries_of_a_group_is_refused(
     raft_cluster: RaftCluster, tmp_path: pathlib.Path
 ) -> None:

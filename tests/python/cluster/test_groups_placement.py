@@ -15,7 +15,7 @@ from machines import Adder, Kept
 from rooms import until_connected
 from waiting import until
 
-pytestmark = pytest.mark.asyncio
+pytestmark = [pytest.mark.asyncio, pytest.mark.virtual]
 
 
 async def test_new_groups_avoid_nodes_that_are_down(raft_cluster: RaftCluster, tmp_path: pathlib.Path) -> None:

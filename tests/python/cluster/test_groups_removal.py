@@ -14,7 +14,7 @@ from processes import DEADLINE_S
 from rooms import groups_of, open_on_all
 from waiting import until
 
-pytestmark = pytest.mark.asyncio
+pytestmark = [pytest.mark.asyncio, pytest.mark.virtual]
 
 
 async def split_from_the_table(cluster):
@@ -105,6 +105,7 @@ async def test_a_lock_of_the_removed_group_says_why_it_is_taken(raft_cluster):
                     pass
 
 
+@pytest.mark.real_time
 async def test_a_blocking_client_removes_groups_with_and_without_force(raft_cluster):
     def remove(address, name):
         with aioraft.sync.connect(address, cluster=name) as client:

@@ -14,7 +14,7 @@ from machines import Adder, Kept
 from rooms import Room, groups_of, open_on_all
 from waiting import until
 
-pytestmark = pytest.mark.asyncio
+pytestmark = [pytest.mark.asyncio, pytest.mark.virtual]
 
 MORE_THAN_TURNS = 140
 

@@ -19,7 +19,7 @@ from rooms import until_connected
 from test_cli_nodes import CLUSTER
 from waiting import until
 
-pytestmark = pytest.mark.asyncio
+pytestmark = [pytest.mark.asyncio, pytest.mark.virtual]
 
 RATE = 64 << 10
 CONFIG = aioraft.Config(
@@ -80,13 +80,17 @@ class Site:
         await asyncio.gather(self.nodes[1].aclose(), self.nodes[2].aclose())
         return group
 
+    async def aclose(self):
+        nodes, self.nodes = self.nodes, {}
+        await asyncio.gather(*(node.aclose() for node in nodes.values()))
+
 
 @pytest_asyncio.fixture
 async def site(tmp_path):
     with reserved_addresses(5) as addresses:
         site = Site(addresses, tmp_path)
         yield site
-        await asyncio.gather(*(node.aclose() for node in site.nodes.values()))
+        await site.aclose()
 
 
 def voters(group):
@@ -107,6 +111,7 @@ async def test_v3_a_node_that_leaves_waits_while_its_copy_moves(site):
     await until(lambda: 1 not in site.nodes[3].members(), "it is removed")
 
 
+@pytest.mark.real_time
 async def test_v3_a_drain_says_whether_it_has_finished(site, capsys):
     await site.start(1, 2, 3, voters=3)
     group = await site.fill(move_s=1)
@@ -147,6 +152,7 @@ async def test_a_new_member_is_ready_once_it_has_its_copies(site):
     assert await why_not_ready(site.nodes[3]) is None
 
 
+@pytest.mark.real_time
 async def test_a_worker_is_ready_once_its_node_has_its_copies(site, monkeypatch):
     await site.start(1, 2, 3, replicas=None)
     group = await site.fill(move_s=1.5)
@@ -163,6 +169,7 @@ async def test_a_worker_is_ready_once_its_node_has_its_copies(site, monkeypatch)
 
 
 @pytest.mark.parametrize("replicas", [3, pytest.param(None, marks=pytest.mark.nightly)])
+@pytest.mark.real_time
 async def test_a_group_that_dies_in_a_move_is_reported_holds_up_no_node_and_is_revived(site, replicas):
     group = await site.lose_majority_in_a_move(replicas)
     rest = [site.nodes[it] for it in (3, 4, 5)]
@@ -173,6 +180,7 @@ async def test_a_group_that_dies_in_a_move_is_reported_holds_up_no_node_and_is_r
     assert await group.state.size() == 2
 
 
+@pytest.mark.real_time
 async def test_g10_a_revived_group_continues_with_higher_numbers(raft_cluster, capsys, tmp_path):
     async with raft_cluster(5, data_dir=tmp_path) as cluster:
         kinds = [node.groups("tenants", Dict[int], replicas=3) for node in cluster.nodes]
@@ -214,6 +222,7 @@ async def test_g10_a_revived_group_continues_with_higher_numbers(raft_cluster, c
             assert later.token > grant.token
 
 
+@pytest.mark.real_time
 async def test_g10_the_best_of_several_copies_continues(raft_cluster, capsys):
     async with raft_cluster(5) as cluster, cluster.connect() as client:
         kinds = [node.groups("tenants", Dict[int], replicas=4) for node in cluster.nodes]

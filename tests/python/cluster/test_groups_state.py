@@ -21,7 +21,7 @@ from processes import DEADLINE_S
 from rooms import Room, groups_of, open_on_all
 from waiting import until
 
-pytestmark = pytest.mark.asyncio
+pytestmark = [pytest.mark.asyncio, pytest.mark.virtual]
 
 K = TypeVar("K", bound=Adder)
 

@@ -17,7 +17,7 @@ from aioraft.testing import TEST_CONFIG
 from shops import PLACES, ClosedError, Shop, make, shops
 from waiting import until
 
-pytestmark = pytest.mark.asyncio
+pytestmark = [pytest.mark.asyncio, pytest.mark.virtual]
 
 
 def writes(shop: Shop, holding: aioraft.Holding, key: str) -> list[Awaitable[object]]:

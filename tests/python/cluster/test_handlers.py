@@ -23,7 +23,7 @@ from aioraft.testing import TEST_CONFIG, Cluster
 from processes import DEADLINE_S
 from waiting import until
 
-pytestmark = pytest.mark.asyncio
+pytestmark = [pytest.mark.asyncio, pytest.mark.virtual]
 
 tenant = contextvars.ContextVar("tenant", default="none")
 

@@ -22,6 +22,8 @@ from documents import blocks
 from machines import Adder, Kept
 from waiting import until
 
+pytestmark = pytest.mark.virtual
+
 USED = "an earlier call had its key"
 
 
@@ -92,6 +94,7 @@ async def test_keys_survive_a_crash_and_log_compaction(tmp_path: pathlib.Path) -
 
 
 @pytest.mark.asyncio
+@pytest.mark.real_time
 async def test_a_repeated_http_request_creates_one_order() -> None:
     """The program in docs/consistency.md."""
     (program,) = blocks("docs/consistency.md", "python")

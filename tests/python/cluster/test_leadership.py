@@ -14,7 +14,7 @@ from aioraft.testing import Cluster
 from machines import Adder
 from stub_core import StubCore, settle
 
-pytestmark = pytest.mark.asyncio
+pytestmark = [pytest.mark.asyncio, pytest.mark.virtual]
 
 
 async def test_only_the_newest_leadership_is_yielded() -> None:

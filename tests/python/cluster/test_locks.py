@@ -22,7 +22,7 @@ from core_help import DEADLINE, outcome
 from machines import Adder
 from waiting import until
 
-pytestmark = pytest.mark.asyncio
+pytestmark = [pytest.mark.asyncio, pytest.mark.virtual]
 
 LONG_S = 1000.0
 """A `ttl` longer than any test. So if a lock becomes free, it was released, and has not expired."""
@@ -406,6 +406,7 @@ async def test_a_lock_is_handed_on_within_50_ms(raft_cluster: RaftCluster) -> No
 # Listing the holders
 
 
+@pytest.mark.real_time
 async def test_listings_and_timeouts_name_the_holder_and_its_note(raft_cluster: RaftCluster) -> None:
     async with raft_cluster(3, Adder) as cluster:
         one, other, _ = cluster.nodes

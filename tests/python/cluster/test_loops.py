@@ -23,6 +23,8 @@ from aioraft.testing import TEST_CONFIG, Cluster, _followers
 from beside import beside, for_ever
 from waiting import until
 
+pytestmark = pytest.mark.virtual
+
 PATIENT = dataclasses.replace(TEST_CONFIG, close_timeout=30)
 ALONE: dict[str, Any] = {"id": 1, "members": {1: "127.0.0.1:0"}, "data_dir": None, "config": PATIENT}
 JOBS = {"jobs": Queue[int](attempts=3)}
@@ -176,6 +178,7 @@ async def test_a_loop_raises_what_no_retry_can_mend() -> None:
 
 @pytest.mark.asyncio
 @pytest.mark.parametrize("from_env", [False, True])
+@pytest.mark.real_time
 async def test_tasks_run_within_their_node_and_an_ended_one_shows(
     tmp_path: pathlib.Path, monkeypatch: pytest.MonkeyPatch, *, from_env: bool
 ) -> None:

@@ -21,7 +21,7 @@ from machines import Adder
 from processes import make_random
 from waiting import until
 
-pytestmark = pytest.mark.asyncio
+pytestmark = [pytest.mark.asyncio, pytest.mark.virtual]
 
 IN_FLIGHT = 4
 """The number of concurrent proposals of each node under load."""
@@ -316,6 +316,7 @@ async def test_members_are_not_changed_from_inside_apply(raft_cluster: RaftClust
     assert len(ends) == 1
 
 
+@pytest.mark.real_time
 async def test_without_a_majority_members_do_not_change_and_the_error_says_why(
     raft_cluster: RaftCluster,
 ) -> None:
@@ -559,6 +560,7 @@ async def test_a_replacement_that_times_out_reports_its_progress(raft_cluster: R
 # Directories, and lists of members
 
 
+@pytest.mark.real_time
 async def test_m1_a_wiped_disk_is_refused_and_comes_back_under_a_new_id(
     raft_cluster: RaftCluster, tmp_path: pathlib.Path
 ) -> None:
@@ -615,6 +617,7 @@ async def test_a_restarted_node_takes_the_membership_from_its_log_not_from_membe
         await wait_for_membership(cluster, dict.fromkeys(kept, True))
 
 
+@pytest.mark.real_time
 async def test_a_node_that_was_not_added_waits_and_does_not_form_a_cluster(
     raft_cluster: RaftCluster, tmp_path: pathlib.Path
 ) -> None:

@@ -15,7 +15,7 @@ from records import till
 from test_objects_versions import builds
 from waiting import until
 
-pytestmark = pytest.mark.asyncio
+pytestmark = [pytest.mark.asyncio, pytest.mark.virtual]
 
 
 def holding(kind):

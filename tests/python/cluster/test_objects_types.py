@@ -23,6 +23,8 @@ from test_objects_versions import builds
 from typed import Typed
 from waiting import until
 
+pytestmark = pytest.mark.virtual
+
 Renamed: Any = record(name=str, amount=(int, 0))
 Migrated: Any = migrated(record(name=str, amount=int), doubled)
 
@@ -196,6 +198,7 @@ async def test_a_group_says_what_is_wrong_and_takes_the_migration(tmp_path: path
 
 
 @pytest.mark.asyncio
+@pytest.mark.real_time
 async def test_export_and_import_keep_models_unions_and_migrated_values(
     tmp_path: pathlib.Path, capsys: pytest.CaptureFixture[str]
 ) -> None:

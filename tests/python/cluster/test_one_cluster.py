@@ -16,7 +16,7 @@ from machines import Adder
 from sites import CONFIG, Site, open_site, voters
 from waiting import until
 
-pytestmark = pytest.mark.asyncio
+pytestmark = [pytest.mark.asyncio, pytest.mark.virtual]
 
 JOIN_ONLY = dataclasses.replace(CONFIG, join_only=True)
 LISTENS_LONG = dataclasses.replace(CONFIG, election_timeout=1.0)
@@ -70,6 +70,7 @@ async def test_m5_join_only_founds_nothing() -> None:
             await node.propose(b"1", timeout=0.5)
 
 
+@pytest.mark.real_time
 async def test_m6_of_directories_that_ran_alone_only_the_first_serves(site: Site) -> None:
     await run_alone(site, 0)
     await run_alone(site, 1)

@@ -14,7 +14,7 @@ from aioraft.testing import Cluster
 from processes import DEADLINE_S
 from waiting import until
 
-pytestmark = pytest.mark.asyncio
+pytestmark = [pytest.mark.asyncio, pytest.mark.virtual]
 
 
 class Line(NamedTuple):
@@ -106,6 +106,7 @@ async def test_a_watch_sees_an_expiry_and_goes_on_at_another_node() -> None:
         assert await waiting is None
 
 
+@pytest.mark.real_time
 async def test_threads_and_mistakes() -> None:
     def in_a_thread() -> None:
         with aioraft.sync.connect(node.address, cluster=node.cluster) as client:

@@ -20,7 +20,7 @@ from machines import Adder
 from processes import reserved_addresses
 from waiting import until
 
-pytestmark = pytest.mark.asyncio
+pytestmark = [pytest.mark.asyncio, pytest.mark.virtual]
 
 CONFIG = aioraft.Config(election_timeout=0.2, heartbeat_interval=0.02, propose_timeout=30, read_timeout=30)
 

@@ -18,7 +18,7 @@ from processes import DEADLINE_S
 from rooms import has_copy
 from waiting import until
 
-pytestmark = pytest.mark.asyncio
+pytestmark = [pytest.mark.asyncio, pytest.mark.virtual]
 
 
 class Work:
@@ -143,6 +143,7 @@ async def test_a_handler_that_fails_is_called_again_and_mistakes_are_refused() -
                 await node.share(name, shards=shards, run=fail, value=value)
 
 
+@pytest.mark.real_time
 async def test_threads_give_a_shard_up_when_they_see_it_lost() -> None:
     def run(shard: aioraft.Shard) -> None:
         work.running[shard.name] = "threads"

@@ -23,7 +23,7 @@ from core_help import DEADLINE, outcome
 from machines import Adder
 from waiting import until
 
-pytestmark = pytest.mark.asyncio
+pytestmark = [pytest.mark.asyncio, pytest.mark.virtual]
 
 LONG_S = 1000.0
 INTERVAL_S = 0.05

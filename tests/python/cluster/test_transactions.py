@@ -22,7 +22,7 @@ from processes import make_random
 from shops import PLACES, Shop, shops
 from thorough import rounds
 
-pytestmark = pytest.mark.asyncio
+pytestmark = [pytest.mark.asyncio, pytest.mark.virtual]
 
 
 class SoldOutError(Exception):
@@ -341,6 +341,7 @@ async def test_mistakes_and_limits_are_refused_before_the_log(place: str, entrie
         assert not entries
 
 
+@pytest.mark.real_time
 async def test_threads_run_plain_functions() -> None:
     def work() -> list[int]:
         def count(t: aioraft.sync.Transaction) -> int:

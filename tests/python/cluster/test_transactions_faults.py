@@ -16,7 +16,7 @@ from rooms import has_copy
 from shops import PLACES, Shop, make, shops
 from waiting import until
 
-pytestmark = pytest.mark.asyncio
+pytestmark = [pytest.mark.asyncio, pytest.mark.virtual]
 
 
 async def copy(t: Transaction, shop: Shop, source: str, target: str, pause: asyncio.Barrier | None = None) -> int:

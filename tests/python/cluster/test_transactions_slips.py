@@ -10,7 +10,7 @@ import aioraft.sync
 from aioraft.objects import Dict
 from shops import PLACES, shops
 
-pytestmark = pytest.mark.asyncio
+pytestmark = [pytest.mark.asyncio, pytest.mark.virtual]
 
 CASES = [  # an object, a read, a write that changes what it has read, and one that does not
     ("stock", ("get", "a"), ("put", "a", 1), ("put", "b", 1)),
@@ -59,6 +59,7 @@ async def test_an_error_does_not_deny_direct_writes():
         assert "nothing was" not in str(raised.value)
 
 
+@pytest.mark.real_time
 async def test_x6_also_in_a_plain_function():
     def run(address):
         with aioraft.sync.connect(address, cluster="aioraft.testing") as client:

@@ -16,7 +16,7 @@ from aioraft.objects import Counter, Dict, Map, Queue, Set
 from make_archive import node_with
 from records import migrated, record
 
-pytestmark = pytest.mark.asyncio
+pytestmark = [pytest.mark.asyncio, pytest.mark.virtual]
 
 NEXT = migrated(Annotated[int, "the next number"], lambda old: old + 1)
 SEAT = migrated(record("Seat", row=int), lambda old: {"row": old})
@@ -72,7 +72,7 @@ async def test_a_lease_survives_json_and_is_not_granted_twice(
     async with node_with(tmp_path, jobs=jobs) as node:
         for item in "ab":
             await jobs.put(item)
-        monkeypatch.setattr("secrets.randbits", lambda bits: 2**bits - 1)
+        monkeypatch.setattr("aioraft._runtime.runtime.random.getrandbits", lambda bits: 2**bits - 1)
         job = await node.transact(lambda t: t.on(jobs).take())
         assert job is not None
         with pytest.raises(aioraft.NotCommittedError):

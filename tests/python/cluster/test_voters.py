@@ -22,6 +22,8 @@ from aioraft.objects import Counter
 from sites import CONFIG, Site, open_site, voters
 from waiting import until
 
+pytestmark = pytest.mark.virtual
+
 
 @pytest_asyncio.fixture
 async def site(tmp_path: pathlib.Path) -> AsyncIterator[Site]:
@@ -30,6 +32,7 @@ async def site(tmp_path: pathlib.Path) -> AsyncIterator[Site]:
 
 
 @pytest.mark.asyncio
+@pytest.mark.real_time
 async def test_voters_that_close_together_hand_over_also_in_groups(site: Site) -> None:
     old = await site.start(0, 1, 2, voters=3)
     new = await site.start(3, 4, 5, voters=3)
@@ -57,6 +60,7 @@ async def test_a_new_zone_gets_a_vote_and_the_highest_priority_leads(site: Site)
 
 
 @pytest.mark.asyncio
+@pytest.mark.real_time
 async def test_a_forgotten_node_joins_anew_and_keeps_its_files(site: Site, caplog: pytest.LogCaptureFixture) -> None:
     first, _, last = await site.start(0, 1, 2, voters=3)
     await last.propose(b"5")
@@ -146,6 +150,7 @@ def test_setting_aside_continues_after_a_crash(tmp_path: pathlib.Path) -> None:
 
 
 @pytest.mark.asyncio
+@pytest.mark.real_time
 async def test_without_a_policy_nothing_is_stored_and_nodes_can_leave(site: Site) -> None:
     nodes = await site.start(0, 1, 2)
     blocking = aioraft.sync.Node.join(**site.settings(3))
@@ -159,6 +164,7 @@ async def test_without_a_policy_nothing_is_stored_and_nodes_can_leave(site: Site
 
 
 @pytest.mark.asyncio
+@pytest.mark.real_time
 async def test_one_name_stands_for_all_seeds(site: Site, monkeypatch: pytest.MonkeyPatch) -> None:
     await site.start(0, bootstrap_expect=1, voters=1)
     resolve = socket.getaddrinfo

@@ -53,19 +53,20 @@ class BadDay:
         """Held by the one fault that keeps a machine's processes down."""
         self._away = set(spares)
         self._end_s = 0.0
+        self._kinds: list[str] = []
+        self._tasks = asyncio.TaskGroup()
 
     async def run(self, seconds: float, kinds: Collection[str], builds: Sequence[Main]) -> None:
         """Return when all faults have ended, and all machines have the last build."""
         rng, self._end_s = self._random, self._scheduler.director.time() + seconds
-        kinds = rng.sample(sorted(kinds), rng.randint(min(2, len(kinds)), len(kinds)))
+        self._kinds = rng.sample(sorted(kinds), rng.randint(min(2, len(kinds)), len(kinds)))
         mean_s = rng.choice(_MEAN_PAUSES_S)
-        async with asyncio.TaskGroup() as tasks:
+        async with self._tasks as tasks:
             tasks.create_task(self._deploy(builds))
             for spare in self._spares:
                 tasks.create_task(self._come_and_go(spare))
             while await self._sleep(rng.expovariate(1 / mean_s)):
-                if kinds:
-                    tasks.create_task(self._strike(rng.choice(kinds)))
+                tasks.create_task(self._strike())
         for spare in self._spares:
             if spare in self._away and self._is_member(spare):  # it could not leave, and others may need its vote
                 spare.start()
@@ -79,9 +80,11 @@ class BadDay:
         await asyncio.sleep(min(seconds, self._left_s()))
         return self._left_s() > 0
 
-    async def _strike(self, kind: str) -> None:
+    async def _strike(self) -> None:
         rng = self._random
-        if running := [it for it in self._machines if it.processes and not self._turns[it].locked()]:
+        running = [it for it in self._machines if it.processes and not self._turns[it].locked()]
+        if running and self._kinds:
+            kind = rng.choice(self._kinds)
             leaders = [it for it in running if it.node is not None and it.node._core.leads]
             machine = rng.choice(leaders if leaders and rng.random() < 0.3 else running)
             self.counts[kind] += 1
@@ -174,6 +177,9 @@ class BadDay:
         if not machine.is_client:
             with contextlib.suppress(TimeoutError, ProcessLookupError):
                 await asyncio.wait_for(machine.call(id), _READY_S)
+        # A new build has the most to settle with its peers in its first moments.
+        if self._random.random() < 0.5 and await self._sleep(self._random.expovariate(20)):
+            self._tasks.create_task(self._strike())
 
     async def _come_and_go(self, machine: Machine) -> None:
         while await self._sleep(self._random.uniform(1, 10 if machine in self._away else 30)):

@@ -150,7 +150,7 @@ class Loop(asyncio.BaseEventLoop):
         return self.signal_handlers.pop(sig, None) is not None
 
     async def getaddrinfo(self, host: Any, port: Any, **_: Any) -> Any:
-        if not str(host).startswith("192.0.2."):
+        if not str(host).startswith(("192.0.2.", "127.0.0.")):
             self._world.refuse(f"looks up {host!r} for a socket")
         return [(socket.AF_INET, socket.SOCK_STREAM, 0, "", (host, port))]
 
