@@ -33,7 +33,7 @@ async def no_double_sale(node: aioraft.Node[Any]) -> None:
 
 def bad_day(seed: int, *, is_mended: bool) -> None:
     world = World(seed, processes=3, main=functools.partial(shop, is_mended=is_mended))
-    world.run(seconds=60, check=no_double_sale)
+    world.run(seconds=30, faults=["partition"], check=no_double_sale)
 
 
 def main() -> None:

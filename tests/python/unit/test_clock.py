@@ -10,7 +10,7 @@ import time
 
 import pytest
 
-from aioraft._runtime import _clock
+from aioraft._runtime import _clock, runtime
 
 SECOND = 10**9
 BOOTTIME = 7
@@ -67,9 +67,9 @@ def test_slewing_does_not_affect_the_lease_clock(machine: Machine, gain: float) 
 
 
 def test_the_lease_clock_includes_system_sleep(machine: Machine) -> None:
-    began = _clock.steady()
+    began = runtime.steady()
     machine.slept += 60 * SECOND
-    assert _clock.steady() - began == 60
+    assert runtime.steady() - began == 60
 
 
 def test_a_thread_that_is_interrupted_between_two_readings_has_not_slept(machine: Machine) -> None:

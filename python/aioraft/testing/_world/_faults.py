@@ -31,7 +31,7 @@ def cut_off(
 ) -> Generator[None]:
     links = [(one.number, other.number) for one, other in itertools.product(inside, outside)]
     links += [] if one_way else [(other, one) for one, other in links]
-    one, other = (", ".join(str(it.number) for it in side) for side in (inside, outside))
+    one, other = (", ".join(map(str, sorted(it.number for it in side))) for side in (inside, outside))
     what = f"the network from machine {one} to {other}" + ("" if one_way else " and back")
     scheduler.tell(f"{what} fails")
     for link in links:

@@ -154,7 +154,7 @@ class Loop(asyncio.BaseEventLoop):
             self._world.refuse(f"looks up {host!r} for a socket")
         return [(socket.AF_INET, socket.SOCK_STREAM, 0, "", (host, port))]
 
-    def run_in_executor(self, *_: Any, **__: Any) -> NoReturn:
+    def run_in_executor(self, *_: Any, **__: Any) -> NoReturn:  # type: ignore[override]
         self._world.refuse("uses a thread")
 
     async def subprocess_exec(self, *_: Any, **__: Any) -> NoReturn:

@@ -16,6 +16,7 @@ from typing import Any, Final, TypeAlias, cast
 
 from ..._background._supervisor import takes_arguments
 from ..._cluster._node import Node
+from ..._codec._conversion import TypeChanged
 from ..._errors import ApplyError, ConfigError, FatalError, RaftError, RemovedError, WrongLoopError
 from ._scheduler import Scheduler
 
@@ -145,7 +146,8 @@ class Process:
         self._is_stopping = False
         self._ended = scheduler.director.create_future()
         site.processes[self.pid] = self
-        scheduler.tell(f"{self} starts {getattr(machine.main, '__name__', 'its build')}")
+        build = getattr(machine.main, "func", machine.main)  # of `functools.partial`
+        scheduler.tell(f"{self} starts {getattr(build, '__name__', 'its build')}")
         self._task = self._loop.create_task(self._run(machine.main), context=contextvars.Context())
         self._task.add_done_callback(lambda _: self._end())
 
@@ -246,9 +248,11 @@ class Process:
         errors = _leaves(error)
         for it in errors:
             is_mistake = isinstance(it, ApplyError | ConfigError | FatalError | WrongLoopError)
+            # An old build stops at a migrated snapshot. That fails the test only if no newer build follows.
+            is_mistake &= not (isinstance(it, FatalError) and isinstance(it.__cause__, TypeChanged))
             if (is_mistake or not isinstance(it, RaftError)) and not isinstance(it, self._site.restarts_after):
                 return self._scheduler.fail("no process fails", f"{self} has raised {it!r}", it)
-        self._scheduler.tell(f"{self} ends with {type(errors[0]).__name__}")
+        self._scheduler.tell(f"{self} ends with {type(errors[0]).__name__}: {errors[0]!s:.160}")
         is_removed = any(isinstance(it, RemovedError) for it in errors)
 
         def restart_soon(_: object) -> None:

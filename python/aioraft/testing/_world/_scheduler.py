@@ -6,6 +6,7 @@ import asyncio
 import gc
 import itertools
 import random
+from collections.abc import Iterator
 from typing import Final, NamedTuple, NoReturn
 
 from ..._core import Machines
@@ -36,7 +37,7 @@ class Scheduler:
         self.machines = Machines(seed, self._reading_ns, record)
         self.now_ns = self.steady_offset_ns = self.wall_offset_ns = 0
         """The offsets lead from `now_ns` to the clocks of the current machine."""
-        self.numbers = iter(itertools.count(1))
+        self.numbers: Iterator[int] = itertools.count(1)
         self.readers: dict[int, tuple[Loop, asyncio.Handle]] = {}
         self.story: list[str] = []
         self.failure: Failure | None = None

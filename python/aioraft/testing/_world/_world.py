@@ -5,7 +5,6 @@ from __future__ import annotations
 import asyncio
 import contextlib
 import dataclasses
-import functools
 import inspect
 import os
 import tempfile
@@ -98,7 +97,7 @@ class World:
         """During a run: the founders, then the clients, then the spares."""
         self._main, self._workers, self._environment = main, workers, dict(environment or {})
         self._founders, self._clients, self._spares = processes, clients, spares
-        self._restarts_after = (RemovedError, *restarts_after)
+        self._restarts_after: tuple[type[BaseException], ...] = (RemovedError, *restarts_after)
         self._repeat_command = f"World({seed}, ...)"
         self._faults: Mapping[str, int] = {}
 
@@ -183,7 +182,7 @@ class World:
         __tracebackhide__ = True
         if asyncio._get_running_loop() is not None:  # pyright: ignore[reportUnnecessaryComparison]
             raise RuntimeError("a world has its own event loops: run it in a plain function, not in an `async def`")
-        began, self._faults = runtime.monotonic(), {}
+        began, self._faults = runtime.monotonic(), dict[str, int]()
         with simulation_lock, tempfile.TemporaryDirectory() as folder, contextlib.ExitStack() as stack:
             scheduler = Scheduler(self.seed, record=_TRANSCRIPT_VARIABLE in os.environ)
             stack.callback(self._close, scheduler)
@@ -205,10 +204,10 @@ class World:
                 entry=None,
                 details=f"{failure.details}\nWhat happened before, in virtual time:\n{told}",
                 again=self._repeat_command,
-                tell=functools.partial(list, story if len(story) > _STORY_LINES else ()),
+                tell=lambda: story if len(story) > _STORY_LINES else [],
             ) from failure.cause
         took = runtime.monotonic() - began
-        return WorldReport(self.seed, seconds, took, applied, leaders, restored, self._faults, story, f"{trace:016x}")
+        return WorldReport(self.seed, seconds, took, applied, leaders, restored, dict(self._faults), story, f"{trace:016x}")
 
     def _close(self, scheduler: Scheduler) -> None:
         self.machines = []
