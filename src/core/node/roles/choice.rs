@@ -202,3 +202,37 @@ impl View<'_> {
         healthy.min_by_key(|(_, member)| Reverse(member.priority()))
     }
 }
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::engine::policy::{DEPARTURE_KEY, VOTERS_KEY};
+
+    #[test]
+    fn v1_a_leaving_voter_waits_for_a_learner_that_catches_up_but_not_for_one_that_hangs() {
+        let mut membership = Membership::default();
+        for id in 1..=4 {
+            let mut member = Member::default();
+            member.metadata.insert(VOTERS_KEY.into(), "3".into());
+            member.metadata.extend((id == 1).then(|| (DEPARTURE_KEY.into(), "leaves".into())));
+            membership.members.insert(id, member);
+        }
+        let changes = |learner| {
+            let health = (1..=4).map(|id| (id, if id == 4 { learner } else { Health::Ready })).collect();
+            let view = View {
+                membership: &membership,
+                voters: vec![1, 2, 3],
+                leader: 2,
+                health,
+                replace_after: Duration::MAX,
+            };
+            match view.step_for_voters() {
+                Some(Step::Change(changes)) => changes,
+                _ => Vec::new(),
+            }
+        };
+        assert_eq!(changes(Health::Behind), []);
+        assert_eq!(changes(Health::Ready), [Change::Promote(4), Change::Demote(1)]);
+        assert_eq!(changes(Health::Hangs), [Change::Demote(1)]);
+    }
+}
