@@ -1,7 +1,7 @@
 """All public names of `aioraft`. `aioraft.__getattr__` loads this module when the first of them is used."""
 
 from ._cluster._calls import Calls
-from ._cluster._changes import AddLearner, Change, Demote, MemberInfo, MembershipChange, Promote, Remove, UpdateMember
+from ._cluster._changes import AddLearner, Change, Demote, MembershipChange, Promote, Remove, UpdateMember
 from ._cluster._client import Client, connect
 from ._cluster._groups import ClientGroups, Group, Groups
 from ._cluster._node import Node
@@ -40,12 +40,14 @@ from ._errors import (
     WrongLoopError,
 )
 from ._field_docs import explain_fields
+from ._log._commits import Commits
 from ._log._fences import Holding
 from ._log._leadership import Leadership, LeadershipChanges, Leading, Term
 from ._state_machine import SnapshotData, StateMachine
-from ._transactions._guarded import using
 from ._transactions._transaction import Transaction
-from ._wire._entries import Commits, Data
+from ._transactions._using import using
+from ._wire._entries import Data
+from ._wire._members import MemberInfo
 from ._wire._metrics import (
     ClientMetrics,
     GroupMetrics,

@@ -9,8 +9,8 @@ import os
 from typing import Any
 from unittest import mock
 
+from aioraft._log import _log
 from aioraft._replica._ledger import Ledger
-from aioraft._transactions import _channels
 from aioraft._transactions._transaction import Transaction
 from aioraft._wire._transactions import KEY, PREFIX, Commit
 from aioraft.objects._history import History
@@ -40,7 +40,7 @@ BUGS: dict[str, Any] = {
     "phantom": mock.patch.object(Transaction, "_result", _read_only_listed_keys),
     "half-transaction": mock.patch.object(Ledger, "_apply_steps", _apply_half),
     # The grant is still checked when the call begins, but not at its entry.
-    "early-fence": mock.patch.object(_channels, "fence_of", lambda *_: (0, 0, 0)),
+    "early-fence": mock.patch.object(_log, "fence_of", lambda *_: (0, 0, 0)),
 }
 
 

@@ -68,7 +68,7 @@ class Worker:
     async def _repeat(self, step: Callable[[Worker], Awaitable[object]]) -> None:
         while not self.is_stopping:
             try:
-                await self._step_through_removal(step)
+                await self._loops.rejoining.outlast(lambda: step(self), lambda: self.is_stopping)
             except NodeClosedError:
                 return
             except RaftError as error:
@@ -80,15 +80,6 @@ class Worker:
                 self._loops.handlers.failures += 1
                 _log.exception("%s has failed, and goes on", self.what, extra={"aioraft": {"task": self.what}})
                 await self.pause()
-
-    async def _step_through_removal(self, step: Callable[[Worker], Awaitable[object]]) -> None:
-        rejoining = self._loops.rejoining
-        count = rejoining.count
-        try:
-            await step(self)
-        except (FatalError, NodeClosedError):
-            if self.is_stopping or not await rejoining.mends(count):
-                raise
 
     async def call(self, handler: Handler, argument: object, is_lost: Callable[[], bool]) -> bool:
         """See `HandlerCall.run`."""

@@ -7,15 +7,17 @@ import contextlib
 import contextvars
 import logging
 from collections.abc import Awaitable, Callable
-from typing import TYPE_CHECKING, Final
+from typing import TYPE_CHECKING, Final, TypeVar
 
-from .._errors import NodeClosedError, RaftError, RemovedError
+from .._errors import FatalError, NodeClosedError, RaftError, RemovedError
 from .._runtime._pacing import UNREACHABLE_INDEX
 
 if TYPE_CHECKING:
     from .._core import Core
 
 __all__ = ["Rejoining"]
+
+T = TypeVar("T")
 
 _log: Final = logging.getLogger("aioraft.node")
 
@@ -38,7 +40,19 @@ class Rejoining:
         except RaftError:
             self._begin_if_removed()
 
-    async def mends(self, count: int) -> bool:
+    async def outlast(self, action: Callable[[], Awaitable[T]], gives_up: Callable[[], bool] = lambda: False) -> T:
+        """Return the result of `action`. If the node's removal ends it, call it again once the node has joined anew."""
+        while True:
+            if self._task is not None:
+                await self._mends(self.count)
+            count = self.count
+            try:
+                return await action()
+            except (FatalError, NodeClosedError):
+                if gives_up() or not await self._mends(count):
+                    raise
+
+    async def _mends(self, count: int) -> bool:
         """Return whether a call that has found its node or group ended may be repeated, and wait until it may.
 
         `count` is that from before the call. Raises `NodeClosedError` if the node is closed before it has joined.

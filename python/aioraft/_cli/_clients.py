@@ -9,10 +9,8 @@ import sys
 from collections.abc import Iterator, Mapping, Sequence
 from typing import TYPE_CHECKING, NamedTuple, TypedDict, cast
 
+from aioraft._log._claims import holder_from_core
 from aioraft._wire._admin import AdminError
-from aioraft.coordination._holders import (
-    holder_from_core,
-)
 
 from ._command import ExitStatus, Subcommand
 from ._connect import (

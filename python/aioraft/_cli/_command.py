@@ -6,10 +6,6 @@ import argparse
 import dataclasses
 import enum
 from collections.abc import Callable
-from typing import TYPE_CHECKING
-
-if TYPE_CHECKING:
-    pass
 
 __all__ = ["CommandError", "ExitStatus", "Subcommand", "require_modules"]
 

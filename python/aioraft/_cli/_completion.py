@@ -5,13 +5,10 @@ from __future__ import annotations
 import argparse
 import sys
 from collections.abc import Iterator, Mapping
-from typing import TYPE_CHECKING, Final, TypeAlias
+from typing import Final, TypeAlias
 
 from ._command import ExitStatus, Subcommand
 from ._index import commands
-
-if TYPE_CHECKING:
-    pass
 
 __all__ = ["COMMANDS"]
 

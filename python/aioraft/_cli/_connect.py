@@ -253,19 +253,18 @@ async def connect_client(
 
 async def open_group(client: Client, group: tuple[str, str], make: Callable[[], T], *, creates: bool) -> Group[T]:
     """Open the group of `--group`. Raises CommandError if there is none, unless the command `creates` it."""
-    from aioraft._wire._entries import OBJECT  # only clients need these
-    from aioraft._wire._outcomes import HAS_GROUP, msgpack
+    from aioraft._wire._questions import HasGroup  # only clients need it
 
     kind, name = group
     if not creates:
         path = f"{kind}/{name}"
         try:
-            _, answer = await client._core.query(HAS_GROUP + path.encode(), OBJECT, False, client.config.read_timeout)
+            exists = await client._session.ask(HasGroup(kind, name), bool, client.config.read_timeout, stale=False)
         except ValueError as error:
             raise CommandError(
                 "the node runs a release that cannot look up a group: upgrade it", ExitStatus.REFUSED
             ) from error
-        if not msgpack().decode(answer):
+        if not exists:
             raise CommandError(f"there is no group {path!r}: `aioraft groups` lists all", ExitStatus.REFUSED)
     return await client.groups(kind, make).open(name)
 

@@ -12,12 +12,9 @@ import json
 import math
 from collections.abc import Iterator
 from datetime import datetime
-from typing import TYPE_CHECKING, Any, Final, TypeAlias, cast
+from typing import Any, Final, TypeAlias, cast
 
 from ._files import LineError, decode_text
-
-if TYPE_CHECKING:
-    pass
 
 __all__ = ["Record", "from_json", "records", "to_hashable", "to_json"]
 

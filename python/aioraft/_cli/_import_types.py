@@ -57,7 +57,7 @@ async def convert_lines(target: Any, kind: str, lines: Sequence[Line], choices: 
     """Give lines with the same `types` their values in the nodes' present form. Raises `LineError`."""
     from aioraft._codec._conversion import builtin
     from aioraft._codec._values import encoder
-    from aioraft._replica._imported import Exported
+    from aioraft._wire._questions import Exported
 
     command, parts = KINDS[kind].typed
     types = None if choices.migrates is False else lines[0].types
@@ -68,7 +68,7 @@ async def convert_lines(target: Any, kind: str, lines: Sequence[Line], choices: 
             return  # the check of their command names the line
         exported = Exported(command, position, types and types[key], choices.migrates, choices.drops_fields, values)
         try:
-            converted, refusal = await target._home.remote.convert_exported(target, exported)
+            converted, refusal = await target._home.route.convert_exported(target, exported)
         except ConfigError as error:
             if types is None and not choices.migrates:
                 return  # likewise; or the node's release cannot convert, and takes the values as they are

@@ -10,14 +10,8 @@ from typing import TYPE_CHECKING
 
 from aioraft._config import Config
 from aioraft._errors import LockLostError, LockTimeoutError, RaftError
+from aioraft._log._claims import DEFAULT_TTL, check_name, check_note, check_ttl, default_note
 from aioraft._state_machine import StateMachine
-from aioraft.coordination._holders import (
-    DEFAULT_TTL,
-    check_name,
-    check_note,
-    check_ttl,
-    default_note,
-)
 from aioraft.coordination._lock import Lock
 
 from ._command import CommandError, ExitStatus, Subcommand, require_modules
@@ -32,7 +26,7 @@ from ._connect import (
 from ._parser import check_argument, seconds
 
 if sys.platform == "win32":
-    from ._locked_job import LockedCommand, forward_signals
+    pass
 else:
     from ._locked_command import LockedCommand, forward_signals
 
@@ -140,7 +134,7 @@ async def _acquire_and_run(kind: str, arguments: argparse.Namespace, config: Con
         )
         # `Lock` serves for elections, too: an election is a lock of another kind, whose holder others can watch.
         lock = Lock(
-            home._claims,
+            home._running_log,
             kind,
             arguments.name,
             permits=1,

@@ -9,11 +9,8 @@ import sys
 from collections.abc import Iterator
 from typing import TYPE_CHECKING, TypeAlias, cast
 
+from aioraft._log._claims import LockHolder, holder_from_core
 from aioraft._wire._admin import AdminError
-from aioraft.coordination._holders import (
-    LockHolder,
-    holder_from_core,
-)
 
 from ._command import CommandError, ExitStatus, Subcommand
 from ._connect import (

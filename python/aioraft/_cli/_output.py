@@ -5,10 +5,6 @@ from __future__ import annotations
 import contextlib
 import sys
 from collections.abc import Iterable, Sequence
-from typing import TYPE_CHECKING
-
-if TYPE_CHECKING:
-    pass
 
 __all__ = ["NOT_EXECUTABLE", "columns", "printable", "report_not_run", "sections", "write_notice"]
 

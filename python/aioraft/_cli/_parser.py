@@ -6,15 +6,12 @@ import argparse
 import math
 import os
 from collections.abc import Callable, Sequence
-from typing import TYPE_CHECKING, Any, Final, NoReturn, TypeVar
+from typing import Any, Final, NoReturn, TypeVar
 
 from aioraft._config import check_id, is_utf8, parse_address
 from aioraft._errors import ConfigError, contains_pem, safe_repr
 
 from ._output import printable
-
-if TYPE_CHECKING:
-    pass
 
 __all__ = [
     "Parser",

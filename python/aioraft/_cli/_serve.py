@@ -6,9 +6,11 @@ import argparse
 import os
 import sys
 
+from aioraft._cli._serve_settings import example
+from aioraft._cluster._settings import VARIABLE_PREFIX
+
 from ._command import CommandError, ExitStatus, Subcommand, require_modules
 from ._parser import node_id
-from ._serve_settings import VARIABLE_PREFIX, example
 
 __all__ = ["COMMANDS"]
 

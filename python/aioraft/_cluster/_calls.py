@@ -1,22 +1,15 @@
-"""The methods of nodes, groups and clients: `Calls`, and its base `CoordinationCalls` for locks, elections and timers.
-`ReplicaCalls` has those that only nodes and groups have.
-"""
+"""`Calls`: the methods of nodes, groups and clients. `ReplicaCalls` has those that only nodes and groups have."""
 
 from __future__ import annotations
 
 import abc
 import asyncio
-import copy
-import datetime
-import math
+import contextlib
 import time
-from collections.abc import Awaitable, Callable, Container, Iterable, Mapping
+from collections.abc import Awaitable, Callable, Iterable, Mapping
 from types import TracebackType
 from typing import Any, Generic, Literal, Self, TypeVar, TypeVarTuple, overload
 
-from .. import _core
-from .._background._loops import Loops
-from .._background._supervisor import Handler
 from .._config import DEFAULT_TIMEOUT, Config, Timeout, check_id, check_timeout, resolve_timeout
 from .._core import Core
 from .._errors import (
@@ -24,378 +17,43 @@ from .._errors import (
     FatalError,
     LockLostError,
     NodeClosedError,
-    Outcome,
     RaftError,
     ReadTimeoutError,
+    SnapshotError,
     WrongLoopError,
     describe_type,
     safe_repr,
 )
-from .._log._fences import Holding, LogId, fence_of
+from .._log._claims import (
+    Claims,
+)
+from .._log._commits import Commits
+from .._log._fences import Holding
 from .._log._leadership import Leadership, LeadershipChanges, Leading, wait_until_leader_known
-from .._replica._objects import Objects
-from .._replica._replay import ReplayCheck
-from .._runtime._pacing import Deadline, paced_calls, paced_iterator, paces_itself, pause_after_failures
+from .._log._room import as_items
+from .._log._route import Route
+from .._replica._replica import Replica
+from .._runtime._pacing import paced_calls, paced_iterator, paces_itself, pause_after_failures
 from .._state_machine import StateMachine
-from .._transactions._channels import Channel
 from .._transactions._run import Keyed, Run, transact
 from .._transactions._transaction import Transaction
-from .._wire._entries import Commits, Data, as_items, check_key, encode_key, propose_slices, wait_for_room
+from .._wire._entries import Data
 from .._wire._metrics import LockMetrics, Metrics
 from .._wire._metrics import from_core as metrics_from_core
 from .._wire._status import Status, from_core, why_no_leader
-from ..coordination._holders import (
-    DEFAULT_TTL,
-    LISTED_MAX,
-    Claims,
-    Leftovers,
-    LockCounts,
-    LockHolder,
-    check_name,
-    check_seconds,
-    check_ttl,
-    holder_from_core,
-)
-from ..coordination._lock import Election, Lock
-from ..coordination._presence import Attendance, Presence
-from ..coordination._schedules import Cron, Interval, Schedule
-from ..coordination._shards import Owner, Shard, Share, find_owner
-from ..coordination._timer import Missed, Timer
+from ..coordination._calls import CoordinationCalls
 from ..objects._replicated import Replicated
 
-__all__ = ["Calls", "CoordinationCalls", "ReplicaCalls", "wait_uninterrupted"]
-
-
-@paced_calls
-class CoordinationCalls(abc.ABC):
-    """Locks, elections and timers of every `Node`, leader or not, and every `Client`. Their state is replicated.
-
-    What these methods have in common:
-
-    - `name`: the same on all nodes. Each method has a separate namespace: a lock and an election with the same name are
-      independent.
-    - `ttl`: seconds. A node without contact to the cluster for this long loses its locks and its places in their
-      queues. So does a node whose event loop is blocked, since the loop renews them. Choose a `ttl` longer than a
-      change of leader, which takes about twice `Config.election_timeout`. Locks of a process that has died are free
-      after `ttl`, or as soon as its node has started again (see `Config.release_locks_on_exit`). A client's
-      `session_ttl` replaces `ttl` if it is shorter.
-    - If a lock is lost while the body of its `async with` runs, the body is cancelled before another node can get the
-      lock. A body cannot be cancelled while its process or machine is suspended, or if it does not await. It can then
-      run at the same time as the next holder's: let the protected resource check the fencing token. If a suspended
-      machine's clock had stopped as well, the node learns of the loss only from the log. It then cancels the body
-      within a third of `ttl` after it has caught up.
-    - Clocks may differ in speed by 0.2 %, and in time by any amount.
-    - A node keeps its locks even if it needs longer than `ttl` to apply what is committed.
-    - `note`: who wants the lock and why, for `locks()`, errors and operators, such as "import of 2026-12-20". By
-      default it names the machine and the process.
-    - Waiting calls cost nothing, and are served in the order of the log.
-    - Without a majority of the members no lock can be acquired, and held ones are lost when their lease ends.
-
-    The methods raise `ConfigError` if an argument is wrong, `ReentrantCallError` inside `apply`, `NodeClosedError` and
-    `FatalError`. `docs/coordination.md` has examples.
-    """
-
-    _config: Config
-    _lock_totals: LockCounts
-    _log_id: LogId
-    _session_ttl: float = math.inf
-    _is_process_ending = False
-    """Whether this node or client closes because its process ends. The work under its locks then ends, too."""
-    _held: Claims | None = None
-    """The locks that this node or client holds or waits for. Created at the first use."""
-
-    @abc.abstractmethod
-    def _running_core(self) -> Core:
-        """Return the core if it runs. Raises if it has stopped, is closed or is closing."""
-
-    @abc.abstractmethod
-    async def read_barrier(self) -> int:
-        """See `Calls.read_barrier`."""
-
-    def lock(
-        self, name: str, ttl: float = DEFAULT_TTL, timeout: float | None = None, *, note: str | None = None
-    ) -> Lock:
-        """Run the body of an `async with` on one node at a time.
-
-        ```python
-        async with node.lock("invoices") as grant:
-            await write(invoices, fence=grant.token)
-        ```
-
-        `timeout` is in seconds; None waits for ever, and 0 takes the lock only if it is free. Raises `LockTimeoutError`
-        (also a TimeoutError) if the lock was not free by then. A call that has ended leaves the lock's queue.
-
-        If the lock is lost before the body has ended, `async with` raises `LockLostError`. Without this error, no other
-        node held the lock while the body ran, unless the machine's clock had stopped. An exception of the body takes
-        precedence. A cancellation from elsewhere is never mistaken for a loss. A loss cancels the task that entered the
-        lock, so do not enter the lock through `asyncio.gather` or `wait_for`. See `CoordinationCalls` for the rest.
-
-        When the body begins, this node has applied everything that is before the grant in the log.
-
-        Hold the lock around the loop over an async generator, not inside the generator. A generator that yields inside
-        `async with` is suspended there, so the cancellation reaches its caller, without a `LockLostError`. A function
-        with `contextlib.asynccontextmanager` is safe. With Python 3.11, `asyncio.wait_for` inside an async generator
-        can lose the cancellation: use `asyncio.timeout` there.
-        """
-        return Lock(self._claims, "lock", name, permits=1, ttl=ttl, timeout=timeout, note=note)
-
-    def semaphore(
-        self,
-        name: str,
-        permits: int,
-        ttl: float = DEFAULT_TTL,
-        timeout: float | None = None,
-        *,
-        note: str | None = None,
-    ) -> Lock:
-        """Run the body of an `async with` at most `permits` times at once in the whole cluster.
-
-        Give the same `permits` on all nodes: each caller waits until there are fewer holders than its own `permits`.
-        Everything else is as with `lock`, except that several holders can have the same token. If one task enters the
-        `async with` and another one leaves it, as with an exit stack, use one semaphore object for each task.
-        """
-        return Lock(self._claims, "semaphore", name, permits=permits, ttl=ttl, timeout=timeout, note=note)
-
-    def election(self, name: str, ttl: float = DEFAULT_TTL, *, note: str | None = None) -> Election:
-        """Take part in an election, or watch who is elected.
-
-        ```python
-        election = node.election("scheduler")
-        await election.run(schedule)  # whenever this node leads
-
-        async with election as grant:  # or once: returns when this node leads
-            await schedule(grant)
-
-        async for leader in election.leaders():  # on any node, even one that takes no part
-            print("no leader" if leader is None else leader.id)
-        ```
-
-        The body runs under a lock: see `lock`, also for `LockLostError`. What `leaders` yields may be outdated when it
-        arrives. See `CoordinationCalls` for the rest.
-
-        The winner need not be the cluster's Raft leader, which changes more often: see `leading`.
-        """
-        return Election(self._claims, name, ttl=ttl, note=note)
-
-    @paced_iterator
-    def every(self, interval: float, *, name: str, missed: Missed = "skip", ttl: float = DEFAULT_TTL) -> Timer:
-        """Tick every `interval` seconds, on one node of the cluster.
-
-        ```python
-        await node.every(60, name="cleanup").run(clean_up)  # the same on all nodes
-
-        async for tick in node.every(60, name="cleanup"):  # or a loop of your own, which an exception ends
-            async with tick:
-                await clean_up(tick)
-        ```
-
-        The first tick comes at once, the others at multiples of `interval` after it. They follow replicated time, the
-        clock by which the leader timestamps log entries. It continues after restarts, and stops while no majority runs.
-        Give the same arguments on all nodes.
-
-        Each tick is claimed by one node, once. A tick is missed if no node can take it when it is due, because a node
-        has just died, or still works on the tick before. `missed` says what happens then:
-
-        - "skip": only the newest missed tick runs, late. If a node dies or loses the timer during a tick, that tick is
-          not repeated: every tick runs at most once.
-        - "run": all missed ticks run, one after the other. If a node dies during a tick, that tick runs again, with the
-          same `Tick.token`, until one node has finished it.
-
-        The cluster forgets a timer that no node has waited for during one interval plus a minute; with "run", during
-        two intervals plus 30 days. If a program leaves the loop by `break`, other nodes can take over the timer after
-        `ttl` at the latest.
-
-        Raises at once if the node is not running; when it is closed later, the iteration ends. See `CoordinationCalls`
-        for the rest.
-        """
-        seconds = check_seconds("interval", interval, least=0.001, most=1e9)
-        return self._timer(name, Interval(seconds), missed, ttl)
-
-    @paced_iterator
-    def cron(
-        self,
-        expression: str,
-        *,
-        name: str,
-        missed: Missed = "skip",
-        tz: datetime.tzinfo = datetime.UTC,
-        ttl: float = DEFAULT_TTL,
-    ) -> Timer:
-        """Tick at the times of a crontab, on one node of the cluster: `node.cron("*/5 * * * *", name="report")`.
-
-        The ticks follow wall-clock time in the time zone `tz`. That time is the median of the connected nodes' clocks;
-        with two nodes, it is the later clock. `Status.clock_ahead_ns` says how far this node's clock is off. For
-        daylight saving time, the rules of Debian's cron apply. No tick comes twice, even if the next node's clock is
-        behind. The first tick is the next matching time after a node first waits for the timer. `expression` may have a
-        sixth field, in front, for seconds.
-
-        After an edit of `expression` or `tz`, the next tick is the first one in the future.
-
-        If the wall clock was ahead and is set back, the next tick follows the corrected time. After a correction of up
-        to a minute, the timer instead waits until the clock has passed the last tick again. Ticks that ran while the
-        clock was ahead do not run a second time, unless the node that ran them ended before the correction. A client
-        uses its own wall clock.
-
-        Needs the extra `cron`: `ConfigError` without it. All else is as with `every`.
-        """
-        if not isinstance(tz, datetime.tzinfo):
-            raise ConfigError(
-                f"tz = {safe_repr(tz)}: it must be a time zone, such as zoneinfo.ZoneInfo('Europe/Berlin')"
-            )
-        return self._timer(name, Cron(expression, tz), missed, ttl)
-
-    def present(
-        self, name: str, value: object = None, *, ttl: float = DEFAULT_TTL, timeout: float | None = None
-    ) -> Attendance:
-        """Show this process to `presence(name)` during an `async with`.
-
-        ```python
-        async with node.present("workers", {"url": url}):
-            await serve()
-        ```
-
-        `value`: what JSON can hold, in at most 700 bytes. Operators see it, so it must have no secrets.
-
-        The presence ends as a lock would: with the body, with the process, or after `ttl` without contact. But the body
-        is never cancelled, and the presence returns by itself when the cluster can be reached again.
-
-        `timeout`: seconds for entering; None waits for ever. Raises `LockTimeoutError`.
-        """
-        return Attendance(self._claims, name, value, ttl=ttl, timeout=timeout)
-
-    def presence(self, name: str) -> Presence:
-        """Return who is `present` under this name: `async for alive in node.presence("workers").watch()`."""
-        return Presence(self._claims, self._current_holders, name)
-
-    async def share(
-        self,
-        name: str,
-        *,
-        shards: int,
-        run: Callable[[Shard], object],
-        value: object = None,
-        ttl: float = DEFAULT_TTL,
-        time_limit: float | None = None,
-    ) -> None:
-        """Run this process's part of `shards` shards, until this call is cancelled or the node is closed.
-
-        ```python
-        async def poll(shard: aioraft.Shard) -> None:
-            while True:
-                await fetch([url for url in feeds if url in shard])
-
-
-        await node.share("feeds", shards=64, run=poll)  # in every process
-        ```
-
-        The shards are spread evenly over all nodes and clients that make this call. Each is a lock, and `run` is the
-        body under it, in a task of its own: it is cancelled before another process gets the shard. If it returns or
-        raises, it is called again after a pause, which grows from 0.1 to 5 seconds. Exceptions are logged and counted.
-
-        `shards`: 1 to 4,096. A process with another number waits until the earlier processes have ended.
-        `time_limit`: seconds after which a call of the handler is cancelled, and has failed.
-        `value`: what `owner` returns for this process, as for `present`. See `CoordinationCalls` for the rest.
-        """
-        share, what, group = (
-            Share(self._claims, name, shards, Handler(run, "a shard", time_limit), value, ttl),
-            f"the share {name!r}",
-            self._log_id.group,
-        )
-        self._running_core()
-        if any((worker.what, worker.group) == (what, group) for worker in self._loops.workers):
-            raise ConfigError(f"this node or client takes part in {what} already: call share() once")
-        await self._loops.run(what, group, share.take_part)
-
-    async def owner(self, name: str, key: str) -> Owner | None:
-        """Return the process that has the shard of `key` in the share `name`; None while that shard has none.
-
-        This is what this node knows, so the shard may have moved: let the receiver write with `holding=shard`. Raises
-        as `locks` does.
-        """
-        return await find_owner(self._holders, name, key)
-
-    async def locks(self, *, limit: int = 1000) -> list[LockHolder]:
-        """Return the holders of all locks in the cluster, by kind and name, for dashboards and operators.
-
-        They are read from this node, or from the one that a client is connected to, so this works without a majority.
-        `limit`: the largest number of holders. `aioraft locks --release` releases a lock.
-
-        Raises `ConfigError`, `ReadTimeoutError` if a client is connected to no node for `Config.read_timeout`,
-        `NodeClosedError`, `FatalError`.
-        """
-        if not isinstance(limit, int) or isinstance(limit, bool) or not 1 <= limit <= 1_000_000:
-            raise ConfigError(f"limit = {safe_repr(limit)}: it must be a whole number from 1 to 1000000")
-        return await self._holders(None, limit)
-
-    async def _current_holders(self, name: str) -> list[LockHolder]:
-        await self.read_barrier()
-        return await self._holders(name, LISTED_MAX)
-
-    async def _holders(self, name: str | None, limit: int) -> list[LockHolder]:
-        seconds = self._config.read_timeout
-        try:
-            async with asyncio.timeout(seconds):
-                return [holder_from_core(held) for held in await self._running_core().locks(limit, name)]
-        except TimeoutError as error:
-            raise ReadTimeoutError(f"for {seconds} s no node has answered the request for the list of locks") from error
-
-    def _timer(self, name: str, schedule: Schedule, missed: Missed, ttl: float) -> Timer:
-        if missed not in ("skip", "run"):
-            raise ConfigError(f"missed = {safe_repr(missed)}: it must be 'skip' or 'run'")
-        return Timer(self._claims(), check_name(name), schedule, missed=missed, ttl=check_ttl(ttl))
-
-    def _claims(self) -> Claims:
-        core = self._running_core()
-        if self._held is None:
-            timeout = self._config.propose_timeout
-            self._held = Claims(
-                core,
-                _core.Claims(core),
-                timeout,
-                self._session_ttl,
-                self._leftovers(),
-                self._lock_totals,
-                self._log_id,
-                self._loops.rejoining,
-            )
-        return self._held
-
-    @property
-    def _loops(self) -> Loops:
-        return self._log_id.home
-
-    def _leftovers(self) -> Leftovers | None:
-        """Return the claims that this node's earlier copies have left, if this is a node's copy of a group."""
-        return None
-
-    def _lock_metrics(self) -> LockMetrics:
-        return self._lock_totals.metrics()
-
-    def _release_own_locks(self) -> list[str]:
-        """Release the locks of the current task, because that task closes this node or client; return their names."""
-        own_locks = [] if self._held is None else self._held.release_own()
-        return [*own_locks, *(name for group in self._open_groups() for name in group._release_own_locks())]
-
-    def _open_groups(self) -> Iterable[CoordinationCalls]:
-        """Return the groups that close together with this node or client."""
-        return ()
-
-    async def _release_all_locks(self) -> float:
-        """Release all locks, in half of `Config.close_timeout` at most; return how much of that timeout is left."""
-        began = time.monotonic()
-        if self._held is not None:
-            await self._held.close((self._config.close_timeout - self._loops.closing_s) / 2)
-        return max(0.0, self._config.close_timeout - (time.monotonic() - began))
+__all__ = ["Calls", "ReplicaCalls"]
 
 
 Args = TypeVarTuple("Args")
 V = TypeVar("V")
 R = TypeVar("R")
-T = TypeVar("T", bound=Replicated)
 
 
 @paced_calls
-class Calls(CoordinationCalls, Generic[R]):
+class Calls(CoordinationCalls, abc.ABC, Generic[R]):
     """What a process can do with the cluster, as one of its nodes (`Node`) or as a client (`Client`).
 
     Use it as the type of arguments that can be either: `async def sell(cluster: aioraft.Calls[int]) -> None`. `R` is
@@ -408,6 +66,8 @@ class Calls(CoordinationCalls, Generic[R]):
     """
 
     _cluster: str
+    _is_process_ending = False
+    """Whether this node or client closes because its process ends. The work under its locks then ends, too."""
 
     def __init__(self, config: Config | None) -> None:
         """Raises `ConfigError`."""
@@ -419,14 +79,7 @@ class Calls(CoordinationCalls, Generic[R]):
         self._begin_unstarted()
 
     def _begin_unstarted(self) -> None:
-        config = self._config
-        self._lock_totals = LockCounts()
-        self._log_id = LogId(Loops(config.close_timeout), 0)
-        self._propose_timeout = config.propose_timeout
-        self._read_timeout = config.read_timeout
-        self._running: Core | None = None
         self._address: str | None = None
-        self._closing = False
         self._has_left_groups = False  # whether `aclose` has begun to end the sessions in groups
 
     # Start and end
@@ -442,7 +95,6 @@ class Calls(CoordinationCalls, Generic[R]):
     def _renew(self) -> None:
         """Let a closed node or client start again, for an application that is started twice in one process."""
         self._begin_unstarted()
-        self._held = None
 
     def _node_or_self(self) -> Calls[Any]:
         """Return the node that a `Worker` runs in this process; otherwise this object."""
@@ -466,7 +118,7 @@ class Calls(CoordinationCalls, Generic[R]):
 
         `timeout` is in seconds; None waits for ever. Raises `ReadTimeoutError`.
         """
-        await self._core.read_barrier(check_timeout(timeout))
+        await self._log.barrier(check_timeout(timeout))
 
     async def wait_stopped(self) -> None:
         """Wait until the node is closed, and return; raise `FatalError` if it stops by itself.
@@ -481,12 +133,37 @@ class Calls(CoordinationCalls, Generic[R]):
         Enter the task group first: otherwise it would wait for the node to close, and the node would close only after
         the group. Cancelling stops the waiting. Raises `NodeClosedError` if the node is not started.
         """
-        core = self._core
+        self._log.core()
+        with contextlib.suppress(NodeClosedError):
+            await self._log.wait(self._wait_for_end_of_core)
+
+    async def _wait_for_end_of_core(self) -> None:
+        core = self._log.core()
         try:
             while True:
                 await core.wait_leadership(core.leadership[0])
         except NodeClosedError:
             await core.close(self._config.close_timeout)  # it is closing: wait until it is closed
+            raise
+
+    def _routes(self) -> list[Route]:
+        """Return the routes that close with this node or client: its own, and those of its groups."""
+        return [self._log.nearest]
+
+    def _all_claims(self) -> list[Claims]:
+        return [route.held for route in self._routes() if route.held is not None]
+
+    def _release_own_locks(self) -> list[str]:
+        """Release the locks of the current task, because that task closes this node or client; return their names."""
+        return [name for claims in self._all_claims() for name in claims.release_own()]
+
+    async def _release_all_locks(self) -> float:
+        """Release all locks, in half of `Config.close_timeout` at most; return how much of that timeout is left."""
+        began, seconds = time.monotonic(), (self._config.close_timeout - self._loops.closing_s) / 2
+        if closing := [claims.close(seconds) for claims in self._all_claims()]:
+            # `gather` yields to the loop, which could run new calls.
+            await (asyncio.gather(*closing) if closing[1:] else closing[0])
+        return max(0.0, self._config.close_timeout - (time.monotonic() - began))
 
     def _raise_if_lost(self, own_locks: list[str]) -> None:
         """Raise `LockLostError` if `own_locks`, the locks of the task that called `aclose`, is not empty."""
@@ -515,12 +192,12 @@ class Calls(CoordinationCalls, Generic[R]):
 
     def _background_calls(self) -> set[asyncio.Task[None]]:
         """Return the calls of replicated objects that continue although their callers were cancelled."""
-        return {call for target in self.objects.values() for call in target._home.unfinished}
+        return {call for route in self._routes() for it in route.objects.values() for call in it._home.unfinished}
 
     def _close_core(self, seconds: float) -> asyncio.Future[None] | None:
         """Refuse new calls, and give pending ones `seconds` to end. Return the core's future; None if not started."""
-        if self._held is not None and not self._is_process_ending:
-            self._held.keep_until_expiry()
+        if (held := self._log.nearest.held) is not None and not self._is_process_ending:
+            held.keep_until_expiry()
         closed = None if self._running is None else self._running.close(seconds)
         self._closing = True  # last, because the calls above raise in the wrong loop, and must then change nothing
         return closed
@@ -560,20 +237,8 @@ class Calls(CoordinationCalls, Generic[R]):
         Cancelling stops the waiting, not the proposal.
         """
         try:
-            core = self._running
-            if core is None:
-                raise self._not_running_error()
-            seconds = self._propose_timeout if timeout is DEFAULT_TIMEOUT else check_timeout(timeout)
-            if core.full:
-                seconds = await wait_for_room(core, seconds)
-            result: R  # an annotation, because `cast` would add a function call to each proposal
-            if key is None and holding is None:
-                result = await core.propose_in_task(data, seconds)
-            else:
-                deadline = Deadline(seconds)
-                digest = None if key is None else encode_key(check_key(key), await self._key_lifetime(deadline))
-                fence = None if holding is None else fence_of(holding, self._log_id, core)
-                result = await core.propose_in_task(data, deadline.seconds(), key=digest, fence=fence)
+            # An annotation, because `cast` would add a function call to each proposal.
+            result: R = await self._log.propose(data, timeout, key, holding)
         except Exception:
             await pause_after_failures()
             raise
@@ -603,20 +268,14 @@ class Calls(CoordinationCalls, Generic[R]):
 
         `timeout` applies to all items together; errors and cancellation are as with `propose`.
         """
-        seconds = resolve_timeout(timeout, self._propose_timeout)
-        results = await self._propose_all(as_items(items), seconds)
+        seconds = resolve_timeout(timeout, self._config.propose_timeout)
+        results = await self._log.propose_many(as_items(items), seconds)
         if not return_exceptions:
             failed = [result for result in results if isinstance(result, RaftError)]
             if failed:
                 failed[0].add_note(f"{len(failed)} of {len(results)} items failed; return_exceptions=True shows each")
                 raise failed[0]
         return results
-
-    async def _key_lifetime(self, deadline: Deadline) -> float:
-        return self._config.key_lifetime
-
-    def _propose_all(self, items: list[Data], seconds: float | None) -> Awaitable[list[Any]]:
-        return propose_slices(self._core, items, seconds, self._config.max_entry_bytes)
 
     async def transact(
         self,
@@ -671,13 +330,9 @@ class Calls(CoordinationCalls, Generic[R]):
     def _begin_run(
         self, function: Callable[..., Any], key: Keyed | None, timeout: Timeout, holding: Holding | None
     ) -> Run:
-        self._running_core()
-        return Run(self._channel, function, key, holding, resolve_timeout(timeout, self._propose_timeout))
+        return Run(self._running_log(), function, key, holding, resolve_timeout(timeout, self._config.propose_timeout))
 
-    @abc.abstractmethod
-    def _channel(self) -> Channel:
-        """Return the way to the log that the next attempt at a transaction takes."""
-
+    @paces_itself
     async def query(self, question: Data, *, stale: bool = False, timeout: Timeout = DEFAULT_TIMEOUT) -> Any:
         """Call `query` of the state machine, and return its result; see `StateMachine.query`.
 
@@ -697,11 +352,8 @@ class Calls(CoordinationCalls, Generic[R]):
             raise TypeError(
                 f"query({describe_type(question)}): it must be bytes, a bytearray or a memoryview: encode it first"
             )
-        seconds = resolve_timeout(timeout, self._read_timeout)
-        return await self._query(bytes(question), seconds, stale=stale)
-
-    @abc.abstractmethod
-    async def _query(self, question: bytes, seconds: float | None, *, stale: bool) -> Any: ...
+        log, data = self._log, bytes(question)
+        return await log.read(lambda left: log.route.query_machine(data, stale, left), timeout)
 
     async def read_barrier(self, *, timeout: Timeout = DEFAULT_TIMEOUT) -> int:
         """Wait until this node has applied everything committed before this call; return the read index.
@@ -711,8 +363,8 @@ class Calls(CoordinationCalls, Generic[R]):
 
         `timeout`: seconds, by default `Config.read_timeout`; None waits for ever. Raises `ReadTimeoutError`.
         """
-        seconds = resolve_timeout(timeout, self._read_timeout)
-        return await self._core.read_barrier(seconds)
+        seconds = resolve_timeout(timeout, self._config.read_timeout)
+        return await self._log.barrier(seconds)
 
     @paced_iterator
     def commits(self, after: int | None = None) -> Commits:
@@ -722,10 +374,10 @@ class Calls(CoordinationCalls, Generic[R]):
         continues it, and None yields only what is applied from now on. Raises `NodeClosedError` or `FatalError` at once
         if the node is not running; when it is closed later, the iteration ends.
         """
-        return Commits(self._core, self._first_position(after))
+        return Commits(self._log, self._first_position(after))
 
     def _first_position(self, after: int | None) -> int:
-        core = self._running_core()
+        core = self._log.running_core()
         if after is None:
             return core.applied
         if not isinstance(after, int) or isinstance(after, bool) or not 0 <= after < 2**64:
@@ -735,13 +387,9 @@ class Calls(CoordinationCalls, Generic[R]):
         return after
 
     @property
-    @abc.abstractmethod
     def objects(self) -> Mapping[str, Replicated]:
         """The replicated objects, by their names; `Counter.on(node, "hits")` returns one of them with its type."""
-
-    def _find_object(self, kind: type[T], name: str) -> Replicated | None:
-        """Return the object called `name`, if there is one; `kind.on(self, name)` checks its class."""
-        return self.objects.get(name)
+        return self._log.nearest.objects
 
     # Who leads
 
@@ -752,18 +400,17 @@ class Calls(CoordinationCalls, Generic[R]):
         Raises `NodeClosedError` or `FatalError` at once if the node is not running; when it is closed later, the
         iteration ends.
         """
-        return LeadershipChanges(self._running_core())
+        return LeadershipChanges(self._running_log())
 
     async def wait_for_leader(self, *, timeout: float | None = None) -> Leadership:
         """Wait until a leader is known, and return it and its term.
 
         `timeout` is in seconds; None waits for ever. Raises `ReadTimeoutError`.
         """
-        core = self._core
         seconds = check_timeout(timeout)
         try:
             async with asyncio.timeout(seconds):
-                return await wait_until_leader_known(core)
+                return await self._log.read(lambda _: wait_until_leader_known(self._core), None)
         except TimeoutError as error:
             raise ReadTimeoutError(
                 f"{self._display_name} found no leader within {seconds} s: {why_no_leader(self.status())}"
@@ -785,6 +432,9 @@ class Calls(CoordinationCalls, Generic[R]):
         Can be called from any thread, and after the node has ended. `aioraft.prometheus` exports all of it.
         """
         return metrics_from_core(self._core.metrics(), self._lock_metrics(), self._loops.metrics())
+
+    def _lock_metrics(self) -> LockMetrics:
+        return self._log.nearest.lock_totals.metrics()
 
     @property
     def cluster(self) -> str:
@@ -816,68 +466,24 @@ class Calls(CoordinationCalls, Generic[R]):
     @property
     def _core(self) -> Core:
         """The core. Raises if the node is not started. After the node has ended, the core's own methods raise."""
-        if self._running is None:
-            raise self._not_running_error()
-        return self._running
+        return self._log.nearest.started_core()
 
-    def _running_core(self) -> Core:
-        """Return the core if it runs. Raises if it has stopped, is closed or is closing."""
-        core = self._core
-        stopped = core.stopped
-        if stopped is not None:
-            error = copy.copy(stopped)  # a copy, so that each call has its own traceback
-            if isinstance(error, RaftError):
-                error.outcome = Outcome.NOT_COMMITTED
-            raise error from stopped.__cause__
-        if self._closing:
-            raise self._not_running_error()
-        return core
+    @property
+    def _running(self) -> Core | None:
+        return self._log.nearest.core
 
-    def _not_running_error(self) -> NodeClosedError:
-        if self._closing:
-            return NodeClosedError(f"{self._display_name} is closed")
-        return NodeClosedError(f"{self._display_name} is not started: call its start(), or use it as a context manager")
+    @property
+    def _closing(self) -> bool:
+        return self._log.nearest.is_closing
 
-
-async def wait_uninterrupted(future: asyncio.Future[None]) -> None:
-    """Wait until `future` is done, even if this task is cancelled meanwhile; then re-raise any cancellation."""
-    cancelled: asyncio.CancelledError | None = None
-    while not future.done():
-        try:
-            await asyncio.wait([future])
-        except asyncio.CancelledError as error:
-            cancelled = error
-    if not future.cancelled():
-        future.exception()  # retrieved, so that asyncio does not report it
-    if cancelled is not None:
-        raise cancelled
+    @_closing.setter
+    def _closing(self, is_closing: bool) -> None:
+        self._log.nearest.is_closing = is_closing
 
 
 @paced_calls
 class ReplicaCalls(Calls[R]):
     """`Calls`, and the methods that need a local copy of the log: for a `Node`, or a `Group` with a replica here."""
-
-    _state_machine: StateMachine[R]
-    _is_group: bool = False
-    _replay: ReplayCheck | None = None
-    """Set if the state is checked after a restart. It must not be shown before."""
-
-    def _unreachable_nodes(self) -> Container[int]:
-        """Return the nodes that are not connected or whose event loop hangs, if this is a group; otherwise none.
-
-        A replicated object sends a command only when the voters have confirmed that their code has that command. In a
-        group, it need not wait for these nodes: see `Caller._voters`.
-        """
-        return ()
-
-    def _failed_states(self) -> str | None:
-        """Return a sentence that names the groups whose state has failed on any node, if there are some."""
-        health = self.status().group_health
-        return health.trouble if health is not None and health.failed else None
-
-    def _nodes_below(self, level: int) -> list[int]:
-        """Return the other members of the cluster that are not known to run a release of this level (rule R1)."""
-        return self._core.peers_below(level)
 
     async def snapshot(self, *, timeout: float | None = None) -> int:
         """Take a snapshot of the state machine on this node now, and return its index once it is durable.
@@ -893,20 +499,15 @@ class ReplicaCalls(Calls[R]):
         - `SnapshotTimeoutError` (also a TimeoutError): the deadline passed; the snapshot continues.
         - `NodeClosedError`, `FatalError`.
         """
-        return await self._core.snapshot(check_timeout(timeout))
+        return await self._log.read(self._snapshot, check_timeout(timeout))
 
-    async def _query(self, question: bytes, seconds: float | None, *, stale: bool) -> Any:
-        core = self._running_core()
-        if not stale:
-            await core.read_barrier(seconds)
-        elif self._replay is not None:
-            await self._replay.wait()
-        return self.state_machine.query(question)
-
-    def _channel(self) -> Channel:
-        if not isinstance(self._state_machine, Objects):
-            raise ConfigError(f"{self._display_name} has no replicated objects, which transactions need: see objects=")
-        return self._state_machine.channel()
+    def _snapshot(self, seconds: float | None) -> Awaitable[int]:
+        if self._log.nearest.is_remote:
+            self._log.running_core()
+            raise SnapshotError(
+                f"this process has no copy of {self._display_name}: call snapshot() on a node that has one"
+            )
+        return self._core.snapshot(seconds)
 
     # Leadership
 
@@ -929,8 +530,9 @@ class ReplicaCalls(Calls[R]):
         - `TransferTimeoutError` (also a TimeoutError): the deadline passed; the target may still take over.
         - `NodeClosedError`, `FatalError`.
         """
-        seconds = resolve_timeout(timeout, self._propose_timeout)
-        return await self._core.transfer_leader(None if to is None else check_id("to", to), seconds)
+        seconds = resolve_timeout(timeout, self._config.propose_timeout)
+        target = None if to is None else check_id("to", to)
+        return await self._log.read(lambda left: self._core.transfer_leader(target, left), seconds)
 
     @paced_iterator
     def leading(self) -> Leading:
@@ -947,17 +549,18 @@ class ReplicaCalls(Calls[R]):
         Raises `NodeClosedError` or `FatalError` at once if the node is not running; when it is closed later, the
         iteration ends.
         """
-        return Leading(self._running_core())
+        return Leading(self._running_log())
 
     # State
 
     @property
     def state_machine(self) -> StateMachine[R]:
         """The state machine; reading it right after `read_barrier` is linearizable."""
-        machine = self._state_machine
-        return machine.own if isinstance(machine, Objects) and machine.own is not None else machine
+        return self._copy("state_machine").state_machine
 
-    @property
-    def objects(self) -> Mapping[str, Replicated]:
-        """The replicated objects, by their names; `Counter.on(node, "hits")` returns one of them with its type."""
-        return self._state_machine.targets if isinstance(self._state_machine, Objects) else {}
+    def _copy(self, what: str) -> Replica:
+        if not isinstance(copy := self._log.nearest, Replica):
+            raise ConfigError(
+                f"{what}: this process has no copy of {self._display_name}; call query(), or ask a node that has one"
+            )
+        return copy

@@ -11,6 +11,7 @@ from .._config import DEFAULT_TIMEOUT, Config, Timeout, check_id, check_reachabl
 from .._core import Core
 from .._errors import ConfigError, MembershipError, MembershipTimeoutError, ReadTimeoutError, safe_repr
 from .._runtime._pacing import Deadline, paced_calls
+from .._wire._members import MemberInfo, members_from_status
 from .._wire._status import Status
 
 __all__ = [
@@ -19,14 +20,12 @@ __all__ = [
     "ChangesMembers",
     "Demote",
     "EncodedChange",
-    "MemberInfo",
     "MembershipChange",
     "Promote",
     "Remove",
     "UpdateMember",
     "check_metadata",
     "encode",
-    "members_from_status",
 ]
 
 _METADATA_BYTES_MAX = 4096
@@ -85,22 +84,6 @@ class UpdateMember:
 
 Change: TypeAlias = AddLearner | Promote | Demote | Remove | UpdateMember
 """What `Node.change_members` takes."""
-
-
-@dataclasses.dataclass(frozen=True, slots=True, kw_only=True)
-class MemberInfo:
-    """What a node knows about a member of its cluster."""
-
-    address: str
-    """Its address for other nodes."""
-    votes: bool
-    """True for a voter, False for a learner."""
-    metadata: Mapping[str, str]
-    """Its metadata, set by the node itself or by the call that added it."""
-    connected: bool
-    """Whether this node is connected to the member. For this node itself: whether it runs."""
-    trouble: str | None
-    """Why there is no connection, in one sentence, if this node knows the reason."""
 
 
 @dataclasses.dataclass(frozen=True, slots=True, kw_only=True)
@@ -335,25 +318,3 @@ class ChangesMembers(abc.ABC):
 
     def _timeout_seconds(self, timeout: Timeout) -> float | None:
         return resolve_timeout(timeout, self._config.membership_timeout)
-
-
-def members_from_status(status: Status) -> dict[int, MemberInfo]:
-    """Return the members listed in `status`, the node itself included."""
-    own = MemberInfo(
-        address=status.address,
-        votes=status.votes,
-        metadata=status.metadata,
-        connected=status.role not in ("closed", "stopped"),
-        trouble=None,
-    )
-    others = {
-        peer.id: MemberInfo(
-            address=peer.address,
-            votes=peer.votes,
-            metadata=peer.metadata,
-            connected=peer.connected,
-            trouble=peer.trouble,
-        )
-        for peer in status.peers
-    }
-    return dict(sorted({**others, status.id: own}.items()))

@@ -11,14 +11,14 @@ from typing import TYPE_CHECKING, Any, Final, TypeVar
 from .. import _core
 from .._config import Config, check_cluster, check_socket_path, check_timeout, parse_address
 from .._errors import ConfigError, NodeClosedError, RaftError, ReadTimeoutError, safe_repr
-from .._runtime._pacing import Deadline, paced_calls
-from .._transactions._channels import Channel
+from .._log._claims import check_seconds
+from .._log._route import Route
+from .._runtime._pacing import paced_calls
+from .._session._session import Session
 from .._wire import _outcomes
 from .._wire._metrics import Metrics
-from ..coordination._holders import check_seconds
 from ..objects._replicated import Replicated
 from ._calls import Calls
-from ._session import Session
 
 __all__ = ["Client", "connect"]
 
@@ -26,7 +26,6 @@ if TYPE_CHECKING:
     from ._groups import ClientGroups, RemoteGroup
 
 S = TypeVar("S")
-T = TypeVar("T", bound=Replicated)
 
 _UNIX_PREFIX: Final = "unix:"
 _ADDRESS_HINT: Final = "it must be 'host:port' or 'unix:/path/of.sock', or several of them"
@@ -98,13 +97,11 @@ class Client(Calls[Any]):
         """See `connect`."""
         _outcomes.msgpack()  # raises now, not at the first result, if msgspec is missing
         super().__init__(config)
-        self._addresses = self._loops.addresses = _check_addresses(addresses)
+        self._addresses = _check_addresses(addresses)
         self._session_ttl = check_seconds("session_ttl", session_ttl, least=5, most=86_400)
         self._cluster = check_cluster(cluster)
         self._timeout = check_timeout(timeout)
-        self._session = Session(
-            self._config, self._cluster, self._session_ttl, {} if objects is None else objects, self._log_id
-        )
+        self._begin_session({} if objects is None else objects)
         self._groups: list[ClientGroups[Any]] = []
 
     async def start(self) -> None:
@@ -118,33 +115,37 @@ class Client(Calls[Any]):
             raise NodeClosedError(f"{self._display_name} is closed: connect() makes another one")
         if self._running is not None:
             raise RaftError(f"{self._display_name} has been started already: start it once, or use `async with` alone")
-        core = self._running = self._session.make_core(self._addresses)
+        core = self._session.make_core(self._addresses, self._cluster)
         try:
             await self._connect(core)
-            self._address = self._session.attach(core)
+            self._session.attach()
+            self._address = ", ".join(self._addresses)
         except BaseException:
-            self._closing = True
-            await self._session.abandon(core)
+            await self._session.abandon()
             raise
+
+    def _begin_session(self, objects: Mapping[str, Replicated]) -> None:
+        self._session = Session(self._display_name, self._config, self._session_ttl, objects)
+        self._log = self._session.log
+        self._loops.addresses = self._addresses
 
     def _renew(self) -> None:
         super()._renew()
-        self._loops.addresses = self._addresses
-        former = self._session.remote
-        self._session = Session(self._config, self._cluster, self._session_ttl, {}, self._log_id)
-        self._session.remote.inherit(former)
+        former = self._session
+        self._begin_session({})
+        self._session.inherit(former)
         for groups in self._groups:
-            vars(groups).update(vars(type(groups)(self, self._addresses, groups._kind, groups._make)))
+            groups._begin(self._addresses)
 
     def _start_for_stale_queries(self) -> asyncio.Future[str]:
         """Begin to connect, and allow stale queries of objects at once: a node answers them without a majority.
 
         The returned future ends when the client has a session, or cannot get one.
         """
-        core = self._running = self._session.make_core(self._addresses)
+        core = self._session.make_core(self._addresses, self._cluster)
         started = core.start()
         started.add_done_callback(lambda done: done.cancelled() or done.exception())
-        self._session.attach(core)
+        self._session.attach()
         return started
 
     async def _connect(self, core: _core.Core) -> None:
@@ -167,7 +168,7 @@ class Client(Calls[Any]):
         the client closes. For a task that holds a lock itself, see `Node.aclose`.
         """
         own_locks, began = self._release_own_locks(), time.monotonic()
-        self._session.remote.has_ended = True
+        self._session.has_ended = True
         try:
             await self._loops.close()
             self._has_left_groups = True
@@ -183,6 +184,9 @@ class Client(Calls[Any]):
             await closed
         self._raise_if_lost(own_locks)
 
+    def _routes(self) -> list[Route]:
+        return [self._session, *(group.session for group in self._open_groups())]
+
     def _open_groups(self) -> list[RemoteGroup[Any]]:
         return [group for groups in self._groups for group in groups._connections.all_open()]
 
@@ -194,7 +198,7 @@ class Client(Calls[Any]):
     @property
     def objects(self) -> Mapping[str, Replicated]:
         """The replicated objects that were used so far, by their names."""
-        return self._session.remote.targets
+        return self._session.targets
 
     def groups(self, kind: str, make: Callable[[], S]) -> ClientGroups[S]:
         """Return the groups of this kind, as with `Node.groups`.
@@ -228,20 +232,6 @@ class Client(Calls[Any]):
     @property
     def _display_name(self) -> str:
         return f"the client of {' and '.join(self._addresses)}"
-
-    async def _key_lifetime(self, deadline: Deadline) -> float:
-        return await self._channel().key_lifetime(deadline)
-
-    def _channel(self) -> Channel:
-        if self._session.channel is None:
-            raise self._not_running_error()
-        return self._session.channel
-
-    def _find_object(self, kind: type[T], name: str) -> Replicated:
-        return self._session.remote.find(kind, name)
-
-    async def _query(self, question: bytes, seconds: float | None, *, stale: bool) -> Any:
-        return await self._session.query(self._running_core(), question, seconds, stale=stale)
 
 
 def _check_addresses(addresses: str | Iterable[str]) -> list[str]:

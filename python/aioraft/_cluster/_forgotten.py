@@ -7,6 +7,7 @@ import pathlib
 
 from .._core import AdminClient
 from .._errors import ConfigError
+from .._former.errors import says_id_retired
 from .._system import files
 from .._wire._admin import AdminError
 
@@ -24,7 +25,7 @@ async def is_retired(seed: AdminClient, name: str, node_id: int, founder: int) -
     try:
         await seed.join(name, founder, "", {"former_id": str(node_id)}, _ASK_TIMEOUT_S)
     except AdminError as error:
-        return error.kind == "refused" and "this id is retired" in str(error)
+        return error.kind == "refused" and says_id_retired(error)
     finally:
         seed.give_up()
     return False

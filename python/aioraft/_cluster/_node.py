@@ -11,8 +11,8 @@ import shutil
 import socket
 import time
 import weakref
-from collections.abc import Callable, Iterable, Mapping, Sequence
-from typing import Any, Never, Required, TypeVar, Unpack, overload
+from collections.abc import Callable, Mapping, Sequence
+from typing import TYPE_CHECKING, Any, Never, Required, TypeVar, Unpack, overload
 
 from .._config import (
     Config,
@@ -25,17 +25,17 @@ from .._config import (
     check_timeout,
 )
 from .._core import Core, Faults
-from .._errors import ConfigError, NodeClosedError, RaftError, RemovedError, WrongLoopError
+from .._errors import ConfigError, FatalError, NodeClosedError, RaftError, RemovedError, WrongLoopError
+from .._log._route import Route
 from .._memory import Budget, fit_to_memory
 from .._replica._blueprint import Blueprint
-from .._replica._compared_machine import ComparedMachine
 from .._replica._objects import Objects
-from .._replica._replay import CheckSchedule, ReplayCheck
-from .._runtime._pacing import Deadline, paced_calls
+from .._replica._replay import CheckSchedule
+from .._replica._replica import NodeParts, Replica
+from .._runtime._pacing import Deadline, paced_calls, wait_uninterrupted
 from .._state_machine import (
     StateMachine,
     claim,
-    has_batch,
     has_make_durable,
     has_snapshot,
     is_durable,
@@ -44,9 +44,9 @@ from .._state_machine import (
 from .._wire._metrics import Metrics
 from .._wire._status import GroupInfo, GroupOrder
 from ..objects._replicated import Replicated
-from ._calls import ReplicaCalls, wait_uninterrupted
+from ._calls import ReplicaCalls
 from ._changes import ChangesMembers, check_metadata
-from ._groups import Group, Groups, NodeGroups
+from ._groups import Groups, NodeGroups
 from ._groups._arrival import wait_for_copies
 from ._policy import PolicySettings, check_policy, hand_over
 from ._start import (
@@ -61,7 +61,9 @@ from ._start import (
     log_no_compaction,
     warn_of_missing_members,
 )
-from ._workers import Worker
+
+if TYPE_CHECKING:
+    from ._workers import Worker
 
 __all__ = ["Node"]
 
@@ -248,9 +250,9 @@ class Node(ReplicaCalls[R], ChangesMembers):
         else:
             self._state_machine = Objects(objects or {}, state_machine)
         self._groups = NodeGroups(self)
-        self._budget: Budget | None = None
         if state_machine is not None:
             claim(state_machine)  # last, so that the state machine stays usable after a wrong argument
+        self._begin_log()
 
     @overload
     @classmethod
@@ -306,7 +308,9 @@ class Node(ReplicaCalls[R], ChangesMembers):
 
         Nothing is opened before `start`. Raises `ConfigError`, also for a misspelt variable.
         """
-        return Worker(Node, objects=objects, state_machine=state_machine)
+        from ._workers import Worker  # it makes nodes itself
+
+        return Worker(objects=objects, state_machine=state_machine)
 
     # Start and end
 
@@ -316,13 +320,17 @@ class Node(ReplicaCalls[R], ChangesMembers):
         super()._renew()
         self._leaves = self._leaves_on_close
         self._reset_state(self._blueprint)
+        self._begin_log()
+
+    def _begin_log(self) -> None:
+        """Until the start, its route is a replica without a core."""
+        self._log = Replica(self._state_machine, self._display_name, self._config).log
 
     def _reset_state(self, blueprint: Blueprint) -> None:
-        self._state_machine = objects = Objects(blueprint.reset())
-        objects.log = self._log_id
+        self._state_machine = Objects(blueprint.reset())
         former, self._groups = self._groups, NodeGroups(self)
         self._groups.inherit(former)
-        self._budget = self._checks = self._replay = None
+        self._checks = None
 
     async def start(self) -> None:
         """Open the log, replay it, and listen. Returns when the node listens; `ready` waits for a leader.
@@ -383,8 +391,6 @@ class Node(ReplicaCalls[R], ChangesMembers):
             with await bind(self.address, insecure=True) as bound:  # `start` has checked the address
                 place = await self._discover_place(seeds)
                 handles += self._groups.handles()
-                if self._held is not None:
-                    self._held.current, self._held = self._claims, None
                 self._reset_state(blueprint)
                 await self._start_core(bound, place)
             with contextlib.suppress(RemovedError):
@@ -409,17 +415,16 @@ class Node(ReplicaCalls[R], ChangesMembers):
     async def wait_stopped(self) -> None:
         """As `Calls.wait_stopped`. A removed node that joins anew (docs/scaling.md) has not stopped."""
         rejoining = self._loops.rejoining
-        while rejoining.failure is None:
-            count = rejoining.count
-            try:
-                return await super().wait_stopped()
-            except RemovedError:
-                try:
-                    if not await rejoining.mends(count) and rejoining.failure is None:
-                        raise
-                except NodeClosedError:
-                    return None
-        raise RemovedError(f"this node was removed, and cannot join anew: {rejoining.failure}") from rejoining.failure
+        try:
+            if rejoining.failure is None:
+                await super().wait_stopped()
+        except FatalError:
+            if rejoining.failure is None:
+                raise
+        if rejoining.failure is not None:
+            raise RemovedError(
+                f"this node was removed, and cannot join anew: {rejoining.failure}"
+            ) from rejoining.failure
 
     async def _start_from_seeds(self, bound: socket.socket, seeds: Seeds) -> None:
         """Find the `Place` of a node with a `name`, which is its id and initial members, and start the core with it."""
@@ -473,71 +478,53 @@ class Node(ReplicaCalls[R], ChangesMembers):
         if place is not None:
             self._id, self._members = place.id, place.members
             joins = (place.name, place.identity if place.is_new else None)
-        # The core passes entries to this object, which passes them to the state machine.
-        machine = (
-            self._state_machine if isinstance(self._state_machine, Objects) else ComparedMachine(self._state_machine)
-        )
-        machine.copies.node = self._id
-        self._groups.copies = machine.copies
-        vars(machine)["why_group_stopped"] = self._groups.why_stopped  # for `_outcomes.ask`
-        vars(machine)["has_copies"] = self._groups.has_copies
-        vars(machine)["key_lifetime"] = self._config.key_lifetime
-        vars(machine)["group_routes"] = self._groups.routes
         self._checks = None if self._data_dir is None else CheckSchedule(self._data_dir)
-        self._replay = machine.replay = self._new_replay_check(machine, self._state_machine, None)
         host, colon, port = self._members[self._id].rpartition(":")
         members = self._members if int(port) else {self._id: f"{host}{colon}{bound.getsockname()[1]}"}
-        core = Core(
-            loop=asyncio.get_running_loop(),
-            node_id=self._id,
-            members=members,
-            cluster=self._cluster,
-            data_dir=self._data_dir,
-            listen=bound.fileno(),
-            advertise=self._advertise or members[self._id],
-            joins=joins,
-            config=fit_to_memory(self._config),
-            state_machine=machine,
-            batch=has_batch(self._state_machine),
-            snapshots=has_snapshot(self._state_machine),
-            durable_applied=read_durable_applied(self._state_machine),
-            # True even without objects: nodes compare their states through digests in special log entries (notes),
-            # and the core delivers such entries only with this flag.
-            objects=True,
-            faults=self._faults,
-            client_socket=self._client_socket,
-            metadata=self._metadata,
-            own_socket=not isinstance(self._listen, socket.socket),
-            durable=is_durable(self._state_machine),
-            bookmarks=has_make_durable(self._state_machine),
-            checks_replays=self._checks is not None,
-        )
-        self._running, self._event_loop = core, asyncio.get_running_loop()
-        if self._replay is not None:
-            self._replay.attach(core)
+
+        def make_core(machine: object, has_batch: bool, has_snapshot: bool) -> Core:
+            return Core(
+                loop=asyncio.get_running_loop(),
+                node_id=self._id,
+                members=members,
+                cluster=self._cluster,
+                data_dir=self._data_dir,
+                listen=bound.fileno(),
+                advertise=self._advertise or members[self._id],
+                joins=joins,
+                config=fit_to_memory(self._config),
+                state_machine=machine,
+                batch=has_batch,
+                snapshots=has_snapshot,
+                durable_applied=read_durable_applied(self._state_machine),
+                # True even without objects: nodes compare their states through digests in special log entries (notes),
+                # and the core delivers such entries only with this flag.
+                objects=True,
+                faults=self._faults,
+                client_socket=self._client_socket,
+                metadata=self._metadata,
+                own_socket=not isinstance(self._listen, socket.socket),
+                durable=is_durable(self._state_machine),
+                bookmarks=has_make_durable(self._state_machine),
+                checks_replays=self._checks is not None,
+            )
+
+        replica = Replica(self._state_machine, self._display_name, self._config, log=self._log)
+        core = replica.open(NodeParts(self._id, self._checks, self._groups.answer), make_core)
+        self._log.replace(replica)
+        self._event_loop = asyncio.get_running_loop()
         try:
             self._address = await core.start()
-            self._budget = Budget(self._id, core, self._config)
-            if isinstance(self._state_machine, Objects):
-                self._state_machine.attach(self, core)
-            machine.copies.attach(core)
-            self._groups.attach(core)
-            if self._replay is not None:
-                await self._replay.wait()
+            replica.attach()
+            self._groups.attach(replica)
+            if replica.replay is not None:
+                await replica.replay.wait()
         except BaseException:
             # The state machine may have seen entries: this node cannot be started again.
             self._closing = True
             await wait_uninterrupted(core.close(0))
-            self._running = None
+            replica.core = None
             raise
-
-    def _new_replay_check(
-        self, wrapper: Objects | ComparedMachine, machine: StateMachine[Any], group: str | None
-    ) -> ReplayCheck | None:
-        """Return the check for the replays of a log, if it has a data directory, and a state with snapshots."""
-        if self._checks is None or not has_snapshot(machine) or is_durable(machine):
-            return None
-        return ReplayCheck(self._checks, wrapper, group)
 
     def _close_core(self, seconds: float) -> asyncio.Future[None] | None:
         began = time.monotonic()
@@ -641,25 +628,8 @@ class Node(ReplicaCalls[R], ChangesMembers):
         """
         return (await self._groups.list_groups(kind, search, order, limit))[0]
 
-    async def _release_all_locks(self) -> float:
-        holding = [group for group in self._groups if group._held is not None]
-        if not holding:
-            return await super()._release_all_locks()  # `gather` would yield to the loop, which could run new calls
-        return min(
-            await asyncio.gather(super()._release_all_locks(), *(group._release_all_locks() for group in holding))
-        )
-
-    def _background_calls(self) -> set[asyncio.Task[None]]:
-        return super()._background_calls().union(*(group._background_calls() for group in self._groups))
-
-    def _budget_for_log(self) -> tuple[Budget, bool]:
-        """Return the node's `Budget`, and whether every node has a copy of this log."""
-        if self._budget is None:
-            raise self._not_running_error()
-        return self._budget, True
-
-    def _open_groups(self) -> Iterable[Group[Any]]:
-        return self._groups
+    def _routes(self) -> list[Route]:
+        return [*super()._routes(), *self._groups]
 
     # About the node
 
@@ -668,9 +638,10 @@ class Node(ReplicaCalls[R], ChangesMembers):
 
         Can be called from any thread, and after the node has ended. `aioraft.prometheus` exports all of it.
         """
-        keys = 0 if self._budget is None else self._budget.keys
+        budget = self._log.route.budget
+        keys = 0 if budget is None else budget.keys
         metrics = dataclasses.replace(super().metrics(), groups=self._groups.metrics(), idempotency_keys=keys)
-        metrics.limits.update(Budget.NO_REFUSALS if self._budget is None else self._budget.refusals)
+        metrics.limits.update(Budget.NO_REFUSALS if budget is None else budget.refusals)
         if self._data_dir is None:
             return metrics
         try:
@@ -683,14 +654,14 @@ class Node(ReplicaCalls[R], ChangesMembers):
     def id(self) -> int:
         """This node's id. A node with a `name` gets it in `start`; before, this raises `NodeClosedError`."""
         if self._id == 0:
-            raise self._not_running_error()
+            raise self._log.route.not_running_error()
         return self._id
 
     @property
     def address(self) -> str:
         """The address this node listens on, "host:port"."""
         if self._address is None:
-            raise self._not_running_error()
+            raise self._log.route.not_running_error()
         return self._address
 
     def __repr__(self) -> str:

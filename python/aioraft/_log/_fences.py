@@ -9,7 +9,7 @@ from .._errors import ConfigError, LockLostError, describe_type
 if TYPE_CHECKING:
     from .._background._loops import Loops
     from .._core import Core
-    from ..coordination._holders import Claim
+    from ._claims import Claim
 
 __all__ = ["Holding", "LogId", "claim_of", "fence_of"]
 
@@ -46,10 +46,8 @@ def claim_of(holding: Holding, log: LogId) -> Claim:
     return claim
 
 
-def fence_of(holding: Holding | None, log: LogId, core: Core) -> tuple[int, int, int]:
+def fence_of(holding: Holding, log: LogId, core: Core) -> tuple[int, int, int]:
     """Return the fence for a command that `core` sends: see `engine/command.rs`."""
-    if holding is None:
-        return 0, 0, 0
     claim = claim_of(holding, log)
     # While a copy of a group comes or goes, locks stay with the copy or session that has taken them.
     owner = claim.claims.core

@@ -5,17 +5,20 @@ from __future__ import annotations
 import asyncio
 import contextlib
 import dataclasses
-from collections.abc import AsyncIterator
+from collections.abc import AsyncIterator, Awaitable
 from types import TracebackType
-from typing import TYPE_CHECKING
+from typing import TYPE_CHECKING, TypeVar
 
 from .._errors import NodeClosedError, RaftError
 from .._runtime._pacing import Body, paced_calls
+from ._log import Log
 
 if TYPE_CHECKING:
     from .._core import Core
 
 __all__ = ["Leadership", "LeadershipChanges", "Leading", "Term", "wait_until_leader_known"]
+
+T = TypeVar("T")
 
 
 @dataclasses.dataclass(frozen=True, slots=True)
@@ -36,8 +39,8 @@ class LeadershipChanges(AsyncIterator[Leadership]):
     closed, and raises `FatalError` if the node stops by itself.
     """
 
-    def __init__(self, core: Core) -> None:
-        self._core = core
+    def __init__(self, log: Log) -> None:
+        self._log = log
         self._last: Leadership | None = None
 
     def __aiter__(self) -> LeadershipChanges:
@@ -45,13 +48,17 @@ class LeadershipChanges(AsyncIterator[Leadership]):
 
     async def __anext__(self) -> Leadership:
         """Wait until the leadership differs from the one returned last, and return it."""
+        return await _until_closed(self._log.wait(self._next))
+
+    async def _next(self) -> Leadership:
+        core = self._log.core()
         while True:
-            version, term, leader, _ = self._core.leadership
+            version, term, leader, _ = core.leadership
             current = Leadership(term, leader)
             if current != self._last:
                 self._last = current
                 return current
-            await _wait_for_change(self._core, version)
+            await core.wait_leadership(version)
 
 
 @paced_calls
@@ -61,8 +68,8 @@ class Leading(AsyncIterator["Term"]):
     The iteration ends when the node is closed, and raises `FatalError` if the node stops by itself.
     """
 
-    def __init__(self, core: Core) -> None:
-        self._core = core
+    def __init__(self, log: Log) -> None:
+        self._log = log
         self._last = 0
 
     def __aiter__(self) -> Leading:
@@ -70,12 +77,17 @@ class Leading(AsyncIterator["Term"]):
 
     async def __anext__(self) -> Term:
         """Wait until this node leads in a new term, and has applied all that was committed before; return the term."""
+        return await _until_closed(self._log.wait(self._next))
+
+    async def _next(self) -> Term:
+        await self._log.wait_for_copy()
+        core = self._log.core()
         while True:
-            version, _, _, leading = self._core.leadership
+            version, _, _, leading = core.leadership
             if leading is not None and leading != self._last:
                 self._last = leading
-                return Term(self._core, leading)
-            await _wait_for_change(self._core, version)
+                return Term(core, leading)
+            await core.wait_leadership(version)
 
 
 async def wait_until_leader_known(core: Core) -> Leadership:
@@ -87,9 +99,9 @@ async def wait_until_leader_known(core: Core) -> Leadership:
         await core.wait_leadership(version)
 
 
-async def _wait_for_change(core: Core, version: int) -> None:
+async def _until_closed(step: Awaitable[T]) -> T:
     try:
-        await core.wait_leadership(version)
+        return await step
     except NodeClosedError:
         raise StopAsyncIteration from None
 

@@ -11,6 +11,7 @@ from typing import TYPE_CHECKING, Any, TypeAlias
 from .._codec._values import encoder
 from .._runtime._pacing import paced_call
 from .._wire._outcomes import await_query
+from .._wire._questions import Wait
 
 if TYPE_CHECKING:
     from .._core import Core
@@ -29,7 +30,7 @@ class RemoteWait:
         run_query: Callable[[str, bytes, Send], Awaitable[tuple[int, Any]]],
         begin_poll: Callable[[], Send],
     ) -> None:
-        """`run_query` is `Remote.ask` for the reader's object, and `begin_poll` returns `next` of a new `Poll`."""
+        """`run_query` is that of the route, for the reader's object. `begin_poll` returns `next` of a new `Poll`."""
         self._find_core = find_core
         self._run_query = run_query
         self._begin_poll = begin_poll
@@ -39,7 +40,9 @@ class RemoteWait:
         """The last result, encoded."""
 
     @paced_call
-    async def ask(self, kind: str, detail: object, query: str, arguments: bytes, *, resumes: bool = False) -> Any:
+    async def ask(
+        self, kind: str, detail: bytes | float | None, query: str, arguments: bytes, *, resumes: bool = False
+    ) -> Any:
         """Return the result of a query once the node has news of this `kind`. Raises `DeclinedError` at a node of a
         former release: use `poll` then.
 
@@ -47,7 +50,7 @@ class RemoteWait:
         """
 
         async def send(asked: bytes) -> Any:
-            question = encoder()((kind, detail, asked))
+            question = encoder()(Wait(kind, detail, asked))
             if self._sent is None or self._sent.question != question:
                 self._sent = _Sent(self._find_core(), question)
             sent, self._sent = self._sent, None

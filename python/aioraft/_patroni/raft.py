@@ -49,7 +49,7 @@ from patroni.exceptions import DCSError, PatroniFatalException
 from .. import sync
 from .._config import Config
 from .._errors import ConfigError, RaftError
-from ..coordination._clock import steady
+from .._runtime._clock import steady
 from ..objects import Update
 from ._node import CLUSTER, OBJECT, Key, Keys, NodeSupervisor, Settings
 

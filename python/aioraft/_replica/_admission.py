@@ -8,7 +8,7 @@ import functools
 from typing import TYPE_CHECKING, Any, Final
 
 from .._codec._values import encoder
-from .._errors import ConfigError, NotCommittedError, ProposalTooLargeError, RaftError
+from .._errors import ConfigError, ProposalTooLargeError, RaftError
 from .._memory import ROW_BYTES
 from .._transactions._scopes import ready_made_methods
 from .._wire._entries import OBJECT
@@ -23,6 +23,9 @@ from .._wire._transactions import (
     Commit,
     Guarded,
     decoder_of,
+    fingerprint_error,
+    own_command_error,
+    steps_of,
 )
 from ..objects._builds import has_unknown_fields
 from ..objects._growth import check_decodable
@@ -30,10 +33,10 @@ from ._lookup import check_generation, find_target
 
 if TYPE_CHECKING:
     from ..objects._methods import Method, Methods
-    from ._caller import Caller
+    from ._agreement import Agreement
     from ._ledger import Ledger, Step
 
-__all__ = ["Admission", "fingerprint_error", "own_command_error", "steps_of"]
+__all__ = ["Admission"]
 
 _RESULT_BYTES: Final = 1024
 """What the result of a command counts for until it is known."""
@@ -42,11 +45,11 @@ _RESULT_BYTES: Final = 1024
 class Admission:
     """An entry that some member could not apply, or has no memory for, would stop that member."""
 
-    def __init__(self, ledger: Ledger, methods: Methods, caller: Caller) -> None:
+    def __init__(self, ledger: Ledger, methods: Methods, agreement: Agreement) -> None:
         self._ledger, self._host = ledger, ledger.host
         self._lifting: asyncio.Future[Any] | None = None
         self._methods = methods
-        self._caller = caller
+        self._agreement = agreement
 
     def check_own(self, record: Commit | Guarded) -> int | str:
         """Return the bytes that an entry counts for while it is in flight, or why it has to wait. Raises
@@ -54,20 +57,22 @@ class Admission:
         """
         steps = [(self._method(data), data) for data in steps_of(record)]
         for method, data in steps:
-            if lacking := self._caller.lacking(method):
-                return self._caller.explain_wait(method, lacking)
-            if (loss := self._caller.loss(method, data)) is not None:
+            if lacking := self._agreement.lacking(method):
+                return self._agreement.explain_wait(method, lacking)
+            if (loss := self._agreement.loss(method, data)) is not None:
                 return loss[1]
         for name, _, _ in record.reads if isinstance(record, Commit) else ():
-            if name != RECEIPTS and (lacking := self._caller.lacking_object(find_target(self._host.targets, name))):
+            if name != RECEIPTS and (lacking := self._agreement.lacking_object(find_target(self._host.targets, name))):
                 return f"node {lacking[0]} has not reported the object {name!r}: start it with this build"
         what = "the transaction" if isinstance(record, Commit) else steps[0][0].signature.what
-        size_bytes = self._caller.gate.check_together(what, steps, 0 if record.key is None else self._check_key(record))
+        size_bytes = self._agreement.gate.check_together(
+            what, steps, 0 if record.key is None else self._check_key(record)
+        )
         return "earlier commands may take the memory that is left" if size_bytes is None else size_bytes
 
     def _check_key(self, record: Commit | Guarded) -> int:
         """Return the bytes of the receipt. The limit on keys is lifted only when it is near: that ends the way back."""
-        former = functools.partial(self._caller.node._nodes_below, KEYS_LEVEL)
+        former = functools.partial(self._agreement.site.nodes_below, KEYS_LEVEL)
         if self._ledger.receipts.nears_limit and (self._lifting is None or self._lifting.done()) and not former():
             self._lifting = asyncio.ensure_future(self._lift_limit())
         if isinstance(record, Commit):
@@ -78,7 +83,8 @@ class Admission:
 
     async def _lift_limit(self) -> None:
         with contextlib.suppress(RaftError):  # the next call with a key tries again
-            await self._caller.core.propose(UNLIMITED + encoder()(()), self._caller.node.config.propose_timeout, OBJECT)
+            site = self._agreement.site
+            await site.core.propose(UNLIMITED + encoder()(()), site.config.propose_timeout, OBJECT)
 
     def admit(self, data: bytes, *, is_unchecked: bool = False) -> str | None:
         """Reserve memory for a client's entry, or return why it has to wait. Raises if it is invalid.
@@ -99,7 +105,7 @@ class Admission:
             _, arguments = decode(step)
             if is_unchecked and has_unknown_fields(method, step[len(method.head) :], arguments):
                 return "it has a field that this node does not know"
-        self._caller.gate.budget.promise([data], [verdict])
+        self._agreement.gate.budget.promise([data], [verdict])
         return None
 
     def check_step(self, data: bytes) -> Step:
@@ -123,20 +129,3 @@ class Admission:
                 "classes, and upgrade nodes before their clients"
             )
         return self._methods.by_head[head]
-
-
-def steps_of(record: Commit | Guarded) -> list[bytes]:
-    return record.steps if isinstance(record, Commit) else [record.step]
-
-
-def fingerprint_error(who: str) -> NotCommittedError:
-    return NotCommittedError(
-        f"a command with a fingerprint needs a newer aioraft than {who} runs: upgrade every member"
-    )
-
-
-def own_command_error(what: str) -> ConfigError:
-    return ConfigError(
-        f"{what} cannot be part of a transaction: only the commands of ready-made objects can be tried first. Keep "
-        "this data in a Dict or another ready-made object, or call the command outside of the transaction"
-    )

@@ -1,4 +1,4 @@
-"""`Answers` handles the read-only requests of clients about a node's objects, which `_remote` calls *questions*.
+"""`Answers` handles the read-only requests of clients about a node's objects: their *questions*.
 
 A client has no copy of the objects, and may run another build of the application. So its node checks a command before
 it proposes it: an entry that some node could not apply would stop that node. So could one for which
@@ -8,24 +8,39 @@ a node has no memory.
 from __future__ import annotations
 
 from collections import defaultdict
-from collections.abc import Callable, Mapping
+from collections.abc import Mapping
 from typing import Any
 
-from .._codec._values import decoder
-from .._errors import ConfigError, MemoryLimitError, safe_repr
-from .._log._remote import Admission
-from .._transactions._channels import LocalChannel
+from .._errors import MemoryLimitError, NodeClosedError
+from .._former.errors import to_client
 from .._wire._headers import command_header
+from .._wire._outcomes import of_error
+from .._wire._questions import (
+    AdmitCall,
+    AdmitEntries,
+    AdmitRecord,
+    Admitted,
+    Convert,
+    ListBuilds,
+    ObjectQuestion,
+    ReadTogether,
+    RunQuery,
+    TryEntries,
+    WasApplied,
+    decode_object_question,
+)
 from .._wire._transactions import COMMIT, GUARDED
 from ..objects._builds import has_unknown_fields
 from ..objects._growth import check_decodable
 from ..objects._methods import Methods
 from ..objects._replicated import Replicated, Signature
 from ..objects._stored_types import GENERATION
-from ._caller import Caller
-from ._gate import to_client
-from ._imported import Exported, convert_exported
+from ._admission import Admission
+from ._agreement import Agreement
+from ._imported import convert_exported
+from ._ledger import Ledger
 from ._lookup import check_generation, find_target, unknown_method_error
+from ._reader import Reader
 
 __all__ = ["Answers"]
 
@@ -33,47 +48,55 @@ __all__ = ["Answers"]
 class Answers:
     """Answers a client's read-only requests: runs its queries, and checks its commands before they are proposed."""
 
-    def __init__(
-        self, targets: Mapping[str, Replicated], methods: Methods, channel: Callable[[], LocalChannel]
-    ) -> None:
-        self._channel = channel
+    def __init__(self, targets: Mapping[str, Replicated], methods: Methods, ledger: Ledger) -> None:
+        self._ledger = ledger
         self._targets = targets
         self._methods = methods
-        self._read = decoder(Any)
 
-    def answer(self, question: bytes, caller: Caller | None) -> Any:
-        """Return the answer. Exceptions are sent to the client. `caller` is None before the node has started."""
+    def attach(self, agreement: Agreement) -> None:
+        self.admission = Admission(self._ledger, self._methods, agreement)
+        self.reader = Reader(self._ledger, self.admission.check_step)
+
+    def answer(self, question: bytes, agreement: Agreement | None) -> Any:
+        """Return the answer. Exceptions are sent to the client. `agreement` is None before the node has started."""
         try:
-            return self._answer(question, caller)
+            return self._answer(decode_object_question(question), agreement)
         except MemoryLimitError as error:
             raise to_client(error) from None
 
-    def _answer(self, question: bytes, caller: Caller | None) -> Any:
-        match self._read(question):
-            case ["transaction", *parts]:
-                return self._channel().answer(*parts)
-            case ["command", target, command, calls]:
-                return self._admit(self._target(target), command, calls, caller)
-            case ["builds", head]:
-                method = self._methods.by_head.get(head)
-                return [] if caller is None or method is None else [*caller.holders(method).items()]
-            case ["convert", target, exported]:
-                return convert_exported(self._target(target), Exported(*exported))
-            case ["entries" | "trial" as kind, entries]:
-                return caller is not None and self.admits_all(entries, caller, is_trial=kind == "trial")
-            case ["query", target, query, arguments, *generation] if len(generation) < 2:
-                found, signature = self.find_query(target, query, arguments, *generation)
-                result = signature.function(found, *signature.read_arguments(arguments))
+    def _answer(self, question: ObjectQuestion, agreement: Agreement | None) -> Any:
+        match question:
+            case RunQuery():
+                found, signature = self.find_query(*question)
+                result = signature.function(found, *signature.read_arguments(question.arguments))
                 return result if type(result) in signature.plain else signature.reply(result)
-            case other:
-                raise ConfigError(
-                    f"the client asks for {safe_repr(other)}, which needs a newer aioraft: upgrade the nodes"
-                )
+            case AdmitCall(target, command, calls):
+                return self._admit(self._target(target), command, calls, agreement)
+            case ListBuilds(head):
+                method = self._methods.by_head.get(head)
+                return [] if agreement is None or method is None else [*agreement.holders(method).items()]
+            case Convert(target, exported):
+                return convert_exported(self._target(target), exported)
+            case AdmitEntries(entries) | TryEntries(entries):
+                is_trial = isinstance(question, TryEntries)
+                return agreement is not None and self.admits_all(entries, agreement, is_trial=is_trial)
+            case _ if agreement is None:
+                raise NodeClosedError("a transaction: the node of this object is not started yet")
+            case AdmitRecord(entry):
+                return self.admission.admit(entry)
+            case WasApplied():
+                return self.reader.was_applied(*question)
+            case ReadTogether():
+                if (reading := self.reader.read(*question)) is None:
+                    return None
+                return reading[0], [
+                    (read, data, None if error is None else of_error(error)) for read, data, error in reading[1]
+                ]
 
     def _target(self, name: str) -> Replicated:
         return find_target(self._targets, name)
 
-    def admits_all(self, entries: list[bytes], caller: Caller, *, is_trial: bool = False) -> bool:
+    def admits_all(self, entries: list[bytes], agreement: Agreement, *, is_trial: bool = False) -> bool:
         """Return whether every member can apply all these commands of a client. After a trial they are not proposed."""
         by_head = defaultdict[bytes, list[bytes]](list)
         for data in entries:
@@ -83,40 +106,40 @@ class Answers:
             for head, commands in by_head.items():
                 if head in (COMMIT, GUARDED):
                     for data in commands:
-                        if is_trial or self._channel().admission.admit(data, is_unchecked=True) is not None:
+                        if is_trial or self.admission.admit(data, is_unchecked=True) is not None:
                             return False
                         promised.append(data)
-                elif not self._admits_calls(head, commands, caller, is_trial=is_trial):
+                elif not self._admits_calls(head, commands, agreement, is_trial=is_trial):
                     return False
                 elif not is_trial:
                     promised += commands
             promised.clear()
             return True
         finally:
-            caller.gate.budget.settle(promised)  # none is proposed, and the client asks again for each
+            agreement.gate.budget.settle(promised)  # none is proposed, and the client asks again for each
 
-    def _admits_calls(self, head: bytes, commands: list[bytes], caller: Caller, *, is_trial: bool) -> bool:
+    def _admits_calls(self, head: bytes, commands: list[bytes], agreement: Agreement, *, is_trial: bool) -> bool:
         """As `admits_all`, for calls of one method."""
         method = self._methods.by_head.get(head)
-        if method is None or method.is_former or caller.lacking(method):
+        if method is None or method.is_former or agreement.lacking(method):
             return False
-        sizes = caller.gate.check_all(method, commands, is_trial=is_trial)  # first, because decoding takes memory
+        sizes = agreement.gate.check_all(method, commands, is_trial=is_trial)  # first, because decoding takes memory
         if sizes is None:
             return False
         check, start = method.signature.check, len(head)
         try:
             for data in commands:
                 # Only the client knows whether an unknown field has its default: it asks for the "builds".
-                if has_unknown_fields(method, data[start:], check(data[start:])) or caller.loss(method, data):
+                if has_unknown_fields(method, data[start:], check(data[start:])) or agreement.loss(method, data):
                     return False
         except ValueError:
             return False
-        caller.gate.budget.promise(commands, sizes)
+        agreement.gate.budget.promise(commands, sizes)
         return True
 
     def _admit(
-        self, target: Replicated, command: str, calls: list[tuple[int, bytes]], caller: Caller | None
-    ) -> Admission:
+        self, target: Replicated, command: str, calls: list[tuple[int, bytes]], agreement: Agreement | None
+    ) -> Admitted:
         for version, _ in calls:
             check_generation(target, version // GENERATION)
         known = [
@@ -126,18 +149,18 @@ class Answers:
         ]
         if not known:
             raise unknown_method_error(target, command)
-        if caller is None:
+        if agreement is None:
             return 0, []
-        lacking = [caller.lacking(method) for method, _ in known]
+        lacking = [agreement.lacking(method) for method, _ in known]
         for (method, arguments), nodes in zip(known, lacking, strict=True):
             if not nodes:
-                size_bytes = caller.gate.check(method, method.head + arguments)
+                size_bytes = agreement.gate.check(method, method.head + arguments)
                 if size_bytes is None:
                     return 0, []  # the client asks again
                 method.signature.read_arguments(arguments)
-                if (loss := caller.loss(method, method.head + arguments)) is not None:
+                if (loss := agreement.loss(method, method.head + arguments)) is not None:
                     return 0, loss[0]
-                caller.gate.budget.promise([method.head + arguments], [size_bytes])
+                agreement.gate.budget.promise([method.head + arguments], [size_bytes])
                 return method.version, []
         return 0, lacking[0]
 

@@ -21,7 +21,8 @@ class Blueprint:
         self._originals = dict(check_objects(objects))
         self._fields: dict[str, dict[str, bytes]] = {}
         for name, target in objects.items():
-            if isinstance(target, type) or getattr(target, "_home", UNATTACHED).remote is None:
+            route = None if isinstance(target, type) else getattr(target, "_home", UNATTACHED).route
+            if route is None or not route.is_remote:
                 check_target(name, target)
             values, writers = vars(target), target._schema().writers
             self._fields[name] = {field: write(values[field]) for field, write in writers.items() if field in values}

@@ -8,14 +8,15 @@ from __future__ import annotations
 import asyncio
 from typing import TYPE_CHECKING, Any, cast
 
-from .._codec._values import decoder
 from .._config import check_timeout
 from .._errors import ConfigError, FatalError, MemoryLimitError, NodeClosedError, safe_repr
+from .._former.errors import to_client
 from .._wire._outcomes import Encoded, of_error, of_result
+from .._wire._questions import RunQuery, Wait, decode_object_question
+from .._wire._transactions import decoder_of
 from ..objects._queue import Queue
 from ..objects._ready_made import Dict
 from ..objects._waiting import Cursor
-from ._gate import to_client
 
 if TYPE_CHECKING:
     from .._core import Core
@@ -35,7 +36,6 @@ class ClientWaits:
         self._early: dict[int, bytes | None] = {}
         """What has arrived before the node has started."""
         self._tasks: dict[int, asyncio.Task[None]] = {}
-        self._read = decoder(Any)
 
     def attach(self, core: Core) -> None:
         self._core = core
@@ -64,15 +64,17 @@ class ClientWaits:
 
     async def _wait(self, question: bytes) -> bytes:
         """Wait for news, and return the encoded result of the query."""
-        kind, detail, asked = self._read(question)
-        _, name, query, arguments, *generation = self._read(asked)
-        target, signature = self._answers.find_query(name, query, arguments, *generation)
-        if kind == "result":
+        wait: Wait = decoder_of(Wait)(question)
+        if not isinstance(asked := decode_object_question(wait.query), RunQuery):
+            raise ConfigError("the client waits for something that needs a newer aioraft: upgrade the nodes")
+        (kind, detail, _), (_, query, arguments, _) = wait, asked
+        target, signature = self._answers.find_query(*asked)
+        if kind == "result" and isinstance(detail, bytes | None):
             return await self._results.next(target, query, arguments, detail)
         if kind == "changes" and isinstance(target, Dict):
             cursor = Cursor(*signature.read_arguments(arguments))
             return signature.write(await cast(Any, target)._changes.read(cursor))
-        if kind == "turn" and isinstance(target, Queue):
+        if kind == "turn" and isinstance(target, Queue) and not isinstance(detail, bytes):
             await target._turns_for(query).wait(check_timeout(detail))
             return signature.write(True)
         raise ConfigError(f"the client waits for {safe_repr(kind)}, which needs a newer aioraft: upgrade the nodes")

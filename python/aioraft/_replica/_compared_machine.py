@@ -8,6 +8,7 @@ from collections.abc import Iterator, Sequence
 from typing import TYPE_CHECKING, Any
 
 from .._core import Entry
+from .._log._route import Route
 from .._state_machine import StateMachine, has_snapshot, is_durable
 from .._wire._entries import APPLICATION, NOTE, OBJECT
 from ._comparison import Digests, StateComparison, decode_report, encode_report, value_digest
@@ -42,6 +43,7 @@ class ComparedMachine:
     def __init__(self, machine: StateMachine[Any]) -> None:
         self.copies = StateComparison(f"{type(machine).__name__}.apply", encode_report)
         self.replay: ReplayCheck | None = None
+        self.route: Route | None = None
         self._machine = machine
         self.own_apply = machine.apply
         """The core calls this instead of `apply` for entries of `Node.propose` while no comparison is due."""

@@ -8,8 +8,8 @@ from typing import Any, Final
 from zlib import crc32
 
 from .._codec._offsets import in_utc
-from .._codec._shapes import shape_of
-from .._codec._values import form, has_floats
+from .._codec._shapes import form, shape_of
+from .._codec._values import has_floats
 from .._state_machine import StateMachine
 from ..objects._replicated import Replicated, Schema
 from ..objects._stored_types import types_of

@@ -6,18 +6,17 @@ import asyncio
 from collections.abc import Callable, Iterable, Sequence
 from typing import TYPE_CHECKING, Final
 
-from .._errors import MemoryLimitError, NotCommittedError, ProposalTimeoutError
+from .._errors import MemoryLimitError, ProposalTimeoutError
 from .._memory import Need, Size, Verdict
-from .._runtime._pacing import Deadline
 from ..objects._growth import ENTRY_COPIES, SMALL_BYTES
+from ._site import Site
 
 if TYPE_CHECKING:
     from .._core import Entry
     from ..objects._methods import Method
     from ..objects._replicated import Replicated
-    from ._replica import Replica
 
-__all__ = ["Gate", "from_node", "to_client"]
+__all__ = ["Gate"]
 
 _RETRY_S: Final = 0.005
 """How often the first waiting call checks for room."""
@@ -26,11 +25,11 @@ _RETRY_S: Final = 0.005
 class Gate:
     """Counts the tables of a log's objects, and decides whether a command may enter that log."""
 
-    def __init__(self, node: Replica, targets: Iterable[Replicated], receipts: Callable[[], Size]) -> None:
+    def __init__(self, site: Site, targets: Iterable[Replicated], receipts: Callable[[], Size]) -> None:
         """`receipts` returns the size of the idempotency keys and their results."""
         self._receipts = receipts
-        self.budget, self.is_common = node._budget_for_log()
-        self._node = node
+        self.budget, self.is_common = site.budget, site.is_common
+        self._site = site
         self._targets = list({id(target): target for target in targets}.values())  # an object can have several names
         self._has_ended = False
         self.applied(())
@@ -50,26 +49,28 @@ class Gate:
         self._has_ended = True
         self.budget.forget(self)
 
-    async def admit(self, method: Method, data: bytes, seconds: float | None) -> tuple[int, float | None]:
-        """Wait until a command of this node may be proposed. Return the bytes that it counts for while it is in flight,
-        and what is left of `seconds`. Raises `MemoryLimitError` and `ProposalTimeoutError`.
+    def admit_now(self, method: Method, data: bytes) -> int | None:
+        """As `check`, for a command of this node, which must not overtake those that wait."""
+        return None if self.budget.turn.locked() and method.growth.rows else self.check(method, data)
+
+    async def admit(self, method: Method, data: bytes, seconds: float | None) -> int:
+        """Wait until a command of this node may be proposed. Return the bytes that it counts for while it is in flight.
+        Raises `MemoryLimitError` and `ProposalTimeoutError`.
         """
-        turn = self.budget.turn
-        if not (turn.locked() and method.growth.rows) and (size_bytes := self.check(method, data)) is not None:
-            return size_bytes, seconds
-        deadline = Deadline(seconds)
+        if (size_bytes := self.admit_now(method, data)) is not None:
+            return size_bytes
         try:
-            async with asyncio.timeout(seconds), turn:
+            async with asyncio.timeout(seconds), self.budget.turn:
                 self.budget.allowance_bytes = 0
                 while (size_bytes := self.check(method, data)) is None:
-                    self._node._running_core()  # raises if the node has ended
+                    self._site.check_running()
                     await asyncio.sleep(_RETRY_S)
         except TimeoutError as error:
             raise ProposalTimeoutError(
                 f"{method.signature.what} was not sent: earlier commands that are not applied yet may take the memory "
                 "that is left; send less at once, and check that a majority of the members is up"
             ) from error
-        return size_bytes, deadline.seconds()
+        return size_bytes
 
     def check(self, method: Method, data: bytes) -> int | None:
         """Return the bytes that a command counts for while it is in flight, or None if it has to wait. Raises
@@ -146,7 +147,7 @@ class Gate:
         return need.growth_bytes + ENTRY_COPIES * entry_bytes if need.can_wait else 0
 
     def _voters(self) -> list[int]:
-        return [node_id for node_id, member in self._node.members().items() if member.votes]
+        return [node_id for node_id, member in self._site.members().items() if member.votes]
 
 
 def _adds_nothing(method: Method, arguments: bytes) -> bool:
@@ -154,13 +155,3 @@ def _adds_nothing(method: Method, arguments: bytes) -> bool:
     return (
         not method.growth.rows if unless is None else unless(method.target, *method.signature.read_arguments(arguments))
     )
-
-
-def to_client(error: MemoryLimitError) -> NotCommittedError:
-    """Return the error that a node sends instead. Clients of older releases lack its class, and know its base."""
-    return NotCommittedError(str(error), MemoryLimitError.__name__)
-
-
-def from_node(error: NotCommittedError) -> NotCommittedError:
-    """Undo `to_client`; return any other error as it is."""
-    return MemoryLimitError(str(error)) if error.args[1:] == (MemoryLimitError.__name__,) else error

@@ -2,36 +2,15 @@
 
 from __future__ import annotations
 
-from typing import Any, NamedTuple
-
 from .._codec._conversion import Conversion, TypeChanged, builtin, first_version_of
 from .._codec._losses import losses
 from .._codec._shapes import load
 from .._codec._values import checked_decoder, writer
+from .._wire._questions import Converted, Exported
 from ..objects._replicated import Replicated
 from ..objects._stored_types import stored_types, types_of
 
-__all__ = ["Converted", "Exported", "convert_exported"]
-
-
-class Exported(NamedTuple):
-    """Values of one type, which are to become the argument at `position` of `command`."""
-
-    command: str
-    position: int
-    shape: Any
-    """Their dumped shape; None if the file has none."""
-    migrates: bool | None
-    """Without a shape: whether they are from before the first migration, or after the last. None if not known."""
-    drops_fields: bool
-    values: list[bytes]
-
-
-class Converted(NamedTuple):
-    """The values up to the first one that is refused, and why that one is."""
-
-    values: list[bytes]
-    refusal: str | None = None
+__all__ = ["convert_exported"]
 
 
 def convert_exported(target: Replicated, exported: Exported) -> Converted:

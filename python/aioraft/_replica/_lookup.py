@@ -3,17 +3,13 @@
 from __future__ import annotations
 
 from collections.abc import Mapping
-from typing import Final
 
 from .._errors import ConfigError
+from .._wire._questions import OTHER_GENERATION
 from ..objects._replicated import Replicated
 from ..objects._stored_types import types_of
 
-__all__ = ["OTHER_GENERATION", "check_generation", "find_target", "unknown_method_error"]
-
-OTHER_GENERATION: Final = "generation"
-"""The second argument of the `ConfigError` for a client whose types have another generation (see `_stored_types`). The
-third is the node's generation."""
+__all__ = ["check_generation", "find_target", "unknown_method_error"]
 
 
 def find_target(targets: Mapping[str, Replicated], name: str) -> Replicated:

@@ -7,14 +7,15 @@ import contextlib
 import functools
 import logging
 import types
-from collections.abc import Callable, Coroutine, Iterable, Iterator, Mapping, Sequence
+from collections.abc import Callable, Iterable, Iterator, Mapping, Sequence
 from itertools import islice
-from typing import TYPE_CHECKING, Any, Final, TypeVar, cast
+from typing import TYPE_CHECKING, Any, Final
 
 from .._codec._conversion import TypeChanged
 from .._core import Entry
 from .._errors import ConfigError, NodeClosedError, RaftError, ReentrantCallError, safe_repr
-from .._log._fences import LogId
+from .._log._log import Log
+from .._log._route import Route
 from .._state_machine import (
     LOCAL_ERRORS,
     SnapshotData,
@@ -24,16 +25,14 @@ from .._state_machine import (
     has_batch,
     has_snapshot,
 )
-from .._transactions._channels import LocalChannel
-from .._transactions._guarded import call_guarded
 from .._wire._entries import OBJECT, TIME
 from .._wire._headers import split_header
 from .._wire._outcomes import Encoded
 from .._wire._transactions import COMMIT, GUARDED, UNLIMITED, Commit, Guarded, Receipt, decoder_of
 from ..objects._methods import Method, Methods
 from ..objects._replicated import Replicated, check_objects, check_target
+from ._agreement import Agreement, KnownCommands
 from ._answers import Answers
-from ._caller import Caller, KnownCommands
 from ._client_waits import ClientWaits
 from ._comparison import Digests, StateComparison
 from ._digests import ObjectDigests
@@ -41,6 +40,7 @@ from ._fields import InitialFields, read_fields, write_fields
 from ._ledger import Ledger, Step
 from ._logged_types import LoggedTypes
 from ._results import Results
+from ._site import Site
 from ._snapshot_codec import SnapshotCodec
 from ._staged_snapshot import StagedSnapshot
 
@@ -48,14 +48,12 @@ if TYPE_CHECKING:
     from .._core import Core
     from .._state_machine import StateMachine
     from ._replay import ReplayCheck
-    from ._replica import Replica
 
 __all__ = [
     "Objects",
     "ObjectsMismatch",
 ]
 
-T = TypeVar("T", bound=Replicated)
 
 _ALARM_MAX_S: Final = 9e9
 """The latest time at which an object's `wake` can be due, some 285 years: the core counts nanoseconds in 64 bits."""
@@ -95,16 +93,15 @@ class Objects(StateMachine[Any]):
             _check_state_machine(state_machine)
         self.own = state_machine
         self.entry = Entry(0, 0, b"")
-        self.caller: Caller | None = None
-        self.open_caller: Caller | None = None
+        self.agreement: Agreement | None = None
+        self.open_log: Log | None = None
         self.unfinished: set[asyncio.Task[None]] = set()
         self.is_frozen = False
         """Whether changes of the state are refused. True from the node's start on, except while the node applies
         entries or restores a snapshot."""
-        self.remote = None
-        self.log: LogId | None = None
+        self.route: Route | None = None
+        self.log: Log | None = None
         self._ledger = Ledger(self)
-        self._channel: LocalChannel | None = None
         self._core: Core | None = None
         self._is_applying = False
         self._alarm: float | None = None
@@ -130,20 +127,21 @@ class Objects(StateMachine[Any]):
         self._known_commands.types.on_change = self._update_decoders
         if any(method.is_former for method in self._methods.by_head.values()):
             self._update_decoders()
-        self._answers = Answers(self.targets, self._methods, self.channel)
+        self.answers = Answers(self.targets, self._methods, self._ledger)
         self.results = Results()
-        self.client_waits = ClientWaits(self._answers, self.results)
+        self.client_waits = ClientWaits(self.answers, self.results)
         self._snapshot_codec = SnapshotCodec(self.targets, self._known_commands, self._ledger, state_machine)
         self.copies.migrated = self._snapshot_codec.migrated
         self._load({name: read_fields(target, write_fields(target)) for name, target in self.targets.items()})
 
-    def attach(self, node: Replica, core: Core) -> None:
-        self._core, self.log = core, node._log_id
-        self.caller = self.open_caller = Caller(
-            node, core, self._methods, self._known_commands, self.copies.chores, lambda: self._ledger.receipts.size()
+    def attach(self, site: Site) -> None:
+        self._core, self.open_log = site.core, self.log
+        self.agreement = Agreement(
+            site, self._methods, self._known_commands, self.copies.chores, lambda: self._ledger.receipts.size()
         )
         self.is_frozen = True
-        self.client_waits.attach(core)
+        self.answers.attach(self.agreement)
+        self.client_waits.attach(site.core)
         self.move_alarm()
 
     @property
@@ -166,7 +164,7 @@ class Objects(StateMachine[Any]):
         """
         results: list[Any] = []
         steps = self._dispatch_info
-        self.open_caller, self._is_applying, self.is_frozen = None, True, False
+        self.open_log, self._is_applying, self.is_frozen = None, True, False
         try:
             for entry in entries:
                 self.entry = entry
@@ -188,9 +186,10 @@ class Objects(StateMachine[Any]):
                 except Exception as error:  # the core decides which exceptions are results
                     results.append(error)
         finally:
-            self.open_caller, self._is_applying, self.is_frozen = self.caller, False, self.caller is not None
-        if self.caller is not None:
-            self.caller.gate.applied(entries)
+            self._is_applying, self.is_frozen = False, self.agreement is not None
+            self.open_log = self.log if self.is_frozen else None
+        if self.agreement is not None:
+            self.agreement.gate.applied(entries)
             if self.results.watched:
                 self.results.note_changed(self._changed_by(entries))
         return results
@@ -202,15 +201,15 @@ class Objects(StateMachine[Any]):
         return self.own.query(question)
 
     def query_object(self, question: bytes) -> Any:
-        return self._answers.answer(question, self.caller)
+        return self.answers.answer(question, self.agreement)
 
     def admits_commands(self, commands: list[bytes]) -> bool:
-        return self.caller is not None and self._answers.admits_all(commands, self.caller)
+        return self.agreement is not None and self.answers.admits_all(commands, self.agreement)
 
     def snapshot(self) -> SnapshotData:
         """Return the state of all objects, and of the application's state machine."""
-        if self.caller is not None:
-            self._known_commands.forget_others(self.caller.members())
+        if self.agreement is not None:
+            self._known_commands.forget_others(self.agreement.members())
         return self._snapshot_codec.take(self.entry, self.copies.migrated)
 
     def restore(self, data: Any) -> None:
@@ -224,8 +223,8 @@ class Objects(StateMachine[Any]):
             self.replay.on_restoring()
         with contextlib.closing(StagedSnapshot(self.targets, self.copies.node)) as staged:
             for _ in staged.read(data):
-                if self.caller is not None:
-                    self.caller.gate.applied(())
+                if self.agreement is not None:
+                    self.agreement.gate.applied(())
                 yield
             self._replace_state(staged)
 
@@ -239,25 +238,15 @@ class Objects(StateMachine[Any]):
             self.copies.migrated = self._snapshot_codec.migrated
             self.copies.has_just_migrated = self._snapshot_codec.has_migrated
             self._load(saved)
-            if self.caller is not None:
-                self.caller.gate.applied(())
+            if self.agreement is not None:
+                self.agreement.gate.applied(())
         finally:
-            self.is_frozen = self.caller is not None
+            self.is_frozen = self.agreement is not None
 
     def digests_for_check(self) -> tuple[Digests, bool]:
         return self._digests.for_check(self._known_commands.initial_fields.logged_values)
 
     # Transactions, and commands with a key or a fence
-
-    def channel(self) -> LocalChannel:
-        if self.open_caller is None:
-            raise self.refusal("a transaction")
-        if self._channel is None:
-            self._channel = LocalChannel(self._ledger, self._methods, self.open_caller)
-        return self._channel
-
-    def call_guarded(self, *call: Any) -> Coroutine[Any, Any, Any]:
-        return call_guarded(self.channel(), *call)
 
     def decode_step(self, data: bytes) -> Step:
         """Decode a command that is inside of the entry which is being applied."""
@@ -345,8 +334,8 @@ class Objects(StateMachine[Any]):
                 node, asks, report = self._known_commands.receive(entry.data)
             except TypeChanged as error:
                 raise ObjectsMismatch(str(error)) from None
-            if asks and self.caller is not None:
-                self.caller.answer(node)
+            if asks and self.agreement is not None:
+                self.agreement.answer(node)
             if report is not None:
                 self.copies.receive(entry, node, report, self._digests_for_comparison)
 
@@ -382,10 +371,8 @@ class Objects(StateMachine[Any]):
                     _log.exception("%s.wake failed for %r, on every node", type(target).__name__, name)
         self.move_alarm()
 
-    def current(self, target: T) -> T:
-        """See `Home.current`."""
-        caller = self.caller
-        return target if caller is None or caller.current is None else cast(T, caller.current(target._name))
+    def remote_wait(self, target: Replicated) -> None:
+        """See `Home.remote_wait`."""
 
     def refusal(self, what: str) -> RaftError:
         """Return the error for a call of `what` that cannot be sent."""

@@ -1,41 +1,157 @@
-"""`Replica`: what objects need of the node, or its copy of a group, that applies their commands."""
+"""`Replica`: a node's copy of a log, be it the first group or another one."""
 
 from __future__ import annotations
 
-from collections.abc import Container
-from typing import TYPE_CHECKING, Protocol
+import asyncio
+import contextlib
+import functools
+from collections.abc import Callable
+from typing import Any, NamedTuple
 
-if TYPE_CHECKING:
-    from .._cluster._changes import MemberInfo
-    from .._config import Config, Timeout
-    from .._core import Core
-    from .._log._fences import LogId
-    from .._memory import Budget
-    from .._wire._status import Status
-    from ._replay import ReplayCheck
+from .._config import Config
+from .._core import Core
+from .._errors import ConfigError, FatalError
+from .._log._claims import Leftovers
+from .._log._log import Log
+from .._memory import Budget
+from .._state_machine import StateMachine, has_batch, has_snapshot, is_durable
+from .._wire._questions import ABOUT_NODE, NodeQuestion, decode_node_question
+from ..objects._hidden import hide_state
+from ._compared_machine import ComparedMachine
+from ._comparison import StateComparison
+from ._objects import Objects
+from ._replay import CheckSchedule, ReplayCheck
+from ._route import LocalRoute
+from ._site import Site
 
-__all__ = ["Replica"]
+__all__ = ["NodeParts", "Placement", "Replica"]
 
 
-class Replica(Protocol):
-    """A `Node` or a `LocalGroup`, which describe these members."""
+class NodeParts(NamedTuple):
+    """What all copies on a node share."""
 
-    _log_id: LogId
-    _propose_timeout: float | None
-    _read_timeout: float | None
-    _replay: ReplayCheck | None
+    id: int
+    checks: CheckSchedule | None
+    """None without a data directory."""
+    answer: Callable[[NodeQuestion], object]
+
+
+class Placement(NamedTuple):
+    """What sets the copy of a further group apart."""
+
+    first: Replica
+    id: int
+    path: str
+    """Its kind and name, with a slash."""
+    is_common: bool
+    leftovers: Callable[[], Leftovers]
+
+
+class Replica(LocalRoute):
+    """Wires a state to a core, with its comparison, the check of its replay, and the admission of commands.
+
+    Call `open`, and `attach` once the core runs.
+    """
+
+    node: NodeParts
+    copies: StateComparison
+    site: Site
+
+    def __init__(
+        self,
+        machine: StateMachine[Any],
+        name: str,
+        config: Config,
+        group: Placement | None = None,
+        log: Log | None = None,
+    ) -> None:
+        """With `log`, it is to replace the route of that one."""
+        beside = group.first if group is not None else None if log is None else log.route
+        super().__init__(machine, name, config, beside, 0 if group is None else group.id)
+        self._group = group
+        self.serve(log or Log(self))
+
+    def serve(self, log: Log) -> None:
+        """Let the objects of this copy call `log`."""
+        self.log = log
+        if isinstance(objects := self.machine, Objects):
+            objects.log, objects.open_log = log, objects.open_log and log
+
+    def open(self, node: NodeParts, make_core: Callable[[object, bool, bool], Core]) -> Core:
+        """`make_core` gets what applies the entries, whether that takes batches, and whether it has snapshots."""
+        machine, group = self.machine, self._group
+        wrapper = machine if isinstance(machine, Objects) else ComparedMachine(machine)
+        self.node, self.copies, wrapper.route = node, wrapper.copies, self
+        if group is None:
+            self.copies.node = node.id
+        else:
+            self.copies.begin_group(group.path, group.first.copies)
+            self.clock = asyncio.get_running_loop().time
+        if node.checks is not None and has_snapshot(machine) and not is_durable(machine):
+            self.replay = wrapper.replay = ReplayCheck(node.checks, wrapper, None if group is None else group.path)
+        self.core = core = make_core(wrapper, has_batch(machine), has_snapshot(machine))
+        if self.replay is not None:
+            self.replay.attach(core)
+        return core
+
+    def attach(self) -> None:
+        core, group = self.started_core(), self._group
+        if group is None:
+            node_core, budget, is_common = core, Budget(self.node.id, core, self.config), True
+        else:
+            node_core, budget, is_common = group.first.site.core, group.first.site.budget, group.is_common
+        self.budget = budget
+        self.site = Site(self.node.id, self.config, core, node_core, budget, is_common, self.running_core)
+        if isinstance(self.machine, Objects):
+            self.machine.attach(self.site)
+            self._agreed = self._agreement.agreed
+        self.copies.attach(core)
+
+    def answer(self, question: bytes) -> object:
+        """Answer a client. Called by `_outcomes.ask`."""
+        if question[:1] == ABOUT_NODE:
+            return self.node.answer(decode_node_question(question))
+        if not isinstance(self.machine, Objects):
+            raise ConfigError("these nodes have no replicated objects")
+        return self.machine.query_object(question)
+
+    def _leftovers(self) -> Leftovers | None:
+        return None if self._group is None else self._group.leftovers()
 
     @property
-    def _is_group(self) -> bool: ...
-    @property
-    def id(self) -> int: ...
-    @property
-    def config(self) -> Config: ...
-    def members(self) -> dict[int, MemberInfo]: ...
-    def status(self) -> Status: ...
-    async def read_barrier(self, *, timeout: Timeout = ...) -> int: ...
-    def _running_core(self) -> Core: ...
-    def _unreachable_nodes(self) -> Container[int]: ...
-    def _failed_states(self) -> str | None: ...
-    def _nodes_below(self, level: int) -> list[int]: ...
-    def _budget_for_log(self) -> tuple[Budget, bool]: ...
+    def can_be_rebuilt(self) -> bool:
+        """Whether this copy has failed, and a new state may fare better: not if this build does not fit the log."""
+        stopped = self.started_core().stopped
+        is_edited = self.replay is not None and self.replay.has_failed
+        return stopped is not None and isinstance(stopped.__cause__, Exception | None) and not is_edited
+
+    def outdate(self) -> None:
+        """Make direct reads of this ended copy's state raise an error. The group's `read_barrier` goes on, so a program
+        that has kept the state would take it for current.
+        """
+        state: Any = self.machine
+        self._is_outdated = True
+        if not isinstance(self.machine, Objects):
+            with contextlib.suppress(TypeError):  # its class allows no subclass
+                object.__setattr__(state, "__class__", _outdated(state.__class__))
+            return
+        for target in self.objects.values():
+            for name in target._schema().state:
+                vars(target).pop(name, None)
+            hide_state(target)
+
+
+@functools.cache
+def _outdated(kind: Any) -> type:
+    """Return a subclass of a state machine's class, whose attributes raise `FatalError`."""
+
+    def refuse(machine: object, name: str) -> Any:
+        if name.startswith("__"):
+            return object.__getattribute__(machine, name)
+        raise FatalError(
+            f"{kind.__name__}.{name}: this copy of the group's state has moved or was replaced: call the group's "
+            "query(), or take its state again",
+            False,
+        )
+
+    return type(kind.__name__, (kind,), {"__slots__": (), "__getattribute__": refuse, "__repr__": object.__repr__})

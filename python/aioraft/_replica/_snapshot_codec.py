@@ -15,7 +15,7 @@ from .._state_machine import (
 )
 from ..objects._replicated import Replicated
 from ..objects._stored_types import types_of
-from ._caller import KnownCommands
+from ._agreement import KnownCommands
 from ._fields import check_fields, read_fields, write_fields
 from ._ledger import Ledger
 from ._snapshots import _CHUNK, OBJECTS_MAGIC, _as_bytes, _as_iterator, _is

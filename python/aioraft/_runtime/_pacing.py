@@ -36,6 +36,7 @@ __all__ = [
     "paces_itself",
     "pause_after_failures",
     "raise_paced",
+    "wait_uninterrupted",
 ]
 
 UNREACHABLE_INDEX: Final = 2**64 - 1
@@ -334,11 +335,26 @@ class Deadline:
 
     __slots__ = ("_began", "_time", "timeout")
 
-    def __init__(self, timeout: float | None) -> None:
+    def __init__(self, timeout: float | None, began: float | None = None) -> None:
+        """`began` is a time of the event loop; None means now."""
         self.timeout = timeout
         self._time = asyncio.get_running_loop().time  # in Python 3.11, finding the loop takes a system call
-        self._began = self._time()
+        self._began = self._time() if began is None else began
 
     def seconds(self) -> float | None:
         """Return how many seconds are left; None without a limit."""
         return None if self.timeout is None else max(0.0, self.timeout - (self._time() - self._began))
+
+
+async def wait_uninterrupted(future: asyncio.Future[None]) -> None:
+    """Wait until `future` is done, even if this task is cancelled meanwhile; then re-raise any cancellation."""
+    cancelled: asyncio.CancelledError | None = None
+    while not future.done():
+        try:
+            await asyncio.wait([future])
+        except asyncio.CancelledError as error:
+            cancelled = error
+    if not future.cancelled():
+        future.exception()  # retrieved, so that asyncio does not report it
+    if cancelled is not None:
+        raise cancelled

@@ -8,7 +8,6 @@ import sys
 __all__ = ["lock", "sync_directory", "unlock"]
 
 if sys.platform == "win32":
-    from .windows import lock, unlock
 
     def sync_directory(directory: os.PathLike[str]) -> None:
         """Do nothing: Windows documents no way to do this."""

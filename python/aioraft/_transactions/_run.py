@@ -25,8 +25,9 @@ from .._errors import (
     describe_type,
 )
 from .._log._fences import Holding, claim_of
+from .._log._log import Log
+from .._log._route import Record
 from .._runtime._pacing import Deadline
-from .._wire._moved import CopyMovedError
 from .._wire._outcomes import error_of
 from .._wire._transactions import (
     RECEIPTS,
@@ -41,14 +42,13 @@ from .._wire._transactions import (
     decoder_of,
     digest_key,
 )
+from ..objects._guarded import result_of
 from ..objects._replicated import DIRECT_WRITE
-from ._guarded import result_of
 from ._marks import as_read, digest_fingerprint, mark_of_function
 from ._transaction import Conflict, Transaction, failed_step_error
 
 if TYPE_CHECKING:
-    from ._channels import Channel
-    from ._lines import Lines, Turn
+    from .._log._lines import Lines, Turn
 
 __all__ = ["Inside", "Keyed", "Run", "is_conflict", "transact"]
 
@@ -119,13 +119,13 @@ class Run:
 
     def __init__(
         self,
-        find_channel: Callable[[], Channel],
+        log: Log,
         function: Callable[..., Any],
         key: Keyed | None,
         holding: Holding | None,
         seconds: float | None,
     ) -> None:
-        self._find_channel = find_channel
+        self._log = log
         self._function = function
         self._key = key
         self._holding = holding
@@ -142,21 +142,17 @@ class Run:
         """Return the next attempt. None if an earlier call with the same key was applied, with `first_result`."""
         while True:
             expected = [] if self._attempt is None else await self._wait_after(self._attempt)
-            channel = self._find_channel()
             self._began = time.monotonic()
             self._direct_writes += 0 if self._attempt is None else self._attempt._direct_writes
-            self._attempt = attempt = Transaction(channel, self._deadline, expected)
+            self._attempt = attempt = Transaction(self._log, self._deadline, expected)
             if self._key is not None:
                 # This is a read like any other, so the function never sees the effects of its own first call.
-                try:
-                    found, _ = await attempt._ask(Ask(RECEIPTS, 0, self._key.digest, self._key.mark, ()), None)
-                except CopyMovedError:
-                    continue
+                found, _ = await attempt._ask(Ask(RECEIPTS, 0, self._key.digest, self._key.mark, ()), None)
                 if (receipt := decoder_of(Receipt | None)(found)) is not None:
                     self.first_result = result_of(receipt, _WHAT, _codec_of(self._function)[1])
                     return None
             if self._holding is not None:
-                claim_of(self._holding, channel.log)
+                claim_of(self._holding, self._log.id)
             return attempt
 
     async def _wait_after(self, attempt: Transaction) -> list[Ask]:
@@ -185,17 +181,16 @@ class Run:
             return False
         if attempt._calls:
             raise ConfigError("the transaction's function has not awaited all its calls; nothing was written")
-        channel = attempt._channel
         if not attempt._steps:
             if self._holding is not None:
-                claim_of(self._holding, channel.log)
+                claim_of(self._holding, self._log.id)
             return True
         self._check_deadline()
-        self._age = age = self._age or (attempt._index or 0, next(channel.numbers))
-        if self._turn is None and (lines := channel.lines.by_read):
+        self._age = age = self._age or (attempt._index or 0, next(self._log.numbers))
+        if self._turn is None and (lines := self._log.lines.by_read):
             for read in attempt._reads:
                 if read in lines and attempt._may_change(read):
-                    self._join_line(channel.lines, read, age)
+                    self._join_line(self._log.lines, read, age)
                     return False
         try:
             verdict, about, error = await self._propose(attempt, age, result)
@@ -204,31 +199,29 @@ class Run:
                 verdict, about, error = await self._propose(attempt, age, result)
         except Conflict:
             return False
-        except CopyMovedError as moved:
-            moved.raise_if_sent()
-            return False
         if error is not None:
             raise failed_step_error(error_of(error))
         if verdict is Verdict.GIVES_WAY:
             await asyncio.sleep(_GIVE_WAY_S * self._conflicts)
             self._began += _GIVE_WAY_S * self._conflicts
         if about is not None and attempt._may_change(about):
-            self._join_line(channel.lines, about, age)
+            self._join_line(self._log.lines, about, age)
         return verdict is Verdict.APPLIED
 
     async def _propose(self, attempt: Transaction, age: tuple[int, int], result: object) -> Decision:
-        channel, index = attempt._channel, attempt._index or 0
+        route, index = self._log.current(), attempt._index or 0
         needs_favour = self._conflicts >= _CONFLICTS_UNTIL_FAVOUR
         favour_s = min(_FAVOUR_MIN_S + 3 * self._longest_s, _FAVOUR_MAX_S) if needs_favour else 0.0
         reads, key, kept = [*attempt._reads], None, None
         if self._key is not None:
             reads.append(as_read(self._key.mark, self._key.digest))
-            key = Key(self._key.digest, await channel.key_lifetime(self._deadline))
-            kept = _encode_result(self._function, result, (channel.config.max_entry_bytes - attempt._step_bytes) // 2)
-        commit = Commit(next(channel.numbers), index, reads, attempt._steps, age, favour_s, key, kept)
-        after = index or channel.core.applied
+            key = Key(self._key.digest, await route.key_lifetime(self._deadline))
+            kept = _encode_result(self._function, result, (self._log.config.max_entry_bytes - attempt._step_bytes) // 2)
+        commit = Commit(next(self._log.numbers), index, reads, attempt._steps, age, favour_s, key, kept)
+        after = index or route.started_core().applied
+        record = Record(_WHAT, commit, attempt._methods)
         try:
-            decision: Decision | Literal[True] = await channel.propose(_WHAT, commit, self._holding, self._deadline)
+            decision: Decision | Literal[True] = await self._log.send(record, self._deadline.seconds(), self._holding)
         except AppliedWithoutResultError:
             return await self._find_verdict(commit.number, after), None, None
         return (Verdict.APPLIED, None, None) if decision is True else decision
@@ -240,7 +233,9 @@ class Run:
             "repeated, with the same key, and is applied once in any case"
         )
         try:
-            was_applied = await self._find_channel().was_applied(number, after, self._deadline)
+            was_applied = await self._log.read(
+                lambda _: self._log.current().was_applied(number, after, self._deadline), None
+            )
         except RaftError as error:
             if isinstance(error, FatalError | NodeClosedError):
                 error.outcome = Outcome.UNKNOWN

@@ -17,10 +17,10 @@ from .._errors import (
     ReentrantCallError,
     describe_type,
 )
-from .._replica._admission import own_command_error
-from .._replica._caller import not_sent_error
-from .._wire._moved import CopyMovedError
-from .._wire._transactions import KEY, PREFIX, READS_MAX, STEPS_MAX, Answer, Ask, Read
+from .._log._log import Log
+from .._log._route import not_sent_error
+from .._wire._transactions import KEY, PREFIX, READS_MAX, STEPS_MAX, Answer, Ask, Read, Reading, own_command_error
+from ..objects._methods import Method
 from ..objects._queue import Queue
 from ..objects._raised import revive
 from ..objects._ready_made import Dict, Set
@@ -29,7 +29,6 @@ from ._scopes import may_change, ready_made_base, ready_made_methods
 
 if TYPE_CHECKING:
     from .._runtime._pacing import Deadline
-    from ._channels import Channel
 
 __all__ = ["Conflict", "Transaction", "failed_step_error", "split_command"]
 
@@ -47,9 +46,12 @@ class Conflict(BaseException):
 class Transaction:
     """The first argument of a transaction's function: see `Node.transact`. It can be used until the function ends."""
 
-    def __init__(self, channel: Channel, deadline: Deadline, expected: list[Ask]) -> None:
+    def __init__(self, log: Log, deadline: Deadline, expected: list[Ask]) -> None:
         """`expected` is read together with the first read, and so from the same state."""
-        self._channel = channel
+        self._log = log
+        self._route = log.current()
+        """That of its reads. Another copy may lag behind them, so a change is a conflict."""
+        self._route.check_transactions()
         self._deadline = deadline
         self._expected = expected
         self._fetched: dict[Ask, Answer] = {}
@@ -59,6 +61,7 @@ class Transaction:
         self._reads: dict[Read, Any] = {}
         """Each read, and the first argument of its call."""
         self._steps: list[bytes] = []
+        self._methods: list[Method] = []
         self._steps_of: dict[str, list[tuple[str, Any, bytes]]] = {}
         """By the names of objects: each command, its first argument (the key, if it has one), and its step."""
         self._step_bytes = 0
@@ -100,11 +103,14 @@ class Transaction:
     def _check_target(self, target: object) -> None:
         if not isinstance(target, Replicated):
             raise ConfigError(f"on({describe_type(target)}): it takes a replicated object, such as a Dict")
-        if target._home.log != self._channel.log:
+        if not self._is_in_log(target):
             raise ConfigError(
                 f"the {type(target).__name__} {target._name!r} is not an object of the group, node or client that runs "
                 "this transaction: a transaction stays within one group, so put objects that change together into one"
             )
+
+    def _is_in_log(self, target: Replicated) -> bool:
+        return (log := target._home.log) is not None and log.id == self._log.id
 
     def _check_direct_write(
         self, target: Replicated, command: str, args: tuple[Any, ...], kwargs: dict[str, Any]
@@ -116,7 +122,7 @@ class Transaction:
             return
         signature = next(iter(target._schema().commands[command].values()))
         subject = _subject(signature, args, kwargs)
-        for (name, scope, _), key in self._reads.items() if target._home.log == self._channel.log else ():
+        for (name, scope, _), key in self._reads.items() if self._is_in_log(target) else ():
             if name == target._name and may_change(target, command, subject, scope, key):
                 raise ReentrantCallError(
                     f"{signature.what} was not sent: a transaction's function calls it for {name!r}, outside of that "
@@ -124,7 +130,7 @@ class Transaction:
                     "pass `t` to helpers instead of calling transact again"
                 )
         self._direct_writes += 1
-        if target._home.log == self._channel.log:  # what was fetched in advance would lack this write
+        if self._is_in_log(target):  # what was fetched in advance would lack this write
             self._expected, self._fetched = [], {}
 
     async def _call(
@@ -144,9 +150,6 @@ class Transaction:
                 return await self._result(target, method, signature, subject, signature.encode(args, kwargs), method)
             finally:
                 self._order.release()
-        except CopyMovedError:
-            self._has_conflict = True
-            raise Conflict from None
         finally:
             self._calls -= 1
 
@@ -161,23 +164,24 @@ class Transaction:
             # A lease is usually numbered by its entry, whose index is not known yet. No log is 2^47 entries
             # long, and JavaScript would round a number above 2^53.
             command, args = "_take_as", (1 << 52 | 1 << 47 | secrets.randbits(52), *args)
-        if (method := self._channel.agreed(target, command)) is None:
+        if (method := self._route.agreed(target, command)) is None:
             left_s = self._deadline.seconds()
             try:
-                method = await self._channel.negotiate(target, command, args, kwargs, self._deadline)
+                method = await self._log.agree((target, command, args, kwargs), self._deadline)
             except ProposalTimeoutError:
                 self._raise_if_late(left_s)
                 raise
         data = method.head + method.signature.encode(args, kwargs)
         if len(self._steps) == STEPS_MAX:
             raise _too_large_error(f"more than {STEPS_MAX} commands", "use update() or extend()")
-        if self._step_bytes + len(data) > (limit := self._channel.config.max_entry_bytes):
+        if self._step_bytes + len(data) > (limit := self._log.config.max_entry_bytes):
             raise _too_large_error(f"more bytes than Config.max_entry_bytes = {limit}", "raise that on every node")
         result, subject = None, _subject(method.signature, args, kwargs)
         if wants_result and method.signature.hint is not type(None):
             signature = target._schema().commands[command][method.declared_version]
             result = await self._result(target, command, signature, subject, data, None)
         self._steps.append(data)
+        self._methods.append(method)
         self._steps_of.setdefault(target._name, []).append((command, subject, data))
         self._step_bytes += len(data)
         return result
@@ -187,12 +191,12 @@ class Transaction:
     ) -> Any:
         earlier = self._earlier_steps(target, method, subject) if target._name in self._steps_of else ()
         while True:
-            ask = Ask(target._name, self._channel.generation(target), query, data, earlier)
+            ask = Ask(target._name, self._route.generation(target), query, data, earlier)
             try:
                 result, error = await self._ask(ask, subject)
                 break
             except ConfigError as refusal:
-                self._channel.follow_generation(target, ask.generation, refusal)
+                self._route.follow_generation(target, ask.generation, refusal)
         if error is not None:
             raise failed_step_error(error) if query is None or earlier else revive(error, signature.raises)
         try:
@@ -234,7 +238,7 @@ class Transaction:
         """Without `asks`, this only advances the index to the present. Raises `Conflict`."""
         left_s = self._deadline.seconds()
         try:
-            reading = await self._channel.read(self._index, self._reads, asks, self._deadline)
+            reading = await self._log.read(lambda _: self._read_on_route(asks), None)
         except ReadTimeoutError as error:
             self._raise_if_late(left_s)
             raise not_sent_error("the transaction", str(error)) from error
@@ -246,6 +250,12 @@ class Transaction:
             self._fetched.clear()
         return reading[1]
 
+    async def _read_on_route(self, asks: list[Ask]) -> Reading:
+        route = self._log.current()
+        if self._index is None:
+            self._route = route
+        return await route.read(self._index, self._reads, asks, self._deadline) if route is self._route else None
+
     def _raise_if_late(self, left_s: float | None) -> None:
         """The error of a call that had no time left would name a timeout of 0, which the user has not given."""
         if left_s == 0 and self._deadline.timeout:
@@ -256,7 +266,7 @@ class Transaction:
 
     def _asks_to_repeat(self) -> list[Ask]:
         """Return what the next attempt will probably read, as far as it fits into one question."""
-        room_bytes = self._channel.config.max_entry_bytes
+        room_bytes = self._log.config.max_entry_bytes
         return [
             ask for ask in dict.fromkeys(self._asked) if (room_bytes := room_bytes - _ASK_BYTES - len(ask.data)) > 0
         ]

@@ -15,8 +15,8 @@ from .._errors import (
     RaftError,
     ReadTimeoutError,
 )
+from .._log._claims import LockHolder, holder_from_core
 from .._wire._status import Status, describe_disconnected_peers, why_no_leader
-from ..coordination._holders import LockHolder, holder_from_core
 
 __all__ = ["all_holders", "holder_as_dict", "lock_holders", "report", "why_not_ready", "with_holder_text"]
 

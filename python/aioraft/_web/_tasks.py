@@ -11,7 +11,7 @@ from typing import Any, Final, TypeAlias
 
 from .._background._supervisor import takes_arguments
 from .._cluster._calls import Calls
-from .._errors import ConfigError, FatalError, NodeClosedError, describe_type
+from .._errors import ConfigError, describe_type
 
 __all__ = ["Task", "check_tasks", "running_tasks"]
 
@@ -40,19 +40,10 @@ async def running_tasks(node: Calls[Any], tasks: list[Task]) -> AsyncGenerator[N
     """Run `tasks` during the body. Then cancel them, and wait for `Config.close_timeout` at most."""
     loops, is_ending = node._loops, False
 
-    async def run_through_removals(task: Task) -> object:
-        while True:
-            count = loops.rejoining.count
-            try:
-                return await task()
-            except (FatalError, NodeClosedError):
-                if is_ending or not await loops.rejoining.mends(count):
-                    raise
-
     async def run(task: Task, name: str) -> None:
         error: BaseException | None = None
         try:
-            await run_through_removals(task)
+            await loops.rejoining.outlast(task, lambda: is_ending)
         except (Exception, asyncio.CancelledError) as raised:
             error = raised
         if not is_ending and not loops.is_closing:

@@ -17,6 +17,8 @@ from collections.abc import Awaitable, Callable
 from typing import TYPE_CHECKING, Any, Final
 
 from .. import _errors
+from .._codec._lowering import lower_untyped
+from .._codec._values import raw
 from .._errors import ApplyError, ConfigError, NotCommittedError, RemoteError
 from ._entries import APPLICATION
 
@@ -25,10 +27,6 @@ if TYPE_CHECKING:
     from .._state_machine import StateMachine
 
 __all__ = [
-    "HAS_COPIES",
-    "HAS_GROUP",
-    "KEY_LIFETIME",
-    "WHY_STOPPED",
     "DeclinedError",
     "Encoded",
     "admits",
@@ -48,19 +46,6 @@ __all__ = [
 
 _RESULT: Final = b"\0"
 _ERROR: Final = b"\1"
-
-WHY_STOPPED: Final = b"\xc1"
-"""Begins the question why the node's copy of a group has stopped. The group's id follows, as digits. No MessagePack
-begins with this byte."""
-
-HAS_GROUP: Final = WHY_STOPPED + b"?"
-"""Begins the question whether a group exists. "kind/name" follows. Former releases answer with an error."""
-
-HAS_COPIES: Final = WHY_STOPPED + b"!"
-"""Asks whether the node has its copies of groups. Former releases answer with an error."""
-
-KEY_LIFETIME: Final = WHY_STOPPED + b"k"
-"""The question for the node's `Config.key_lifetime`. Former releases answer with an error, or in a group with None."""
 
 _SHARED_ERROR_MODULES: Final = {module.__name__: module for module in (builtins, _errors)}
 """Modules whose exceptions every client has."""
@@ -137,20 +122,9 @@ def ask(machine: StateMachine[Any], kind: int, question: bytes) -> bytes:
     try:
         if kind == APPLICATION:
             return of_result(machine.query(question))
-        if question == HAS_COPIES:
-            return of_result(vars(machine)["has_copies"]())
-        if question == KEY_LIFETIME:
-            return of_result(vars(machine)["key_lifetime"])
-        if question[:2] == HAS_GROUP:
-            kind_of_group, _, name = question[2:].decode().partition("/")
-            return of_result(vars(machine)["group_routes"].route(kind_of_group, name) is not None)
-        if question[:1] == WHY_STOPPED:
-            why_stopped: Callable[[int], str | None] | None = getattr(machine, "why_group_stopped", None)
-            return of_result(why_stopped and why_stopped(int(question[1:])))
-        answer: Callable[[bytes], object] | None = getattr(machine, "query_object", None)
-        if answer is None:
+        if (replica := getattr(machine, "route", None)) is None:
             raise ConfigError("these nodes have no replicated objects")
-        return of_result(answer(question))
+        return of_result(replica.answer(question))
     except Exception as error:
         return of_error(error)
 
@@ -245,9 +219,6 @@ def _encoder() -> Callable[[object], bytes]:
 
 def _lower(value: object) -> object:
     """Return what to encode for a value of a class that msgspec does not know."""
-    from .._codec._lowering import lower_untyped  # not at the top, because that package imports this module
-    from .._codec._values import raw
-
     return raw()(value.data) if type(value) is Encoded else lower_untyped(value)
 
 

@@ -9,7 +9,8 @@ import hashlib
 from collections.abc import Callable
 from typing import Any, Final, NamedTuple, TypeAlias
 
-from .._codec._values import decoder
+from .._codec._values import decoder, encoder
+from .._errors import ConfigError, NotCommittedError
 from ._entries import check_key
 
 COMMIT: Final = b"\x01t"
@@ -125,3 +126,27 @@ Reading: TypeAlias = tuple[int, list[Answer]] | None
 
 
 decoder_of: Callable[[Any], Callable[[bytes], Any]] = functools.cache(decoder)
+
+
+def entry_of(record: Commit | Guarded) -> bytes:
+    """A record is encoded as the arguments of a command."""
+    if isinstance(record, Commit):
+        return COMMIT + encoder()((record,))
+    return GUARDED + encoder()((record[:2] if record.fingerprint is None else record,))
+
+
+def steps_of(record: Commit | Guarded) -> list[bytes]:
+    return record.steps if isinstance(record, Commit) else [record.step]
+
+
+def fingerprint_error(who: str) -> NotCommittedError:
+    return NotCommittedError(
+        f"a command with a fingerprint needs a newer aioraft than {who} runs: upgrade every member"
+    )
+
+
+def own_command_error(what: str) -> ConfigError:
+    return ConfigError(
+        f"{what} cannot be part of a transaction: only the commands of ready-made objects can be tried first. Keep "
+        "this data in a Dict or another ready-made object, or call the command outside of the transaction"
+    )

@@ -8,8 +8,8 @@ acquires and renews locks, and times their leases with `_clock`. So are `_presen
 and `Node.share`.
 """
 
+from .._log._claims import LockHolder
 from ._drop_in import DistributedLock, LeaderElection, LeadershipChecker, LeaderTask
-from ._holders import LockHolder
 from ._lock import Election, Grant, Leader, LeaderChanges, Lock
 from ._presence import Attendance, Presence, PresenceChanges, Present
 from ._shards import Owner, Shard

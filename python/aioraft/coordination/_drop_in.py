@@ -8,11 +8,11 @@ import logging
 from typing import TYPE_CHECKING, Final, Protocol
 
 from .._errors import FatalError, LockLostError, NodeClosedError, RaftError
-from ._holders import DEFAULT_TTL
+from .._log._claims import DEFAULT_TTL
 from ._lock import Lock
 
 if TYPE_CHECKING:
-    from .._cluster._calls import CoordinationCalls
+    from ._calls import CoordinationCalls
 
 __all__ = ["DistributedLock", "LeaderElection", "LeaderTask", "LeadershipChecker"]
 
@@ -54,7 +54,7 @@ class DistributedLock(Lock):
     ) -> None:
         """`timeout` is how long to wait for the lock and `lifetime` its `ttl`, both in seconds; see `Node.lock`."""
         ttl = DEFAULT_TTL if lifetime is None else lifetime
-        super().__init__(node._claims, "lock", name, permits=1, ttl=ttl, timeout=timeout, note=note)
+        super().__init__(node._running_log, "lock", name, permits=1, ttl=ttl, timeout=timeout, note=note)
 
 
 class LeadershipChecker(Protocol):

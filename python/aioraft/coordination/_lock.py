@@ -7,15 +7,14 @@ import contextlib
 import dataclasses
 from collections.abc import AsyncIterator, Awaitable, Callable
 from types import TracebackType
-from typing import cast
 
 from .._background._loops import Worker
 from .._background._supervisor import Handler
 from .._config import check_timeout
 from .._errors import LockLostError, NodeClosedError
-from .._log._fences import LogId
+from .._log._claims import Claim, check_name, check_note, check_permits, check_ttl
+from .._log._log import Log
 from .._runtime._pacing import Body, paced_calls, paced_iterator
-from ._holders import Claim, Claims, check_name, check_note, check_permits, check_ttl
 
 __all__ = [
     "Election",
@@ -96,7 +95,7 @@ class Lock:
 
     def __init__(
         self,
-        claims: Callable[[], Claims],
+        log: Callable[[], Log],
         kind: str,
         name: str,
         *,
@@ -106,7 +105,7 @@ class Lock:
         note: str | None = None,
     ) -> None:
         """Locks of another `kind` are independent, even with the same name. `ttl` and `timeout` are in seconds."""
-        self._get_claims = claims
+        self._get_log = log
         self._kind = kind
         self._name = check_name(name)
         self._permits = check_permits(permits)
@@ -125,7 +124,7 @@ class Lock:
 
     async def __aenter__(self) -> Grant:
         """Wait in line until the lock is granted; see `Node.lock`."""
-        claim = await self._get_claims().acquire(
+        claim = await self._get_log().claim(
             f"the {self._kind} {self._name!r}",
             f"{self._kind}:{self._name}",
             self._permits,
@@ -183,8 +182,8 @@ class LeaderChanges(AsyncIterator["Leader | None"]):
     ends when the node is closed, and raises `FatalError` when the node has stopped by itself.
     """
 
-    def __init__(self, claims: Claims, name: str) -> None:
-        self._claims = claims
+    def __init__(self, log: Log, name: str) -> None:
+        self._log = log
         self._name = name
         self._seen: tuple[int, ...] | None = None  # the last leader's token, if there was one
 
@@ -194,7 +193,7 @@ class LeaderChanges(AsyncIterator["Leader | None"]):
     async def __anext__(self) -> Leader | None:
         """Wait until the leader is not the one that was returned last, and return the new one."""
         try:
-            holders = await self._claims.wait_holders(f"{_ELECTION_KIND}:{self._name}", self._seen)
+            holders = await self._log.wait_holders(f"{_ELECTION_KIND}:{self._name}", self._seen)
         except NodeClosedError:
             raise StopAsyncIteration from None
         self._seen = tuple(token for _, token in holders)
@@ -216,10 +215,10 @@ class Election:
     It can be entered again, to wait for the next election.
     """
 
-    def __init__(self, claims: Callable[[], Claims], name: str, *, ttl: float, note: str | None = None) -> None:
+    def __init__(self, log: Callable[[], Log], name: str, *, ttl: float, note: str | None = None) -> None:
         """`ttl` is in seconds."""
-        self._get_claims = claims
-        self._lock = Lock(claims, _ELECTION_KIND, name, permits=1, ttl=ttl, timeout=None, note=note)
+        self._get_log = log
+        self._lock = Lock(log, _ELECTION_KIND, name, permits=1, ttl=ttl, timeout=None, note=note)
         self._has_left = asyncio.Event()
 
     @property
@@ -270,7 +269,7 @@ class Election:
                     await worker.call(checked, grant, lambda: grant._claim.is_lost)
             await worker.pause()
 
-        loops, group = cast(LogId, self._get_claims().log)
+        loops, group = self._get_log().id
         await loops.run(f"the election {self.name!r}", group, step)
 
     async def resign(self) -> None:
@@ -292,7 +291,7 @@ class Election:
 
         Raises `NodeClosedError` or `FatalError` at once if the node is not running.
         """
-        return LeaderChanges(self._get_claims(), self.name)
+        return LeaderChanges(self._get_log(), self.name)
 
     async def leader(self) -> Leader:
         """Wait until this node knows of a leader, and return it.

@@ -13,8 +13,9 @@ from typing import Any, Final
 
 from .._config import check_timeout
 from .._errors import ConfigError, FatalError, NodeClosedError, ProposalError, ReentrantCallError, describe_type
+from .._log._claims import Claim, LockHolder, check_name, check_ttl, default_note
+from .._log._log import Log
 from .._runtime._pacing import paced_calls, paced_iterator
-from ._holders import Claim, Claims, LockHolder, check_name, check_ttl, default_note
 
 __all__ = ["Attendance", "Presence", "PresenceChanges", "Present", "announce", "note_of", "value_of"]
 
@@ -59,10 +60,10 @@ def value_of(holder: LockHolder) -> Any:
 
 
 async def announce(
-    claims: Claims, kind: str, name: str, note: str, ttl: float, timeout: float | None = None
+    log: Log, kind: str, name: str, note: str, ttl: float, timeout: float | None = None
 ) -> tuple[Claim, asyncio.Event]:
     """Return a new presence, and an event that is set when it must be made again."""
-    claim = await claims.acquire(f"the {kind} {name!r}", f"{kind}:{name}", _NO_LIMIT, ttl, timeout, note)
+    claim = await log.claim(f"the {kind} {name!r}", f"{kind}:{name}", _NO_LIMIT, ttl, timeout, note)
     is_over = asyncio.Event()
     claim.is_idle, claim.on_lost, claim.on_diverted = True, is_over.set, is_over.set
     if claim.claims.is_diverted:
@@ -74,10 +75,8 @@ async def announce(
 class Attendance:
     """Keeps this process present during an `async with`. Made by `Node.present`."""
 
-    def __init__(
-        self, claims: Callable[[], Claims], name: str, value: object, *, ttl: float, timeout: float | None
-    ) -> None:
-        self._get_claims = claims
+    def __init__(self, log: Callable[[], Log], name: str, value: object, *, ttl: float, timeout: float | None) -> None:
+        self._get_log = log
         self._name = check_name(name)
         self._note = note_of(value)
         self._ttl = check_ttl(ttl)
@@ -106,24 +105,22 @@ class Attendance:
         await self._claim.release()
 
     async def _announce(self, timeout: float | None) -> asyncio.Event:
-        self._claim, is_over = await announce(self._get_claims(), _KIND, self._name, self._note, self._ttl, timeout)
+        self._log = self._get_log()
+        self._claim, is_over = await announce(self._log, _KIND, self._name, self._note, self._ttl, timeout)
         return is_over
 
     async def _keep(self, is_over: asyncio.Event) -> None:
         while await is_over.wait():
-            former, count = self._claim, self._claim.claims.rejoining.count
+            former = self._claim
             try:
                 if former.is_lost:
                     former.claims.drop(former)
-                is_over = await self._announce(None)
+                is_over = await self._log.wait(lambda: self._announce(None))
                 _log.info("this process is present as %r again%s", self._name, former.cause)
             except ProposalError as error:
                 _log.warning("this process is not present as %r, and tries again: %s", self._name, error)
                 await asyncio.sleep(_RETRY_S)
             except (NodeClosedError, FatalError):
-                with contextlib.suppress(NodeClosedError):
-                    if await former.claims.rejoining.mends(count):
-                        continue
                 return
             finally:
                 former.claims.drop(former)  # when a copy moves, the process stays present throughout
@@ -134,10 +131,10 @@ class Presence:
     """The processes that are present under a name. Made by `Node.presence`."""
 
     def __init__(
-        self, claims: Callable[[], Claims], holders: Callable[[str], Awaitable[list[LockHolder]]], name: str
+        self, log: Callable[[], Log], holders: Callable[[str], Awaitable[list[LockHolder]]], name: str
     ) -> None:
         """`holders` reads those of a name linearizably."""
-        self._get_claims = claims
+        self._get_log = log
         self._holders = holders
         self._name = check_name(name)
 
@@ -157,15 +154,15 @@ class Presence:
 
         Raises `NodeClosedError` or `FatalError` at once if the node is not running.
         """
-        return PresenceChanges(self._get_claims(), f"{_KIND}:{self._name}")
+        return PresenceChanges(self._get_log(), f"{_KIND}:{self._name}")
 
 
 @paced_calls
 class PresenceChanges(AsyncIterator[list[Present]]):
     """The iterator of `Presence.watch`. A slow reader gets only the newest list. It ends when the node is closed."""
 
-    def __init__(self, claims: Claims, name: str) -> None:
-        self._claims = claims
+    def __init__(self, log: Log, name: str) -> None:
+        self._log = log
         self._name = name
         self._seen: tuple[int, ...] | None = None
         self._last: list[LockHolder] | None = None
@@ -177,7 +174,7 @@ class PresenceChanges(AsyncIterator[list[Present]]):
         """Wait until the list differs from the last one. If this is cancelled, the next call returns the change."""
         try:
             while True:
-                self._seen, holders = await self._claims.list_after_change(self._name, self._seen)
+                self._seen, holders = await self._log.list_after_change(self._name, self._seen)
                 last, self._last = self._last, holders
                 if last is None or [it.token for it in last] != [it.token for it in holders]:
                     return _present(holders)

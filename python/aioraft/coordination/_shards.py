@@ -17,7 +17,8 @@ from .._background._loops import Worker, retry_delay_s
 from .._background._supervisor import Handler
 from .._core import plan_shards
 from .._errors import ConfigError, LockLostError, LockTimeoutError, RaftError, safe_repr
-from ._holders import Claim, Claims, LockHolder, Tokens, check_name, check_ttl, holder_from_core
+from .._log._claims import Claim, Claims, LockHolder, Tokens, check_name, check_ttl, holder_from_core
+from .._log._log import Log
 from ._lock import Grant, Lock
 from ._presence import announce, note_of, value_of
 
@@ -116,7 +117,7 @@ class Share:
 
     def __init__(
         self,
-        claims: Callable[[], Claims],
+        log: Callable[[], Log],
         name: str,
         count: int,
         handler: Handler,
@@ -126,7 +127,7 @@ class Share:
         """Raises `ConfigError`."""
         if type(count) is not int or not 1 <= count <= _SHARDS_MAX:
             raise ConfigError(f"shards = {safe_repr(count)}: it must be a whole number from 1 to {_SHARDS_MAX}")
-        self._get_claims = claims
+        self._get_log = log
         self._members, self._shards = names_of(name)
         self._name, self._count, self._handler = name, count, handler
         self._note = note_of({"shards": count} if value is None else {"shards": count, "value": value})
@@ -148,7 +149,7 @@ class Share:
                 await asyncio.wait(self._tasks.values())
 
     async def _stay(self, worker: Worker) -> None:
-        claim, is_over = await announce(self._get_claims(), "share", self._name, self._note, self._ttl)
+        claim, is_over = await announce(self._get_log(), "share", self._name, self._note, self._ttl)
         following = asyncio.create_task(self._follow(worker, claim))
         following.add_done_callback(lambda _: is_over.set())
         try:
@@ -165,12 +166,12 @@ class Share:
 
     async def _follow(self, worker: Worker, presence: Claim) -> None:
         claims = presence.claims
-        if not await claims.wait_holders(self._shards, None):
+        if not await self._get_log().wait_holders(self._shards, None):
             await asyncio.sleep(_GATHER_S)
-        while self._get_claims() is claims:  # otherwise new shards would have another owner than the presence
+        while self._get_log().claims() is claims:  # otherwise new shards would have another owner than the presence
             self._has_ended_task.clear()
-            seen_members, members = await claims.list_after_change(self._members, None)
-            seen_shards, held = await claims.list_after_change(self._shards, None)
+            seen_members, members = await self._get_log().list_after_change(self._members, None)
+            seen_shards, held = await self._get_log().list_after_change(self._shards, None)
             if (plan := self._plan(presence, members, held)) is None:
                 return
             give_up, take, wants_more = plan
@@ -198,8 +199,11 @@ class Share:
         return plan_shards(me, alike, [shards.get((number, self._count)) for number in range(self._count)], own)
 
     async def _wait_for_change(self, claims: Claims, members: Tokens, shards: Tokens | None) -> None:
-        waits: list[Awaitable[object]] = [self._has_ended_task.wait(), claims.wait_holders(self._members, members)]
-        waits += [] if shards is None else [claims.wait_holders(self._shards, shards)]
+        waits: list[Awaitable[object]] = [
+            self._has_ended_task.wait(),
+            self._get_log().wait_holders(self._members, members),
+        ]
+        waits += [] if shards is None else [self._get_log().wait_holders(self._shards, shards)]
         tasks = [asyncio.ensure_future(wait) for wait in waits]
         try:
             await asyncio.wait(tasks, return_when=asyncio.FIRST_COMPLETED)
@@ -228,14 +232,14 @@ class Share:
 
     async def _is_count_in_use(self) -> bool:
         """If this is true after a grant, a process with another count will find that shard held, and wait for it."""
-        eldest = map(holder_from_core, await self._get_claims().core.locks(1, self._members))
+        eldest = map(holder_from_core, await self._get_log().claims().core.locks(1, self._members))
         return any(_terms(member).get("shards", self._count) == self._count for member in eldest)
 
     async def _hold(self, worker: Worker, number: int) -> None:
         name = f"{self._name}#{number}/{self._count}"
         try:
             with contextlib.suppress(LockLostError):
-                async with _ShardLock(self._get_claims, "shard", name, permits=1, ttl=self._ttl, timeout=0) as shard:
+                async with _ShardLock(self._get_log, "shard", name, permits=1, ttl=self._ttl, timeout=0) as shard:
                     if await self._is_count_in_use():
                         await self._run(worker, cast(Shard, shard))
         except LockTimeoutError:  # another process has planned from an older table

@@ -11,7 +11,7 @@ import time
 import weakref
 from collections.abc import AsyncIterator, Awaitable, Callable
 from types import TracebackType
-from typing import Final, Literal, TypeAlias, cast
+from typing import Final, Literal, TypeAlias
 
 from .._background._loops import Worker
 from .._background._skipped_time import calendars, followers, skipped_ns
@@ -23,11 +23,10 @@ from .._errors import (
     RaftError,
     ReentrantCallError,
 )
-from .._log._fences import LogId
+from .._log._claims import CLAIM_ENDED, Claim, default_note
+from .._log._log import Log
+from .._runtime._clock import steady_ns
 from .._runtime._pacing import Body, paced_calls
-from .._wire._moved import CopyMovedError
-from ._clock import steady_ns
-from ._holders import Claim, Claims, default_note
 from ._schedules import MILLISECOND_NS, SECOND_NS, Schedule
 
 __all__ = ["Missed", "Tick", "Timer"]
@@ -135,9 +134,10 @@ class Timer(AsyncIterator[Tick]):
     `FatalError` when the node has stopped by itself. Only one task at a time may iterate.
     """
 
-    def __init__(self, claims: Claims, name: str, schedule: Schedule, *, missed: Missed, ttl: float) -> None:
+    def __init__(self, log: Log, name: str, schedule: Schedule, *, missed: Missed, ttl: float) -> None:
         """`ttl` is that of the lock behind the timer, in seconds."""
-        self._claims = claims
+        self._log = log
+        self._claims = log.claims()
         self._name = name
         self._schedule = schedule
         self._runs_missed = missed == "run"
@@ -186,7 +186,7 @@ class Timer(AsyncIterator[Tick]):
                 async with tick:
                     await worker.call(checked, tick, lambda: tick._claim.is_lost)
 
-        loops, group = cast(LogId, self._claims.log)
+        loops, group = self._log.id
         try:
             await loops.run(f"the timer {self._name!r}", group, step)
         finally:
@@ -208,7 +208,7 @@ class Timer(AsyncIterator[Tick]):
         self._set_idle_timeout(None)
         try:
             while True:
-                with contextlib.suppress(LockLostError, CopyMovedError):
+                with contextlib.suppress(*CLAIM_ENDED):
                     tick = await self._next()
                     if not tick.lost:  # the lock can be lost while the cluster's answer is on its way
                         self._set_idle_timeout(self._ttl)
@@ -247,7 +247,7 @@ class Timer(AsyncIterator[Tick]):
 
     async def _open_record(self, lock: str, covered_s: int) -> Tick | None:
         """Acquire the lock of a record; return its last tick if that must run again."""
-        claim = await self._claims.acquire(f"the timer {self._name!r}", lock, 1, self._ttl, None, default_note())
+        claim = await self._log.claim(f"the timer {self._name!r}", lock, 1, self._ttl, None, default_note())
         claim.is_idle = True  # until a tick begins
         record = _Record(claim)
         self._records.append(record)
@@ -309,7 +309,7 @@ class Timer(AsyncIterator[Tick]):
     def _time(self) -> int:
         """Return the current time of the schedule, as far as it is known here."""
         if not self._schedule.is_replicated:
-            skipped = skipped_ns(log.home) if calendars and isinstance(log := self._claims.log, LogId) else 0
+            skipped = skipped_ns(self._log.id.home) if calendars else 0
             return time.time_ns() - self._claims.clock_ahead_ns() + skipped
         now, received_at = self._now
         return now + steady_ns() - received_at

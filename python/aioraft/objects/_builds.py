@@ -7,12 +7,12 @@ from typing import TYPE_CHECKING, Any
 
 from .._codec._conversion import builtin
 from .._codec._losses import Loss, losses
-from ._stored_types import Described, generation_of, stored_types, types_of, upgrade_of
+from ._stored_types import GENERATION, Described, generation_of, stored_types, types_of, upgrade_of
 
 if TYPE_CHECKING:
     from ._methods import Method
 
-__all__ = ["describe_loss", "has_unknown_fields", "losses_of_call", "why_not_held"]
+__all__ = ["describe_loss", "describe_unknown_version", "has_unknown_fields", "losses_of_call", "why_not_held"]
 
 
 def losses_of_call(
@@ -60,4 +60,14 @@ def describe_loss(nodes: Iterable[int], loss: Loss) -> str:
     return (
         f"the build of {names} {loss.problem}: finish the deployment or roll it back, and remove members that are "
         "gone for good"
+    )
+
+
+def describe_unknown_version(version: int, nodes: list[int]) -> str:
+    """Return the part of an error message that says which members run another build."""
+    migrations = ", with the migrations of its types," if version > GENERATION else ""
+    names = " and ".join(f"node {node_id}" for node_id in nodes)
+    return (
+        f"version {version % GENERATION} of it{migrations} is not known to {names}, according to their last report: "
+        "start them with the build that this process runs, or remove them if they are gone for good"
     )

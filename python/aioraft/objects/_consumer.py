@@ -13,9 +13,9 @@ from .._background._loops import Worker, is_passing, retry_delay_s
 from .._background._skipped_time import followers
 from .._background._supervisor import Handler, HandlerError
 from .._errors import ConfigError, RaftError, safe_repr
+from .._log._claims import check_seconds
+from .._runtime._clock import steady
 from .._runtime._pacing import Body
-from ..coordination._clock import steady
-from ..coordination._holders import check_seconds
 
 __all__ = ["Consumer"]
 
@@ -50,9 +50,9 @@ class Consumer:
         self.lease_s = check_seconds("lease", lease, least=0.1, most=1e6)
         self._renewal_s = self.lease_s / 3
         self._retry_s = check_seconds("retry_after", retry_after, least=0.001, most=1e6)
-        if queue._home.open_caller is None or queue._home.log is None:
+        if queue._home.open_log is None:
             raise queue._home.refusal("Queue.consume")
-        self.log = queue._home.log
+        self.log = queue._home.log.id
         self.loop = asyncio.get_running_loop()
         self.queue = queue
         self.concurrency = concurrency

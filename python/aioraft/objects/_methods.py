@@ -3,9 +3,10 @@
 from __future__ import annotations
 
 from collections.abc import Mapping
-from typing import TYPE_CHECKING, Any, TypeAlias
+from typing import TYPE_CHECKING, Any
 
 from .._wire._headers import command_header
+from .._wire._notes import Versions
 from ._growth import SHORT_BYTES, growth_of
 from ._stored_types import GENERATION, types_of
 
@@ -14,7 +15,7 @@ if TYPE_CHECKING:
 
     from ._replicated import Replicated, Signature
 
-__all__ = ["Method", "Methods", "Versions"]
+__all__ = ["Method", "Methods"]
 
 
 class Method:
@@ -97,7 +98,3 @@ class Methods:
         for (name, command), methods in self._newest_first.items():
             found.setdefault(name, {})[command] = {method.version: method.signature.count for method in methods}
         return found
-
-
-Versions: TypeAlias = dict[str, dict[str, dict[int, int]]]
-"""The number of arguments of each command, by the name of the object, the name of the command, and the version."""

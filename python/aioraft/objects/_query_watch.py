@@ -6,18 +6,15 @@ They are functions, not methods, so that they take no name from the classes of a
 from __future__ import annotations
 
 import asyncio
-from collections.abc import AsyncIterator
-from typing import TYPE_CHECKING, Any, ParamSpec, TypeVar, cast, overload
+from collections.abc import AsyncIterator, Awaitable
+from typing import Any, ParamSpec, TypeVar, overload
 
 from .._config import check_timeout
 from .._errors import NodeClosedError, ReadTimeoutError, safe_repr
 from .._runtime._pacing import paced_call
-from .._wire._outcomes import DeclinedError, digest_of
+from .._wire._outcomes import digest_of
 from ._replicated import Query, QueryCall, Replicated
-from ._waiting import wait_or_move
-
-if TYPE_CHECKING:
-    from .._replica._objects import Objects
+from ._waiting import wait_at
 
 __all__ = ["split_query", "wait_until", "watch_query"]
 
@@ -93,35 +90,18 @@ class _QueryWatch(AsyncIterator[R]):
         try:
             return await self.read()
         except NodeClosedError:
-            if self._owner._home.open_caller is None:
+            if self._owner._home.open_log is None:
                 raise
             raise StopAsyncIteration from None
 
     @paced_call
     async def read(self) -> R:
-        while True:
-            owner = self._owner._home.current(self._owner)
-            if owner._home.open_caller is None:
-                raise owner._home.refusal(self._signature.what)
-            if found := await wait_or_move(owner, self._read_from(owner)):
-                self._seen = digest_of(found[0])
-                return found[1]
+        data, result = await wait_at(self._owner, self._read_from)
+        self._seen = digest_of(data)
+        return result
 
-    async def _read_from(self, owner: Replicated) -> tuple[bytes, R]:
-        """Return the next result, encoded and decoded."""
-        remote, seen = owner._home.remote, self._seen
-        if remote is None:
-            home = cast("Objects", owner._home)
-            if home.replay is not None and not home.replay.is_passed:
-                await home.replay.wait()
-            data = await home.results.next(owner, self._query, self._arguments, seen)
-            return data, self._signature.read(data)
-        wait = remote.wait(owner)
-        while True:
-            try:
-                result = await wait.ask("result", seen, self._query, self._arguments)
-            except DeclinedError:
-                _, result = await wait.poll(self._query, self._arguments)
-                if not (result if seen is None else digest_of(wait.answer) != seen):
-                    continue
-            return wait.answer, result
+    def _read_from(self, owner: Replicated) -> Awaitable[tuple[bytes, R]]:
+        home = owner._home
+        if home.open_log is None or home.route is None:
+            raise home.refusal(self._signature.what)
+        return home.route.next_result(owner, self._query, self._arguments, self._seen)

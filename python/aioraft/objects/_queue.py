@@ -12,18 +12,18 @@ from .._config import DEFAULT_TIMEOUT, Timeout, check_timeout
 from .._core import ReadyItems
 from .._errors import RaftError, ReadTimeoutError
 from .._memory import ROW_BYTES
+from .._runtime._clock import steady
 from .._runtime._pacing import Deadline
 from .._wire._levels import since_level
 from .._wire._outcomes import DeclinedError
 from .._wire._status import NO_LEADER
-from ..coordination._clock import steady
 from ._consumer import Consumer
 from ._deadlines import Deadlines
 from ._growth import decoded_bytes, grows, handles
 from ._replicated import Local, Replicated, command, query
 from ._table import Table
 from ._turns import Turns
-from ._waiting import wait_or_move
+from ._waiting import current, wait_at
 
 __all__ = ["Job", "Queue"]
 
@@ -333,11 +333,11 @@ class Queue(Replicated, Generic[T]):
 
     async def _wait_for_turn(self, condition: str, seconds: float | None) -> bool:
         query = self._schema().queries[condition]
-        if (remote := self._home.remote) is None:
+        if (wait := self._home.remote_wait(self)) is None:
             if seconds != 0 or not query.function(self):
                 await self._turns_for(condition).wait(seconds)
             return True
-        wait, arguments = remote.wait(self), query.encode((), {})
+        arguments = query.encode((), {})
         while True:
             try:
                 return bool(await wait.ask("turn", seconds, condition, arguments))
@@ -347,20 +347,19 @@ class Queue(Replicated, Generic[T]):
 
     async def _until(self, condition: str, seconds: float | None, otherwise: str) -> None:
         """Wait until the query `condition` returns true, and it is this caller's turn."""
-        queue, limit = self._home.current(self), asyncio.timeout(seconds)
-        if queue._home.remote is not None and seconds == 0:  # ask once: no node answers before such a deadline
+        route, limit = current(self)._home.route, asyncio.timeout(seconds)
+        if seconds == 0 and route is not None and route.is_remote:  # ask once: no node answers before such a deadline
             if not await getattr(self, condition)():
                 raise ReadTimeoutError(otherwise)
             return
         try:
             async with limit:
-                while not await wait_or_move(queue, queue._wait_for_turn(condition, seconds)):
-                    queue = self._home.current(self)
+                await wait_at(self, lambda queue: queue._wait_for_turn(condition, seconds))
         except TimeoutError as error:
             if not limit.expired():
                 raise
-            caller = queue._home.open_caller
-            lacks_leader = caller is not None and caller.core.leadership[2] is None
+            log = self._home.open_log
+            lacks_leader = log is not None and log.core().leadership[2] is None
             hint = f", as far as is known here: {NO_LEADER}" if lacks_leader else ""
             raise ReadTimeoutError(f"{otherwise} for {seconds:.3g} s{hint}") from error
 
@@ -368,7 +367,7 @@ class Queue(Replicated, Generic[T]):
         try:
             return await self.take(lease, timeout=timeout)
         except Exception:
-            self._home.current(self)._consumers.pass_on()  # the item is still there: wake another consumer for it
+            current(self)._consumers.pass_on()  # the item is still there: wake another consumer for it
             raise
 
     def _return_later(self, taking: asyncio.Future[Job[T] | None]) -> None:

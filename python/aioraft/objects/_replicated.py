@@ -19,7 +19,6 @@ from typing import (
     Concatenate,
     Final,
     Generic,
-    NamedTuple,
     ParamSpec,
     Protocol,
     Self,
@@ -45,11 +44,15 @@ from .._codec._weights import surplus_of
 from .._config import DEFAULT_TIMEOUT, Timeout
 from .._core import Entry
 from .._errors import ConfigError, MemoryLimitError, NodeClosedError, RaftError, describe_type, safe_repr
-from .._log._fences import Holding, LogId
+from .._log._fences import Holding
+from .._log._log import Log
+from .._log._route import Route
 from .._runtime._pacing import raise_paced
 from .._wire._headers import ObjectCommand, command_header
 from .._wire._outcomes import Encoded
+from ..coordination._calls import CoordinationCalls
 from ._growth import SMALL_BYTES, check_decodable
+from ._guarded import Guards, call_guarded
 from ._raised import Raises, check_raises
 from ._table import Table, frozen_state_error
 
@@ -57,7 +60,6 @@ if TYPE_CHECKING:
     import asyncio
     from collections.abc import Callable
 
-    from .._core import Core
     from .._log._remote_wait import RemoteWait
     from ..sync import _blocking as blocking
 
@@ -67,8 +69,6 @@ __all__ = [
     "UNATTACHED",
     "Command",
     "CommandCall",
-    "Connection",
-    "Guards",
     "Home",
     "Local",
     "Query",
@@ -85,8 +85,6 @@ __all__ = [
     "schema_of",
 ]
 
-Target = TypeVar("Target", bound="Replicated")
-
 
 class Home(Protocol):
     """The owner of an object: a node, a client, or `Unattached` until the object is given to one of them."""
@@ -95,23 +93,18 @@ class Home(Protocol):
     """The entry that is being applied, or was applied last."""
 
     @property
-    def log(self) -> LogId | None:
-        """The log of the object's commands. None before the node has started."""
+    def log(self) -> Log | None:
+        """The log of the object's commands."""
         ...
 
     @property
-    def call_guarded(self) -> Callable[..., Coroutine[Any, Any, Any]]:
-        """As `Sender.command`, with `Guards` as a further argument. Call it only if there is an `open_caller`."""
+    def open_log(self) -> Log | None:
+        """The same; but None before the node or client has started, and while a command runs."""
         ...
 
     @property
-    def remote(self) -> Connection | None:
-        """The client's connection, for an object whose state is on the nodes. None on a node."""
-        ...
-
-    @property
-    def open_caller(self) -> Sender | None:
-        """The sender of the object's calls. None before the node or client has started, and while a command runs."""
+    def route(self) -> Route | None:
+        """The copy or session that has the object. Its log may have gone on to another one."""
         ...
 
     @property
@@ -128,27 +121,13 @@ class Home(Protocol):
         """Reschedule the next call of `wake`. Called by `wake_at`."""
         ...
 
-    def current(self, target: Target) -> Target:
-        """Return the object that stands for `target` now: another one once its copy of a group has moved."""
+    def remote_wait(self, target: Replicated) -> RemoteWait | None:
+        """Return the means for one reader to wait for news of `target`, if its state is on other nodes."""
         ...
 
     def refusal(self, what: str) -> RaftError:
-        """Return the error for a call of `what` while `open_caller` is None."""
+        """Return the error for a call of `what` while `open_log` is None."""
         ...
-
-
-class Connection(Protocol):
-    """How an object on a client waits for changes of its state, which is on the nodes: a `Remote`."""
-
-    def wait(self, target: Replicated) -> RemoteWait:
-        """Return the means for one reader to wait for news of `target`."""
-        ...
-
-
-class Owner(Protocol):
-    """A node, client or group: any `aioraft.Calls`."""
-
-    def _find_object(self, kind: type[Replicated], name: str) -> Replicated | None: ...
 
 
 class Unattached:
@@ -156,8 +135,8 @@ class Unattached:
 
     entry = Entry(0, 0, b"")
     log = None
-    remote = None
-    open_caller = None
+    route = None
+    open_log = None
     is_frozen = False
 
     def __init__(self) -> None:
@@ -166,11 +145,8 @@ class Unattached:
     def move_alarm(self) -> None:
         """Do nothing: `wake` is timed by the timestamps in a node's log, and this object has no node yet."""
 
-    def current(self, target: Target) -> Target:
-        return target
-
-    async def call_guarded(self, *_: Any) -> Any:
-        raise self.refusal("a call")
+    def remote_wait(self, target: Replicated) -> None:
+        """There are no other nodes."""
 
     def refusal(self, what: str) -> RaftError:
         return NodeClosedError(
@@ -179,38 +155,6 @@ class Unattached:
 
 
 UNATTACHED: Final = Unattached()
-
-
-class Sender(Protocol):
-    """Sends the calls of objects: a node's `Caller`, or a client's `Remote`."""
-
-    @property
-    def core(self) -> Core:
-        """The `Core` of the node or client."""
-        ...
-
-    def command(
-        self, target: Replicated, name: str, args: tuple[Any, ...], kwargs: dict[str, Any], timeout: Timeout
-    ) -> Coroutine[Any, Any, Any]:
-        """Propose a command; return its result once the node has applied it."""
-        ...
-
-    def query(
-        self,
-        target: Replicated,
-        name: str,
-        args: tuple[Any, ...],
-        kwargs: dict[str, Any],
-        timeout: Timeout,
-        *,
-        stale: bool,
-    ) -> Coroutine[Any, Any, Any]:
-        """Return the result of a query."""
-        ...
-
-    def future(self) -> asyncio.Future[None]:
-        """Return a future that fails when the node or client ends."""
-        ...
 
 
 class Replicated:
@@ -304,7 +248,7 @@ class Replicated:
         self._schema().begin(self)
 
     @classmethod
-    def on(cls, node: Owner, name: str) -> Self:
+    def on(cls, node: CoordinationCalls, name: str) -> Self:
         """Return the object called `name` of a node or client. Raises `ConfigError` if the node has none of this class.
 
         A client returns an object for any name, whose first call fails if the nodes have no such object. It returns
@@ -378,10 +322,10 @@ class Replicated:
         return iter(())
 
 
-def find_on(kind: Any, node: Owner, name: str) -> Any:
+def find_on(kind: Any, node: CoordinationCalls, name: str) -> Any:
     """Do what `Replicated.on` does. `kind` may have type parameters."""
     cls: Any = typing.get_origin(kind) or kind
-    found = node._find_object(kind, name)
+    found = node._log.nearest.find(kind, name)
     if not isinstance(found, cls):
         raise ConfigError(
             f"{cls.__name__}.on({node!r}, {safe_repr(name)}): "
@@ -412,14 +356,6 @@ P = ParamSpec("P")
 Q = ParamSpec("Q")
 R = TypeVar("R")
 R_co = TypeVar("R_co", covariant=True)
-
-
-class Guards(NamedTuple):
-    """The idempotency key and the fence of a command."""
-
-    key: str | None
-    holding: Holding | None
-    fingerprint: bytes | None
 
 
 DIRECT_WRITE: Final[ContextVar[Callable[[Replicated, str, tuple[Any, ...], dict[str, Any]], None] | None]] = ContextVar(
@@ -476,21 +412,21 @@ class Command(Generic[P, R]):
         def call(
             target: Replicated, /, *args: Any, timeout: Timeout = DEFAULT_TIMEOUT, **kwargs: Any
         ) -> Coroutine[Any, Any, Any]:
-            caller = target._home.open_caller
-            if caller is None:
+            log = target._home.open_log
+            if log is None:
                 return raise_paced(target._home.refusal(what))
             if has_own_timeout and timeout is not DEFAULT_TIMEOUT:
                 kwargs["timeout"], timeout = timeout, DEFAULT_TIMEOUT
             if (check := DIRECT_WRITE.get()) is not None:
                 check(target, name, args, kwargs)
             if kwargs:
-                key, holding, fingerprint = kwargs.pop(GUARDS, (None, None, None))
+                key, holding, fingerprint, mark = kwargs.pop(GUARDS, (None, None, None, None))
                 if not has_own_holding and (given := kwargs.pop("holding", None)) is not None:
                     holding = given
                 if key is not None or holding is not None:
-                    guards = Guards(key, holding, fingerprint)
-                    return target._home.call_guarded(target, name, args, kwargs, timeout, guards)
-            return caller.command(target, name, args, kwargs, timeout)
+                    guards = Guards(key, holding, fingerprint, mark)
+                    return call_guarded(log, (target, name, args, kwargs), timeout, guards)
+            return log.send((target, name, args, kwargs), timeout)
 
         method: Any = functools.wraps(self.functions[self.version])(call)
         method.made_by, method.before, method.encode = self, self.before, self.encode
@@ -583,12 +519,12 @@ class Query(Generic[P, R]):
             timeout: Timeout = DEFAULT_TIMEOUT,
             **kwargs: Any,
         ) -> Coroutine[Any, Any, Any]:
-            caller = target._home.open_caller
-            if caller is None:
+            log = target._home.open_log
+            if log is None:
                 return raise_paced(target._home.refusal(what))
             if has_own_timeout and timeout is not DEFAULT_TIMEOUT:
                 kwargs["timeout"], timeout = timeout, DEFAULT_TIMEOUT
-            return caller.query(target, name, args, kwargs, timeout, stale=stale)
+            return log.query((target, name, args, kwargs), timeout, stale)
 
         method: Any = functools.wraps(self.function)(call)
         method.made_by = self

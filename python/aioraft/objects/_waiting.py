@@ -10,29 +10,21 @@ import asyncio
 import dataclasses
 import enum
 from collections import Counter, OrderedDict, deque
-from collections.abc import AsyncIterator, Awaitable, Mapping, MutableMapping
+from collections.abc import AsyncIterator, Awaitable, Callable, Mapping, MutableMapping
 from typing import TYPE_CHECKING, Any, Final, Generic, TypeVar
 
-from .._errors import FatalError, NodeClosedError
+from .._core import Core
+from .._errors import NodeClosedError
+from .._log._remote_wait import RemoteWait
 from .._runtime._pacing import paced_call
 from .._wire._entries import epoch_of
-from .._wire._moved import CopyMovedError
 from .._wire._outcomes import DeclinedError
 
 if TYPE_CHECKING:
-    from ._replicated import Connection, Replicated
+    from ._replicated import Replicated
     from ._table import Table
 
-__all__ = [
-    "DELETED",
-    "Changes",
-    "Cursor",
-    "RemoteChanges",
-    "Update",
-    "Waiters",
-    "Watch",
-    "wait_or_move",
-]
+__all__ = ["DELETED", "Changes", "Cursor", "RemoteChanges", "Update", "Waiters", "Watch", "current", "wait_at"]
 
 
 class Waiters:
@@ -52,9 +44,9 @@ class Waiters:
         Raises `NodeClosedError` or `FatalError` when the node ends.
         """
         home = self._owner._home
-        if home.open_caller is None:
+        if home.open_log is None or home.route is None:
             raise home.refusal("Waiters.wait")
-        future = home.open_caller.future()
+        future = home.route.future()
         self.waiting[future] = None
         try:
             await future
@@ -78,20 +70,22 @@ class Waiters:
 T = TypeVar("T")
 
 
-async def wait_or_move(owner: Replicated, waiting: Awaitable[T]) -> T | None:
-    """Wait for a change of `owner`. Return None if its copy has moved, or its node has joined anew."""
+Awaited = TypeVar("Awaited", bound="Replicated")
+
+
+def current(owner: Awaited) -> Awaited:
+    """Return the object at which to wait for changes of `owner`: another one once its copy of a group has moved."""
+    log, route = owner._home.log, owner._home.route
+    if log is None or route is None or not log.can_move or (route.is_remote and route.is_open):
+        return owner
+    found: Awaited = log.current().own(owner)
+    return found
+
+
+def wait_at(owner: Awaited, wait: Callable[[Awaited], Awaitable[T]]) -> Awaitable[T]:
+    """`Log.wait`, at the `current` object."""
     log = owner._home.log
-    count = 0 if log is None else log.home.rejoining.count
-    try:
-        return await waiting
-    except CopyMovedError:
-        if owner._home.current(owner) is not owner:
-            return None
-        raise
-    except (FatalError, NodeClosedError):
-        if log is None or not await log.home.rejoining.mends(count):
-            raise
-        return None
+    return wait(owner) if log is None else log.wait(lambda: wait(current(owner)))
 
 
 V = TypeVar("V")
@@ -218,15 +212,20 @@ class Changes(Generic[V]):
     @property
     def has_begun(self) -> bool:
         """Whether the node has started."""
-        return self._owner._home.open_caller is not None
+        return self._owner._home.open_log is not None
+
+    @property
+    def _core(self) -> Core | None:
+        route = self._owner._home.route
+        return route.core if route is not None and self.has_begun else None
 
     async def read(self, cursor: Cursor) -> tuple[list[Update[V]], str | None]:
         """As `step`, once there is an update. Meanwhile `cursor` advances past the changes of other keys."""
         while not (found := self.step(cursor))[0]:
-            caller = self._owner._home.open_caller
-            if caller is not None and (cursor.position or 0) > self._owner.entry.index:
+            core = self._core
+            if core is not None and (cursor.position or 0) > self._owner.entry.index:
                 # Either this node lags, or the index is from another history. Any entry can show which.
-                await caller.core.wait_applied(caller.core.applied)
+                await core.wait_applied(core.applied)
             else:
                 await self._wait(cursor)
         return found
@@ -294,8 +293,8 @@ class Changes(Generic[V]):
 
     def _is_foreign(self, index: int) -> bool:
         """Whether a reader's index may be from entries that a recovery has lost, or from a removed group."""
-        last, caller = self._owner.entry.index, self._owner._home.open_caller
-        applied = last if caller is None else max(last, caller.core.applied)
+        last, core = self._owner.entry.index, self._core
+        applied = last if core is None else max(last, core.applied)
         if index in (0, last):
             return False
         if index > applied:  # this node lags, unless an older backup was restored
@@ -315,9 +314,9 @@ class RemoteChanges(Generic[V]):
 
     has_begun = True
 
-    def __init__(self, remote: Connection, owner: Replicated) -> None:
+    def __init__(self, wait: RemoteWait, owner: Replicated) -> None:
         self._queries = owner._schema().queries
-        self._wait = remote.wait(owner)
+        self._wait = wait
 
     def watch(self) -> None:
         """Do nothing: the node begins to record at the first `read`."""
@@ -342,14 +341,14 @@ class Watch(AsyncIterator[Update[V]]):
 
     def __init__(self, owner: Replicated, prefix: str, after: int | None) -> None:
         """Start after the entry `after`, or with the whole content if it is None. `owner` has `_changes`."""
-        self._follow(owner._home.current(owner))
+        self._follow(current(owner))
         self._cursor = Cursor(prefix, after)
         self._pages: dict[str, V] = {}
         """The whole content, as far as it has arrived."""
         self._buffer: deque[Update[V]] = deque()
 
     def _follow(self, owner: Any) -> None:
-        remote = owner._home.remote
+        remote = owner._home.remote_wait(owner)
         self._owner: Replicated = owner
         self._home: object = owner._home
         self._changes: Changes[V] | RemoteChanges[V] = (
@@ -364,20 +363,21 @@ class Watch(AsyncIterator[Update[V]]):
         """Return the next update, waiting for it; the iteration ends when the node is closed."""
         try:
             while not self._buffer:
-                if (
-                    owner := self._owner._home.current(self._owner)
-                ) is not self._owner or owner._home is not self._home:
-                    self._follow(owner)
                 if self._cursor.last_key is not None:
                     await asyncio.sleep(0)  # other tasks run between two pages
-                found = await wait_or_move(owner, self._changes.read(self._cursor))
-                if found and found[0]:
+                found = await wait_at(self._owner, self._read)
+                if found[0]:
                     self._take(*found)
         except NodeClosedError:
             if not self._changes.has_begun:
                 raise
             raise StopAsyncIteration from None
         return self._buffer.popleft()
+
+    def _read(self, owner: Replicated) -> Awaitable[tuple[list[Update[V]], str | None]]:
+        if owner is not self._owner or owner._home is not self._home:
+            self._follow(owner)
+        return self._changes.read(self._cursor)
 
     def _take(self, updates: list[Update[V]], last_key: str | None) -> None:
         """Buffer updates. Pages are put together first: the reader gets the whole content as one update."""

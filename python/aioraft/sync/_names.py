@@ -36,15 +36,14 @@ from .._codec._hints import fill_in
 from .._config import DEFAULT_TIMEOUT, Config, Timeout
 from .._core import Entry
 from .._errors import ConfigError, NodeClosedError, RaftError, safe_repr
-from .._log import _leadership
+from .._log import _commits, _leadership
+from .._log._claims import DEFAULT_TTL, Claim
 from .._log._fences import Holding
 from .._replica._blueprint import Blueprint
 from .._state_machine import StateMachine
 from .._transactions._run import Keyed
-from .._wire import _entries
 from .._wire._entries import Data
 from ..coordination import Grant, Shard, _lock, _presence, _timer
-from ..coordination._holders import DEFAULT_TTL, Claim
 from ..objects._replicated import Replicated, find_on
 from ._background_start import start_soon
 from ._blocking import Blocking
@@ -113,7 +112,7 @@ _ClientGroups = _groups.ClientGroups[Any]
 # What calls return
 
 
-class Commits(Steps[Entry], of=_entries.Commits):
+class Commits(Steps[Entry], of=_commits.Commits):
     """As `aioraft.Commits`."""
 
     @property
@@ -123,7 +122,7 @@ class Commits(Steps[Entry], of=_entries.Commits):
             return cast(int, self._arrived[0].index) - 1
         return cast(int, self._target(self._per_process.runner()).position)
 
-    batches = iterating(_entries.Commits.batches)
+    batches = iterating(_commits.Commits.batches)
 
 
 class Tick(ContextManagerProxy["Tick"], of=_timer.Tick):

@@ -22,21 +22,18 @@ import inspect
 import re
 import sys
 import threading
+import time
 from collections import deque
 from collections.abc import AsyncIterator, Callable, Collection, Coroutine, Generator, Iterator
 from queue import Empty, SimpleQueue
-from typing import TYPE_CHECKING, Any, ClassVar, Concatenate, Final, Generic, ParamSpec, Protocol, TypeVar, cast
+from typing import Any, ClassVar, Concatenate, Final, Generic, ParamSpec, Protocol, TypeVar, cast
 
 from .._core import CallQueue
 from .._errors import NodeClosedError, RaftError, ReentrantCallError
 from .._runtime._pacing import act_for
-from .._wire._moved import CopyMovedError
 from ..coordination import Grant
 from ..objects._replicated import DIRECT_WRITE
 from ._process import KeyedCache, check_threads, is_process_ending, process_state, register_multiprocessing_exit
-
-if TYPE_CHECKING:
-    from .._core import Core
 
 __all__ = [
     "WAIT_S",
@@ -361,16 +358,12 @@ def proposing(method: Callable[Concatenate[Any, P], Coroutine[Any, Any, Any]]) -
     """
 
     def call(proxy: Proxy, /, *args: Any, **kwargs: Any) -> Any:
-        begin: Callable[[Any], bool] | None = None
         target = None if kwargs or len(args) != 1 else proxy._target_if_connected()
-        if target is not None and target._running is not None:
-            core: Core = target._running
-            begin = functools.partial(core.propose_for_thread, data=args[0], timeout=target._propose_timeout)
-        try:
-            return proxy._run(lambda target: target.propose(*args, **kwargs), begin)
-        except CopyMovedError as error:
-            error.raise_if_sent()
+        if target is None:
             return proxy._run(lambda target: target.propose(*args, **kwargs))
+        return target._log.propose_from_thread(
+            args[0], lambda left, begin: proxy._run(lambda it: it.propose(*args, timeout=left), begin), time.monotonic
+        )
 
     return cast(Proposing[P], _copy_metadata(method, call))
 

@@ -15,7 +15,7 @@ from types import TracebackType
 from typing import TYPE_CHECKING, Any, Final, Generic, TypeVar
 
 from .._cluster._client import Client
-from .._cluster._groups import Groups, RemoteGroup
+from .._cluster._groups import Groups
 from .._cluster._node import Node
 from .._config import Config
 from .._core import Faults
@@ -307,8 +307,10 @@ class Cluster(Generic[R]):
         core = node._running
         if core is not None and core.stopped is None:
             for group in node._groups:
-                if isinstance(group, RemoteGroup):
-                    self._time.dead_sessions.setdefault(group.group_id, []).append(group.id)
+                if group.is_remote:
+                    self._time.dead_sessions.setdefault(group.log_id.group, []).append(
+                        group.started_core().status()["id"]
+                    )
             self._faults.crash(number)
             with contextlib.suppress(FatalError, NodeClosedError):
                 while True:
@@ -402,7 +404,7 @@ class Cluster(Generic[R]):
         shard's holder, by the shard's number. Raises TimeoutError.
         """
         async with asyncio.timeout(timeout):
-            claims, seen = (await self.leader(timeout=timeout))._claims(), None
+            claims, seen = (await self.leader(timeout=timeout))._log, None
             while True:
                 seen, held = await claims.list_after_change(names_of(name)[1], seen)
                 counts = collections.Counter(it.holder for it in held).values()

@@ -123,7 +123,7 @@ async def _of_consumer(consumer: Consumer) -> _Activity:
 async def _of_timer(timer: Timer, timers: list[Timer]) -> _Activity:
     if timer._has_waiter and not timer._records:
         # It waits in line, unless the lock is free, or the grant is on its way to this process.
-        claims, name = timer._claims._current(), f"{timer._schedule.kind}:{timer.name}"
+        claims, name = timer._log.claims(), f"{timer._schedule.kind}:{timer.name}"
         holders = await claims.wait_holders(name, None)
         held = {record.claim.token for other in timers for record in other._records[:1]}
         own_id = claims.core.status()["id"]

@@ -17,10 +17,10 @@ from .. import _core
 from .._background._loops import Loops
 from .._background._skipped_time import calendars
 from .._cluster._calls import Calls
-from .._cluster._groups._copy import LocalGroup
 from .._cluster._node import Node
 from .._errors import ConfigError, NotCommittedError, ReentrantCallError, describe_type
-from ..coordination._holders import check_seconds
+from .._log._claims import check_seconds
+from .._replica._replica import Replica
 from ._followers import POLL_S, Followers, on_loop
 
 if TYPE_CHECKING:
@@ -55,7 +55,7 @@ def _running(given: Any) -> tuple[Node[Any], asyncio.AbstractEventLoop]:
     if not isinstance(node, Node):
         raise ConfigError(f"advance({describe_type(given)}): it takes a node that runs in this process")
     if node._closing or node._event_loop is None:
-        raise node._not_running_error()
+        raise node._log.route.not_running_error()
     return node, node._event_loop
 
 
@@ -131,17 +131,21 @@ class ClusterTime:
                     found.add(group)
         return sorted(found)
 
-    def _copies(self, group: int) -> list[Node[Any] | LocalGroup[Any]]:
-        copies = (node._groups._copy_of(group) if group else node for node in self._live_nodes())
-        return [copy for copy in copies if copy is not None and copy._core.stopped is None]
+    def _copies(self, group: int) -> list[Replica]:
+        copies = (node._groups._copy_of(group) if group else node._copy("advance") for node in self._live_nodes())
+        return [
+            copy for copy in copies if copy is not None and copy.budget is not None and copy.site.core.stopped is None
+        ]
 
-    def _leader(self, group: int) -> Node[Any] | LocalGroup[Any] | None:
+    def _leader(self, group: int) -> Replica | None:
         """Return the leader of a log, if it is in touch with a majority."""
         copies = self._copies(group)
-        for copy in sorted(copies, key=lambda copy: -copy._core.leadership[1]):
-            if copy._core.leadership[2] == copy.id:
-                voters = {number for number, member in copy.members().items() if member.votes}
-                if 2 * sum(it.id in voters and self._are_in_touch(copy.id, it.id) for it in copies) > len(voters):
+        for copy in sorted(copies, key=lambda copy: -copy.site.core.leadership[1]):
+            if copy.site.core.leadership[2] == copy.site.id:
+                voters = {number for number, member in copy.site.members().items() if member.votes}
+                if 2 * sum(
+                    it.site.id in voters and self._are_in_touch(copy.site.id, it.site.id) for it in copies
+                ) > len(voters):
                     return copy
         return None
 
@@ -150,16 +154,18 @@ class ClusterTime:
             return False  # a client
         node = next((node for node in self._live_nodes() if node._loops is home), None)
         leader = self._leader(group)
-        return node is None or (leader is not None and not self._are_in_touch(leader.id, node.id))
+        return node is None or (leader is not None and not self._are_in_touch(leader.site.id, node.id))
 
-    async def _catch_up(self, group: int) -> Node[Any] | LocalGroup[Any]:
+    async def _catch_up(self, group: int) -> Replica:
         """Wait until a log has a leader, and the copies in touch with it have applied all entries; return it."""
         while (leader := self._leader(group)) is None:
             # A resting group elects a leader only when it has a call.
-            await asyncio.gather(*(it._core.read_barrier(0.02) for it in self._copies(group)), return_exceptions=True)
+            await asyncio.gather(
+                *(it.site.core.read_barrier(0.02) for it in self._copies(group)), return_exceptions=True
+            )
             await asyncio.sleep(POLL_S)
-        reached = [copy for copy in self._copies(group) if self._are_in_touch(leader.id, copy.id)]
-        await asyncio.gather(*(copy._core.read_barrier(None) for copy in reached), return_exceptions=True)
+        reached = [copy for copy in self._copies(group) if self._are_in_touch(leader.site.id, copy.site.id)]
+        await asyncio.gather(*(copy.site.core.read_barrier(None) for copy in reached), return_exceptions=True)
         return leader
 
     async def _skip(self, group: int, seconds: float) -> None:
@@ -171,15 +177,15 @@ class ClusterTime:
                     break
         await self._catch_up(group)
 
-    async def _propose_skip(self, leader: Node[Any] | LocalGroup[Any], group: int, seconds: float) -> None:
+    async def _propose_skip(self, leader: Replica, group: int, seconds: float) -> None:
         live: list[int] = []
         for copy in self._copies(group):
-            if self._are_in_touch(leader.id, copy.id):
-                live.append(copy.id)
-            elif copy._held is not None:  # rule L1: it must give up its locks before others get them
-                copy._held._leases.renewed_at -= seconds
-                copy._held._check()
-        await _core.Claims(leader._core).skip_time(round(seconds * 1e9), live, self.dead_sessions.get(group, []))
+            if self._are_in_touch(leader.site.id, copy.site.id):
+                live.append(copy.site.id)
+            elif copy.held is not None:  # rule L1: it must give up its locks before others get them
+                copy.held._leases.renewed_at -= seconds
+                copy.held._check()
+        await _core.Claims(leader.site.core).skip_time(round(seconds * 1e9), live, self.dead_sessions.get(group, []))
 
 
 def _endpoint(address: str) -> str:

@@ -37,10 +37,10 @@ def ways_to_put(calls, items, value, timeout):
 
 async def test_a_new_field_waits_for_the_last_member_on_every_way_to_the_log(tmp_path):
     async with Cluster(3, builds(new, new, old, new), data_dir=tmp_path) as cluster, cluster.connect() as client:
-        callers = [(it, Dict[Paid].on(it, "items")) for it in (cluster.nodes[0], client)]
+        agreements = [(it, Dict[Paid].on(it, "items")) for it in (cluster.nodes[0], client)]
 
         def calls(value, timeout):
-            return [call for caller in callers for call in ways_to_put(*caller, value, timeout)]
+            return [call for agreement in agreements for call in ways_to_put(*agreement, value, timeout)]
 
         await asyncio.gather(*calls(UNPAID, 30))
         for error in await asyncio.gather(*calls(PAID, 2), return_exceptions=True):
@@ -94,10 +94,10 @@ async def test_a_learner_counts_again_when_it_returns(tmp_path):
         voter, learner = cluster.nodes[0], await cluster.add()
         await learner.objects["items"].put("a", Item("nut", 1))
         await learner.aclose()
-        caller = voter.state_machine.caller
-        while ("items", "put") not in caller.agreed:
+        agreement = voter.state_machine.agreement
+        while ("items", "put") not in agreement.agreed:
             await voter.objects["items"].put("a", UNPAID)
         await (await cluster.restart(2)).objects["items"].size()
-        await until(lambda: not caller.agreed and voter.members()[2].connected, "the learner counts")
+        await until(lambda: not agreement.agreed and voter.members()[2].connected, "the learner counts")
         with pytest.raises(aioraft.ProposalTimeoutError, match="node 2"):
             await voter.objects["items"].put("a", PAID, timeout=0.1)

@@ -13,14 +13,14 @@ import pytest
 import aioraft
 from aioraft.testing import Cluster
 from machines import Adder
-from stub_core import StubCore, settle
+from stub_core import StubCore, log_over, settle
 
 pytestmark = pytest.mark.asyncio
 
 
 async def test_a_wait_cancelled_before_and_after_the_entry_arrives_loses_nothing() -> None:
     core = StubCore()
-    commits = aioraft.Commits(core.as_core(), 0)
+    commits = aioraft.Commits(log_over(core.as_core()), 0)
     with pytest.raises(TimeoutError):
         async with asyncio.timeout(0):
             await anext(commits)
@@ -39,19 +39,19 @@ async def test_a_wait_cancelled_before_and_after_the_entry_arrives_loses_nothing
 async def test_entries_and_batches_share_the_cursor() -> None:
     core = StubCore()
     core.apply(b"1", b"2", b"3")
-    commits = aioraft.Commits(core.as_core(), 0)
+    commits = aioraft.Commits(log_over(core.as_core()), 0)
     assert (await anext(commits)).data == b"1"
     assert commits.position == 1
     assert [entry.data for entry in await anext(commits.batches())] == [b"2", b"3"]
     assert commits.position == 3
     core.apply(b"4")
     assert (await anext(commits)).data == b"4"
-    resumed = aioraft.Commits(core.as_core(), 2)
+    resumed = aioraft.Commits(log_over(core.as_core()), 2)
     assert [entry.data for entry in await anext(resumed.batches())] == [b"3", b"4"]
 
 
 async def test_only_one_task_at_a_time_may_iterate() -> None:
-    commits = aioraft.Commits(StubCore().as_core(), 0)
+    commits = aioraft.Commits(log_over(StubCore().as_core()), 0)
     waiting = asyncio.create_task(anext(commits))
     await settle()
     with pytest.raises(aioraft.ReentrantCallError, match="make one for each"):
@@ -61,13 +61,13 @@ async def test_only_one_task_at_a_time_may_iterate() -> None:
 
 async def test_iteration_ends_when_the_node_closes_and_raises_when_the_node_fails() -> None:
     core = StubCore()
-    waiting = asyncio.create_task(_read_all(aioraft.Commits(core.as_core(), 0)))
+    waiting = asyncio.create_task(_read_all(aioraft.Commits(log_over(core.as_core()), 0)))
     await settle()
     core.end(aioraft.NodeClosedError("closed", False))
     assert await waiting == []
 
     core = StubCore()
-    waiting = asyncio.create_task(_read_all(aioraft.Commits(core.as_core(), 0)))
+    waiting = asyncio.create_task(_read_all(aioraft.Commits(log_over(core.as_core()), 0)))
     await settle()
     core.end(aioraft.FatalError("the disk failed"))
     with pytest.raises(aioraft.FatalError, match="disk"):

@@ -33,7 +33,7 @@ async def test_cancelled_waits_of_an_observer_share_one_pending_watch(raft_clust
         election = node.election("nobody")
         leaders = election.leaders()
         assert await anext(leaders) is None
-        claims = node._claims()
+        claims = node._log.claims()
         for _ in range(3):
             waiting = asyncio.ensure_future(anext(leaders))
             await asyncio.sleep(0)
@@ -55,7 +55,7 @@ async def test_an_observer_sees_each_new_leader(raft_cluster: RaftCluster) -> No
             assert await anext(leaders) == await observer.leader() == Leader(1, first.token)
             assert (one.is_leader, other.is_leader, observer.is_leader) == (True, False, False)
             async with beside(lead(other, place)):
-                await until(lambda: cluster.nodes[1]._held is not None, "the other to stand")
+                await until(lambda: cluster.nodes[1]._log.route.held is not None, "the other to stand")
                 waiting = asyncio.ensure_future(anext(leaders))
                 await asyncio.sleep(0)
                 waiting.cancel()  # the iterator must not lose a change of the leader

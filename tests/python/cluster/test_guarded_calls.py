@@ -141,17 +141,17 @@ async def test_a_repeat_gets_its_outcome_after_its_lock_has_ended_and_at_the_mem
 
 async def test_a_command_whose_entry_comes_in_a_snapshot_gets_its_outcome(monkeypatch: pytest.MonkeyPatch) -> None:
     async with shops() as it:
-        channel, missed = it.own.calls._channel(), set()
-        propose = channel.propose
+        log, missed = it.own.calls._log, set()
+        propose = log.send
 
-        async def miss_result(what: str, *more: Any) -> Any:
-            if what in missed:
-                return await propose(what, *more)
-            missed.add(what)
-            await asyncio.gather(propose(what, *more), return_exceptions=True)
+        async def miss_result(record: Any, *more: Any) -> Any:
+            if record.what in missed:
+                return await propose(record, *more)
+            missed.add(record.what)
+            await asyncio.gather(propose(record, *more), return_exceptions=True)
             raise aioraft.AppliedWithoutResultError("from a snapshot", 1)
 
-        monkeypatch.setattr(channel, "propose", miss_result)
+        monkeypatch.setattr(log, "send", miss_result)
         assert await using(it.own.hits, key="k").add() == 1
         with pytest.raises(aioraft.ApplyError):
             await using(it.own.steps, key="k").set(5, 1)
@@ -161,7 +161,7 @@ async def test_expired_keys_leave_an_idle_cluster() -> None:
     async with shops(config=dataclasses.replace(TEST_CONFIG, key_lifetime=1)) as it:
         node: Any = it.own.calls
         await using(it.own.hits, key="k").add()
-        node._budget.renew()
+        node._log.route.budget.renew()
         assert node.metrics().idempotency_keys == 1
         await until(lambda: not node.metrics().idempotency_keys, "the key is gone")
 
@@ -171,7 +171,7 @@ async def test_the_number_of_keys_is_limited_only_beside_a_former_release(monkey
     async with shops() as it:
         hits, node = it.own.hits, cast("Any", it.own.calls)
         with monkeypatch.context() as beside:
-            beside.setattr(node, "_nodes_below", lambda level: [3] * (level > 5))
+            beside.setattr("aioraft._replica._site.Site.nodes_below", lambda _, level: [3] * (level > 5))
             assert [await using(hits, key=key).add() for key in "aba"] == [1, 2, 1]
             for call in (using(hits, key="c").add(), node.transact(pay, it.own, key="c")):
                 with pytest.raises(aioraft.NotCommittedError, match="key_lifetime"):

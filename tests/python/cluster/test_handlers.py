@@ -159,7 +159,7 @@ async def test_a_shard_that_is_slow_to_end_holds_up_no_other():
         tasks.create_task(node.share("a", shards=3, run=poll))
         try:
             await until(lambda: len(begun) == 3, "all shards run")
-            for claim in [*node._claims()._claims.values()]:
+            for claim in [*node._log.claims()._claims.values()]:
                 claim.mark_lost()
             await until(lambda: sorted(begun) == [0, 1, 1, 2, 2], "the others run again")
         finally:

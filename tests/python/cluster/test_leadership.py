@@ -12,14 +12,14 @@ import pytest
 import aioraft
 from aioraft.testing import Cluster
 from machines import Adder
-from stub_core import StubCore, settle
+from stub_core import StubCore, log_over, settle
 
 pytestmark = pytest.mark.asyncio
 
 
 async def test_only_the_newest_leadership_is_yielded() -> None:
     core = StubCore()
-    changes = aioraft.LeadershipChanges(core.as_core())
+    changes = aioraft.LeadershipChanges(log_over(core.as_core()))
     assert await anext(changes) == aioraft.Leadership(0, None)
     core.lead(1, 1, leading=False)
     core.lead(2, 3, leading=False)
@@ -36,11 +36,11 @@ async def test_only_the_newest_leadership_is_yielded() -> None:
 async def test_iterations_end_with_the_node() -> None:
     core = StubCore()
     core.end(aioraft.NodeClosedError("closed", False))
-    assert [one async for one in aioraft.LeadershipChanges(core.as_core())] == [aioraft.Leadership(0, None)]
-    assert [one async for one in aioraft.Leading(core.as_core())] == []
+    assert [one async for one in aioraft.LeadershipChanges(log_over(core.as_core()))] == [aioraft.Leadership(0, None)]
+    assert [one async for one in aioraft.Leading(log_over(core.as_core()))] == []
     core.end(aioraft.FatalError("the disk failed"))
     with pytest.raises(aioraft.FatalError):
-        await anext(aioraft.Leading(core.as_core()))
+        await anext(aioraft.Leading(log_over(core.as_core())))
 
 
 async def test_a_body_runs_once_per_term_and_ends_with_the_term() -> None:
@@ -48,7 +48,7 @@ async def test_a_body_runs_once_per_term_and_ends_with_the_term() -> None:
     events: list[str] = []
 
     async def loop() -> None:
-        async for term in aioraft.Leading(core.as_core()):
+        async for term in aioraft.Leading(log_over(core.as_core())):
             async with term:
                 events.append(f"begin {term.number}")
                 try:
@@ -80,7 +80,7 @@ async def test_a_cancellation_from_elsewhere_passes_through() -> None:
     entered = asyncio.Event()
 
     async def body() -> None:
-        async with await anext(aioraft.Leading(core.as_core())):
+        async with await anext(aioraft.Leading(log_over(core.as_core()))):
             entered.set()
             await asyncio.get_running_loop().create_future()
 
@@ -104,10 +104,10 @@ async def test_what_the_body_raises_passes_through() -> None:
     core = StubCore()
     core.lead(1, 1, leading=True)
     with pytest.raises(KeyError):
-        async with await anext(aioraft.Leading(core.as_core())):
+        async with await anext(aioraft.Leading(log_over(core.as_core()))):
             raise KeyError
     with pytest.raises(KeyError):
-        async with await anext(aioraft.Leading(core.as_core())):
+        async with await anext(aioraft.Leading(log_over(core.as_core()))):
             try:
                 core.lead(2, 2, leading=False)
                 await asyncio.get_running_loop().create_future()
@@ -121,7 +121,7 @@ async def test_what_the_body_raises_passes_through() -> None:
 async def test_a_task_is_not_cancelled_if_the_term_ends_after_the_body() -> None:
     core = StubCore()
     core.lead(1, 1, leading=True)
-    async with await anext(aioraft.Leading(core.as_core())) as term:
+    async with await anext(aioraft.Leading(log_over(core.as_core()))) as term:
         await settle()
     assert not term.ended
     core.lead(2, 2, leading=False)
@@ -134,7 +134,7 @@ async def test_a_task_is_not_cancelled_if_the_term_ends_after_the_body() -> None
 async def test_a_term_that_has_ended_before_its_body_begins() -> None:
     core = StubCore()
     core.lead(1, 1, leading=True)
-    term = await anext(aioraft.Leading(core.as_core()))
+    term = await anext(aioraft.Leading(log_over(core.as_core())))
     core.lead(2, 2, leading=False)
     reached = False
     async with term:
@@ -146,7 +146,7 @@ async def test_a_term_that_has_ended_before_its_body_begins() -> None:
 async def test_a_timeout_inside_a_term_raises_timeout_error() -> None:
     core = StubCore()
     core.lead(1, 1, leading=True)
-    async with await anext(aioraft.Leading(core.as_core())):
+    async with await anext(aioraft.Leading(log_over(core.as_core()))):
         with pytest.raises(TimeoutError):
             async with asyncio.timeout(0):
                 await asyncio.get_running_loop().create_future()

@@ -42,7 +42,7 @@ async def assert_free(node: aioraft.Node[int]) -> None:
 
 def in_line(*nodes: aioraft.Node[int]) -> int:
     """Return the number of claims of these nodes: locks that they hold or wait for."""
-    return sum(0 if node._held is None else len(node._held._claims) for node in nodes)
+    return sum(0 if node._log.route.held is None else len(node._log.route.held._claims) for node in nodes)
 
 
 async def test_a_lock_has_one_holder_at_a_time_and_tokens_grow(raft_cluster: RaftCluster) -> None:
@@ -88,7 +88,11 @@ async def test_a_thousand_waiters_get_the_lock_in_order_of_arrival(raft_cluster:
             waiting = [asyncio.create_task(work(cluster.nodes[number % 3])) for number in range(1000)]
             await until(lambda: in_line(*cluster.nodes) == 1001, "all to stand in line")
             # Each node keeps its claims in the order of the log.
-            came = {node.id: list(node._held._claims) for node in cluster.nodes if node._held is not None}
+            came = {
+                node.id: list(node._log.route.held._claims)
+                for node in cluster.nodes
+                if node._log.route.held is not None
+            }
         await asyncio.gather(*waiting)
         assert came[1].pop(0) == 1  # the claim that held the lock first
         assert served == came
@@ -171,7 +175,7 @@ async def test_lease_checks_stop_once_no_lock_is_held(raft_cluster: RaftCluster)
     async with raft_cluster(1, Adder) as cluster:
         (node,) = cluster.nodes
         async with node.lock("one"), node.lock("another"):
-            claims = node._held
+            claims = node._log.route.held
             assert claims is not None
             assert claims._next_check is not None
         await until(lambda: claims._next_check is None, "the last check")

@@ -154,7 +154,10 @@ async def test_a_waiter_whose_claim_expires_queues_again(raft_cluster: RaftClust
         one, other, _ = cluster.nodes
         async with one.lock("one", ttl=1000):
             waiting = asyncio.create_task(wait())
-            await until(lambda: other._held is not None and len(other._held._claims) == 1, "the other to stand in line")
+            await until(
+                lambda: other._log.route.held is not None and len(other._log.route.held._claims) == 1,
+                "the other to stand in line",
+            )
             time.sleep(2 * TTL_S)
             await one.propose(b"1")  # replicated time advances only with new entries
         assert await waiting > 1
@@ -178,7 +181,10 @@ async def test_a_waiter_keeps_its_place_while_no_majority_answers(raft_cluster: 
         with pytest.raises(aioraft.LockLostError):
             async with one.lock("one", ttl=TTL_S):
                 waiting = asyncio.create_task(wait())
-                await until(lambda: other._held is not None and len(other._held._claims) == 1, "it to stand in line")
+                await until(
+                    lambda: other._log.route.held is not None and len(other._log.route.held._claims) == 1,
+                    "it to stand in line",
+                )
                 await other.propose(b"1")  # it follows the claim, which has its place only once it is committed
                 cluster.partition([1], [2], [3])
                 await for_ever()

@@ -22,10 +22,9 @@ import aioraft.sync
 from aioraft import MemoryLimitError
 from aioraft._cli._command import ExitStatus
 from aioraft._memory import _budget, _system
-from aioraft._transactions._channels import _entry_of
 from aioraft._web._refusals import refusal_for
 from aioraft._web._report import report
-from aioraft._wire._transactions import Guarded
+from aioraft._wire._transactions import Guarded, entry_of
 from aioraft.objects import Counter, Dict, List, Map, Objects, Queue, Set, Table
 from aioraft.prometheus import RaftCollector
 from aioraft.testing import TEST_CONFIG, Cluster
@@ -213,7 +212,7 @@ async def test_a_promise_to_a_client_expires(monkeypatch: pytest.MonkeyPatch) ->
     async with Unequal() as cluster, cluster.connect() as client:
         items: Any = List[Any].on(client, "list")
         await items.append(0)
-        assert await items._home._admission.admits(
+        assert await items._home.route._negotiation._admission.admits(
             bytes(List[str].append.encode("list", VALUE * 12)), None
         )  # and never sent
         assert await items.append(VALUE.upper() * 12) == 2
@@ -298,7 +297,7 @@ async def test_clients_get_the_error_and_older_ones_its_base_class(monkeypatch: 
 
         with pytest.raises(MemoryLimitError):
             await asyncio.to_thread(put_from_a_thread)
-        monkeypatch.setattr("aioraft._log._remote.from_node", lambda error: error)
+        monkeypatch.setattr("aioraft._session._negotiation.from_node", lambda error: error)
         monkeypatch.delattr("aioraft._errors.MemoryLimitError")
         with pytest.raises(aioraft.NotCommittedError, match="max_state_bytes"):
             await keys.put("a", VALUE)
@@ -413,9 +412,9 @@ async def test_a_value_that_is_too_large_does_not_wait_for_deleted_memory(monkey
 async def test_a_declined_batch_keeps_no_memory_reserved(monkeypatch: pytest.MonkeyPatch) -> None:
     async with alone_with(monkeypatch, 512) as cluster:
         objects: Any = Counter.on(cluster.nodes[0], "hits")._home
-        budget, _ = cluster.nodes[0]._budget_for_log()
+        budget = objects.route.budget
         put = bytes(Dict[Any].put.encode("dict", "a", 1))
-        valid = [put, _entry_of(Guarded(put, None))]
+        valid = [put, entry_of(Guarded(put, None))]
         assert not objects.admits_commands([*valid, b""])
         assert budget.taken_bytes == budget.ended_bytes
         assert objects.admits_commands(valid)

@@ -174,9 +174,9 @@ async def test_a_leadership_that_changes_while_the_node_ends_leaves_no_traceback
     )
     async with node:
         await counter.add()
-    caller: Any = counter._home.open_caller
-    caller._propose_note_after_election()
-    caller._propose_note()
+    home: Any = counter._home
+    home.agreement._propose_note_after_election()
+    home.agreement._propose_note()
 
 
 @pytest.mark.parametrize(

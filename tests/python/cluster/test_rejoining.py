@@ -151,7 +151,7 @@ async def test_a_node_learns_of_its_removal_while_it_starts(pair: Pair) -> None:
         await first.remove(2)
     async with contextlib.aclosing(pair.node(2)) as node:
         starting = asyncio.create_task(node.start())
-        await until(lambda: node._budget is not None, "it runs as the former member")
+        await until(lambda: node._log.route.budget is not None, "it runs as the former member")
         async with pair.node(1):
             await starting
             assert node.id == 3

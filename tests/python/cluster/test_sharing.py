@@ -97,7 +97,7 @@ async def test_another_count_waits_for_the_processes_with_the_former_one() -> No
         former = work.start(cluster.nodes[0], 4)
         await work.until(4)
         _ = work.start(cluster.nodes[1], 8)
-        await cluster.nodes[0]._claims().wait_holders("share:s", ((await cluster.nodes[0].locks())[4].token,))
+        await cluster.nodes[0]._log.wait_holders("share:s", ((await cluster.nodes[0].locks())[4].token,))
         former.cancel()
         await work.until(8)
 

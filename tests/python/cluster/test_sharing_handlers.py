@@ -100,12 +100,12 @@ async def test_a_watch_sees_the_end_of_a_presence_that_began_while_it_read(
 ) -> None:
     async def wait_and_join(*arguments: Any) -> Any:
         monkeypatch.undo()
-        holders = await node._claims().wait_holders(*arguments)
+        holders = await node._log.wait_holders(*arguments)
         await stack.enter_async_context(node.present("p"))
         return holders
 
     watch = node.presence("p").watch()
-    monkeypatch.setattr(node._claims(), "wait_holders", wait_and_join)
+    monkeypatch.setattr(node._log, "wait_holders", wait_and_join)
     async with contextlib.AsyncExitStack() as stack:
         assert len(await anext(watch)) == 1
     assert await asyncio.wait_for(anext(watch), DEADLINE_S) == []

@@ -14,8 +14,8 @@ from typing import Any
 import pytest
 
 import aioraft
+from aioraft._log._claims import Claims
 from aioraft.coordination import Missed, Tick, _timer
-from aioraft.coordination._holders import Claims
 from aioraft.coordination._schedules import Interval
 from aioraft.testing.plugin import RaftCluster
 from beside import beside, for_ever

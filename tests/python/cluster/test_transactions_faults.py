@@ -69,12 +69,13 @@ async def test_x1_a_read_that_is_older_than_the_history_conflicts(monkeypatch: p
 async def test_x5_a_lost_result_is_not_taken_for_a_commit(place: str, monkeypatch: pytest.MonkeyPatch) -> None:
     async def lose_result(*arguments: Any) -> None:
         await propose(*arguments)
-        raise aioraft.AppliedWithoutResultError("a snapshot contained it", 0)
+        if not isinstance(arguments[0], tuple):  # plain commands keep theirs
+            raise aioraft.AppliedWithoutResultError("a snapshot contained it", 0)
 
     async with shops(place) as it:
         shop, pause = it.own, asyncio.Barrier(2)
-        propose = shop.calls._channel().propose
-        monkeypatch.setattr(shop.calls._channel(), "propose", lose_result)
+        propose = shop.calls._log.send
+        monkeypatch.setattr(shop.calls._log, "send", lose_result)
         running = asyncio.ensure_future(shop.calls.transact(copy, shop, "a", "b", pause))
         await pause.wait()
         await shop.stock.put("a", 7)
@@ -102,7 +103,7 @@ async def test_transactions_and_fences_go_on_while_a_copy_leaves_and_returns() -
         await pause.wait()
         await paused
         await cluster.nodes[0].promote(3)
-        await until(lambda: shop.calls.objects["hits"]._home.remote is None, "node 3 uses a copy again")
+        await until(lambda: not shop.calls._log.nearest.is_remote, "node 3 uses a copy again")
         is_over = True
         await counting
         assert await shop.stock.items() == {"one": 1, "other": 1, "sum": len(counts)}

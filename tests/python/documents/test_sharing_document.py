@@ -53,9 +53,9 @@ async def test_all_feeds_are_polled_after_a_process_has_ended() -> None:
         workers = [await asyncio.create_subprocess_exec(*command, env=environment) for _ in range(2)]
         try:
             await keys.update({f"feed/{number}": str(server.make_url("/")) for number in range(40)})
-            seen, held = await node._claims().list_after_change("shard:feeds#", None)
+            seen, held = await node._log.list_after_change("shard:feeds#", None)
             while len({it.holder for it in held}) < 2:
-                seen, held = await node._claims().list_after_change("shard:feeds#", seen)
+                seen, held = await node._log.list_after_change("shard:feeds#", seen)
             for worker in workers:
                 await keys.delete_prefix("seen/")
                 await anext(size async for size in watch_query(keys.size) if size == 80)

@@ -9,6 +9,9 @@ import asyncio
 from typing import TYPE_CHECKING, Any, cast
 
 import aioraft
+from aioraft._log._log import Log
+from aioraft._replica._replica import Replica
+from machines import Adder
 
 if TYPE_CHECKING:
     from aioraft._core import Core
@@ -107,3 +110,10 @@ async def settle() -> None:
     """Let every task run until it waits for the test's next step."""
     for _ in range(20):
         await asyncio.sleep(0)
+
+
+def log_over(core: Core) -> Log:
+    """Return a log whose route has this core."""
+    replica = Replica(Adder(), "the node", aioraft.Config())
+    replica.core = core
+    return replica.log

@@ -21,7 +21,7 @@ from aioraft._cli import main
 from aioraft._cli._command import ExitStatus as Status
 from aioraft._cli._content import records
 from aioraft._cli._import import _Line
-from aioraft._log._remote import Remote
+from aioraft._log._log import Log
 from aioraft.objects import Counter, Dict, List, Map, Objects, Queue, Set
 from aioraft.testing.plugin import RaftCluster
 from documents import blocks
@@ -236,7 +236,7 @@ async def test_an_import_that_fails_half_way_reports_its_progress(
         if given["key"] == "nut":
             raise error
 
-    monkeypatch.setattr(Remote, "command", fail)
+    monkeypatch.setattr(Log, "send", fail)
     file = tmp_path / "prices.jsonl"
     line = '{"object": "prices", "kind": "Dict", "key": "%s", "value": 1, "ttl": 60}\n'
     file.write_text(line % "bolt" + line % "nut")

@@ -1,4 +1,4 @@
-"""aioraft.coordination._holders: how long a node treats its claims as held, with a fake clock and a fake core.
+"""aioraft._log._claims: how long a node treats its claims as held, with a fake clock and a fake core.
 
 A claim is a lock that a node holds or waits for. Tests rule L1 of docs/internals.md.
 """
@@ -17,11 +17,11 @@ from typing import TYPE_CHECKING, Any, cast
 import pytest
 
 import aioraft
+from aioraft._log._claims import Claim, Claims
 from aioraft.coordination import _clock, _holders
-from aioraft.coordination._holders import Claim, Claims
 from aioraft.coordination._schedules import Interval
 from aioraft.coordination._timer import Timer
-from stub_core import StubCore, settle
+from stub_core import StubCore, log_over, settle
 
 if TYPE_CHECKING:
     from aioraft._core import Claims as Table
@@ -511,7 +511,9 @@ async def test_a_node_that_stops_loses_its_claims_at_once(clock: Clock) -> None:
 
 async def test_a_tick_whose_answer_arrives_after_its_lease_is_claimed_again(clock: Clock) -> None:
     core = TableCore()
-    timer = Timer(Claims(core.as_core(), core.as_table(), None), "beat", Interval(1), missed="run", ttl=TTL_S)
+    log = log_over(core.as_core())
+    log.route.held = Claims(core.as_core(), core.as_table(), None)
+    timer = Timer(log, "beat", Interval(1), missed="run", ttl=TTL_S)
     ticking = asyncio.ensure_future(anext(timer))
     for token, late_s in ((7, TTL_S), (8, 0)):
         await settle()

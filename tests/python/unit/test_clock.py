@@ -1,4 +1,4 @@
-"""aioraft.coordination._clock: the clock for leases is not slewed, and includes the time that the machine sleeps.
+"""aioraft._runtime._clock: the clock for leases is not slewed, and includes the time that the machine sleeps.
 
 Tests rule L1 of docs/internals.md.
 """
@@ -10,7 +10,7 @@ import time
 
 import pytest
 
-from aioraft.coordination import _clock
+from aioraft._runtime import _clock
 
 SECOND = 10**9
 BOOTTIME = 7

@@ -36,6 +36,7 @@ from core_help import (
     wait_without_threads,
     waiting_calls,
 )
+from stub_core import log_over
 
 
 @on_every_loop
@@ -426,7 +427,7 @@ async def test_a_commits_reader_cancelled_at_any_step_loses_no_entry() -> None:
             await core.propose_many([f"{number} {turn}".encode() for turn in range(5)], None)
 
     writing = asyncio.create_task(write())
-    commits = aioraft.Commits(core, 0)
+    commits = aioraft.Commits(log_over(core), 0)
     read: list[int] = []
     attempt = 0
     while len(read) < 300:
@@ -452,14 +453,14 @@ async def test_a_commits_reader_cancelled_at_any_step_loses_no_entry() -> None:
 @on_every_loop
 async def test_a_stalled_reader_blocks_no_proposal_and_can_restart_after_compacted() -> None:
     core = await started(config=aioraft.Config(entry_cache_bytes=1000))
-    commits = aioraft.Commits(core, 0)
+    commits = aioraft.Commits(log_over(core), 0)
     await core.propose(b"first", None)
     assert (await anext(commits)).data == b"first"
     await core.propose_many([bytes(100)] * 100, None)
     error = await outcome(anext(commits))
     assert isinstance(error, aioraft.Compacted)
     assert 1 < error.restart < 101
-    entry = await anext(aioraft.Commits(core, error.restart))
+    entry = await anext(aioraft.Commits(log_over(core), error.restart))
     assert entry.index == error.restart + 1
     await core.close(0)
 
@@ -467,7 +468,7 @@ async def test_a_stalled_reader_blocks_no_proposal_and_can_restart_after_compact
 @on_every_loop
 async def test_a_reader_that_waits_ends_with_the_core() -> None:
     core = await started()
-    commits = aioraft.Commits(core, 0)
+    commits = aioraft.Commits(log_over(core), 0)
     waiting = asyncio.ensure_future(anext(commits, "the end"))
     await asyncio.sleep(0)
     assert not waiting.done()

@@ -22,7 +22,7 @@ import pytest
 
 import aioraft
 from aioraft._core import Core
-from aioraft._wire._entries import Commits
+from aioraft._log._commits import Commits
 from core_help import (
     DEADLINE,
     LOOPS,
@@ -35,6 +35,7 @@ from core_help import (
     started,
     wait_without_threads,
 )
+from stub_core import log_over
 
 MIB = 1 << 20
 VALUE = bytes(range(256)) * 40_000  # 10 MB: more than is buffered at once
@@ -559,7 +560,7 @@ async def test_waiters_and_readers_notice_that_a_restore_advanced_the_applied_in
     await write_snapshot(tmp_path, lambda: b"state", entries=5)
     core = make_core(Snapshotting(), data_dir=tmp_path)
     starting = core.start()
-    reader = Commits(core, 0)
+    reader = Commits(log_over(core), 0)
     reading = asyncio.ensure_future(anext(reader))
     waits: list[asyncio.Future[Any]] = [core.wait_applied(0), core.wait_applied(4), core.read_barrier(None)]
     await asyncio.wait([starting, *waits])
@@ -567,7 +568,7 @@ async def test_waiters_and_readers_notice_that_a_restore_advanced_the_applied_in
     error = await outcome(reading)
     assert isinstance(error, aioraft.Compacted)
     assert error.restart == 5
-    reader = Commits(core, error.restart)
+    reader = Commits(log_over(core), error.restart)
     await core.propose(b"x", None)
     entry = await anext(reader)
     assert (entry.index, entry.data) == (6, b"x")
@@ -579,9 +580,9 @@ async def test_the_log_keeps_a_trail(tmp_path: pathlib.Path) -> None:
     core = await started(Snapshotting(), config=aioraft.Config(snapshot_trail=4))
     await core.propose_many([b"x"] * 10, None)
     assert await core.snapshot(None) == 10
-    entry = await anext(Commits(core, 6))
+    entry = await anext(Commits(log_over(core), 6))
     assert entry.index == 7
-    error = await outcome(anext(Commits(core, 5)))
+    error = await outcome(anext(Commits(log_over(core), 5)))
     assert isinstance(error, aioraft.Compacted)
     assert error.restart == 6
     await core.close(0)

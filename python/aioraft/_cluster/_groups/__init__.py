@@ -4,8 +4,9 @@ called its copy.
 | module | what |
 |---|---|
 | `_group` | `Group`, the public class |
-| `_copy`, `_remote` | a group through this node's copy; through a session on a node that has one |
-| `_handle` | what a node's application holds: it changes between these two when copies move |
+| `_remote` | a group through a session on a node that has a copy |
+| `_handle` | what a node's application holds: its log changes between a copy and a session |
+| `_arrival` | the copies that a node's readiness includes |
 | `_of_node`, `_of_client` | the groups of one kind, by their names |
 | `_table` | what these two share when they create and remove groups |
 """

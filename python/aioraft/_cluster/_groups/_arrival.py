@@ -9,8 +9,8 @@ from typing import Final
 from ..._core import Core
 from ..._errors import ReadTimeoutError
 from ..._runtime._pacing import Deadline
-from ..._wire._entries import OBJECT
-from ..._wire._outcomes import HAS_COPIES, msgpack
+from ..._session._session import Session
+from ..._wire._questions import HasCopies
 
 __all__ = ["Arrival", "CopiesMissingError", "host_has_copies", "wait_for_copies"]
 
@@ -39,13 +39,12 @@ class Arrival:
         return self._is_complete
 
 
-async def host_has_copies(client: Core, timeout: float | None) -> bool:
+async def host_has_copies(client: Session, timeout: float | None) -> bool:
     """Return `Arrival.is_complete` of a client's node."""
     try:
-        _, answer = await client.query(HAS_COPIES, OBJECT, False, timeout)
+        return bool(await client.ask(HasCopies(), bool, timeout, stale=False))
     except ValueError:  # the node runs a former release
         return True
-    return bool(msgpack().decode(answer))
 
 
 async def wait_for_copies(node: str, has_copies: Callable[[], Awaitable[bool]], deadline: Deadline) -> None:

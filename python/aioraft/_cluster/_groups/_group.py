@@ -4,63 +4,29 @@ from __future__ import annotations
 
 from collections.abc import Callable
 from types import TracebackType
-from typing import TYPE_CHECKING, Any, Final, Generic, Protocol, TypeVar, cast
+from typing import TYPE_CHECKING, Any, Final, Generic, TypeVar, cast
 
-from ..._config import Config
 from ..._errors import (
     ConfigError,
-    NodeClosedError,
     safe_repr,
 )
-from ..._log._fences import LogId
-from ..._replica._compared_machine import ComparedMachine
+from ..._log._log import Log
 from ..._replica._objects import Objects
 from ..._replica._replica import Replica
-from ..._state_machine import StateMachine, is_claimed
+from ..._state_machine import StateMachine, _overrides, claim, is_claimed
 from ..._wire._metrics import LockMetrics
-from ...coordination._holders import LockCounts
 from ...objects._replicated import UNATTACHED, Replicated
-from .._calls import ReplicaCalls
+from .._calls import Calls, ReplicaCalls
 
 if TYPE_CHECKING:
-    from ..._core import Core
-    from ..._replica._replay import ReplayCheck
-    from .._changes import MemberInfo
+    from ..._wire._members import MemberInfo
 
-__all__ = ["STATE", "Group", "Home", "HomeNode", "check_state", "make_state"]
+__all__ = ["STATE", "Group", "check_state", "display_name", "machine_of", "make_state"]
 
 S = TypeVar("S")
 
 STATE: Final = "state"
 """If a group's state is a replicated object, that object has this name in the group."""
-
-
-class Home(Protocol):
-    """What a group needs of the node or client that has opened it."""
-
-    _has_left_groups: bool
-    _is_process_ending: bool
-    _lock_totals: LockCounts
-    _log_id: LogId
-
-    @property
-    def config(self) -> Config: ...
-    @property
-    def cluster(self) -> str: ...
-    @property
-    def _core(self) -> Core: ...
-    def _running_core(self) -> Core: ...
-
-
-class HomeNode(Home, Replica, Protocol):
-    """What the groups of a node need of it."""
-
-    @property
-    def address(self) -> str: ...
-    def _not_running_error(self) -> NodeClosedError: ...
-    def _new_replay_check(
-        self, wrapper: Objects | ComparedMachine, machine: StateMachine[Any], group: str | None
-    ) -> ReplayCheck | None: ...
 
 
 class Group(ReplicaCalls[Any], Generic[S]):
@@ -78,18 +44,14 @@ class Group(ReplicaCalls[Any], Generic[S]):
     must come together, put their state into one group.
     """
 
-    _is_group = True
-
-    def __init__(self, home: Home, group_id: int, kind: str, name: str, state: S) -> None:
-        """See `Groups.open`."""
+    def __init__(self, home: Calls[Any], log: Log, kind: str, name: str, *, is_object: bool) -> None:
+        """See `Groups.open`. `is_object`: whether the state is a single replicated object."""
         super().__init__(home.config)
-        self._cluster = home.cluster
-        self._lock_totals = home._lock_totals
-        self._log_id = LogId(home._log_id.home, group_id)
-        self._group_id = group_id
+        self._cluster, self._address = home.cluster, home._address
+        self._log = log
         self._kind = kind
         self._name = name
-        self._state = state
+        self._is_object = is_object
 
     async def start(self) -> None:
         """Do nothing: a group starts with its node."""
@@ -117,26 +79,26 @@ class Group(ReplicaCalls[Any], Generic[S]):
     @property
     def state(self) -> S:
         """This node's copy of the state, as `make` has returned it: a replicated object, or a state machine."""
-        return self._state
+        return cast(S, self.objects[STATE] if self._is_object else self._copy("state").machine)
 
     @property
     def id(self) -> int:
-        """The id of this node, as in `Status.leader`."""
-        raise NotImplementedError
+        """The id of this node, as in `Status.leader`. Without a copy, that of this process's session in the group."""
+        return copy.node.id if isinstance(copy := self._log.nearest, Replica) else self.status().id
 
     def members(self) -> dict[int, MemberInfo]:
         """Return the nodes that have a copy of the group, as `Node.members` does for the cluster."""
-        raise NotImplementedError
+        return self._copy("members()").site.members()
 
     def _lock_metrics(self) -> LockMetrics:
-        return LockMetrics() if self._held is None else self._held.metrics()
+        return LockMetrics() if (held := self._log.nearest.held) is None else held.metrics()
 
     def __repr__(self) -> str:
         return f"<aioraft.Group {self._name!r} of {self._kind!r}: {self._repr_state()}>"
 
     @property
     def _display_name(self) -> str:
-        return f"group {self._name!r} of {self._kind!r}"
+        return self._log.nearest.name
 
 
 def make_state(make: Callable[[], S]) -> S:
@@ -159,3 +121,18 @@ def check_state(state: object) -> None:
         raise ConfigError(
             f"`make` returned {safe_repr(untyped)}, which is in use already: it must make a new state each time"
         )
+
+
+def machine_of(state: Replicated | StateMachine[Any]) -> StateMachine[Any]:
+    """Return the state machine for a group's state. A replicated object is wrapped in `Objects`."""
+    check_state(state)
+    if isinstance(state, Replicated):
+        return Objects({STATE: state})
+    if _overrides(state, "durable_applied"):
+        raise ConfigError("the state of a group cannot be durable by itself: remove durable_applied()")
+    claim(state)
+    return state
+
+
+def display_name(kind: str, name: str) -> str:
+    return f"group {name!r} of {kind!r}"

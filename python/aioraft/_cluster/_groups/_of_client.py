@@ -29,10 +29,14 @@ class ClientGroups(Generic[S]):
     def __init__(self, client: Calls[Any], addresses: list[str], kind: str, make: Callable[[], S]) -> None:
         """See `Client.groups`."""
         self._client = client
-        self._addresses = addresses
         self._kind = check_text("kind", kind)
         self._make = make
-        self._connections = Connections(client, client._session_ttl, kind, make)
+        self._begin(addresses)
+
+    def _begin(self, addresses: list[str]) -> None:
+        """Begin without connections, also when the client is started again."""
+        self._addresses = addresses
+        self._connections = Connections(self._client, self._client._log.route.session_ttl, self._kind, self._make)
 
     async def open(self, name: str, *, timeout: Timeout = DEFAULT_TIMEOUT) -> Group[S]:
         """Return the group called `name`. If there is none, create it.
@@ -46,7 +50,7 @@ class ClientGroups(Generic[S]):
         again = f"{self._kind} {name!r} may still be created: call open() again"
         async with outcome_timeout(seconds, again, lambda: self._connections.obstacle(name)):
             while True:
-                core = self._client._running_core()
+                core = self._client._log.running_core()
                 if (group := self._connections.get_open(name)) is not None:
                     return group
                 with contextlib.suppress(AppliedWithoutResultError):
@@ -60,7 +64,7 @@ class ClientGroups(Generic[S]):
         check_text("the name of a group", name)
         seconds = resolve_timeout(timeout, self._client.config.propose_timeout)
         former = self._connections.get_open(name)
-        await remove_group(_core.Groups(self._client._running_core()), self._kind, name, seconds, force=force)
+        await remove_group(_core.Groups(self._client._log.running_core()), self._kind, name, seconds, force=force)
         if former is not None:  # it can still look open, because its node may report the removal later
             self._connections.forget(former)
 

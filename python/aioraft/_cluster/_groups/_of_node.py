@@ -18,23 +18,23 @@ from ..._errors import (
     NodeClosedError,
     safe_repr,
 )
-from ..._replica._compared_machine import ComparedMachine
-from ..._replica._comparison import StateComparison
-from ..._replica._objects import Objects
+from ..._log._claims import Leftovers
+from ..._log._route import Route
+from ..._replica._replica import Placement, Replica
 from ..._runtime._pacing import JobQueue, paced_calls
-from ..._state_machine import has_batch, has_snapshot
+from ..._state_machine import StateMachine
 from ..._wire._metrics import GroupMetrics
+from ..._wire._questions import HasCopies, HasGroup, LifetimeOfKeys, NodeQuestion, WhyStopped
 from ..._wire._status import ORDERS, GroupInfo, GroupOrder, group_info_from_core
-from ...coordination._holders import Leftovers
+from ...objects._replicated import Replicated
+from .._calls import Calls
 from ._arrival import Arrival
-from ._copy import LocalGroup
-from ._group import Group, HomeNode, make_state
+from ._group import Group, display_name, machine_of, make_state
 from ._handle import Handle
 from ._remote import Connections, RemoteGroup, close_all
 from ._table import check_group_id, outcome_timeout, remove_group
 
 if TYPE_CHECKING:
-    from ..._core import Core
     from ..._replica._replay import ReplayCheck
 
 __all__ = ["Groups", "NodeGroups", "check_kind"]
@@ -55,13 +55,19 @@ class Groups(Generic[S]):
 
     def __init__(self, node_groups: NodeGroups, kind: str, make: Callable[[], S], replicas: int) -> None:
         """See `Node.groups`."""
-        self._node_groups = node_groups
         self._kind = kind
         self._make = make
         self._replicas = replicas
+        self._begin(node_groups)
+
+    def _begin(self, node_groups: NodeGroups) -> None:
+        """Begin without copies and connections, also when the node starts again or joins anew."""
+        self._node_groups = node_groups
         self._routes = node_groups.routes
-        self._connections = Connections(node_groups.node, _SESSION_TTL_S, kind, make)
-        self._open: dict[str, LocalGroup[S]] = {}
+        self._connections = Connections(node_groups.node, _SESSION_TTL_S, self._kind, self._make)
+        self._open: dict[str, Replica] = {}
+        self._single_objects: set[str] = set()
+        """The copies whose state is one replicated object."""
         self._handles: dict[str, Handle[S]] = {}
         self._uninitialized_ids: dict[str, int] = {}
         """The ids of groups whose state is not made yet, by their names. States are made a few at a time, because a
@@ -94,8 +100,8 @@ class Groups(Generic[S]):
                 if self._replicas:
                     await self._node_groups.catch_up()
                 if (group := await self._find(name)) is not None:
-                    if (replay := group._nearest._replay) is not None and not replay.is_passed:
-                        await _wait_for_replay(replay)
+                    if isinstance(copy := group._log.nearest, Replica) and copy.replay is not None:
+                        await _wait_for_replay(copy.replay)
                     return group
                 if (error := self._failed.get(name)) is not None:
                     cause = error.__cause__ or error
@@ -131,7 +137,7 @@ class Groups(Generic[S]):
 
     def __getitem__(self, name: str) -> Group[S]:
         """Return the group called `name`. Raises KeyError if this node has no copy of it."""
-        if (group := self._get(name)) is None or group._copy is None:
+        if (group := self._get(name)) is None or group._log.nearest.is_remote:
             raise KeyError(name)
         return group
 
@@ -158,11 +164,14 @@ class Groups(Generic[S]):
         self._make_state(name)
         if (handle := self._handles.get(name)) is not None and handle.is_open:
             return handle
-        return self._new_handle(self._open[name]) if name in self._open else None
+        return self._new_handle(name, self._open[name]) if name in self._open else None
 
-    def _new_handle(self, route: LocalGroup[S] | RemoteGroup[S]) -> Handle[S]:
-        handle = self._handles[route.name] = Handle(self._node_groups.node, self, route)
-        handle._on_change()
+    def _new_handle(self, name: str, route: Replica | RemoteGroup[S]) -> Handle[S]:
+        is_object = name in self._single_objects if isinstance(route, Replica) else route._is_object
+        handle = self._handles[name] = Handle(
+            self._node_groups.node, self._kind, name, route, self._staying_copy, self._session_for, is_object=is_object
+        )
+        handle._moving.on_change()
         return handle
 
     async def _find(self, name: str) -> Handle[S] | None:
@@ -176,27 +185,27 @@ class Groups(Generic[S]):
         if remote is None or self._routes.name_of(remote.group_id) is None:
             return None
         handle = self._handles.get(name)
-        return handle if handle is not None and handle.is_open else self._new_handle(remote)
+        return handle if handle is not None and handle.is_open else self._new_handle(name, remote)
 
-    def _staying_copy(self, handle: Group[S]) -> LocalGroup[S] | None:
-        """Return this node's copy of a handle's group, unless it is moving away."""
-        route, copy = self._routes.route(self._kind, handle.name), self._open.get(handle.name)
-        stays = route is not None and route[:2] == (handle._group_id, False)
+    def _staying_copy(self, name: str, group_id: int) -> Replica | None:
+        """Return this node's copy of a group, unless it is moving away."""
+        route, copy = self._routes.route(self._kind, name), self._open.get(name)
+        stays = route is not None and route[:2] == (group_id, False)
         return copy if stays and copy is not None and not copy.has_moved else None
 
-    def _session_for(self, handle: Group[S]) -> RemoteGroup[S]:
-        """Return a session in a handle's group. Its calls wait until it is connected."""
-        route = self._routes.route(self._kind, handle.name)
-        if route is None or route[0] != handle._group_id:
+    def _session_for(self, name: str, group_id: int) -> RemoteGroup[S]:
+        """Return a session in a group. Its calls wait until it is connected."""
+        route = self._routes.route(self._kind, name)
+        if route is None or route[0] != group_id:
             raise FatalError("the group was removed, with its state", False)
-        return self._connections.get_at_once(handle.name, handle._group_id, self._addresses(route[2]))
+        return self._connections.get_at_once(name, group_id, self._addresses(route[2]))
 
     def _on_change(self, name: str) -> None:
         if (handle := self._handles.get(name)) is not None and handle.is_open:
-            handle._on_change()
+            handle._moving.on_change()
 
     def _addresses(self, is_here_first: bool) -> list[str]:
-        node = self._node_groups.node
+        node = self._node_groups.first.site
         addresses = [peer.address for peer in node.status().peers]
         if is_here_first and (own := node.members().get(node.id)) is not None:
             addresses.insert(0, own.address)
@@ -207,8 +216,8 @@ class Groups(Generic[S]):
         self._uninitialized_ids[name] = group_id
         return functools.partial(self._make_state, name)
 
-    def _all_open(self) -> list[Group[S]]:
-        return [*self._open.values(), *self._remote()]
+    def _all_open(self) -> list[Route]:
+        return [*self._open.values(), *(it.session for it in self._remote())]
 
     def _remote(self) -> list[RemoteGroup[S]]:
         return self._connections.all_open()
@@ -219,8 +228,10 @@ class Groups(Generic[S]):
         if group_id is None:
             return
         try:
-            group = LocalGroup(self._node_groups, group_id, self._kind, name, make_state(self._make))
-            self._open[name] = self._node_groups.start(group, group_id)
+            state: Any = make_state(self._make)
+            self._open[name] = self._node_groups.start(machine_of(state), group_id, self._kind, name)
+            if isinstance(state, Replicated):
+                self._single_objects.add(name)
             self._on_change(name)
         except (NodeClosedError, FatalError):
             pass  # the node has ended: its next call raises the error
@@ -229,8 +240,9 @@ class Groups(Generic[S]):
             _log.exception("%s %r has no state on this node: %s", self._kind, name, error)
 
     def _forget(self, name: str) -> None:
-        if self._open.pop(name, None) is not None and self._node_groups.copies is not None:
-            self._node_groups.copies.forget_group(f"{self._kind}/{name}")
+        if self._open.pop(name, None) is not None:
+            self._single_objects.discard(name)
+            self._node_groups.first.copies.forget_group(f"{self._kind}/{name}")
         self._uninitialized_ids.pop(name, None)
         self._failed.pop(name, None)
 
@@ -238,7 +250,10 @@ class Groups(Generic[S]):
 class NodeGroups:
     """All groups of a node, of all kinds."""
 
-    def __init__(self, node: HomeNode) -> None:
+    first: Replica
+    """The node's copy of its own log, once it runs."""
+
+    def __init__(self, node: Calls[Any]) -> None:
         self.node = node
         self._core: _core.Groups | None = None
         self._slices: JobQueue | None = None
@@ -249,14 +264,13 @@ class NodeGroups:
         """For the groups in which this node has used locks, by their ids."""
         self._has_caught_up = False
         self._arrival = Arrival()
-        self.copies: StateComparison | None = None
-        """The comparison of the node's own state, once the node starts."""
         self.before_start: Callable[[object], None] | None = None
         """Gets the state machine of each copy. Set by `aioraft.testing`."""
 
-    def attach(self, core: Core) -> None:
+    def attach(self, first: Replica) -> None:
         """Called by the node once it runs."""
-        self._core = _core.Groups(core)
+        self.first = first
+        self._core = _core.Groups(first.started_core())
         self._slices = JobQueue(asyncio.get_running_loop())
         self._core.follow(self._on_group_changed, self._on_rebuilt)
         for kind, groups in self._kinds.items():
@@ -264,9 +278,9 @@ class NodeGroups:
 
     @property
     def core(self) -> _core.Groups:
-        self.node._running_core()
+        self.node._log.running_core()
         if self._core is None:
-            raise self.node._not_running_error()
+            raise self.node._log.route.not_running_error()
         return self._core
 
     async def catch_up(self) -> None:
@@ -279,7 +293,7 @@ class NodeGroups:
 
     def has_copies(self) -> bool:
         """See `Arrival.is_complete`."""
-        return self._arrival.is_complete(self.node._running_core())
+        return self._arrival.is_complete(self.node._log.running_core())
 
     def of_kind(self, kind: str, make: Callable[[], S], replicas: int | None) -> Groups[S]:
         """See `Node.groups`."""
@@ -297,46 +311,46 @@ class NodeGroups:
     def inherit(self, former: NodeGroups) -> None:
         """Take over the `Groups` of a closed node, which the application still has, without their copies."""
         self._kinds = dict(former._kinds)
-        for kind, groups in self._kinds.items():
-            vars(groups).update(vars(Groups(self, kind, groups._make, groups._replicas)))
+        for groups in self._kinds.values():
+            groups._begin(self)
 
     def handles(self) -> list[Handle[Any]]:
         """Return those that the application has not closed."""
-        return [it for groups in self._kinds.values() for it in groups._handles.values() if not it._route._closing]
+        return [
+            it for groups in self._kinds.values() for it in groups._handles.values() if not it._log.route.is_closing
+        ]
 
     def continue_handles(self, handles: list[Handle[Any]]) -> None:
         """Make the `handles` of a removed node usable, once it has joined anew and caught up."""
         for handle in handles:
             with contextlib.suppress(FatalError):  # the group was removed meanwhile
-                handle._continue_on_new_member()
+                handle._moving.continue_on_new_member()
                 # If the application has opened the group again by now, the former handle stays with its session.
                 if self._kinds[handle.kind]._handles.setdefault(handle.name, handle) is handle:
-                    handle._on_change()
+                    handle._moving.on_change()
 
-    def start(self, group: LocalGroup[S], group_id: int) -> LocalGroup[S]:
-        """Start this node's copy of `group`: its state applies the log."""
-        machine = group._state_machine
+    def start(self, machine: StateMachine[Any], group_id: int, kind: str, name: str) -> Replica:
+        """Start this node's copy of a group: `machine` applies its log."""
+        table, first = self.core, self.first
         if self.before_start is not None:
             self.before_start(machine)
-        compared = machine if isinstance(machine, Objects) else ComparedMachine(machine)
-        vars(compared)["key_lifetime"] = self.node.config.key_lifetime  # for `_outcomes.ask`
-        if self.copies is not None:
-            compared.copies.begin_group(f"{group.kind}/{group.name}", self.copies)
-        group._replay = compared.replay = self.node._new_replay_check(compared, machine, f"{group.kind}/{group.name}")
-        core = group._running = self.core.open(
-            group_id,
-            group._display_name,
-            compared,
-            has_batch(machine),
-            has_snapshot(machine),
-        )
-        group._address = self.node.address
-        if group._replay is not None:
-            group._replay.attach(core)
-        if isinstance(machine, Objects):
-            machine.attach(group, core)
-        compared.copies.attach(core)
-        return group
+        leftovers = functools.partial(self.leftovers_of, group_id)
+        placement = Placement(first, group_id, f"{kind}/{name}", not self._kinds[kind]._replicas, leftovers)
+        copy = Replica(machine, display_name(kind, name), first.config, placement)
+        copy.open(first.node, functools.partial(table.open, group_id, copy.name))
+        copy.attach()
+        return copy
+
+    def answer(self, question: NodeQuestion) -> object:
+        match question:
+            case WhyStopped(group):
+                return self.why_stopped(group)
+            case HasGroup(kind, name):
+                return self.routes.route(kind, name) is not None
+            case HasCopies():
+                return self.has_copies()
+            case LifetimeOfKeys():
+                return self.node.config.key_lifetime
 
     async def list_groups(
         self, kind: str | None, search: str, order: GroupOrder, limit: int
@@ -351,32 +365,29 @@ class NodeGroups:
         if not isinstance(limit, int) or isinstance(limit, bool) or not 1 <= limit <= 1_000_000:
             raise ConfigError(f"limit = {safe_repr(limit)}: it must be a whole number from 1 to 1000000")
         rows, total = await self.core.table(kind or "", search, order, limit)
-        return [group_info_from_core(row, self.node.id) for row in rows], total
+        return [group_info_from_core(row, self.first.node.id) for row in rows], total
 
     def leftovers_of(self, group_id: int) -> Leftovers:
         numbers_for_copy = functools.partial(self.routes.claims_for_copy, group_id)
         return self.leftovers.setdefault(group_id, Leftovers(numbers_for_copy))
 
-    def is_on_all_nodes(self, kind: str) -> bool:
-        return not self._kinds[kind]._replicas
-
     def why_stopped(self, group_id: int) -> str | None:
         """Return why this node's copy of a group has stopped, if it has."""
         group = self._copy_of(group_id) if 0 <= group_id < 2**64 else None  # a client has sent the id
-        error = None if group is None else group._core.stopped
-        return None if error is None else f"on node {self.node.id}, {error}"
+        error = None if group is None else group.site.core.stopped
+        return None if error is None else f"on node {self.first.node.id}, {error}"
 
     def metrics(self) -> tuple[GroupMetrics, ...]:
         """Return the metrics for each kind of group. Any thread may call this."""
 
         def metrics_of(groups: Groups[Any]) -> GroupMetrics:
-            led = sum(group._leads() for group in list(groups._open.values()))
+            led = sum(group.site.core.leads for group in list(groups._open.values()))
             return GroupMetrics(kind=groups._kind, known=len(groups), led=led)
 
         return tuple(metrics_of(groups) for groups in list(self._kinds.values()))
 
-    def __iter__(self) -> Iterator[Group[Any]]:
-        """Iterate over the groups that this node uses."""
+    def __iter__(self) -> Iterator[Route]:
+        """Iterate over the copies and sessions that this node has."""
         return iter([group for groups in self._kinds.values() for group in groups._all_open()])
 
     async def close_remote(self) -> list[str]:
@@ -412,13 +423,14 @@ class NodeGroups:
 
     def _on_rebuilt(self, group_id: int) -> None:
         """Called by the core when a failed copy has got the state of a healthy one (rule G9)."""
-        if (copy := self._copy_of(group_id)) is not None and copy.can_be_rebuilt:
-            _log.warning("this node's failed copy of %s continues with the state of a healthy one", copy._display_name)
-            groups = self._kinds[copy.kind]
-            groups._forget(copy.name)
-            self._make_states([groups._add_copy(group_id, copy.name)])
+        copy, found = self._copy_of(group_id), self.routes.name_of(group_id)
+        if copy is not None and found is not None and copy.can_be_rebuilt:
+            _log.warning("this node's failed copy of %s continues with the state of a healthy one", copy.name)
+            groups, name = self._kinds[found[0]], found[1]
+            groups._forget(name)
+            self._make_states([groups._add_copy(group_id, name)])
 
-    def _copy_of(self, group_id: int) -> LocalGroup[Any] | None:
+    def _copy_of(self, group_id: int) -> Replica | None:
         found = self.routes.name_of(group_id)
         return self._kinds[found[0]]._open.get(found[1]) if found is not None and found[0] in self._kinds else None
 

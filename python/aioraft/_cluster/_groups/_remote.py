@@ -8,35 +8,30 @@ import asyncio
 import contextlib
 import time
 from collections.abc import Callable, Mapping
-from typing import TYPE_CHECKING, Any, Final, Generic, Never, TypeVar
+from typing import TYPE_CHECKING, Any, Final, Generic, TypeVar
 from weakref import WeakValueDictionary
 
 from ..._errors import (
-    ConfigError,
     FatalError,
     LockLostError,
     NodeClosedError,
     RaftError,
-    SnapshotError,
 )
+from ..._former.errors import says_copy_stopped
 from ..._replica._objects import Objects
-from ..._runtime._pacing import Deadline, paced_calls
-from ..._transactions._channels import Channel
-from ..._wire._entries import OBJECT
-from ..._wire._outcomes import WHY_STOPPED, msgpack
+from ..._runtime._pacing import paced_calls
+from ..._session._session import Session
+from ..._wire._questions import WhyStopped
 from ...objects._replicated import UNATTACHED, Replicated
-from .._calls import ReplicaCalls
-from .._session import Session
-from ._group import STATE, Group, Home, check_state, make_state
+from .._calls import Calls
+from ._group import STATE, Group, check_state, display_name, make_state
 
 if TYPE_CHECKING:
     from ..._core import Core
-    from .._changes import MemberInfo
 
 __all__ = ["Connections", "RemoteGroup", "close_all"]
 
 S = TypeVar("S")
-T = TypeVar("T", bound=Replicated)
 
 _OBSTACLE_POLL_S: Final = 0.1
 """How often a connection that is not established yet checks why."""
@@ -51,7 +46,7 @@ class RemoteGroup(Group[S]):
 
     def __init__(
         self,
-        home: Home,
+        home: Calls[Any],
         session_ttl: float,
         kind: str,
         name: str,
@@ -60,9 +55,7 @@ class RemoteGroup(Group[S]):
         forget: Callable[[RemoteGroup[S]], None],
     ) -> None:
         """The group uses the thread and credentials of `home`, a node or client. It calls `forget` when it closes."""
-        super().__init__(home, group_id, kind, name, state)
         self._home = home
-        self._session_ttl = session_ttl  # the session's end frees all its locks, so no lease may be longer
         self._forget = forget
         self.obstacle: str | None = None
         """Why `connect` has not ended, if a copy of the group has stopped."""
@@ -71,28 +64,28 @@ class RemoteGroup(Group[S]):
             objects = state.targets
             for target in objects.values():
                 target._home = UNATTACHED  # they belong to the session instead
-        self._session = Session(self._config, self._cluster, session_ttl, objects, self._log_id)
+        self.session = Session(display_name(kind, name), home.config, session_ttl, objects, home._log.route, group_id)
+        super().__init__(home, self.session.log, kind, name, is_object=isinstance(state, Replicated))
 
     async def connect(self, addresses: list[str]) -> None:
         """Open a session in the group, on one of the nodes at `addresses`."""
         core = self._make_core(addresses)
         try:
             await self._start(core)
-            self._address = self._session.attach(core)
+            self.session.attach()
         except BaseException:
-            self._closing = True
-            await self._session.abandon(core)
+            await self.session.abandon()
             raise
 
     def begin_to_connect(self, addresses: list[str]) -> None:
         """As `connect`, without waiting: calls wait for the session instead, and raise its errors."""
         core = self._make_core(addresses)
         core.start().cancel()
-        self._address = self._session.attach(core)
+        self.session.attach()
 
     def _make_core(self, addresses: list[str]) -> Core:
-        self._running = self._session.make_core(addresses, (self._home._core, self._group_id, self._display_name))
-        return self._running
+        self._address = ", ".join(addresses)
+        return self.session.make_core(addresses, self._cluster, self._home._core)
 
     async def _start(self, core: Core) -> None:
         """Wait for the session. Meanwhile find out whether it waits for copies that have stopped."""
@@ -105,24 +98,23 @@ class RemoteGroup(Group[S]):
     async def _find_obstacle(self, core: Core) -> None:
         while True:
             await asyncio.sleep(_OBSTACLE_POLL_S)
-            if "has stopped" in (core.obstacle or ""):
+            if says_copy_stopped(core.obstacle):
                 self.obstacle = core.obstacle
-                if not isinstance(self._home, ReplicaCalls):
+                if isinstance(client := self._home._log.route, Session):
                     with contextlib.suppress(RaftError, ValueError):  # the first release does not know the question
-                        question = WHY_STOPPED + b"%d" % self._group_id
-                        _, answer = await self._home._core.query(question, OBJECT, True, None)
-                        self.obstacle = msgpack().decode(answer) or self.obstacle
+                        why = await client.ask(WhyStopped(self.group_id), str | None, None, stale=True)
+                        self.obstacle = why or self.obstacle
                 return
 
     @property
     def is_open(self) -> bool:
-        return self._running is not None and self._running.stopped is None and not self._closing
+        return self.session.is_open
 
     async def aclose(self) -> None:
         """Release locks, let pending calls end, and close the session. `open` connects again."""
         began = time.monotonic()
         try:
-            await self._loops.close_group(self._group_id)
+            await self._loops.close_group(self.group_id)
         finally:
             await self._close(time.monotonic() - began)
 
@@ -140,60 +132,15 @@ class RemoteGroup(Group[S]):
         self._raise_if_lost(own_locks)
 
     @property
-    def state(self) -> S:
-        if not isinstance(self._state, Replicated):
-            raise self._no_copy_error("state")
-        return self._state
-
-    @property
-    def state_machine(self) -> Never:
-        raise self._no_copy_error("state_machine")
-
-    @property
     def group_id(self) -> int:
         """The id of the group in its cluster."""
-        return self._group_id
-
-    @property
-    def objects(self) -> Mapping[str, Replicated]:
-        return self._session.remote.targets
-
-    @property
-    def id(self) -> int:
-        """The id of this process's session in the group."""
-        return self.status().id
-
-    def members(self) -> dict[int, MemberInfo]:
-        raise self._no_copy_error("members()")
-
-    async def snapshot(self, *, timeout: float | None = None) -> int:
-        self._running_core()
-        raise SnapshotError(f"this process has no copy of {self._display_name}: call snapshot() on a node that has one")
-
-    def _no_copy_error(self, what: str) -> ConfigError:
-        return ConfigError(
-            f"{what}: this process has no copy of {self._display_name}; call query(), or ask a node that has one"
-        )
-
-    async def _key_lifetime(self, deadline: Deadline) -> float:
-        return await self._channel().key_lifetime(deadline)
-
-    def _channel(self) -> Channel:
-        if self._session.channel is None:
-            raise self._not_running_error()
-        return self._session.channel
-
-    def _find_object(self, kind: type[T], name: str) -> Replicated:
-        return self._session.remote.find(kind, name)
-
-    async def _query(self, question: bytes, seconds: float | None, *, stale: bool) -> Any:
-        return await self._session.query(self._running_core(), question, seconds, stale=stale)
+        return self._log.id.group
 
 
 class Connections(Generic[S]):
     """The connections of a node or client to the remote groups of one kind."""
 
-    def __init__(self, home: Home, session_ttl: float, kind: str, make: Callable[[], S]) -> None:
+    def __init__(self, home: Calls[Any], session_ttl: float, kind: str, make: Callable[[], S]) -> None:
         """The connections use the thread and credentials of `home`, a node or client."""
         self._home = home
         self._ttl = session_ttl
@@ -233,7 +180,7 @@ class Connections(Generic[S]):
                 try:
                     await group.connect(addresses)
                 except FatalError:
-                    self._home._running_core()  # raises if it was the node or client that has ended
+                    self._home._log.running_core()  # raises if it was the node or client that has ended
                     return None
                 except asyncio.CancelledError:
                     if group.obstacle is not None:

@@ -14,15 +14,15 @@ import os
 import pathlib
 import sys
 from collections.abc import Callable, Generator
-from typing import Final, Protocol, TypeAlias
+from typing import Any, Final, TypeAlias
 
 from ..._errors import ConfigError, RemovedError
+from ..._runtime._pacing import wait_uninterrupted
 from ..._system import files
-from .._calls import wait_uninterrupted
-from .._groups import NodeGroups
+from .._node import Node
 from ._socket import prepare_socket
 
-__all__ = ["Beside", "Keeper", "KeptNode"]
+__all__ = ["Beside", "Keeper"]
 
 Beside: TypeAlias = contextlib.AbstractAsyncContextManager[object]
 
@@ -37,26 +37,9 @@ _log: Final = logging.getLogger("aioraft.node")
 _open_files: Final[set[int]] = set()
 
 
-class KeptNode(Protocol):
-    """A `Node`, whose module imports this one."""
-
-    _groups: NodeGroups
-    _leaves: bool
-
-    @property
-    def _can_join_anew(self) -> bool: ...
-    @property
-    def id(self) -> int: ...
-    @property
-    def address(self) -> str: ...
-    async def start(self) -> None: ...
-    async def wait_stopped(self) -> None: ...
-    async def aclose(self) -> None: ...
-
-
 class Keeper:
     def __init__(
-        self, data_dir: str, client_socket: str, make: Callable[[], KeptNode], beside: Callable[[str], Beside]
+        self, data_dir: str, client_socket: str, make: Callable[[], Node[Any]], beside: Callable[[str], Beside]
     ) -> None:
         """Begin in the running loop. `beside(client_socket)` is entered with the node. Raises `ConfigError`."""
         try:
@@ -70,7 +53,7 @@ class Keeper:
         self._beside = functools.partial(beside, client_socket)
         self._is_closing = False
         self._can_join_anew = False
-        self.node: KeptNode | None = None
+        self.node: Node[Any] | None = None
         """The node, from before its start until its end."""
         self.has_started = False
         """Whether `node` has started."""

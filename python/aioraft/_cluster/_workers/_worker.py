@@ -5,7 +5,7 @@ from __future__ import annotations
 import asyncio
 import contextlib
 from collections.abc import Callable, Mapping
-from typing import Any, Final, TypeVar, cast
+from typing import Any, Final, TypeVar
 
 from ..._config import check_cluster, check_timeout
 from ..._errors import ConfigError, RaftError, safe_repr
@@ -18,8 +18,9 @@ from .._client import Client, _check_addresses
 from .._groups import ClientGroups
 from .._groups._arrival import host_has_copies, wait_for_copies
 from .._groups._of_node import check_kind
+from .._node import Node
 from ._environment import own_variables, read_environment
-from ._keeper import Beside, Keeper, KeptNode
+from ._keeper import Beside, Keeper
 
 __all__ = ["Worker"]
 
@@ -39,7 +40,6 @@ class Worker(Client):
 
     def __init__(
         self,
-        make_node: Callable[..., KeptNode],
         *,
         objects: Mapping[str, Replicated] | None = None,
         state_machine: Callable[[], StateMachine[Any]] | None = None,
@@ -52,13 +52,12 @@ class Worker(Client):
             )
         found = self._environment = read_environment()
         self._blueprint = None if objects is None else Blueprint(objects)
-        self._make_node = make_node
         self._make_machine = state_machine
         self._kinds: dict[str, tuple[Callable[[], Any], int | None]] = {}
         self._keeper: Keeper | None = None
         self._beside_node: Callable[[str], Beside] = contextlib.nullcontext  # set by the admin application
         if found.node is not None:
-            make_node(**found.node)  # checks the settings in every process, not only at a takeover
+            Node(**found.node)  # checks the settings in every process, not only at a takeover
         super().__init__(found.addresses, objects=objects, cluster=found.cluster, config=found.config)
 
     async def start(self) -> None:
@@ -85,7 +84,7 @@ class Worker(Client):
                 )
                 await asyncio.wait([self._keeper.settled], timeout=deadline.seconds())
                 if self._closing:
-                    raise self._not_running_error()
+                    raise self._session.not_running_error()
                 if self._keeper.task.done():
                     self._keeper.task.result()
             connected = self._start_for_stale_queries()
@@ -101,8 +100,8 @@ class Worker(Client):
         super()._renew()
         self._keeper = None
 
-    def _make(self, settings: dict[str, Any]) -> KeptNode:
-        node = self._make_node(
+    def _make(self, settings: dict[str, Any]) -> Node[Any]:
+        node: Node[Any] = Node(
             **settings,
             objects=None if self._blueprint is None else self._blueprint.make(),
             state_machine=None if self._make_machine is None else self._make_machine(),
@@ -133,7 +132,7 @@ class Worker(Client):
         deadline = Deadline(check_timeout(timeout))
         await super().ready(timeout=timeout)
         if self._kinds and self._environment.node is not None:
-            await wait_for_copies("the node", lambda: host_has_copies(self._core, deadline.seconds()), deadline)
+            await wait_for_copies("the node", lambda: host_has_copies(self._session, deadline.seconds()), deadline)
 
     async def wait_stopped(self) -> None:
         """Wait until this worker is closed. Raises `FatalError` if the node stops by itself in this process."""
@@ -167,12 +166,12 @@ class Worker(Client):
             keeper.task.get_loop().call_soon_threadsafe(offer)
 
     @property
-    def _node(self) -> KeptNode | None:
+    def _node(self) -> Node[Any] | None:
         """The machine's node while it runs in this process, otherwise None."""
         return self._keeper.node if self._keeper is not None and self._keeper.has_started else None
 
     def _node_or_self(self) -> Calls[Any]:
-        return cast("Calls[Any]", self._node or self)
+        return self._node or self
 
     def __repr__(self) -> str:
         return f"<aioraft.Worker of {self._cluster!r}: {self._repr_state()}>"

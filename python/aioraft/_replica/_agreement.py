@@ -1,7 +1,7 @@
-"""`Caller`: proposes the commands of a node's objects, and answers their queries.
+"""`Agreement`: in which version a node may propose a command.
 
 During a rolling upgrade the nodes run different builds of the application. So each node writes a *note* into the log: a
-list of the commands and versions that its build knows (`KnownCommands`). `Caller` proposes a command in the newest
+list of the commands and versions that its build knows (`KnownCommands`). A node proposes a command in the newest
 version that every serving member knows, and only with values that each can hold (rule E5).
 """
 
@@ -11,40 +11,36 @@ import asyncio
 import contextlib
 import copy
 from collections.abc import Callable, Container, Iterable, Sequence
-from typing import TYPE_CHECKING, Any, Final
+from typing import TYPE_CHECKING, Any
 
-from .._codec._values import decoder, encoder
-from .._config import DEFAULT_TIMEOUT, Timeout, check_timeout, resolve_timeout
+from .._codec._values import encoder
 from .._errors import (
     FatalError,
     NodeClosedError,
     Outcome,
-    OutcomeUnknownError,
-    ProposalTimeoutError,
     ProposalTooLargeError,
 )
+from .._log._route import CHECK_AGAIN_S, not_sent_error
 from .._memory import Size
 from .._runtime._chores import Chores
-from .._runtime._pacing import UNREACHABLE_INDEX, Deadline, paced_call, pause_after_failures
-from .._wire._entries import NOTE, OBJECT, wait_for_room
+from .._runtime._pacing import UNREACHABLE_INDEX
+from .._wire._entries import NOTE
 from .._wire._levels import level_of
-from .._wire._moved import CopyMovedError
-from .._wire._outcomes import Encoded
+from .._wire._notes import Note, Versions, decode_note
 from .._wire._status import why_no_leader
-from ..objects._methods import Method, Methods, Versions
-from ..objects._stored_types import GENERATION
+from ..objects._builds import describe_unknown_version
+from ..objects._methods import Method, Methods
 from ._gate import Gate
 from ._logged_types import Builds, LoggedTypes
+from ._site import Site
 
 if TYPE_CHECKING:
     from collections.abc import Container
 
-    from .._core import Core
-    from ..objects._replicated import Replicated, Sender
+    from ..objects._replicated import Replicated
     from ._fields import InitialFields
-    from ._replica import Replica
 
-__all__ = ["CHECK_AGAIN_S", "Caller", "KnownCommands", "describe_unknown_version", "not_sent_error"]
+__all__ = ["Agreement", "KnownCommands"]
 
 
 class KnownCommands:
@@ -66,20 +62,20 @@ class KnownCommands:
         """Return the note that lists the commands of this node. With `asks` it asks the other nodes to repeat
         theirs. `gone` are former members, whose types no longer count.
         """
-        note = {"node": node, "knows": self._own, "new": self.initial_fields.fields, "asks": asks}
-        return encoder()({**note, "types": self.types.announced, "gone": gone})
+        fields, types = self.initial_fields.fields, self.types.announced
+        return encoder()(Note(node=node, knows=self._own, new=fields, asks=asks, types=types, gone=gone))
 
     def encode_report(self, node: int, report: bytes) -> bytes:
         """Return a note that carries a report: the digests by which `StateComparison` compares the nodes' states. The
         note lists the commands too, because older builds expect them in every note.
         """
-        return encoder()({"node": node, "knows": self._own, "new": {}, "asks": False, "state": report})
+        return encoder()(Note(node=node, knows=self._own, new={}, asks=False, state=report))
 
     def receive(self, data: bytes) -> tuple[int, bool, bytes | None]:
         """Store a note's commands. Return its node, whether it asks for an answer, and its report for
         `StateComparison`, if any.
         """
-        note: dict[str, Any] = decoder(dict[str, Any])(data)
+        note = decode_note(data)
         if self.nodes.get(note["node"]) != note["knows"]:
             self.nodes[note["node"]] = note["knows"]
             self.agreed.clear()
@@ -114,33 +110,27 @@ class KnownCommands:
         self.initial_fields.restore(saved["new"], saved.get("types", {}).get("new", {}))
 
 
-CHECK_AGAIN_S: Final = 0.5
-"""How often a command that waits for notes checks which members are connected."""
-
-
-class Caller:
-    """Proposes the commands of a running node, and runs its queries."""
+class Agreement:
+    """Writes the notes of a running copy, and judges commands by those of all members."""
 
     def __init__(
         self,
-        node: Replica,
-        core: Core,
+        site: Site,
         methods: Methods,
         known_commands: KnownCommands,
         chores: Chores,
         receipts: Callable[[], Size],
     ) -> None:
         """Write the note of this node into the log."""
-        self._node = node
-        self._core = core
+        self.site = site
+        self._core = core = site.core
         self._methods = methods
         self._known_commands = known_commands
         self.agreed = known_commands.agreed
-        known_commands.types.node = node.id
-        self.gate = Gate(node, (method.target for method in methods.by_head.values()), receipts)
-        self._budget = self.gate.budget
+        known_commands.types.node = site.id
+        self.gate = Gate(site, (method.target for method in methods.by_head.values()), receipts)
         self._loop = asyncio.get_running_loop()
-        self._connected_by = self._loop.time() + node.config.election_timeout
+        self._connected_by = self._loop.time() + site.config.election_timeout
         """Until then, a learner without a connection may be serving: this node has only just started."""
         self._waiting: set[asyncio.Future[None]] = set()
         self._pending_note: asyncio.Future[Any] | None = None
@@ -148,106 +138,11 @@ class Caller:
         self._has_requested_notes = False
         self._note_error: str | None = None
         """Why this node's note cannot be written."""
-        self.current: Callable[[str], Replicated] | None = None
-        """In a group: returns the object of a name that takes new calls. It changes when the copy moves."""
-        self.is_diverted = False
-        """Whether that is another object than this copy's."""
         core.wait_applied(UNREACHABLE_INDEX).add_done_callback(self._fail_waiters)
         self._propose_note_after_election()
 
-    @property
-    def core(self) -> Core:
-        return self._core
-
-    @property
-    def node(self) -> Replica:
-        return self._node
-
-    # Calls
-
-    async def command(
-        self, target: Replicated, name: str, args: tuple[Any, ...], kwargs: dict[str, Any], timeout: Timeout
-    ) -> Any:
-        if self.is_diverted:
-            sender, target = self._successor(target)
-            return await sender.command(target, name, args, kwargs, timeout)
-        deadline = None
-        try:
-            core = self._core
-            seconds = self._node._propose_timeout if timeout is DEFAULT_TIMEOUT else check_timeout(timeout)
-            method = self._known_commands.agreed.get((target._name, name))
-            if method is None:
-                deadline = Deadline(seconds)
-                method, data = await self.negotiate_version(target, name, args, kwargs, seconds)
-                seconds = deadline.seconds()
-            else:
-                data = method.head + method.signature.encode(args, kwargs)
-            if core.full:
-                seconds = await wait_for_room(core, seconds)
-            # The usual case of `Gate.admit`, inlined.
-            budget, size_bytes = self._budget, method.short_growth_bytes
-            if len(data) > method.short_bytes or (taken := budget.taken_bytes + size_bytes) > budget.allowance_bytes:
-                size_bytes, seconds = await self.gate.admit(method, data, seconds)
-                taken = budget.taken_bytes + size_bytes
-            budget.taken_bytes = taken
-            try:
-                result = await core.propose_in_task(data, seconds, OBJECT)
-            except (OutcomeUnknownError, asyncio.CancelledError):  # it may still be applied
-                budget.promise([data], [size_bytes])
-                raise
-            finally:
-                budget.ended_bytes += size_bytes
-            return result.value if type(result) is Encoded else result
-        except CopyMovedError as error:
-            error.raise_if_sent()
-            sender, target = self._successor(target)
-            return await sender.command(target, name, args, kwargs, timeout if deadline is None else deadline.seconds())
-        except Exception:
-            await pause_after_failures()  # inlined, because `@paced_call` would add a coroutine to each call
-            raise
-
-    @paced_call
-    async def query(
-        self,
-        target: Replicated,
-        name: str,
-        args: tuple[Any, ...],
-        kwargs: dict[str, Any],
-        timeout: Timeout,
-        *,
-        stale: bool,
-    ) -> Any:
-        """Return the result of a query, after a read barrier unless the result may be `stale`."""
-        signature = target._schema().queries[name]
-        arguments = signature.decode(signature.encode(args, kwargs))
-        has_moved, deadline = self.is_diverted, None
-        if self.current is not None and not stale:
-            deadline = Deadline(resolve_timeout(timeout, self._node._read_timeout))
-        try:
-            if not stale and not has_moved:
-                await self._node.read_barrier(timeout=timeout)
-            elif not has_moved and self._node._replay is not None and not self._node._replay.is_passed:
-                await self._node._replay.wait()
-        except CopyMovedError:
-            has_moved = True
-        if has_moved or self.is_diverted:
-            sender, target = self._successor(target)
-            left = timeout if deadline is None else deadline.seconds()
-            return await sender.query(target, name, args, kwargs, left, stale=stale)
-        result = signature.function(target, *arguments)
-        return result if type(result) in signature.plain else signature.copy(result)
-
-    def _successor(self, target: Replicated) -> tuple[Sender, Replicated]:
-        """Return the object that takes the calls of `target`, and its sender."""
-        if self.current is None:
-            raise FatalError("this node's copy of the group has moved: take the state from Groups.open()", False)
-        target = self.current(target._name)
-        if target._home.open_caller is None:
-            raise target._home.refusal("a call")
-        return target._home.open_caller, target
-
     def members(self) -> Container[int]:
-        return self._node.members()
+        return self.site.members()
 
     def future(self) -> asyncio.Future[None]:
         """Return a future that fails when the node ends."""
@@ -304,10 +199,10 @@ class Caller:
 
     def explain_wait(self, method: Method, lacking: list[int]) -> str:
         """Return why a command waits for the members in `lacking`. A problem of the whole cluster takes precedence."""
-        status = self._node.status()
+        status = self.site.status()
         if status.leader is None:
             return f"there was no leader: {why_no_leader(status)}"
-        if self._node.id in lacking and self._known_commands.types.lacks_own_note(method.target._name):
+        if self.site.id in lacking and self._known_commands.types.lacks_own_note(method.target._name):
             return self._note_error or "a majority did not answer in time"
         if (conflict := self._known_commands.types.conflict(method)) is not None:
             return conflict
@@ -320,9 +215,9 @@ class Caller:
             "start it, or remove it if it is gone for good"
             for node_id in unreported
         ]
-        if self._node._is_group:
+        if self.site.is_group:
             stateless = [node_id for node_id in lacking if node_id not in (*unreported, *self._known_commands.nodes)]
-            advice = self._node._failed_states() or "call groups() there with the same kind"
+            advice = self.site.failed_states() or "call groups() there with the same kind"
             reasons += [f"node {node_id} has no state for it: {advice}" for node_id in stateless]
             unreported += stateless
         if outdated := [node_id for node_id in lacking if node_id not in unreported]:
@@ -383,9 +278,9 @@ class Caller:
         returns with an older build of the program that does not know a command, its replica of the group stops, until
         the node runs the newer build.
         """
-        members, unreachable = self._node.members(), self._node._unreachable_nodes()
+        members, unreachable = self.site.members(), self.site.unreachable_nodes()
         level, noted = level_of(method.signature.function), self._known_commands.nodes
-        too_old = self._node._nodes_below(level) if level else []
+        too_old = self.site.nodes_below(level) if level else []
         is_starting = self._loop.time() < self._connected_by
         serving = [
             node_id
@@ -402,15 +297,15 @@ class Caller:
         This node may have started from a snapshot that lacks the voter's note. It asks only once.
         """
         known = self._known_commands.nodes
-        if not self._has_requested_notes and self._node.id in known and not known.keys() >= set(serving):
+        if not self._has_requested_notes and self.site.id in known and not known.keys() >= set(serving):
             self._has_requested_notes = True
             self._propose_note(asks=True)
-        elif self._core.leadership[2] is not None and self._known_commands.types.needs_note(self._node.members):
+        elif self._core.leadership[2] is not None and self._known_commands.types.needs_note(self.site.members):
             self._propose_note()
 
     def answer(self, node: int) -> None:
         """Repeat the note of this node, because `node` has asked for it. Called inside `apply`."""
-        if node != self._node.id:
+        if node != self.site.id:
             self._loop.call_soon(self._propose_note)
 
     def _propose_note_after_election(self, change: asyncio.Future[None] | None = None) -> None:
@@ -431,8 +326,8 @@ class Caller:
     def _propose_note(self, *, asks: bool = False) -> None:
         if asks or self._pending_note is None or self._pending_note.done():
             with contextlib.suppress(NodeClosedError, FatalError):
-                gone = self._known_commands.types.gone(self._node.members)
-                note = self._known_commands.note(self._node.id, asks=asks, gone=gone)
+                gone = self._known_commands.types.gone(self.site.members)
+                note = self._known_commands.note(self.site.id, asks=asks, gone=gone)
                 try:
                     self._pending_note = self._core.propose(note, None, NOTE)
                 except ProposalTooLargeError as error:
@@ -442,18 +337,3 @@ class Caller:
                     self._note_error = f"the initial values of this node's objects are too large together: {error}"
                     return
                 self._pending_note.add_done_callback(lambda note: note.cancelled() or note.exception())
-
-
-def not_sent_error(what: str, reason: str) -> ProposalTimeoutError:
-    """Return the error for a command whose deadline passed before it could be sent."""
-    return ProposalTimeoutError(f"{what} was not sent: {reason}")
-
-
-def describe_unknown_version(version: int, nodes: list[int]) -> str:
-    """Return the part of an error message that says which members run another build."""
-    migrations = ", with the migrations of its types," if version > GENERATION else ""
-    names = " and ".join(f"node {node_id}" for node_id in nodes)
-    return (
-        f"version {version % GENERATION} of it{migrations} is not known to {names}, according to their last report: "
-        "start them with the build that this process runs, or remove them if they are gone for good"
-    )

@@ -7,7 +7,8 @@ from typing import TYPE_CHECKING, Final
 
 from .._errors import FatalError, NodeClosedError, Outcome, ProposalTimeoutError, ReadTimeoutError, RemoteError
 from .._wire._entries import OBJECT
-from .._wire._outcomes import KEY_LIFETIME, await_query, msgpack
+from .._wire._outcomes import await_query, msgpack
+from .._wire._questions import LifetimeOfKeys, encode_question
 
 if TYPE_CHECKING:
     from .._core import Core
@@ -33,7 +34,8 @@ class KeyLifetime:
         now = asyncio.get_running_loop().time()
         if now >= self._valid_until:
             try:
-                _, answer = await await_query(self._core.query(KEY_LIFETIME, OBJECT, True, deadline.seconds()))
+                question = encode_question(LifetimeOfKeys())
+                _, answer = await await_query(self._core.query(question, OBJECT, True, deadline.seconds()))
                 self.of_node_s = msgpack().decode(answer)
             except (ValueError, ImportError, RemoteError):
                 self.of_node_s = None

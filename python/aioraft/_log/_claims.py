@@ -35,7 +35,6 @@ from collections import OrderedDict
 from collections.abc import Callable, Iterable, Iterator
 from typing import TYPE_CHECKING, Any, Final, TypeAlias
 
-from .._background._rejoining import Rejoining
 from .._core import ClaimNumbers, lease_check_pause, lease_initial_margin, lease_length, lease_renewal_due
 from .._errors import (
     AppliedWithoutResultError,
@@ -49,17 +48,18 @@ from .._errors import (
     RaftError,
     safe_repr,
 )
+from .._runtime import _clock
 from .._runtime._pacing import Body, JobQueue
 from .._wire._metrics import LockMetrics
 from .._wire._moved import CopyMovedError
 from .._wire._status import NO_LEADER
-from . import _clock
 
 if TYPE_CHECKING:
     from .._core import Claims as Table
     from .._core import Core
 
 __all__ = [
+    "CLAIM_ENDED",
     "DEFAULT_TTL",
     "LISTED_MAX",
     "Claim",
@@ -67,6 +67,7 @@ __all__ = [
     "Leftovers",
     "LockCounts",
     "LockHolder",
+    "Tokens",
     "check_name",
     "check_note",
     "check_permits",
@@ -91,6 +92,9 @@ _HOLDERS_TIMEOUT_S: Final = 0.25
 
 LISTED_MAX: Final = 16 << 10
 """A node lists no more holders at once."""
+
+CLAIM_ENDED: Final = (LockLostError, CopyMovedError)
+"""A call for a claim raises one of these if a new claim may succeed."""
 
 Tokens: TypeAlias = tuple[int, ...]
 
@@ -325,7 +329,6 @@ class Claims:
         leftovers: Leftovers | None = None,
         totals: LockCounts | None = None,
         log: object = None,
-        rejoining: Rejoining | None = None,
     ) -> None:
         """`answer_timeout`, in seconds, limits how long `acquire` with `timeout=0` waits for the cluster's answer.
 
@@ -335,7 +338,6 @@ class Claims:
         self.table = table
         self.log = log
         """The `LogId` of the log that has these claims."""
-        self.rejoining = rejoining or Rejoining()
         self._leftovers = leftovers
         self._totals = totals or LockCounts()
         self._core = core
@@ -351,8 +353,6 @@ class Claims:
         self._empty = asyncio.Event()  # set when `_claims` becomes empty
         self._is_closing = False
         self._has_node_ended = False
-        self.current: Callable[[], Claims] | None = None
-        """Returns the `Claims` that make new claims, which change when a copy moves, or the node joins anew."""
         self.is_diverted = False
         """Whether the copy is moving away. It leaves when its last claim has ended (rule G8)."""
         self._leases = Leases()
@@ -374,23 +374,30 @@ class Claims:
         return self._core
 
     async def acquire(
-        self, what: str, name: str, permits: int, ttl: float, timeout: float | None, note: str = ""
+        self,
+        what: str,
+        name: str,
+        permits: int,
+        ttl: float,
+        timeout: float | None,
+        note: str = "",
+        current: Callable[[], Claims] | None = None,
     ) -> Claim:
         """Wait in line for `name` until this claim is one of at most `permits` holders.
 
         If the call fails or is cancelled, no claim is left. `what` names the lock in messages, `note` its holder.
-        Raises `LockTimeoutError`.
+        `current` returns the `Claims` at which to wait again. Raises `LockTimeoutError`.
         """
         limit = asyncio.timeout(self._answer_timeout if timeout == 0 else timeout)
-        claim = self._current()._new_claim(what, ttl, note)
+        claim = self._new_claim(what, ttl, note)
         try:
             async with limit:
                 while not claim.claims._is_closing:
                     # The claim may expire while it waits, if this loop is blocked, and its copy may move away. Then
                     # wait again, at the end of the line.
-                    with contextlib.suppress(LockLostError, CopyMovedError):
+                    with contextlib.suppress(*CLAIM_ENDED):
                         return await claim.claims._acquire(claim, name, permits, may_wait=timeout != 0)
-                    claim = self._current()._new_claim(what, ttl, note)
+                    claim = (self if current is None else current())._new_claim(what, ttl, note)
         except TimeoutError as error:
             if timeout == 0 and limit.expired():
                 raise LockTimeoutError(
@@ -401,9 +408,6 @@ class Claims:
             reason = await claim.claims._timeout_reason(name)
             raise LockTimeoutError(f"{what} was not acquired in {timeout:g} s{reason}") from error
         raise NodeClosedError(f"{what} was not acquired: this node is closed", False)
-
-    def _current(self) -> Claims:
-        return self if self.current is None else self.current()
 
     def set_diverted(self, is_diverted: bool) -> None:
         """Set whether the copy is moving away. Its waiting claims then wait elsewhere, and its held locks stay."""
@@ -460,33 +464,8 @@ class Claims:
         self._unrenewed[claim.number] = claim
         return claim
 
-    async def list_after_change(self, name: str, seen: Tokens | None) -> tuple[Tokens, list[LockHolder]]:
-        """As `wait_holders`. Return the tokens for the next call, and the holders in full."""
-        while True:
-            holders = await self.wait_holders(name, seen)
-            with contextlib.suppress(CopyMovedError):
-                listed = [*map(holder_from_core, await self._current().core.locks(LISTED_MAX, name))]
-                # The list may have a newer holder. With the earlier tokens, its end would not count as a change.
-                return (*(it.token for it in listed), *(token for _, token in holders[LISTED_MAX:])), listed
-
     async def wait_holders(self, name: str, seen: Tokens | None) -> list[tuple[int, int]]:
-        """Wait until the holders' tokens differ from `seen`, and return the holders of `name` with their tokens.
-
-        With None, the call does not wait.
-
-        Cancelling a call does not end the watch in the core. The next call with the same arguments continues it.
-        """
-        while True:
-            count = self.rejoining.count
-            try:
-                claims = self._current()
-                with contextlib.suppress(CopyMovedError):
-                    return await claims._wait_holders(name, seen)
-            except (FatalError, NodeClosedError):
-                if not await self.rejoining.mends(count):
-                    raise
-
-    async def _wait_holders(self, name: str, seen: Tokens | None) -> list[tuple[int, int]]:
+        """See `Log.wait_holders`."""
         if seen is None:
             return await self.table.wait_holders(name, None)
         watching = self._watching.get((name, seen))

@@ -1,0 +1,36 @@
+"""Errors as released nodes send them, and as released clients read them.
+
+Three refusals have no code in those releases, so their sentences are part of the protocol. No other module decides by
+the text of an error.
+"""
+
+from __future__ import annotations
+
+from .._errors import ConfigError, MemoryLimitError, NotCommittedError, RaftError
+
+__all__ = ["from_node", "says_copy_stopped", "says_id_retired", "says_no_transactions", "to_client"]
+
+
+def to_client(error: MemoryLimitError) -> NotCommittedError:
+    """Return the error that a node sends instead. Clients of older releases lack its class, and know its base."""
+    return NotCommittedError(str(error), MemoryLimitError.__name__)
+
+
+def from_node(error: NotCommittedError) -> NotCommittedError:
+    """Undo `to_client`; return any other error as it is."""
+    return MemoryLimitError(str(error)) if error.args[1:] == (MemoryLimitError.__name__,) else error
+
+
+def says_no_transactions(error: ConfigError) -> bool:
+    """Whether a release without transactions has refused one of their questions."""
+    return str(error).startswith("the client asks for ['transaction'")
+
+
+def says_id_retired(refusal: RaftError) -> bool:
+    """`WAS_REMOVED` in src/core/node/admin/members.rs."""
+    return "this id is retired" in str(refusal)
+
+
+def says_copy_stopped(obstacle: str | None) -> bool:
+    """`GROUP_STOPPED_REASON` in src/core/node/group_clients.rs."""
+    return "has stopped" in (obstacle or "")

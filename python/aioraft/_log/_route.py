@@ -1,0 +1,263 @@
+"""`Route`: one core, through which a `Log` is reached for as long as that core lives.
+
+A `Replica` is the local route, and a `Session` the remote one. They encode, check and answer; only the `Log` sends.
+"""
+
+from __future__ import annotations
+
+import abc
+import asyncio
+import copy
+import dataclasses
+import math
+from collections.abc import Callable, Collection, Mapping, Sequence
+from typing import Any, Final, TypeAlias
+
+from .. import _core
+from .._background._loops import Loops
+from .._config import Config
+from .._core import Core
+from .._errors import ApplyError, ConfigError, NodeClosedError, Outcome, ProposalTimeoutError, RaftError
+from .._memory import Budget
+from .._runtime._pacing import Deadline
+from .._wire._entries import APPLICATION, Data
+from .._wire._moved import CopyMovedError
+from .._wire._transactions import RECEIPTS, Ask, Commit, Guarded, Read, Reading, Receipt, decoder_of
+from ._claims import Claims, Leftovers, LockCounts
+from ._fences import LogId
+
+__all__ = [
+    "CHECK_AGAIN_S",
+    "NO_FENCE",
+    "Call",
+    "Outgoing",
+    "Plain",
+    "Record",
+    "Request",
+    "Route",
+    "Version",
+    "not_sent_error",
+    "pause_for_admission",
+]
+
+CHECK_AGAIN_S: Final = 0.5
+"""How often a command that waits for notes checks which members are connected."""
+
+
+_FIRST_PAUSE_S: Final = 0.005
+
+NO_FENCE: Final = 0, 0, 0
+"""The fence of a `Record` without `holding=`. It always holds, and needs the same level as any other (rule R1)."""
+
+Target: TypeAlias = Any
+Version: TypeAlias = Any
+"""A replicated object, and a `Method` of it. A log passes both on to its route, and does not look inside."""
+
+Call: TypeAlias = tuple[Target, str, tuple[Any, ...], dict[str, Any]]
+"""An object, the name of a command or query, and the arguments."""
+
+
+@dataclasses.dataclass(slots=True)
+class Plain:
+    """A command for the application's state machine."""
+
+    data: Data
+    key: str | None
+
+    def prepare(self) -> Outgoing | None:
+        """A key needs its lifetime, which a client has to ask for."""
+        return (self.data, APPLICATION, None, False, None, 0, None) if self.key is None else None
+
+
+@dataclasses.dataclass(slots=True)
+class Record:
+    """A transaction, or a command with a key or a fence."""
+
+    what: str
+    """Its name in errors."""
+    content: Commit | Guarded
+    methods: list[Version]
+    """That of each step."""
+
+
+Request: TypeAlias = Call | Plain | Record
+
+Outgoing: TypeAlias = tuple[Any, int, bytes | None, bool, tuple[int, int, int] | None, int | None, Version]
+"""An encoded request: `data`, `kind`, `key`, `unchecked` and `fence` of `Core.propose_in_task`; the bytes that it
+counts for while it is in flight, or None if it must wait for them; and the version of a `Call`. A plain tuple, because
+each command makes one."""
+
+
+class Route(abc.ABC):
+    def __init__(self, name: str, config: Config, beside: Route | None, group: int) -> None:
+        """`name` is for errors. `beside` is another route of the same node or client, if there is one."""
+        self.name = name
+        self.config = config
+        self.log_id: LogId = LogId(Loops(config.close_timeout) if beside is None else beside.log_id.home, group)
+        self.lock_totals: LockCounts = LockCounts() if beside is None else beside.lock_totals
+        self.core: Core | None = None
+        self.is_remote = False
+        self.is_closing = False
+        self.clock: Callable[[], float] | None = None
+        """That of the event loop, if a request can come back unsent from this route. Others need no time of start."""
+        self.budget: Budget | None = None
+        """Counts the commands in flight. For a remote route, the host does that."""
+        self.session_ttl = math.inf
+        self.held: Claims | None = None
+        """The locks that are held or awaited through this route. Created at the first use."""
+
+    # The core
+
+    def started_core(self) -> Core:
+        """Raises if it is not started. After its end, the core's own methods raise."""
+        if self.core is None:
+            raise self.not_running_error()
+        return self.core
+
+    def running_core(self) -> Core:
+        """Return the core if it runs. Raises if it has stopped, is closed or is closing."""
+        core = self.started_core()
+        stopped = core.stopped
+        if stopped is not None:
+            error = copy.copy(stopped)  # a copy, so that each call has its own traceback
+            if isinstance(error, RaftError):
+                error.outcome = Outcome.NOT_COMMITTED
+            raise error from stopped.__cause__
+        if self.is_closing:
+            raise self.not_running_error()
+        return core
+
+    def not_running_error(self) -> NodeClosedError:
+        if self.is_closing:
+            return NodeClosedError(f"{self.name} is closed")
+        return NodeClosedError(f"{self.name} is not started: call its start(), or use it as a context manager")
+
+    @property
+    def is_open(self) -> bool:
+        return self.core is not None and self.core.stopped is None and not self.is_closing
+
+    @property
+    def has_moved(self) -> bool:
+        return isinstance(self.started_core().stopped, CopyMovedError)
+
+    def outdate(self) -> None:  # noqa: B027 - only a copy has a state
+        """This route has ended, and its log goes on through another one."""
+
+    def claims(self) -> Claims:
+        core = self.running_core()
+        if self.held is None:
+            timeout, leftovers = self.config.propose_timeout, self._leftovers()
+            self.held = Claims(
+                core, _core.Claims(core), timeout, self.session_ttl, leftovers, self.lock_totals, self.log_id
+            )
+        return self.held
+
+    def _leftovers(self) -> Leftovers | None:
+        """Return the claims that this node's earlier copies have left, if this is a node's copy of a group."""
+        return None
+
+    # The steps of `Log.send`
+
+    @abc.abstractmethod
+    def prepare(self, request: Request) -> Outgoing | None:
+        """Encode a request. Return None if that needs `negotiate`."""
+
+    @abc.abstractmethod
+    async def negotiate(self, request: Call | Record, declined: Outgoing | None, deadline: Deadline) -> Outgoing:
+        """Wait until all serving members can apply a request in some version, and encode it in that."""
+
+    async def reserve(self, request: Request, data: bytes, version: Version, deadline: Deadline) -> int:
+        """Wait until the voters have memory for a request, and return the bytes that it counts for."""
+        return 0
+
+    def decode(self, request: Request, version: Version, result: Any) -> Any:
+        """Return a result with its declared type. Called for remote routes."""
+        return result
+
+    def cause_of(self, error: ApplyError, version: Version) -> BaseException | None:
+        """Return what a command has raised, with its declared class."""
+        return error.__cause__
+
+    async def key_lifetime(self, deadline: Deadline) -> float:
+        return self.config.key_lifetime
+
+    # Objects and queries
+
+    @property
+    @abc.abstractmethod
+    def objects(self) -> Mapping[str, Target]: ...
+
+    def find(self, kind: Any, name: str) -> Target | None:
+        """Return the object called `name`, if there is one; `kind.on` checks its class."""
+        return self.objects.get(name)
+
+    @abc.abstractmethod
+    def own(self, target: Target) -> Target:
+        """Return the object that stands for `target`, which may be of an earlier route."""
+
+    @abc.abstractmethod
+    async def query(self, call: Call, stale: bool, seconds: float | None) -> Any:
+        """Return the result of an object's query."""
+
+    @abc.abstractmethod
+    async def query_machine(self, question: bytes, stale: bool, seconds: float | None) -> Any:
+        """Return the answer of the application's state machine."""
+
+    @abc.abstractmethod
+    async def next_result(self, target: Target, query: str, arguments: bytes, seen: bytes | None) -> tuple[bytes, Any]:
+        """As `Results.next`. Return the result encoded and decoded."""
+
+    @abc.abstractmethod
+    def future(self) -> asyncio.Future[None]:
+        """Return a future for `Waiters`, which fails when the core ends."""
+
+    # What a `Record` is made from
+
+    @abc.abstractmethod
+    def check_transactions(self) -> None:
+        """Raise unless a transaction can begin."""
+
+    @abc.abstractmethod
+    def generation(self, target: Target) -> int: ...
+
+    def follow_generation(self, target: Target, sent: int, error: ConfigError) -> None:
+        """Raise `error`, unless a call of `target` can be repeated with the node's generation."""
+        raise error
+
+    @abc.abstractmethod
+    def agreed(self, target: Target, command: str) -> Version | None:
+        """Return the newest version of a command, if every voter is known to have it."""
+
+    @abc.abstractmethod
+    async def agree(self, call: Call, deadline: Deadline) -> Version:
+        """Return the newest version of a command that every voter knows, and that takes these arguments."""
+
+    @abc.abstractmethod
+    async def read(
+        self, index: int | None, reads: Collection[Read], asks: Sequence[Ask], deadline: Deadline
+    ) -> Reading:
+        """See `Reader.read`. The first read, without an `index`, is linearizable."""
+
+    @abc.abstractmethod
+    async def was_applied(self, number: int, after: int, deadline: Deadline) -> bool | None:
+        """See `Reader.was_applied`."""
+
+    async def find_receipt(self, digest: str, mark: bytes, deadline: Deadline) -> Receipt | None:
+        """Return what the first call with a key has left. This read is linearizable."""
+        reading = await self.read(None, (), [Ask(RECEIPTS, 0, digest, mark, ())], deadline)
+        receipt: Receipt | None = reading and decoder_of(Receipt | None)(reading[1][0][1])
+        return receipt
+
+
+def not_sent_error(what: str, reason: str) -> ProposalTimeoutError:
+    """Return the error for a command whose deadline passed before it could be sent."""
+    return ProposalTimeoutError(f"{what} was not sent: {reason}")
+
+
+async def pause_for_admission(what: str, reason: str, last_s: float, deadline: Deadline) -> float:
+    """Wait before an entry is checked again, and return for how long. Memory becomes free without any event."""
+    seconds = min(2 * last_s, CHECK_AGAIN_S) or _FIRST_PAUSE_S
+    if (left_s := deadline.seconds()) is not None and left_s <= seconds:
+        raise not_sent_error(what, reason)
+    await asyncio.sleep(seconds)
+    return seconds

@@ -1,0 +1,172 @@
+"""`LocalRoute`: how the calls of a node use its own copy."""
+
+from __future__ import annotations
+
+import asyncio
+from collections.abc import Collection, Mapping, Sequence
+from typing import Any, cast
+
+from .._config import Config
+from .._errors import ConfigError
+from .._log._route import NO_FENCE, Call, Outgoing, Plain, Record, Request, Route, pause_for_admission
+from .._runtime._pacing import Deadline
+from .._state_machine import StateMachine
+from .._wire._entries import OBJECT
+from .._wire._moved import CopyMovedError
+from .._wire._transactions import Ask, Read, Reading, entry_of
+from ..objects._methods import Method
+from ..objects._replicated import Replicated
+from ..objects._stored_types import types_of
+from ._agreement import Agreement
+from ._answers import Answers
+from ._objects import Objects
+from ._replay import ReplayCheck
+
+__all__ = ["LocalRoute"]
+
+
+class LocalRoute(Route):
+    def __init__(self, machine: StateMachine[Any], name: str, config: Config, beside: Route | None, group: int) -> None:
+        super().__init__(name, config, beside, group)
+        self.machine = machine
+        self.replay: ReplayCheck | None = None
+        """Set if the state is checked after a restart. It must not be shown before."""
+        self._targets = machine.targets if isinstance(machine, Objects) else {}
+        self._agreed: Mapping[tuple[str, str], Method] = {}
+        self._is_outdated = False
+
+    @property
+    def _objects(self) -> Objects:
+        if not isinstance(self.machine, Objects):
+            raise ConfigError(f"{self.name} has no replicated objects, which transactions need: see objects=")
+        return self.machine
+
+    @property
+    def _agreement(self) -> Agreement:
+        if (agreement := self._objects.agreement) is None:
+            raise self._objects.refusal("a call")
+        return agreement
+
+    @property
+    def _answers(self) -> Answers:
+        if (objects := self._objects).open_log is None:
+            raise objects.refusal("a transaction")
+        return objects.answers
+
+    # The steps of `Log.send`
+
+    def prepare(self, request: Request) -> Outgoing | None:
+        if isinstance(request, tuple):
+            target, name, args, kwargs = request
+            method, budget = self._agreed.get((target._name, name)), self.budget
+            if method is None or budget is None:
+                return None
+            data, size_bytes = method.head + method.signature.encode(args, kwargs), method.short_growth_bytes
+            # The usual case of `Gate.check`, inlined.
+            if len(data) <= method.short_bytes and budget.taken_bytes + size_bytes <= budget.allowance_bytes:
+                return data, OBJECT, None, False, None, size_bytes, method
+            judged_bytes = None if self.started_core().full else self._agreement.gate.admit_now(method, data)
+            return data, OBJECT, None, False, None, judged_bytes, method
+        if isinstance(request, Plain):
+            return request.prepare()
+        verdict = self._answers.admission.check_own(request.content)
+        return (
+            entry_of(request.content),
+            OBJECT,
+            None,
+            False,
+            NO_FENCE,
+            None if isinstance(verdict, str) else verdict,
+            None,
+        )
+
+    async def negotiate(self, request: Call | Record, declined: Outgoing | None, deadline: Deadline) -> Outgoing:
+        method, data = await self._agreement.negotiate_version(*cast(Call, request), deadline.seconds())
+        return data, OBJECT, None, False, None, None, method
+
+    async def reserve(self, request: Request, data: bytes, version: Method, deadline: Deadline) -> int:
+        if isinstance(request, tuple):
+            return await self._agreement.gate.admit(version, data, deadline.seconds())
+        if isinstance(request, Plain):
+            return 0
+        pause_s = 0.0
+        while isinstance(verdict := self._answers.admission.check_own(request.content), str):
+            self.running_core()
+            pause_s = await pause_for_admission(request.what, verdict, pause_s, deadline)
+        return verdict
+
+    # Objects and queries
+
+    @property
+    def objects(self) -> Mapping[str, Replicated]:
+        return self._targets
+
+    @property
+    def state_machine(self) -> StateMachine[Any]:
+        """That of the application, if it has one."""
+        machine = self.machine
+        return machine.own if isinstance(machine, Objects) and machine.own is not None else machine
+
+    def own(self, target: Replicated) -> Replicated:
+        return self._targets[target._name]
+
+    async def query(self, call: Call, stale: bool, seconds: float | None) -> Any:
+        given, name, args, kwargs = call
+        target = self._targets[given._name]
+        signature = target._schema().queries[name]
+        arguments = signature.decode(signature.encode(args, kwargs))
+        if not stale or (self.replay is not None and not self.replay.is_passed):
+            await self._wait_until_readable(stale, seconds)
+        result = signature.function(target, *arguments)
+        return result if type(result) in signature.plain else signature.copy(result)
+
+    async def query_machine(self, question: bytes, stale: bool, seconds: float | None) -> Any:
+        self.running_core()
+        await self._wait_until_readable(stale, seconds)
+        return self.state_machine.query(question)
+
+    async def _wait_until_readable(self, stale: bool, seconds: float | None) -> None:
+        if not stale:
+            await self.started_core().read_barrier(seconds)
+        elif self.replay is not None:
+            await self.replay.wait()
+        if self._is_outdated:  # the wait has ended just before the copy
+            raise CopyMovedError(f"this node's copy of {self.name} was replaced", False)
+
+    async def next_result(
+        self, target: Replicated, query: str, arguments: bytes, seen: bytes | None
+    ) -> tuple[bytes, Any]:
+        await self._wait_until_readable(True, None)
+        data = await self._objects.results.next(target, query, arguments, seen)
+        return data, target._schema().queries[query].read(data)
+
+    def future(self) -> asyncio.Future[None]:
+        return self._agreement.future()
+
+    # What a `Record` is made from
+
+    def check_transactions(self) -> None:
+        _ = self._answers
+
+    def generation(self, target: Replicated) -> int:
+        return types_of(self._targets[target._name]._schema()).generation
+
+    def agreed(self, target: Replicated, command: str) -> Method | None:
+        return self._agreed.get((target._name, command))
+
+    async def agree(self, call: Call, deadline: Deadline) -> Method:
+        return (await self._agreement.negotiate_version(*call, deadline.seconds()))[0]
+
+    async def read(
+        self, index: int | None, reads: Collection[Read], asks: Sequence[Ask], deadline: Deadline
+    ) -> Reading:
+        core = self.started_core()
+        if index is None:
+            await core.read_barrier(deadline.seconds())
+        if core.stopped is not None:
+            self.running_core()
+        return self._answers.reader.read(index, reads, asks)
+
+    async def was_applied(self, number: int, after: int, deadline: Deadline) -> bool | None:
+        await self.started_core().read_barrier(deadline.seconds())
+        return self._answers.reader.was_applied(number, after)

@@ -1,0 +1,69 @@
+"""`Site`: what a running copy knows of its node, and of the other members."""
+
+from __future__ import annotations
+
+import dataclasses
+from collections.abc import Callable, Container
+
+from .._config import Config
+from .._core import Core
+from .._memory import Budget
+from .._wire._members import MemberInfo, members_from_status
+from .._wire._status import Status, from_core
+
+__all__ = ["Site"]
+
+
+@dataclasses.dataclass(slots=True)
+class Site:
+    id: int
+    config: Config
+    core: Core
+    node_core: Core
+    """That of the first group, which has the members of the cluster."""
+    budget: Budget
+    is_common: bool
+    """Whether every node has a copy of this log."""
+    check_running: Callable[[], object]
+
+    @property
+    def is_group(self) -> bool:
+        return self.core is not self.node_core
+
+    def status(self) -> Status:
+        return from_core(self.core.status())
+
+    def _node_status(self) -> Status:
+        return from_core(self.node_core.status())
+
+    def members(self) -> dict[int, MemberInfo]:
+        cluster = members_from_status(self._node_status())
+        if not self.is_group:
+            return cluster
+        group = members_from_status(self.status())
+        if not any(member.votes for member in group.values()):
+            return cluster  # the group was just created, and its status has no voters yet
+        return {
+            node_id: dataclasses.replace(member, votes=group[node_id].votes)
+            for node_id, member in cluster.items()
+            if node_id in group
+        }
+
+    def unreachable_nodes(self) -> Container[int]:
+        """Return the nodes that are not connected or whose event loop hangs, if this is a group; otherwise none.
+
+        A replicated object sends a command only when the voters have confirmed that their code has that command. In a
+        group, it need not wait for these nodes: see `Agreement._serving`.
+        """
+        if not self.is_group:
+            return ()
+        return {peer.id for peer in self._node_status().peers if not peer.connected}.union(self.node_core.hung_peers())
+
+    def failed_states(self) -> str | None:
+        """Return a sentence that names the groups whose state has failed on any node, if there are some."""
+        health = self._node_status().group_health
+        return health.trouble if health is not None and health.failed else None
+
+    def nodes_below(self, level: int) -> list[int]:
+        """Return the other members of the cluster that are not known to run a release of this level (rule R1)."""
+        return self.node_core.peers_below(level)

@@ -1,0 +1,130 @@
+"""`Negotiation`: asks a host until it *admits* a command: its arguments are valid, every serving member knows its
+version, and the voters have memory for it.
+"""
+
+from __future__ import annotations
+
+import asyncio
+from collections.abc import Iterable
+from typing import Final
+
+from .._codec._conversion import builtin
+from .._core import Core
+from .._errors import ConfigError, FatalError, NodeClosedError, NotCommittedError, Outcome, ReadTimeoutError
+from .._former.errors import from_node
+from .._log._route import CHECK_AGAIN_S, not_sent_error
+from .._runtime._pacing import Deadline
+from .._wire._questions import AdmitCall, AdmitEntries, Admitted, ListBuilds, TryEntries, encode_question
+from .._wire._transactions import decoder_of
+from ..objects._builds import describe_unknown_version, why_not_held
+from ..objects._methods import Method
+from ..objects._stored_types import Described
+from ._asking import QUESTION_BYTES_MAX, AdmissionBatcher, Poll
+
+__all__ = ["Negotiation"]
+
+_TURNS: Final = 8
+"""How many commands keep asking a node that has no memory for them yet. Each question repeats the arguments."""
+
+
+class Negotiation:
+    def __init__(self, core: Core) -> None:
+        self._core = core
+        self._admission, self._trial = AdmissionBatcher(core, AdmitEntries), AdmissionBatcher(core, TryEntries)
+        self._turns = asyncio.Semaphore(_TURNS)
+
+    async def choose(self, calls: dict[Method, bytes], deadline: Deadline, *, is_trial: bool) -> Method:
+        """Return the version that the host admits. `calls` maps each to its encoded arguments, newest first."""
+        newest, batcher = next(iter(calls)), self._trial if is_trial else self._admission
+        try:
+            if await batcher.admits(newest.head + calls[newest], deadline.seconds()):
+                return newest
+            await self.wait_until_held(calls.items(), deadline)
+            return await self._wait_for_admission(calls, deadline)
+        except ReadTimeoutError as error:
+            raise not_sent_error(newest.signature.what, str(error)) from error
+
+    async def wait_until_held(self, calls: Iterable[tuple[Method, bytes]], deadline: Deadline) -> None:
+        """Wait until every serving member can hold the arguments of these calls (rule E5). Raises TypeError if all of
+        them would drop a field. The node cannot judge that: it does not know the defaults of this client's types.
+        """
+        known: dict[Method, list[tuple[Described, list[int]]]] = {}
+        for method, arguments in calls:
+            poll, reason, what = Poll(self._core, CHECK_AGAIN_S), None, method.signature.what
+            while method not in known or (reason := why_not_held(method, arguments, known[method])) is not None:
+                try:
+                    _, answer = await poll.next(encode_question(ListBuilds(method.head)), deadline)
+                except ConfigError:  # the node runs a former release
+                    return
+                except TimeoutError as error:
+                    raise not_sent_error(what, reason or str(error)) from error
+                except (FatalError, NodeClosedError) as error:  # the command has not been proposed yet
+                    error.outcome = Outcome.NOT_COMMITTED
+                    raise
+                known[method] = builtin(answer)
+
+    async def _wait_for_admission(
+        self, calls: dict[Method, bytes], deadline: Deadline, *, has_turn: bool = False
+    ) -> Method:
+        """Wait until every voter knows one of these versions of a command, and return that version. `calls` maps each
+        version to its encoded arguments, newest first.
+        """
+        newest, by_version = next(iter(calls)), {method.version: method for method in calls}
+        candidates = [(method.version, arguments) for method, arguments in calls.items()]
+        parts = [candidates] if sum(map(len, calls.values())) <= QUESTION_BYTES_MAX else [[call] for call in candidates]
+        # Poll on a timer, too, because the answer can change without a new log entry. In a group of `Node.groups`, a
+        # voter that has never reported which commands it knows stops counting once it is disconnected.
+        polls = [
+            (Poll(self._core, CHECK_AGAIN_S), encode_question(AdmitCall(newest.target._name, newest.command, part)))
+            for part in parts
+        ]
+        lacking: list[int] = []
+        while True:
+            refused: list[ConfigError] = []
+            missing: list[list[int]] = []
+            for poll, question in polls:
+                try:
+                    _, encoded = await poll.next(question, deadline)
+                except ConfigError as error:  # the nodes may know an earlier version
+                    refused.append(error)
+                    continue
+                except NotCommittedError as error:
+                    raise from_node(error) from None
+                except ReadTimeoutError as error:
+                    # In a busy cluster the question is repeated all the time, so one is often open at the deadline.
+                    reason = self._explain_wait(newest.version, lacking) if lacking else str(error)
+                    raise not_sent_error(newest.signature.what, reason) from error
+                except TimeoutError as error:
+                    raise not_sent_error(newest.signature.what, self._explain_wait(newest.version, lacking)) from error
+                except (FatalError, NodeClosedError) as error:  # the command has not been proposed yet
+                    error.outcome = Outcome.NOT_COMMITTED
+                    raise
+                version, nodes = decoder_of(Admitted)(encoded)
+                if version:
+                    return by_version[version]
+                missing.append(nodes)
+            if not missing:
+                raise refused[0]
+            lacking = missing[0]
+            if not lacking and not has_turn:
+                return await self._wait_in_turn(calls, deadline)
+
+    async def _wait_in_turn(self, calls: dict[Method, bytes], deadline: Deadline) -> Method:
+        try:
+            async with asyncio.timeout(deadline.seconds()):
+                await self._turns.acquire()
+        except TimeoutError as error:
+            raise not_sent_error(next(iter(calls)).signature.what, self._explain_wait(0, [])) from error
+        try:
+            return await self._wait_for_admission(calls, deadline, has_turn=True)
+        finally:
+            self._turns.release()
+
+    def _explain_wait(self, version: int, lacking: list[int]) -> str:
+        if self._core.leadership[2] is None:
+            return "there was no leader: is a majority of the members running, and can they reach each other?"
+        return (
+            describe_unknown_version(version, lacking)
+            if lacking
+            else "the node that this client uses was still starting, or earlier commands took its memory: try again"
+        )

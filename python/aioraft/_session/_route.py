@@ -1,0 +1,325 @@
+"""`RemoteRoute`: how calls use the copy of another node, the *host*.
+
+A command takes one request: the host checks its arguments and version, and proposes it. If the host declines it, this
+route asks until the host admits it in some version, or says why not.
+"""
+
+from __future__ import annotations
+
+import asyncio
+import contextlib
+import functools
+from collections.abc import Awaitable, Callable, Collection, Mapping, Sequence
+from typing import Any, Final, Never
+
+from .._config import Config
+from .._core import Core
+from .._errors import ApplyError, ConfigError, NotCommittedError, ProposalTooLargeError, ReadTimeoutError, RemoteError
+from .._former.errors import from_node, says_no_transactions
+from .._log._remote_wait import RemoteWait
+from .._log._route import NO_FENCE, Call, Outgoing, Plain, Record, Request, Route, not_sent_error, pause_for_admission
+from .._runtime._pacing import Deadline
+from .._wire._entries import APPLICATION, OBJECT
+from .._wire._headers import split_header
+from .._wire._outcomes import DeclinedError, await_query, digest_of, error_of
+from .._wire._questions import (
+    OTHER_GENERATION,
+    AdmitRecord,
+    Convert,
+    Converted,
+    Exported,
+    NodeQuestion,
+    ObjectQuestion,
+    ReadTogether,
+    RunQuery,
+    WasApplied,
+    encode_question,
+)
+from .._wire._transactions import (
+    Ask,
+    Commit,
+    Decision,
+    Guarded,
+    Read,
+    Reading,
+    Receipt,
+    decoder_of,
+    entry_of,
+    fingerprint_error,
+    steps_of,
+)
+from ..objects._methods import Method
+from ..objects._raised import revive
+from ..objects._replicated import Replicated, Signature
+from ..objects._stored_types import types_of
+from ._asking import Poll
+from ._key_lifetime import KeyLifetime
+from ._negotiation import Negotiation
+
+__all__ = ["RemoteRoute"]
+
+_FEW_READS: Final = 16
+"""So many reads are sent with each further one, which may save a round trip."""
+
+
+class RemoteRoute(Route):
+    def __init__(self, name: str, config: Config, beside: Route | None, group: int) -> None:
+        super().__init__(name, config, beside, group)
+        self.is_remote = True
+        self.targets: dict[str, Replicated] = {}
+        self._methods: dict[tuple[int, str], tuple[Method, list[Method]]] = {}
+        """The results of `_look_up`, by `id(object)` and the name of the command."""
+        self._generations: dict[str, int] = {}
+        """The generations of the nodes' objects, for the objects of this client that take values of any type."""
+        self._agreed: dict[tuple[int, str], Method] = {}
+        """The commands whose newest version was admitted before, by `id(object)` and their names."""
+
+    def _use(self, core: Core) -> None:
+        self.core = core
+        self.clock = self._time = asyncio.get_running_loop().time
+        self._negotiation, self._lifetime = Negotiation(core), KeyLifetime(core, self.config.key_lifetime)
+
+    async def ask(
+        self, question: ObjectQuestion | NodeQuestion, hint: Any, seconds: float | None, *, stale: bool
+    ) -> Any:
+        """Return the host's answer, which has the type `hint`."""
+        try:
+            _, answer = await await_query(self.started_core().query(encode_question(question), OBJECT, stale, seconds))
+        except NotCommittedError as error:
+            raise from_node(error) from None
+        except ConfigError as error:
+            if says_no_transactions(error):
+                raise NotCommittedError(
+                    "this call needs a newer release of aioraft than the connected node runs: upgrade every member"
+                ) from None
+            raise
+        return decoder_of(hint)(answer)
+
+    # The steps of `Log.send`
+
+    def prepare(self, request: Request) -> Outgoing | None:
+        if isinstance(request, tuple):
+            target, name, args, kwargs = request
+            method, _ = self._methods.get((id(target), name)) or self._look_up(self.own(target), name)
+            arguments = method.signature.encode(args, kwargs)
+            if len(arguments) > self.config.max_entry_bytes:
+                self._check_size(self._in_all_versions((method.target, name, args, kwargs), arguments))
+            return method.head + arguments, OBJECT, None, True, None, 0, method
+        if isinstance(request, Plain):
+            return request.prepare()
+        content = request.content
+        if isinstance(content, Guarded) and content.fingerprint is not None and self._lifetime.of_node_s is None:
+            return None
+        return entry_of(content), OBJECT, None, True, NO_FENCE, 0, None
+
+    async def negotiate(self, request: Call | Record, declined: Outgoing | None, deadline: Deadline) -> Outgoing:
+        if isinstance(request, Record):
+            return await self._admit_record(request, deadline), OBJECT, None, False, NO_FENCE, 0, None
+        arguments = None if declined is None else split_header(declined[0])[1]
+        call = self.own(request[0]), *request[1:]
+        method, arguments = await self._choose(call, arguments, deadline, is_trial=False)
+        return method.head + arguments, OBJECT, None, False, None, 0, method
+
+    async def _choose(
+        self, call: Call, arguments: bytes | None, deadline: Deadline, *, is_trial: bool
+    ) -> tuple[Method, bytes]:
+        while True:
+            calls = self._in_all_versions(call, arguments)
+            self._check_size({it: it.head + data for it, data in calls.items()})
+            try:
+                method = await self._negotiation.choose(calls, deadline, is_trial=is_trial)
+            except ConfigError as error:
+                self.follow_generation(call[0], next(iter(calls)).generation, error)
+                arguments = None
+            else:
+                return method, calls[method]
+
+    def _in_all_versions(self, call: Call, arguments: bytes | None) -> dict[Method, bytes]:
+        """Return the arguments for each version, newest first. Those of the newest may be encoded already."""
+        target, name, args, kwargs = call
+        method, earlier = self._look_up(target, name)
+        calls = {method: arguments or method.signature.encode(args, kwargs)}
+        for other in earlier:
+            with contextlib.suppress(TypeError):  # this version takes other arguments
+                calls[other] = other.signature.encode(args, kwargs)
+        return calls
+
+    def _look_up(self, target: Replicated, name: str) -> tuple[Method, list[Method]]:
+        """Return the newest version of a command, and the earlier ones."""
+        if (known := self._methods.get((id(target), name))) is not None:
+            return known
+        versions = target._schema().commands[name].items()
+        generation = self.generation(target)
+        newest, *earlier = (Method(target, name, version, signature, generation) for version, signature in versions)
+        return self._methods.setdefault((id(target), name), (newest, earlier))
+
+    def _check_size(self, calls: dict[Method, bytes]) -> None:
+        """Raise `ProposalTooLargeError` if the arguments are too long in every version of the command."""
+        smallest, limit = min(map(len, calls.values())), self.config.max_entry_bytes
+        if smallest > limit:
+            raise ProposalTooLargeError(
+                f"the arguments of {next(iter(calls)).signature.what} take {smallest} bytes, more than "
+                f"Config.max_entry_bytes = {limit}: split them, or raise the limit on every node and here"
+            )
+
+    async def _admit_record(self, record: Record, deadline: Deadline) -> bytes:
+        if isinstance(record.content, Guarded) and record.content.fingerprint is not None:
+            await self.key_lifetime(deadline)
+            if self._lifetime.of_node_s is None:
+                raise fingerprint_error("the connected node")
+        self._agreed.clear()
+        arguments = [split_header(step)[1] for step in steps_of(record.content)]
+        await self._negotiation.wait_until_held(zip(record.methods, arguments, strict=True), deadline)
+        question, pause_s = AdmitRecord(entry_of(record.content)), 0.0
+        try:
+            while (reason := await self.ask(question, str | None, deadline.seconds(), stale=False)) is not None:
+                pause_s = await pause_for_admission(record.what, reason, pause_s, deadline)
+        except ReadTimeoutError as error:
+            raise not_sent_error(record.what, str(error)) from error
+        return question.entry
+
+    def decode(self, request: Request, version: Method | None, result: Any) -> Any:
+        if version is not None:
+            try:
+                return version.signature.read(result[1])
+            except ValueError as error:
+                raise ApplyError(f"{_result_type_message(version.signature)}, and was applied", result[0]) from error
+        if isinstance(request, Record):
+            return decoder_of(Decision | bool if isinstance(request.content, Commit) else Receipt | str)(result[1])
+        return result
+
+    def cause_of(self, error: ApplyError, version: Method | None) -> BaseException | None:
+        return error.__cause__ and revive(error.__cause__, () if version is None else version.signature.raises)
+
+    async def key_lifetime(self, deadline: Deadline) -> float:
+        return await self._lifetime.seconds(deadline)
+
+    # Objects and queries
+
+    @property
+    def objects(self) -> Mapping[str, Replicated]:
+        return self.targets
+
+    def own(self, target: Replicated) -> Replicated:
+        return target if target._home.route is self else self.targets[target._name]
+
+    async def query(self, call: Call, stale: bool, seconds: float | None) -> Any:
+        target, name, args, kwargs = call
+        core, began, is_repeat = self.started_core(), self._time(), False
+
+        def send(question: bytes) -> Awaitable[tuple[int, bytes]]:
+            nonlocal is_repeat
+            left, is_repeat = Deadline(seconds, began).seconds() if is_repeat else seconds, True
+            return await_query(core.query(question, OBJECT, stale, left))
+
+        return (await self.run_query(target, name, target._schema().queries[name].encode(args, kwargs), send))[1]
+
+    async def run_query(
+        self, target: Replicated, name: str, arguments: bytes, send: Callable[[bytes], Awaitable[tuple[int, bytes]]]
+    ) -> tuple[int, Any]:
+        """Run a query by `send`. Return the index of the last entry that the node had applied, and the result."""
+        signature = target._schema().queries[name]
+        while True:
+            generation = self.generation(target)
+            try:
+                index, encoded = await send(encode_question(RunQuery(target._name, name, arguments, generation)))
+            except RemoteError as error:
+                raise revive(error, signature.raises) from None
+            except ConfigError as error:
+                self.follow_generation(target, generation, error)
+            else:
+                return index, _read(signature, encoded)
+
+    async def query_machine(self, question: bytes, stale: bool, seconds: float | None) -> Any:
+        return await await_query(self.running_core().query(question, APPLICATION, stale, seconds))
+
+    def wait(self, target: Replicated) -> RemoteWait:
+        return RemoteWait(
+            self.started_core, functools.partial(self.run_query, target), lambda: Poll(self.started_core()).next
+        )
+
+    async def next_result(
+        self, target: Replicated, query: str, arguments: bytes, seen: bytes | None
+    ) -> tuple[bytes, Any]:
+        wait = self.wait(target)
+        while True:
+            try:
+                result = await wait.ask("result", seen, query, arguments)
+            except DeclinedError:
+                _, result = await wait.poll(query, arguments)
+                if not (result if seen is None else digest_of(wait.answer) != seen):
+                    continue
+            return wait.answer, result
+
+    def future(self) -> Never:
+        """Raise `ConfigError`, since nothing wakes `Waiters` on a client."""
+        raise ConfigError("Waiters work only on nodes: on a client, use wait_until or watch_query")
+
+    # What a `Record` is made from
+
+    def check_transactions(self) -> None:
+        self.started_core()
+
+    def generation(self, target: Replicated) -> int:
+        types = types_of(target._schema())
+        return self._generations.get(target._name, 0) if types.is_untyped else types.generation
+
+    def follow_generation(self, target: Replicated, sent: int, error: ConfigError) -> None:
+        """Take the node's generation from its refusal, if the object has no types that could differ from the node's.
+        Otherwise raise `error`.
+        """
+        is_untyped = types_of(target._schema()).is_untyped
+        if error.args[1:2] != (OTHER_GENERATION,) or error.args[2] == sent or not is_untyped:
+            raise error
+        self._generations[target._name] = error.args[2]
+        self._methods.clear()
+        self._agreed.clear()
+
+    def agreed(self, target: Replicated, command: str) -> Method | None:
+        return self._agreed.get((id(self.own(target)), command))
+
+    async def agree(self, call: Call, deadline: Deadline) -> Method:
+        target, command = self.own(call[0]), call[1]
+        method, _ = await self._choose((target, *call[1:]), None, deadline, is_trial=True)
+        if method.declared_version == max(target._schema().commands[command]):
+            self._agreed[id(target), command] = method
+        return method
+
+    async def read(
+        self, index: int | None, reads: Collection[Read], asks: Sequence[Ask], deadline: Deadline
+    ) -> Reading:
+        reading: Reading = None
+        if asks and len(reads) > _FEW_READS:
+            reading = await self.ask(ReadTogether(index, None, [*asks]), Reading, deadline.seconds(), stale=True)
+        reading = reading or await self.ask(
+            ReadTogether(index, [*reads], [*asks]), Reading, deadline.seconds(), stale=index is not None
+        )
+        return reading and (reading[0], [(read, data, error and error_of(error)) for read, data, error in reading[1]])
+
+    async def was_applied(self, number: int, after: int, deadline: Deadline) -> bool | None:
+        verdict: bool | None = await self.ask(WasApplied(number, after), bool | None, deadline.seconds(), stale=False)
+        return verdict
+
+    # For `aioraft import`
+
+    async def check_command(self, target: Replicated, name: str, kwargs: dict[str, Any]) -> None:
+        """Raise what a command would raise before it is proposed, and propose nothing."""
+        await self.agree((target, name, (), kwargs), Deadline(self.config.propose_timeout))
+
+    async def convert_exported(self, target: Replicated, exported: Exported) -> Converted:
+        """Have the node convert values to its types."""
+        converted: Converted = await self.ask(
+            Convert(target._name, exported), Converted, self.config.read_timeout, stale=True
+        )
+        return converted
+
+
+def _read(signature: Signature, encoded: bytes) -> Any:
+    try:
+        return signature.read(encoded)
+    except ValueError as error:
+        raise TypeError(f"{_result_type_message(signature)}: {error}") from None
+
+
+def _result_type_message(signature: Signature) -> str:
+    return f"{signature.what} returned a type that this client's class does not declare"

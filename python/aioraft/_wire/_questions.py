@@ -1,0 +1,198 @@
+"""A *question* is a read-only request of a client to its host. These are all of them, with their encoding."""
+
+from __future__ import annotations
+
+from typing import Any, Final, NamedTuple, TypeAlias
+
+from .._codec._hints import msgspec
+from .._codec._values import encoder
+from .._errors import ConfigError, safe_repr
+from ._transactions import Ask, Read
+
+OTHER_GENERATION: Final = "generation"
+"""The second argument of the `ConfigError` for a client whose types have another generation (see `_stored_types`). The
+third is the node's generation."""
+
+
+# About objects: a MessagePack array of the tags and the fields
+
+
+class RunQuery(NamedTuple):
+    """Answered by the query's result."""
+
+    target: str
+    query: str
+    arguments: bytes
+    generation: int = 0
+    """0 is left out, because the first release knows no other."""
+
+
+class AdmitCall(NamedTuple):
+    """In which version may the client send a command? Answered by `Admitted`."""
+
+    target: str
+    command: str
+    calls: list[tuple[int, bytes]]
+    """Each version with its arguments, newest first."""
+
+
+Admitted: TypeAlias = tuple[int, list[int]]
+"""The version in which a client may send a command; or 0, and the voters that do not know the command yet."""
+
+
+class AdmitEntries(NamedTuple):
+    """May all of these be proposed? If so, the node reserves memory for them."""
+
+    entries: list[bytes]
+
+
+class TryEntries(NamedTuple):
+    """As `AdmitEntries`, but the node reserves nothing."""
+
+    entries: list[bytes]
+
+
+class ListBuilds(NamedTuple):
+    """Which builds must hold the arguments of the command with this header?"""
+
+    head: bytes
+
+
+class Exported(NamedTuple):
+    """Values of one type, which are to become the argument at `position` of `command`."""
+
+    command: str
+    position: int
+    shape: Any
+    """Their dumped shape; None if the file has none."""
+    migrates: bool | None
+    """Without a shape: whether they are from before the first migration, or after the last. None if not known."""
+    drops_fields: bool
+    values: list[bytes]
+
+
+class Converted(NamedTuple):
+    """The values up to the first one that is refused, and why that one is."""
+
+    values: list[bytes]
+    refusal: str | None = None
+
+
+class Convert(NamedTuple):
+    """Answered by `Converted`."""
+
+    target: str
+    exported: Exported
+
+
+class AdmitRecord(NamedTuple):
+    """Why must this entry with a `Commit` or `Guarded` wait? None admits it."""
+
+    entry: bytes
+
+
+class ReadTogether(NamedTuple):
+    """The arguments of `Reader.read`. Answered by a `Reading`."""
+
+    at: int | None
+    reads: list[Read] | None
+    asks: list[Ask]
+
+
+class WasApplied(NamedTuple):
+    """The arguments of `Reader.was_applied`."""
+
+    number: int
+    after: int
+
+
+class Wait(NamedTuple):
+    """A question that is answered only when there is news. It has no tag."""
+
+    kind: str
+    detail: bytes | float | None
+    """For "result", the digest of the last one; for "turn", the timeout; for "changes", None."""
+    query: bytes
+    """An encoded `RunQuery`."""
+
+
+# About the node: a byte that begins no MessagePack, and text. A release that lacks one answers with an error.
+
+
+class WhyStopped(NamedTuple):
+    """Why has the node's copy of this group stopped?"""
+
+    group: int
+
+
+class HasGroup(NamedTuple):
+    kind: str
+    name: str
+
+
+class HasCopies(NamedTuple):
+    """Has the node got its copies of groups?"""
+
+
+class LifetimeOfKeys(NamedTuple):
+    """Answered by the node's `Config.key_lifetime`; in a group of a former release, by None."""
+
+
+ObjectQuestion: TypeAlias = (
+    RunQuery | AdmitCall | AdmitEntries | TryEntries | ListBuilds | Convert | AdmitRecord | ReadTogether | WasApplied
+)
+NodeQuestion: TypeAlias = WhyStopped | HasGroup | HasCopies | LifetimeOfKeys
+
+_TAGS: Final[dict[type, tuple[str, ...]]] = {
+    RunQuery: ("query",),
+    AdmitCall: ("command",),
+    AdmitEntries: ("entries",),
+    TryEntries: ("trial",),
+    ListBuilds: ("builds",),
+    Convert: ("convert",),
+    AdmitRecord: ("transaction", "admit"),
+    ReadTogether: ("transaction", "read"),
+    WasApplied: ("transaction", "verdict"),
+}
+_KINDS: Final = {tags: kind for kind, tags in _TAGS.items()}
+
+ABOUT_NODE: Final = b"\xc1"
+
+
+def encode_question(question: ObjectQuestion | NodeQuestion) -> bytes:
+    match question:
+        case RunQuery() if not question.generation:
+            return encoder()(_TAGS[RunQuery] + question[:3])
+        case WhyStopped(group):
+            return ABOUT_NODE + b"%d" % group
+        case HasGroup(kind, name):
+            return ABOUT_NODE + f"?{kind}/{name}".encode()
+        case HasCopies():
+            return ABOUT_NODE + b"!"
+        case LifetimeOfKeys():
+            return ABOUT_NODE + b"k"
+        case _:
+            return encoder()((*_TAGS[type(question)], *question))
+
+
+def decode_object_question(data: bytes) -> ObjectQuestion:
+    """Raises `ConfigError` for an unknown question, or one with other fields."""
+    codec = msgspec()
+    parts = codec.msgpack.decode(data)
+    try:
+        count = 2 if parts[0] == "transaction" else 1
+        question: ObjectQuestion = codec.convert(parts[count:], _KINDS[tuple(parts[:count])], builtin_types=(bytes,))
+    except (LookupError, TypeError, codec.ValidationError):
+        raise ConfigError(
+            f"the client asks for {safe_repr(parts)}, which needs a newer aioraft: upgrade the nodes"
+        ) from None
+    return question
+
+
+def decode_node_question(data: bytes) -> NodeQuestion:
+    """Raises ValueError for an unknown one."""
+    text = data.removeprefix(ABOUT_NODE).decode()
+    if text.startswith("?"):
+        kind, _, name = text[1:].partition("/")
+        return HasGroup(kind, name)
+    return HasCopies() if text == "!" else LifetimeOfKeys() if text == "k" else WhyStopped(int(text))

@@ -1,0 +1,123 @@
+"""Commands of objects with an idempotency key or a fence."""
+
+from __future__ import annotations
+
+import dataclasses
+from collections.abc import Callable
+from typing import Any, NamedTuple
+
+from .._config import Timeout, resolve_timeout
+from .._errors import (
+    AppliedWithoutResultError,
+    ApplyError,
+    KeyReusedError,
+    LockLostError,
+    NotCommittedError,
+    RaftError,
+    ReadTimeoutError,
+)
+from .._log._fences import Holding, claim_of
+from .._log._log import Log
+from .._log._route import Call, Record, not_sent_error
+from .._runtime._pacing import Deadline, paced_call
+from .._wire._outcomes import error_of
+from .._wire._transactions import RESULT_BYTES_MAX, Guarded, Key, Receipt, digest_key
+from ._raised import revive
+
+__all__ = ["Guards", "call_guarded", "result_of"]
+
+
+class Guards(NamedTuple):
+    """The idempotency key and the fence of a command."""
+
+    key: str | None
+    holding: Holding | None
+    fingerprint: bytes | None
+    mark: Callable[[Call, bytes | None], bytes] | None
+    """Returns what tells a repeat from another call with this key."""
+
+
+@paced_call
+async def call_guarded(log: Log, call: Call, timeout: Timeout, guards: Guards) -> Any:
+    deadline = Deadline(resolve_timeout(timeout, log.config.propose_timeout))
+    versions = call[0]._schema().commands[call[1]]
+    try:
+        version, receipt = await _GuardedCall(log, call, guards, deadline).run()
+        signature = versions[version or max(versions)]
+        return result_of(receipt, signature.what, signature.read)
+    except ApplyError as error:
+        error.__cause__ = error.__cause__ and revive(error.__cause__, versions[max(versions)].raises)
+        raise
+
+
+@dataclasses.dataclass
+class _GuardedCall:
+    """A repeat gets the outcome of its key's first call, whatever would keep it from being applied now. Most calls are
+    no repeats, so the receipt is looked up only when something is in the way.
+    """
+
+    log: Log
+    call: Call
+    guards: Guards
+    deadline: Deadline
+
+    async def run(self) -> tuple[int | None, Receipt]:
+        """Return the version that was sent, if any, and the receipt."""
+        if self.guards.key is None:
+            return await self._send(None)
+        route, (target, command, _, _) = self.log.current(), self.call
+        digest = digest_key(self.guards.key, f"{target._name}/{command}")  # one id can serve several commands
+        key = Key(digest, await route.key_lifetime(self.deadline))
+        if route.agreed(target, command) is None and (first := await self._first_call(key, None)):
+            return first
+        remembered = Deadline(key.lifetime_s / 2)
+        while True:
+            try:
+                return await self._send(key)
+            except (NotCommittedError, LockLostError, AppliedWithoutResultError) as error:
+                if first := await self._first_call(key, error):
+                    return first
+                # If its entry has left no receipt, the command has raised and changed nothing: it can be sent again.
+                if not isinstance(error, AppliedWithoutResultError) or remembered.seconds() == 0:
+                    raise
+
+    async def _send(self, key: Key | None) -> tuple[int | None, Receipt]:
+        log, (target, command, args, kwargs), (_, holding, fingerprint, _) = self.log, self.call, self.guards
+        if holding is not None:
+            claim_of(holding, log.id)
+        method = log.current().agreed(target, command) or await log.agree(self.call, self.deadline)
+        guarded = Guarded(method.head + method.signature.encode(args, kwargs), key, fingerprint)
+        receipt = await log.send(Record(method.signature.what, guarded, [method]), self.deadline.seconds(), holding)
+        if isinstance(receipt, str):
+            raise NotCommittedError(receipt)
+        return method.declared_version, receipt
+
+    async def _first_call(self, key: Key, error: RaftError | None) -> tuple[int | None, Receipt] | None:
+        """Raises `error` if the receipts cannot be read."""
+        log, (target, command, _, _) = self.log, self.call
+        signature = next(iter(target._schema().commands[command].values()))
+        mark = b"" if self.guards.mark is None else self.guards.mark(self.call, self.guards.fingerprint)
+        try:
+            receipt = await log.read(lambda _: log.current().find_receipt(key.digest, mark, self.deadline), None)
+        except RaftError as failure:
+            if error is not None:
+                raise error from failure
+            if isinstance(failure, ReadTimeoutError):
+                raise not_sent_error(signature.what, str(failure)) from failure
+            return None  # sending fails too, with an outcome
+        return None if receipt is None else (None, receipt)
+
+
+def result_of(receipt: Receipt, what: str, read: Callable[[bytes], Any]) -> Any:
+    index, result, error = receipt
+    if error is not None:
+        if isinstance(cause := error_of(error), KeyReusedError):
+            raise KeyReusedError(f"{what}: {cause}", index)
+        raise ApplyError(f"{what} has raised when it was first called with this key", index) from cause
+    try:
+        if result is not None:
+            return read(result)
+        why = f"had more than {RESULT_BYTES_MAX} bytes, or not the declared type"
+    except ValueError:
+        why = "has another type than is declared here"
+    raise AppliedWithoutResultError(f"{what} was applied at index {index}; its result {why}: read the state", index)
