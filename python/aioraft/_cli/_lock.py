@@ -26,7 +26,7 @@ from ._connect import (
 from ._parser import check_argument, seconds
 
 if sys.platform == "win32":
-    pass
+    from ._locked_job import LockedCommand, forward_signals
 else:
     from ._locked_command import LockedCommand, forward_signals
 

@@ -5,7 +5,6 @@ from __future__ import annotations
 import abc
 import asyncio
 import contextlib
-import time
 from collections.abc import Awaitable, Callable, Iterable, Mapping
 from types import TracebackType
 from typing import Any, Generic, Literal, Self, TypeVar, TypeVarTuple, overload
@@ -33,6 +32,7 @@ from .._log._leadership import Leadership, LeadershipChanges, Leading, wait_unti
 from .._log._room import as_items
 from .._log._route import Route
 from .._replica._replica import Replica
+from .._runtime import runtime
 from .._runtime._pacing import paced_calls, paced_iterator, paces_itself, pause_after_failures
 from .._state_machine import StateMachine
 from .._transactions._run import Keyed, Run, transact
@@ -159,11 +159,11 @@ class Calls(CoordinationCalls, abc.ABC, Generic[R]):
 
     async def _release_all_locks(self) -> float:
         """Release all locks, in half of `Config.close_timeout` at most; return how much of that timeout is left."""
-        began, seconds = time.monotonic(), (self._config.close_timeout - self._loops.closing_s) / 2
+        began, seconds = runtime.monotonic(), (self._config.close_timeout - self._loops.closing_s) / 2
         if closing := [claims.close(seconds) for claims in self._all_claims()]:
             # `gather` yields to the loop, which could run new calls.
             await (asyncio.gather(*closing) if closing[1:] else closing[0])
-        return max(0.0, self._config.close_timeout - (time.monotonic() - began))
+        return max(0.0, self._config.close_timeout - (runtime.monotonic() - began))
 
     def _raise_if_lost(self, own_locks: list[str]) -> None:
         """Raise `LockLostError` if `own_locks`, the locks of the task that called `aclose`, is not empty."""
@@ -183,9 +183,9 @@ class Calls(CoordinationCalls, abc.ABC, Generic[R]):
                 self._running.prepare_to_close()
             remaining_s = max(0.0, await self._release_all_locks() - spent_s)
             if unfinished := self._background_calls():
-                began = time.monotonic()
+                began = runtime.monotonic()
                 await asyncio.wait(unfinished, timeout=remaining_s)
-                remaining_s = max(0.0, remaining_s - (time.monotonic() - began))
+                remaining_s = max(0.0, remaining_s - (runtime.monotonic() - began))
         finally:
             closed = self._close_core(remaining_s)
         return closed

@@ -5,13 +5,13 @@ from __future__ import annotations
 import asyncio
 import functools
 import itertools
-import secrets
 from collections.abc import Awaitable, Callable, Coroutine
 from typing import Any, TypeVar
 
 from .._config import DEFAULT_TIMEOUT, Timeout, check_timeout
 from .._core import Core
 from .._errors import ApplyError, FatalError, NodeClosedError, Outcome, OutcomeUnknownError, ReadTimeoutError
+from .._runtime import runtime
 from .._runtime._pacing import Deadline, pause_after_failures
 from .._wire._entries import APPLICATION, OBJECT, Data, check_key, encode_key
 from .._wire._moved import CopyMovedError
@@ -51,7 +51,7 @@ class Log:
         """Whether `route` is a copy that is moving away. The next command opens a session: sessions for all groups
         would wake thousands of them at once (rule G3)."""
         self.lines = Lines()
-        self.numbers = itertools.count(secrets.randbits(63))
+        self.numbers = itertools.count(runtime.random.getrandbits(63))
         """For the entries of transactions."""
 
     # The route

@@ -14,6 +14,7 @@ from .._errors import ConfigError, NodeClosedError, RaftError
 from .._log._log import Log
 from .._log._remote_wait import RemoteWait
 from .._log._route import Route
+from .._runtime import runtime
 from .._runtime._pacing import wait_uninterrupted
 from .._wire import _outcomes
 from .._wire._entries import APPLICATION
@@ -79,7 +80,7 @@ class Session(RemoteRoute):
         A session in a group has the thread and credentials of the core `shared`.
         """
         core = Core.connect(
-            loop=asyncio.get_running_loop(),
+            loop=runtime.running_loop(),
             addresses=addresses,
             cluster=cluster,
             session_ttl=self.session_ttl,

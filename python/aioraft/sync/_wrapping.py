@@ -22,7 +22,6 @@ import inspect
 import re
 import sys
 import threading
-import time
 from collections import deque
 from collections.abc import AsyncIterator, Callable, Collection, Coroutine, Generator, Iterator
 from queue import Empty, SimpleQueue
@@ -30,6 +29,7 @@ from typing import Any, ClassVar, Concatenate, Final, Generic, ParamSpec, Protoc
 
 from .._core import CallQueue
 from .._errors import NodeClosedError, RaftError, ReentrantCallError
+from .._runtime import runtime
 from .._runtime._pacing import act_for
 from ..coordination import Grant
 from ..objects._replicated import DIRECT_WRITE
@@ -362,7 +362,9 @@ def proposing(method: Callable[Concatenate[Any, P], Coroutine[Any, Any, Any]]) -
         if target is None:
             return proxy._run(lambda target: target.propose(*args, **kwargs))
         return target._log.propose_from_thread(
-            args[0], lambda left, begin: proxy._run(lambda it: it.propose(*args, timeout=left), begin), time.monotonic
+            args[0],
+            lambda left, begin: proxy._run(lambda it: it.propose(*args, timeout=left), begin),
+            runtime.monotonic,
         )
 
     return cast(Proposing[P], _copy_metadata(method, call))

@@ -17,8 +17,9 @@ from typing import TYPE_CHECKING, Any, cast
 import pytest
 
 import aioraft
+from aioraft._log import _claims
 from aioraft._log._claims import Claim, Claims
-from aioraft.coordination import _clock, _holders
+from aioraft._runtime import runtime
 from aioraft.coordination._schedules import Interval
 from aioraft.coordination._timer import Timer
 from stub_core import StubCore, log_over, settle
@@ -94,7 +95,7 @@ class Clock:
 @pytest.fixture
 def clock(monkeypatch: pytest.MonkeyPatch) -> Clock:
     clock = Clock()
-    monkeypatch.setattr(_clock, "steady", clock)
+    monkeypatch.setitem(vars(runtime), "steady", clock)
     return clock
 
 
@@ -434,7 +435,7 @@ class IterationTimer:
 
 
 async def test_fifty_thousand_locks_do_not_block_the_event_loop(clock: Clock, monkeypatch: pytest.MonkeyPatch) -> None:
-    monkeypatch.setattr(_holders._log, "disabled", True)  # logging is not measured
+    monkeypatch.setattr(_claims._log, "disabled", True)  # logging is not measured
     core = CountingCore()
     claims = Claims(core.as_core(), core.as_table(), None)
     many = 50_000
