@@ -38,6 +38,8 @@ import enum
 import re
 from typing import Any, Final
 
+from ._importing import publish_errors
+
 __all__ = [
     "AppliedWithoutResultError",
     "ApplyError",
@@ -212,6 +214,9 @@ class MemoryLimitError(NotCommittedError):
     Reads and deletions go on. Repeating the call helps only after data was deleted or the limit was raised, or with
     less data in one call. The message names the node and its limit.
     """
+
+    _limit = "memory"
+    """Under which name `Metrics.limits` counts it."""
 
 
 class OutcomeUnknownError(ProposalError, TimeoutError):
@@ -395,3 +400,6 @@ class WrongLoopError(RaftError, RuntimeError):
     """A node belongs to the event loop, thread and process in which it was started, and was used from another."""
 
     outcome: Outcome | None = Outcome.NOT_COMMITTED
+
+
+publish_errors("aioraft", [globals()[name] for name in __all__])

@@ -7,9 +7,9 @@ import sys
 
 TYPE_CHECKING = False  # type checkers treat it as True, and `typing` need not be imported for it
 if TYPE_CHECKING:
-    from collections.abc import Callable
+    from collections.abc import Callable, Iterable
 
-__all__ = ["lazy_exports"]
+__all__ = ["lazy_exports", "publish_errors"]
 
 # Let Ctrl-C end the command `aioraft` without a traceback even while its modules are imported. With `python -m
 # aioraft`, `sys.argv[0]` is still "-m" during these imports, so only `sys.orig_argv` identifies the command.
@@ -47,3 +47,13 @@ def lazy_exports(package: str, *modules: str) -> tuple[Callable[[str], object], 
         raise AttributeError(f"module {package!r} has no attribute {name!r}")
 
     return get, lambda: sorted(load())
+
+
+def publish_errors(module: str, values: Iterable[object]) -> None:
+    """Let tracebacks and pickles name the exceptions among `values` by their public `module`.
+
+    Other classes keep theirs: `typing` and `inspect` look there for their annotations and their source.
+    """
+    for value in values:
+        if isinstance(value, type) and issubclass(value, BaseException):
+            value.__module__ = module

@@ -23,7 +23,8 @@ def answer_errors(get_response: Callable[[Any], Any]) -> Callable[[Any], Any]:
     return middleware
 
 
-vars(answer_errors).update(sync_capable=True, async_capable=True)
+_marked: Any = answer_errors
+_marked.sync_capable = _marked.async_capable = True
 
 
 def _answer(_middleware: object, _request: object, error: Exception) -> Any:

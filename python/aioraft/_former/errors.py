@@ -6,9 +6,19 @@ the text of an error.
 
 from __future__ import annotations
 
+from typing import Final
+
 from .._errors import ConfigError, MemoryLimitError, NotCommittedError, RaftError
 
-__all__ = ["from_node", "says_copy_stopped", "says_id_retired", "says_no_transactions", "to_client"]
+__all__ = ["from_node", "module_on_wire", "says_copy_stopped", "says_id_retired", "says_no_transactions", "to_client"]
+
+
+_MODULES: Final = {"aioraft": "aioraft._errors", "aioraft.raw": "aioraft.raw._errors"}
+
+
+def module_on_wire(kind: type) -> str:
+    """Return the module under which messages and receipts name an exception: the one that released clients know."""
+    return _MODULES.get(kind.__module__, kind.__module__)
 
 
 def to_client(error: MemoryLimitError) -> NotCommittedError:

@@ -23,6 +23,7 @@ _MOVED = {
     "_outcomes": "_wire._outcomes",
     "_snapshots": "_replica._snapshots",
     "_status": "_wire._status",
+    "coordination._holders": "_log._claims",
     "objects._conversion": "_codec._conversion",
     "objects._objects": "_replica._objects",
     "objects._values": "_codec._values",

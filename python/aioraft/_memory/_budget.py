@@ -180,19 +180,21 @@ class Budget:
         verdict, counted = Verdict.GO, None
         for node_id, member in self._members.items():
             excess = self._excess(node_id, member, need)
-            refusal = excess or self._shortage(node_id, member, need)
+            refusal = excess[1] if excess else self._shortage(node_id, member, need)
             if refusal is None and (not need.can_wait or self._has_share(node_id, member, need)):
                 continue
             counted = voters() if counted is None else counted
             if node_id != self._id and node_id not in counted:
                 continue
             if excess or (refusal and not (need.can_wait and self._may_free_memory(member))):
-                raise MemoryLimitError(f"{what} was refused: {refusal}{self._absence_hint(node_id, member)}")
+                error = MemoryLimitError(f"{what} was refused: {refusal}{self._absence_hint(node_id, member)}")
+                error._limit = "memory" if excess is None else excess[0]
+                raise error
             verdict = Verdict.WAIT
         return verdict
 
     def count_refusal(self, error: MemoryLimitError) -> None:
-        self.refusals["max_state_bytes" if "max_state_bytes" in str(error) else "memory"] += 1
+        self.refusals[error._limit] += 1
 
     def promise(self, commands: list[bytes], sizes: list[int]) -> None:
         """Count each command as in flight, with its size in bytes, until an entry with its data is applied."""
@@ -211,17 +213,17 @@ class Budget:
                 if not same:
                     del promises[key]
 
-    def _excess(self, node_id: int, member: _Member, need: Need) -> str | None:
-        """Return which fixed limit of a member a command exceeds. Memory that becomes free would not help it."""
+    def _excess(self, node_id: int, member: _Member, need: Need) -> tuple[str, str] | None:
+        """Return which fixed limit of a member a command exceeds, and how. Free memory would not help it."""
         memory, state_bytes = member.memory, self._state_of(member, self._common_bytes)
         if need.value_bytes > (most := memory.limit_bytes // _VALUE_SHARE):
-            return (
+            return "memory", (
                 f"one of its values takes about {format_bytes(need.value_bytes)} when decoded, and node {node_id} "
                 f"allows {format_bytes(most)} with {_limit_text(memory)}: split the value, or raise the limit"
             )
         max_bytes = memory.max_state_bytes
         if need.growth_bytes and max_bytes is not None and state_bytes + need.growth_bytes > max_bytes:
-            return (
+            return "max_state_bytes", (
                 f"it adds about {format_bytes(need.growth_bytes)} to a state of {format_bytes(state_bytes)}, and "
                 f"node {node_id} has Config.max_state_bytes = {max_bytes}: delete data, or raise that"
             )

@@ -14,6 +14,7 @@ from typing import TYPE_CHECKING, Any, Final
 from .._codec._conversion import TypeChanged
 from .._core import Entry
 from .._errors import ConfigError, NodeClosedError, RaftError, ReentrantCallError, safe_repr
+from .._importing import publish_errors
 from .._log._log import Log
 from .._log._route import Route
 from .._state_machine import (
@@ -70,6 +71,9 @@ class ObjectsMismatch(BaseException):
     This exception is the cause of the node's `FatalError`. It is a BaseException, because an Exception that `apply`
     raises is the result of the entry, and does not stop the node.
     """
+
+
+publish_errors("aioraft.objects", [ObjectsMismatch])
 
 
 class Objects(StateMachine[Any]):

@@ -20,6 +20,7 @@ from .. import _errors
 from .._codec._lowering import lower_untyped
 from .._codec._values import raw
 from .._errors import ApplyError, ConfigError, NotCommittedError, RemoteError
+from .._former.errors import module_on_wire
 from ._entries import APPLICATION
 
 if TYPE_CHECKING:
@@ -91,18 +92,19 @@ def of_result(value: object) -> bytes:
 
 def of_error(error: BaseException) -> bytes:
     kind = type(error)
+    module = module_on_wire(kind)
     try:
         text = repr(error)
     except Exception:
         text = kind.__name__
     try:
         describe = next((_declared_errors[base] for base in kind.__mro__ if base in _declared_errors), None)
-        args = error.args if describe is None or kind.__module__ in _SHARED_ERROR_MODULES else describe(error)
-        payload = json.dumps([kind.__module__, kind.__qualname__, text, args])
+        args = error.args if describe is None or module in _SHARED_ERROR_MODULES else describe(error)
+        payload = json.dumps([module, kind.__qualname__, text, args])
     except Exception:  # JSON cannot encode its arguments
-        payload = json.dumps([kind.__module__, kind.__qualname__, text, None])
+        payload = json.dumps([module, kind.__qualname__, text, None])
     if len(payload) > _ERROR_BYTES_MAX:
-        payload = json.dumps([kind.__module__, kind.__qualname__, f"{text[:_TRUNCATED_CHARS]}...", None])
+        payload = json.dumps([module, kind.__qualname__, f"{text[:_TRUNCATED_CHARS]}...", None])
     return _ERROR + payload.encode()
 
 

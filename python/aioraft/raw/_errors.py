@@ -21,6 +21,7 @@ RawError
 from __future__ import annotations
 
 from .._errors import RaftError
+from .._importing import publish_errors
 
 __all__ = [
     "CodecError",
@@ -113,3 +114,6 @@ class SnapshotOutOfDateError(StorageError):
 
 class SnapshotTemporarilyUnavailableError(StorageError):
     """The snapshot is not ready. The leader asks the storage again later."""
+
+
+publish_errors("aioraft.raw", [globals()[name] for name in __all__])

@@ -14,6 +14,7 @@ from typing import Any, Final, Generic, TypeVar
 
 from .._core import Entry, World
 from .._errors import RaftError, safe_repr
+from .._importing import publish_errors
 from .._replica._objects import Objects
 from .._state_machine import StateMachine, already_claimed_error, check_state_machine, has_snapshot
 from ._clocks import Clock, Clocks
@@ -378,3 +379,6 @@ def _format_record(record: Record) -> str:
 
 def _random_choice_of(commands: Sequence[bytes]) -> Command:
     return lambda rng: rng.choice(commands)
+
+
+publish_errors("aioraft.testing", [SimulationError])

@@ -100,13 +100,43 @@ async def test_loops_watches_and_groups_go_on(pair: Pair, where: str) -> None:
         assert not any(it.done() for it in running)
 
 
+@pytest.mark.parametrize("where", ["node", "copy", "session"])
+async def test_commits_and_leadership_go_on(pair: Pair, where: str) -> None:
+    first, node = pair.node(1), pair.node(2)
+    kinds = [it.groups("sums", Adder, replicas=1 if where == "session" else None) for it in (first, node)]
+
+    async def propose(data: bytes) -> None:
+        with contextlib.suppress(aioraft.ApplyError):  # the first group has no state machine
+            await writer.propose(data)
+
+    async with first, node:
+        writer, reader = (first, node) if where == "node" else [await it.open("a") for it in kinds]
+        await reader.ready()
+        commits, paused, changes = reader.commits(), reader.commits(), reader.leadership()
+        await propose(b"1")
+        assert (await anext(commits)).data == b"1"
+
+        async def follow() -> None:
+            async for _ in changes:
+                pass
+
+        waiting, following = asyncio.ensure_future(anext(commits)), asyncio.create_task(follow())
+        await first.remove(2)
+        await until(lambda: node._loops.rejoining.count == 1, "it has joined anew")
+        await propose(b"2")
+        assert (await waiting).data == b"2"
+        assert [(await anext(paused)).data for _ in range(2)] == [b"1", b"2"]
+        assert not following.done()
+    await following
+
+
 async def test_a_task_that_the_removal_has_ended_starts_again(pair: Pair) -> None:
     node, ids = pair.node(2), list[int]()
 
     async def follow() -> None:
         ids.append(node.id)
-        async for _ in node.leadership():
-            pass
+        while True:
+            await node.read_barrier()
 
     lifespan: Any = aioraft.asgi.lifespan(node, tasks=[follow])
     async with pair.node(1) as first, lifespan(None):

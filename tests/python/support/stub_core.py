@@ -71,7 +71,7 @@ class StubCore:
             await self.read_gate
         return self.log[after:], self.applied
 
-    def propose_in_task(self, data: bytes, timeout: float | None) -> asyncio.Future[int]:
+    def propose_in_task(self, data: bytes, timeout: float | None, *_: object) -> asyncio.Future[int]:
         self.proposed.append(data)
         future: asyncio.Future[int] = asyncio.get_running_loop().create_future()
         future.set_result(len(self.proposed))

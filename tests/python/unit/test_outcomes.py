@@ -2,7 +2,10 @@
 
 from __future__ import annotations
 
+import json
+import pickle
 import sys
+import traceback
 from typing import Any
 
 import pytest
@@ -91,3 +94,11 @@ def test_without_msgspec_both_sides_say_what_to_install(monkeypatch: pytest.Monk
     finally:
         for cached in caches:
             cached.cache_clear()
+
+
+def test_an_error_is_shown_with_its_public_module_and_sent_with_the_released_one() -> None:
+    error = aioraft.NotCommittedError("no")
+    assert traceback.format_exception_only(error) == ["aioraft.NotCommittedError: no\n"]
+    assert json.loads(_outcomes.of_error(error)[1:])[:2] == ["aioraft._errors", "NotCommittedError"]
+    assert type(_outcomes.error_of(_outcomes.of_error(error))) is aioraft.NotCommittedError
+    assert pickle.loads(b"caioraft._errors\nNotCommittedError\n.") is aioraft.NotCommittedError

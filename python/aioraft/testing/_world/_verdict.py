@@ -7,10 +7,10 @@ import itertools
 from collections.abc import Callable, Iterator, Sequence
 from typing import Any, Final
 
-from ..._cluster._node import Node
 from ..._replica._compared_machine import digests_of
 from ..._replica._comparison import Digests
 from ..._replica._objects import Objects
+from ..._replica._replica import Replica
 from ._machines import Machine, Process, Site
 
 __all__ = ["LIMIT_S", "ViolationError", "settle", "stop_all", "waiting_place"]
@@ -88,17 +88,17 @@ def _unfinished_rounds(machines: Sequence[Machine]) -> Iterator[str]:
 
 def _differences(machines: Sequence[Machine], equal: set[str]) -> Iterator[str]:
     """`equal` collects the logs that were equal at some moment. Busy ones need not all be so at the same one."""
-    logs: dict[str, list[Node[Any] | LocalGroup[Any]]] = {}
+    logs: dict[str, list[Replica]] = {}
     for node in (it.node for it in machines if it.node is not None):
-        logs.setdefault("the cluster's log", []).append(node)
+        logs.setdefault("the cluster's log", []).append(node._copy("a comparison"))
         for group in node._groups:
-            if isinstance(group, LocalGroup) and group._core.stopped is None:
-                logs.setdefault(f"group {group.kind}/{group.name}", []).append(group)
+            if isinstance(group, Replica) and group.started_core().stopped is None:
+                logs.setdefault(group.name, []).append(group)
     for log, (first, *others) in logs.items():
         for other in () if log in equal else others:
-            where = f"on node {first.id} and node {other.id}"
-            if first._core.applied != other._core.applied:
-                yield f"{log} is applied through {first._core.applied} and {other._core.applied} {where}"
+            where = f"on node {first.node.id} and node {other.node.id}"
+            if first.started_core().applied != other.started_core().applied:
+                yield f"{log} is applied through {first.started_core().applied} and {other.started_core().applied} {where}"
             ours, theirs = _digests(first), _digests(other)
             for part in sorted(ours.keys() & theirs.keys()):
                 if ours[part][0] == theirs[part][0] and ours[part][1] != theirs[part][1]:
@@ -106,6 +106,6 @@ def _differences(machines: Sequence[Machine], equal: set[str]) -> Iterator[str]:
         equal.add(log)
 
 
-def _digests(copy: Node[Any] | LocalGroup[Any]) -> Digests:
-    state = copy._state_machine
+def _digests(copy: Replica) -> Digests:
+    state = copy.machine
     return state.digests_for_check()[0] if isinstance(state, Objects) else digests_of(state, None)
