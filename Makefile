@@ -100,6 +100,7 @@ verify-rust:
 
 verify-python:
 	$(BIN)/ruff check .
+	PYTHONPATH=python $(BIN)/lint-imports --no-cache
 	$(BIN)/ruff format --check .
 	$(BIN)/zizmor --quiet --offline --pedantic .github
 	$(BIN)/mypy

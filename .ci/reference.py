@@ -9,7 +9,7 @@ import re
 from typing import Any
 
 import aioraft
-from aioraft._cli._serve_settings import OBJECTS, Http, Log
+from aioraft._cli._serve_settings import OBJECTS, Http, Logging
 from aioraft._cluster._settings import SECTIONS, VARIABLE_PREFIX
 from aioraft._field_docs import field_docs
 from aioraft._wire import _metrics
@@ -66,7 +66,7 @@ For `aioraft serve`. `Node.from_env` uses only `url`.
 
 For `aioraft serve` only.
 
-{table("log", Log, field_docs(Log))}
+{table("log", Logging, field_docs(Logging))}
 
 `{VARIABLE_PREFIX}OBJECTS_HITS=Counter` adds an object called `hits`. The classes are {", ".join(OBJECTS)}.
 """

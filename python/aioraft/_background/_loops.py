@@ -1,6 +1,6 @@
 """`Loops`: the background loops of a node or client, such as `Queue.consume`, and how they end.
 
-A loop repeats a *step* in one or several tasks, its `Worker`s. A step waits for something to do, and calls the
+A loop repeats a *step* in one or several tasks, its `LoopTask`s. A step waits for something to do, and calls the
 application's *handler*. Neither an outage nor an exception of the handler ends the loop.
 """
 
@@ -21,7 +21,7 @@ from .._wire._moved import CopyMovedError
 from ._rejoining import Rejoining
 from ._supervisor import Handler, HandlerCall, HandlerCounts
 
-__all__ = ["Loops", "Worker", "is_passing", "retry_delay_s"]
+__all__ = ["LoopTask", "Loops", "is_passing", "retry_delay_s"]
 
 _DELAY_FIRST_S: Final = 0.1
 _DELAY_MAX_S: Final = 5.0
@@ -51,10 +51,10 @@ def _shielded_from_anyio() -> contextlib.AbstractContextManager[object]:
     return contextlib.nullcontext() if anyio is None else anyio.CancelScope(shield=True)
 
 
-class Worker:
+class LoopTask:
     """One task of a loop. When the loop is stopped, the task is cancelled at once, unless it is `working`."""
 
-    def __init__(self, loops: Loops, what: str, group: int, step: Callable[[Worker], Awaitable[object]]) -> None:
+    def __init__(self, loops: Loops, what: str, group: int, step: Callable[[LoopTask], Awaitable[object]]) -> None:
         self._loops = loops
         self.what = what
         self.group = group
@@ -65,7 +65,7 @@ class Worker:
         self._resumed_at = 0.0
         self.task = asyncio.create_task(self._repeat(step), name=f"aioraft: {what}")
 
-    async def _repeat(self, step: Callable[[Worker], Awaitable[object]]) -> None:
+    async def _repeat(self, step: Callable[[LoopTask], Awaitable[object]]) -> None:
         while not self.is_stopping:
             try:
                 await self._loops.rejoining.outlast(lambda: step(self), lambda: self.is_stopping)
@@ -123,7 +123,7 @@ class Loops:
 
     def __init__(self, close_timeout: float) -> None:
         self.close_timeout = close_timeout
-        self.workers: dict[Worker, None] = {}
+        self.workers: dict[LoopTask, None] = {}
         self.is_closing = False
         self.closing_s = 0.0
         """How much of `Config.close_timeout` the loops have used."""
@@ -136,7 +136,7 @@ class Loops:
         self.test_time: Any = None  # a node's `ClusterTime`, set by aioraft.testing
 
     async def run(
-        self, what: str, group: int, step: Callable[[Worker], Awaitable[object]], concurrency: int = 1
+        self, what: str, group: int, step: Callable[[LoopTask], Awaitable[object]], concurrency: int = 1
     ) -> None:
         """Repeat `step` in `concurrency` tasks, until this call is cancelled, or the node or the group is closed.
 
@@ -144,7 +144,7 @@ class Loops:
         """
         if self.is_closing:
             raise NodeClosedError(f"{what} was not started: its node or client is closed", False)
-        workers = [Worker(self, what, group, step) for _ in range(concurrency)]
+        workers = [LoopTask(self, what, group, step) for _ in range(concurrency)]
         tasks = [worker.task for worker in workers]
         self.workers.update(dict.fromkeys(workers))
         try:
@@ -174,9 +174,9 @@ class Loops:
     async def close_group(self, group: int) -> None:
         await self._stop(worker for worker in self.workers if worker.group == group)
 
-    async def _stop(self, workers: Iterable[Worker]) -> None:
+    async def _stop(self, workers: Iterable[LoopTask]) -> None:
         """Let work under way finish, and cancel what takes too long. If this is cancelled, so is the work."""
-        tasks: dict[asyncio.Task[None], Worker] = {}
+        tasks: dict[asyncio.Task[None], LoopTask] = {}
         for worker in workers:
             worker.stop()
             if not worker.task.done() and worker.task not in acted_for():  # a handler may close its node

@@ -25,7 +25,7 @@ __all__ = [
     "Recovery",
     "Replay",
     "Report",
-    "Session",
+    "SessionRow",
     "Snapshot",
     "StoredGroup",
     "describe_log",
@@ -403,7 +403,7 @@ class Membership(TypedDict):
     """Counts recoveries (`aioraft recover`, `restore`) in its upper 32 bits, and removals of members in the rest."""
 
 
-class Session(TypedDict):
+class SessionRow(TypedDict):
     """Which commands of the node `origin` were applied, so that a command that it sends again is skipped."""
 
     origin: int
@@ -485,7 +485,7 @@ class Report(TypedDict):
     hard_state: HardState | None
     log: StoredLog | None
     membership: Membership
-    sessions: list[Session] | None
+    sessions: list[SessionRow] | None
     """The sessions as of `membership.committed`."""
     timestamp_ns: int | None
     """Replicated time, the clock that the leaders' timestamps in the log define, as of `membership.committed`."""

@@ -32,7 +32,7 @@ __all__ = [
     "SECTIONS",
     "VARIABLE_PREFIX",
     "Http",
-    "Log",
+    "Logging",
     "ServeSettings",
     "example",
     "lists_members_or_seeds",
@@ -85,7 +85,7 @@ class Http:
 
 
 @dataclasses.dataclass(frozen=True, slots=True, kw_only=True)
-class Log:
+class Logging:
     """The section `log`. Raises `ConfigError`."""
 
     level: Literal["debug", "info", "warning", "error"] = "info"
@@ -102,7 +102,7 @@ class ServeSettings:
     """The arguments of `aioraft.Node`, except its objects and its `Config`."""
     config: aioraft.Config
     http: Http
-    log: Log
+    log: Logging
     objects: dict[str, str]
     """For the name of each object, one of `OBJECTS`."""
 
@@ -135,7 +135,7 @@ def read_settings(
         node=node_arguments(filled["node"]),
         config=make_config(filled["config"], filled["tls"]),
         http=_make_http(filled["http"]),
-        log=Log(**filled["log"]),
+        log=Logging(**filled["log"]),
         objects=_check_objects(filled["objects"]),
     )
 

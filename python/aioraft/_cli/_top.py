@@ -203,7 +203,7 @@ class Overview:
     rows: tuple[Row, ...]
 
 
-class History:
+class Samples:
     """The leaders and the commit rate since `aioraft top` was started."""
 
     def __init__(self) -> None:
@@ -382,7 +382,7 @@ def show(poller: Poller, *, once: bool) -> ExitStatus:
     console = Console(highlight=False)
     once = once or not console.is_terminal or console.is_dumb_terminal or not sys.stdin.isatty()
     poller.wait(all_twice=once)  # twice for rates, or once to show something soon
-    history = History()
+    history = Samples()
     cluster = _refresh(poller, history)
     if not cluster.voters:
         raise CommandError("; ".join(map(_why_silent, cluster.rows)), ExitStatus.UNREACHABLE)
@@ -398,7 +398,7 @@ def show(poller: Poller, *, once: bool) -> ExitStatus:
             cluster = _refresh(poller, history)
 
 
-def _refresh(poller: Poller, history: History) -> Overview:
+def _refresh(poller: Poller, history: Samples) -> Overview:
     cluster = overview(poller.nodes(), time.monotonic())
     history.add(cluster)
     return cluster
@@ -410,13 +410,13 @@ def _why_silent(row: Row) -> str:
     return trouble if row.address in trouble else f"{row.address}: {trouble}"
 
 
-def screen(cluster: Overview, history: History, width: int) -> Group:
+def screen(cluster: Overview, history: Samples, width: int) -> Group:
     from rich.console import Group
 
     return Group(*_lines(cluster, history, width))
 
 
-def _lines(cluster: Overview, history: History, width: int) -> Iterator[Text]:
+def _lines(cluster: Overview, history: Samples, width: int) -> Iterator[Text]:
     from rich.text import Text
 
     yield Text(_headline(cluster), style="bold")

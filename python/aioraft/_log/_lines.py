@@ -20,7 +20,7 @@ Turn = asyncio.Future[None]
 """Done once the turn has come."""
 
 
-class _Line:
+class _Queue:
     def __init__(self) -> None:
         self.holder: Turn | None = None
         self.waiting: list[tuple[tuple[int, int], int, Turn]] = []
@@ -29,12 +29,12 @@ class _Line:
 
 class Lines:
     def __init__(self) -> None:
-        self.by_read: dict[Read, _Line] = {}
+        self.by_read: dict[Read, _Queue] = {}
 
     def join(self, read: Read, age: tuple[int, int]) -> Turn:
         """Always call `leave` afterwards."""
         turn: Turn = asyncio.get_running_loop().create_future()
-        line = self.by_read.setdefault(read, _Line())
+        line = self.by_read.setdefault(read, _Queue())
         heapq.heappush(line.waiting, (age, id(turn), turn))
         if line.holder is None:
             self._pass_on(read)

@@ -30,9 +30,9 @@ __all__ = [
     "CHECK_AGAIN_S",
     "NO_FENCE",
     "Call",
+    "Compound",
     "Outgoing",
     "Plain",
-    "Record",
     "Request",
     "Route",
     "Version",
@@ -47,7 +47,7 @@ CHECK_AGAIN_S: Final = 0.5
 _FIRST_PAUSE_S: Final = 0.005
 
 NO_FENCE: Final = 0, 0, 0
-"""The fence of a `Record` without `holding=`. It always holds, and needs the same level as any other (rule R1)."""
+"""The fence of a `Compound` without `holding=`. It always holds, and needs the same level as any other (rule R1)."""
 
 Target: TypeAlias = Any
 Version: TypeAlias = Any
@@ -70,7 +70,7 @@ class Plain:
 
 
 @dataclasses.dataclass(slots=True)
-class Record:
+class Compound:
     """A transaction, or a command with a key or a fence."""
 
     what: str
@@ -80,7 +80,7 @@ class Record:
     """That of each step."""
 
 
-Request: TypeAlias = Call | Plain | Record
+Request: TypeAlias = Call | Plain | Compound
 
 Outgoing: TypeAlias = tuple[Any, int, bytes | None, bool, tuple[int, int, int] | None, int | None, Version]
 """An encoded request: `data`, `kind`, `key`, `unchecked` and `fence` of `Core.propose_in_task`; the bytes that it
@@ -163,7 +163,7 @@ class Route(abc.ABC):
         """Encode a request. Return None if that needs `negotiate`."""
 
     @abc.abstractmethod
-    async def negotiate(self, request: Call | Record, declined: Outgoing | None, deadline: Deadline) -> Outgoing:
+    async def negotiate(self, request: Call | Compound, declined: Outgoing | None, deadline: Deadline) -> Outgoing:
         """Wait until all serving members can apply a request in some version, and encode it in that."""
 
     async def reserve(self, request: Request, data: bytes, version: Version, deadline: Deadline) -> int:
@@ -211,7 +211,7 @@ class Route(abc.ABC):
     def future(self) -> asyncio.Future[None]:
         """Return a future for `Waiters`, which fails when the core ends."""
 
-    # What a `Record` is made from
+    # What a `Compound` is made from
 
     @abc.abstractmethod
     def check_transactions(self) -> None:

@@ -9,16 +9,16 @@
 `objects._growth` estimates what a command needs. `objects._gate` connects a log's objects with the `Budget`.
 """
 
-from ._budget import ROW_BYTES, Budget, Need, Size, Verdict
+from ._budget import ROW_BYTES, Budget, Clearance, Need, Size
 from ._process import UNCHECKED_BYTES, check_spare, fit_to_memory, is_half_used
 
 __all__ = [
     "ROW_BYTES",
     "UNCHECKED_BYTES",
     "Budget",
+    "Clearance",
     "Need",
     "Size",
-    "Verdict",
     "check_spare",
     "fit_to_memory",
     "is_half_used",

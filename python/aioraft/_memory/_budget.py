@@ -29,7 +29,7 @@ if TYPE_CHECKING:
     from .._config import Config
     from .._core import Core
 
-__all__ = ["ROW_BYTES", "Budget", "Need", "Size", "Verdict"]
+__all__ = ["ROW_BYTES", "Budget", "Clearance", "Need", "Size"]
 
 _ROW_OBJECTS_BYTES: Final = 128
 """A table's row, and its place in the index of the keys."""
@@ -92,13 +92,13 @@ class Need(NamedTuple):
     """Whether it waits for the commands in flight, if they may take the memory."""
 
 
-class Verdict(enum.Enum):
+class Clearance(enum.Enum):
     GO = "go"
     WAIT = "wait"
     """There may be room once the commands in flight are applied, or the peers have reported again."""
 
 
-class Log(Protocol):
+class Counted(Protocol):
     """The objects of one log: the cluster's own, or that of a group."""
 
     @property
@@ -137,7 +137,7 @@ class Budget:
         """The sums of all admitted commands, and of those that are no longer in flight."""
         self.allowance_bytes = 0
         """Small commands need no `judge` while `taken_bytes` stays within this."""
-        self.changed: set[Log] = set()
+        self.changed: set[Counted] = set()
         """The logs whose size may have changed since it was counted."""
         self.promises: dict[int, list[tuple[int, float]]] = {}
         """Commands in flight that no task of this node awaits, by their hashes: the bytes and the expiry of each."""
@@ -148,7 +148,7 @@ class Budget:
         """Held by the call that waits for room, so that calls keep their order."""
         self._id, self._core, self._config = node_id, core, config
         self._loop = asyncio.get_running_loop()
-        self._sizes: dict[Log, Size] = {}
+        self._sizes: dict[Counted, Size] = {}
         self._rows = self._state_bytes = self._common_bytes = 0
         self._newest_common_bytes = 0
         """The largest size of the common logs that any connected member has."""
@@ -171,13 +171,13 @@ class Budget:
 
     # Commands
 
-    def judge(self, what: str, need: Need, voters: Callable[[], Container[int]]) -> Verdict:
+    def judge(self, what: str, need: Need, voters: Callable[[], Container[int]]) -> Clearance:
         """Return whether a command may be proposed now. Raises `MemoryLimitError` if a voter has no room for it.
 
         `voters` returns the voters of the command's log. It is called only if some member lacks room.
         """
         self.renew(measures=need.growth_bytes + need.transient_bytes > UNCHECKED_BYTES)
-        verdict, counted = Verdict.GO, None
+        verdict, counted = Clearance.GO, None
         for node_id, member in self._members.items():
             excess = self._excess(node_id, member, need)
             refusal = excess[1] if excess else self._shortage(node_id, member, need)
@@ -190,7 +190,7 @@ class Budget:
                 error = MemoryLimitError(f"{what} was refused: {refusal}{self._absence_hint(node_id, member)}")
                 error._limit = "memory" if excess is None else excess[0]
                 raise error
-            verdict = Verdict.WAIT
+            verdict = Clearance.WAIT
         return verdict
 
     def count_refusal(self, error: MemoryLimitError) -> None:
@@ -283,7 +283,7 @@ class Budget:
 
     # Figures
 
-    def forget(self, log: Log) -> None:
+    def forget(self, log: Counted) -> None:
         """Stop counting a log that has ended."""
         self.changed.discard(log)
         self._resize(log, Size())
@@ -311,7 +311,7 @@ class Budget:
         share_bytes = room_bytes // self._shares - (self.taken_bytes - self.ended_bytes)
         self.allowance_bytes = 0 if self.turn.locked() else self.taken_bytes + min(_ALLOWANCE_BYTES, share_bytes)
 
-    def _resize(self, log: Log, size: Size) -> None:
+    def _resize(self, log: Counted, size: Size) -> None:
         before = self._sizes.get(log, Size())
         self._sizes[log] = size
         growth_bytes = size.content_bytes - before.content_bytes + (size.rows - before.rows) * ROW_BYTES

@@ -11,7 +11,7 @@ from .._runtime import runtime
 from .._wire._status import reserve_bytes
 from . import _system
 
-__all__ = ["UNCHECKED_BYTES", "Gauge", "Reading", "check_spare", "fit_to_memory", "is_half_used"]
+__all__ = ["UNCHECKED_BYTES", "Gauge", "Usage", "check_spare", "fit_to_memory", "is_half_used"]
 
 UNCHECKED_BYTES: Final = 1 << 20
 """A call that does not grow the state may always take this much memory for a moment. So deletions go on."""
@@ -28,7 +28,7 @@ the state is at its limit, such as during a restart."""
 _INFLIGHT_MESSAGES_MIN: Final = 4
 
 
-class Reading(NamedTuple):
+class Usage(NamedTuple):
     limit_bytes: int
     used_bytes: int
     room_bytes: int
@@ -47,7 +47,7 @@ class Gauge:
         self._state_max_bytes = 0
         """The largest state since the heap was checked."""
 
-    def read(self, state_bytes: int) -> Reading:
+    def read(self, state_bytes: int) -> Usage:
         """`state_bytes` is the memory that the state has now."""
         limit = self._limit(state_bytes)
         limit_bytes, used_bytes = limit.limit_bytes, limit.used_bytes
@@ -64,7 +64,7 @@ class Gauge:
         reusable_bytes = max(0, min(kept_bytes, limit_bytes // 10), heap_bytes)
         room_bytes = left_bytes - reserve + reusable_bytes
         spare_bytes = left_bytes - reserve // 2 + min(reusable_bytes, reserve // 4)
-        return Reading(limit_bytes, used_bytes, room_bytes, max(0, spare_bytes))
+        return Usage(limit_bytes, used_bytes, room_bytes, max(0, spare_bytes))
 
     def _limit(self, state_bytes: int) -> _system.Limit:
         limit = _tightest_limit()

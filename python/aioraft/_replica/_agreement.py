@@ -32,7 +32,7 @@ from ..objects._builds import describe_unknown_version
 from ..objects._methods import Method, Methods
 from ._gate import Gate
 from ._logged_types import Builds, LoggedTypes
-from ._site import Site
+from ._site import CopySite
 
 if TYPE_CHECKING:
     from collections.abc import Container
@@ -115,7 +115,7 @@ class Agreement:
 
     def __init__(
         self,
-        site: Site,
+        site: CopySite,
         methods: Methods,
         known_commands: KnownCommands,
         chores: Chores,

@@ -23,7 +23,7 @@ from .._core import Entry
 from .._errors import FatalError, NodeClosedError, WrongLoopError
 from .._runtime._chores import Chores
 from .._wire._entries import NOTE
-from .._wire._notes import Report
+from .._wire._notes import DigestReport
 from ._doubt import Doubt
 
 if TYPE_CHECKING:
@@ -271,7 +271,7 @@ class StateComparison:
             self._report()
 
     def _propose(self, core: Core, index: int, digests: Digests) -> asyncio.Future[Any]:
-        report = json.dumps(Report(index, digests), separators=(",", ":")).encode()
+        report = json.dumps(DigestReport(index, digests), separators=(",", ":")).encode()
         proposed = core.propose(self._encode_note(self.node, report), _REPORT_TIMEOUT_S, NOTE)
         # A failed report does no harm. Retrieve its exception, so that asyncio does not log it.
         proposed.add_done_callback(lambda sent: sent.cancelled() or sent.exception())
@@ -279,7 +279,7 @@ class StateComparison:
 
     def receive(self, entry: Entry, node: int, report: bytes, digests: Callable[[], Digests]) -> None:
         """Compare the report of another node with this node's digests, or answer a `request`. Called inside `apply`."""
-        index, theirs = Report(*json.loads(report))
+        index, theirs = DigestReport(*json.loads(report))
         if index == 0:
             return self._compare_at(entry, digests)
         ours = self._digests_by_index.get(index)

@@ -7,9 +7,9 @@ from collections.abc import Callable, Iterable, Sequence
 from typing import TYPE_CHECKING, Final
 
 from .._errors import MemoryLimitError, ProposalTimeoutError
-from .._memory import Need, Size, Verdict
+from .._memory import Clearance, Need, Size
 from ..objects._growth import ENTRY_COPIES, SMALL_BYTES
-from ._site import Site
+from ._site import CopySite
 
 if TYPE_CHECKING:
     from .._core import Entry
@@ -25,7 +25,7 @@ _RETRY_S: Final = 0.005
 class Gate:
     """Counts the tables of a log's objects, and decides whether a command may enter that log."""
 
-    def __init__(self, site: Site, targets: Iterable[Replicated], receipts: Callable[[], Size]) -> None:
+    def __init__(self, site: CopySite, targets: Iterable[Replicated], receipts: Callable[[], Size]) -> None:
         """`receipts` returns the size of the idempotency keys and their results."""
         self._receipts = receipts
         self.budget, self.is_common = site.budget, site.is_common
@@ -142,7 +142,7 @@ class Gate:
             verdict = self.budget.judge(what, need, self._voters)  # this also shows that they can be decoded
             if not all(_adds_nothing(method, arguments) for method, arguments in calls):
                 raise
-        if verdict is Verdict.WAIT:
+        if verdict is Clearance.WAIT:
             return None
         return need.growth_bytes + ENTRY_COPIES * entry_bytes if need.can_wait else 0
 

@@ -23,9 +23,9 @@ from .._wire._transactions import (
     Commit,
     Decision,
     Guarded,
-    Key,
     Read,
     Receipt,
+    RequestKey,
     Verdict,
 )
 from ..objects._history import History, Recent
@@ -218,7 +218,7 @@ class Ledger:
     def lift_limit(self) -> None:
         self.receipts.is_limited = False
 
-    def _remember(self, key: Key, mark: bytes, receipt: Receipt) -> None:
+    def _remember(self, key: RequestKey, mark: bytes, receipt: Receipt) -> None:
         now, first_end = self.host.entry.timestamp, self.receipts.first_end()
         self.receipts.add(key, mark, now, receipt)
         if first_end is None or now + key.lifetime_s < first_end:

@@ -41,7 +41,7 @@ from ._fields import InitialFields, read_fields, write_fields
 from ._ledger import Ledger, Step
 from ._logged_types import LoggedTypes
 from ._results import Results
-from ._site import Site
+from ._site import CopySite
 from ._snapshot_codec import SnapshotCodec
 from ._staged_snapshot import StagedSnapshot
 
@@ -138,7 +138,7 @@ class Objects(StateMachine[Any]):
         self.copies.migrated = self._snapshot_codec.migrated
         self._load({name: read_fields(target, write_fields(target)) for name, target in self.targets.items()})
 
-    def attach(self, site: Site) -> None:
+    def attach(self, site: CopySite) -> None:
         self._core, self.open_log = site.core, self.log
         self.agreement = Agreement(
             site, self._methods, self._known_commands, self.copies.chores, lambda: self._ledger.receipts.size()

@@ -19,7 +19,7 @@ from .._core import Rows
 from .._errors import NotCommittedError
 from .._memory import Size
 from .._transactions._marks import NO_MARK, reused_key_receipt
-from .._wire._transactions import RECEIPTS, Key, Receipt, decoder_of
+from .._wire._transactions import RECEIPTS, Receipt, RequestKey, decoder_of
 
 __all__ = ["Receipts"]
 
@@ -78,7 +78,7 @@ class Receipts:
                 "release of aioraft: upgrade it, call without a key, or lower Config.key_lifetime"
             )
 
-    def add(self, key: Key, mark: bytes, now: float, receipt: Receipt) -> None:
+    def add(self, key: RequestKey, mark: bytes, now: float, receipt: Receipt) -> None:
         self._put(key.digest, encoder()(now + key.lifetime_s), mark, encoder()(receipt))
 
     def expire(self, now: float, most: int = 500) -> None:

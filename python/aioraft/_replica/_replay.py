@@ -65,7 +65,7 @@ _UNCHECKED_S_MAX: Final = 6.0
 _log = logging.getLogger("aioraft.copies")
 
 
-class Checked(Protocol):
+class CheckedState(Protocol):
     """What the core applies entries to: `Objects`, or a `ComparedMachine`."""
 
     @property
@@ -100,7 +100,7 @@ class ReplayCheck:
         "is_complete",
     )
 
-    def __init__(self, schedule: CheckSchedule, machine: Checked, group: str | None) -> None:
+    def __init__(self, schedule: CheckSchedule, machine: CheckedState, group: str | None) -> None:
         """`group` is "kind/name", or None for the node's own log."""
         self._schedule = schedule
         self._machine = machine

@@ -22,7 +22,7 @@ from ._comparison import StateComparison
 from ._objects import Objects
 from ._replay import CheckSchedule, ReplayCheck
 from ._route import LocalRoute
-from ._site import Site
+from ._site import CopySite
 
 __all__ = ["NodeParts", "Placement", "Replica"]
 
@@ -55,7 +55,7 @@ class Replica(LocalRoute):
 
     node: NodeParts
     copies: StateComparison
-    site: Site
+    site: CopySite
 
     def __init__(
         self,
@@ -101,7 +101,7 @@ class Replica(LocalRoute):
         else:
             node_core, budget, is_common = group.first.site.core, group.first.site.budget, group.is_common
         self.budget = budget
-        self.site = Site(self.node.id, self.config, core, node_core, budget, is_common, self.running_core)
+        self.site = CopySite(self.node.id, self.config, core, node_core, budget, is_common, self.running_core)
         if isinstance(self.machine, Objects):
             self.machine.attach(self.site)
             self._agreed = self._agreement.agreed

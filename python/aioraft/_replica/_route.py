@@ -8,7 +8,7 @@ from typing import Any, cast
 
 from .._config import Config
 from .._errors import ConfigError
-from .._log._route import NO_FENCE, Call, Outgoing, Plain, Record, Request, Route, pause_for_admission
+from .._log._route import NO_FENCE, Call, Compound, Outgoing, Plain, Request, Route, pause_for_admission
 from .._runtime._pacing import Deadline
 from .._state_machine import StateMachine
 from .._wire._entries import OBJECT
@@ -80,7 +80,7 @@ class LocalRoute(Route):
             None,
         )
 
-    async def negotiate(self, request: Call | Record, declined: Outgoing | None, deadline: Deadline) -> Outgoing:
+    async def negotiate(self, request: Call | Compound, declined: Outgoing | None, deadline: Deadline) -> Outgoing:
         method, data = await self._agreement.negotiate_version(*cast(Call, request), deadline.seconds())
         return data, OBJECT, None, False, None, None, method
 
@@ -143,7 +143,7 @@ class LocalRoute(Route):
     def future(self) -> asyncio.Future[None]:
         return self._agreement.future()
 
-    # What a `Record` is made from
+    # What a `Compound` is made from
 
     def check_transactions(self) -> None:
         _ = self._answers

@@ -1,4 +1,4 @@
-"""`Site`: what a running copy knows of its node, and of the other members."""
+"""`CopySite`: what a running copy knows of its node, and of the other members."""
 
 from __future__ import annotations
 
@@ -11,11 +11,11 @@ from .._memory import Budget
 from .._wire._members import MemberInfo, members_from_status
 from .._wire._status import Status, from_core
 
-__all__ = ["Site"]
+__all__ = ["CopySite"]
 
 
 @dataclasses.dataclass(slots=True)
-class Site:
+class CopySite:
     id: int
     config: Config
     core: Core

@@ -17,7 +17,7 @@ from .._core import Core
 from .._errors import ApplyError, ConfigError, NotCommittedError, ProposalTooLargeError, ReadTimeoutError, RemoteError
 from .._former.errors import from_node, says_no_transactions
 from .._log._remote_wait import RemoteWait
-from .._log._route import NO_FENCE, Call, Outgoing, Plain, Record, Request, Route, not_sent_error, pause_for_admission
+from .._log._route import NO_FENCE, Call, Compound, Outgoing, Plain, Request, Route, not_sent_error, pause_for_admission
 from .._runtime._pacing import Deadline
 from .._wire._entries import APPLICATION, OBJECT
 from .._wire._headers import split_header
@@ -112,8 +112,8 @@ class RemoteRoute(Route):
             return None
         return entry_of(content), OBJECT, None, True, NO_FENCE, 0, None
 
-    async def negotiate(self, request: Call | Record, declined: Outgoing | None, deadline: Deadline) -> Outgoing:
-        if isinstance(request, Record):
+    async def negotiate(self, request: Call | Compound, declined: Outgoing | None, deadline: Deadline) -> Outgoing:
+        if isinstance(request, Compound):
             return await self._admit_record(request, deadline), OBJECT, None, False, NO_FENCE, 0, None
         arguments = None if declined is None else split_header(declined[0])[1]
         call = self.own(request[0]), *request[1:]
@@ -162,7 +162,7 @@ class RemoteRoute(Route):
                 f"Config.max_entry_bytes = {limit}: split them, or raise the limit on every node and here"
             )
 
-    async def _admit_record(self, record: Record, deadline: Deadline) -> bytes:
+    async def _admit_record(self, record: Compound, deadline: Deadline) -> bytes:
         if isinstance(record.content, Guarded) and record.content.fingerprint is not None:
             await self.key_lifetime(deadline)
             if self._lifetime.of_node_s is None:
@@ -184,7 +184,7 @@ class RemoteRoute(Route):
                 return version.signature.read(result[1])
             except ValueError as error:
                 raise ApplyError(f"{_result_type_message(version.signature)}, and was applied", result[0]) from error
-        if isinstance(request, Record):
+        if isinstance(request, Compound):
             return decoder_of(Decision | bool if isinstance(request.content, Commit) else Receipt | str)(result[1])
         return result
 
@@ -255,7 +255,7 @@ class RemoteRoute(Route):
         """Raise `ConfigError`, since nothing wakes `Waiters` on a client."""
         raise ConfigError("Waiters work only on nodes: on a client, use wait_until or watch_query")
 
-    # What a `Record` is made from
+    # What a `Compound` is made from
 
     def check_transactions(self) -> None:
         self.started_core()

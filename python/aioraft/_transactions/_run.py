@@ -25,7 +25,7 @@ from .._errors import (
 )
 from .._log._fences import Holding, claim_of
 from .._log._log import Log
-from .._log._route import Record
+from .._log._route import Compound
 from .._runtime import runtime
 from .._runtime._pacing import Deadline
 from .._wire._outcomes import error_of
@@ -35,9 +35,9 @@ from .._wire._transactions import (
     Ask,
     Commit,
     Decision,
-    Key,
     Read,
     Receipt,
+    RequestKey,
     Verdict,
     decoder_of,
     digest_key,
@@ -215,11 +215,11 @@ class Run:
         reads, key, kept = [*attempt._reads], None, None
         if self._key is not None:
             reads.append(as_read(self._key.mark, self._key.digest))
-            key = Key(self._key.digest, await route.key_lifetime(self._deadline))
+            key = RequestKey(self._key.digest, await route.key_lifetime(self._deadline))
             kept = _encode_result(self._function, result, (self._log.config.max_entry_bytes - attempt._step_bytes) // 2)
         commit = Commit(next(self._log.numbers), index, reads, attempt._steps, age, favour_s, key, kept)
         after = index or route.started_core().applied
-        record = Record(_WHAT, commit, attempt._methods)
+        record = Compound(_WHAT, commit, attempt._methods)
         try:
             decision: Decision | Literal[True] = await self._log.send(record, self._deadline.seconds(), self._holding)
         except AppliedWithoutResultError:

@@ -7,7 +7,7 @@ from typing import Any, NamedTuple, TypeAlias, TypedDict
 
 from .._codec._hints import msgspec
 
-__all__ = ["Note", "Report", "Versions", "decode_note"]
+__all__ = ["DigestReport", "Note", "Versions", "decode_note"]
 
 Versions: TypeAlias = dict[str, dict[str, dict[int, int]]]
 """The number of arguments of each command, by the name of the object, the name of the command, and the version."""
@@ -30,10 +30,10 @@ class Note(_FirstNote, total=False):
     gone: Sequence[int]
     """Former members, whose types no longer count."""
     state: bytes
-    """A `Report`, as JSON: nodes without objects may lack msgspec."""
+    """A `DigestReport`, as JSON: nodes without objects may lack msgspec."""
 
 
-class Report(NamedTuple):
+class DigestReport(NamedTuple):
     """The digests of a node's state after an entry. With `at` = 0 it asks all nodes for theirs."""
 
     at: int

@@ -41,7 +41,7 @@ RECEIPTS: Final = ""
 """In the place of an object's name: the read has found that an idempotency key is unused."""
 
 
-class Key(NamedTuple):
+class RequestKey(NamedTuple):
     """An idempotency key."""
 
     digest: str
@@ -76,7 +76,7 @@ class Commit(NamedTuple):
     """The same for all attempts at one transaction. Older transactions have lower ones."""
     favour_s: float
     """For how long younger transactions should give way, if this attempt conflicts."""
-    key: Key | None
+    key: RequestKey | None
     result: bytes | None
 
 
@@ -84,7 +84,7 @@ class Guarded(NamedTuple):
     """A single command with a key or a fence. The fence is outside of the entry's data: the engine checks it."""
 
     step: bytes
-    key: Key | None
+    key: RequestKey | None
     fingerprint: bytes | None = None
     """Entries leave out None, so that format 5 reads them."""
 

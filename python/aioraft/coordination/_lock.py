@@ -8,7 +8,7 @@ import dataclasses
 from collections.abc import AsyncIterator, Awaitable, Callable
 from types import TracebackType
 
-from .._background._loops import Worker
+from .._background._loops import LoopTask
 from .._background._supervisor import Handler
 from .._config import check_timeout
 from .._errors import LockLostError, NodeClosedError
@@ -263,7 +263,7 @@ class Election:
         """
         checked = Handler(handler, "the grant", time_limit)
 
-        async def step(worker: Worker) -> None:
+        async def step(worker: LoopTask) -> None:
             with contextlib.suppress(LockLostError):  # the loss is logged already
                 async with self as grant:
                     await worker.call(checked, grant, lambda: grant._claim.is_lost)

@@ -12,7 +12,7 @@ import logging
 from collections.abc import Awaitable, Callable
 from typing import Any, Final, cast
 
-from .._background._loops import Worker, retry_delay_s
+from .._background._loops import LoopTask, retry_delay_s
 from .._background._supervisor import Handler
 from .._core import plan_shards
 from .._errors import ConfigError, LockLostError, LockTimeoutError, RaftError, safe_repr
@@ -139,7 +139,7 @@ class Share:
         self._has_ended_task = asyncio.Event()
         self._other_count: int | None = None
 
-    async def take_part(self, worker: Worker) -> None:
+    async def take_part(self, worker: LoopTask) -> None:
         """Join, and run shards until the presence is lost, or its copy of a group moves."""
         try:
             await self._stay(worker)
@@ -148,7 +148,7 @@ class Share:
             if worker.is_stopping and self._tasks:
                 await asyncio.wait(self._tasks.values())
 
-    async def _stay(self, worker: Worker) -> None:
+    async def _stay(self, worker: LoopTask) -> None:
         claim, is_over = await announce(self._get_log(), "share", self._name, self._note, self._ttl)
         following = asyncio.create_task(self._follow(worker, claim))
         following.add_done_callback(lambda _: is_over.set())
@@ -164,7 +164,7 @@ class Share:
         if error is not None:
             raise error
 
-    async def _follow(self, worker: Worker, presence: Claim) -> None:
+    async def _follow(self, worker: LoopTask, presence: Claim) -> None:
         claims = presence.claims
         if not await self._get_log().wait_holders(self._shards, None):
             await asyncio.sleep(_GATHER_S)
@@ -212,7 +212,7 @@ class Share:
         for error in filter(None, errors):
             raise error
 
-    def _begin(self, worker: Worker, number: int) -> None:
+    def _begin(self, worker: LoopTask, number: int) -> None:
         def end(_: object) -> None:
             del self._tasks[number]
             self._given_up.discard(number)
@@ -235,7 +235,7 @@ class Share:
         eldest = map(holder_from_core, await self._get_log().claims().core.locks(1, self._members))
         return any(_terms(member).get("shards", self._count) == self._count for member in eldest)
 
-    async def _hold(self, worker: Worker, number: int) -> None:
+    async def _hold(self, worker: LoopTask, number: int) -> None:
         name = f"{self._name}#{number}/{self._count}"
         try:
             with contextlib.suppress(LockLostError):
@@ -248,7 +248,7 @@ class Share:
             _log.warning("the shard %r was not taken: %s", name, error)
             await asyncio.sleep(_STEADY_S)
 
-    async def _run(self, worker: Worker, shard: Shard) -> None:
+    async def _run(self, worker: LoopTask, shard: Shard) -> None:
         number, endings = shard.number, 0
         self._running[number] = shard
         try:

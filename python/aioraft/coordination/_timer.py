@@ -12,7 +12,7 @@ from collections.abc import AsyncIterator, Awaitable, Callable
 from types import TracebackType
 from typing import Final, Literal, TypeAlias
 
-from .._background._loops import Worker
+from .._background._loops import LoopTask
 from .._background._skipped_time import calendars, followers, skipped_ns
 from .._background._supervisor import Handler
 from .._errors import (
@@ -178,7 +178,7 @@ class Timer(AsyncIterator[Tick]):
         if self._has_waiter or self._body is not None:
             raise ReentrantCallError(f"another task uses the timer {self._name!r}: make one for each task")
 
-        async def step(worker: Worker) -> None:
+        async def step(worker: LoopTask) -> None:
             if (tick := await anext(self, None)) is None:
                 raise NodeClosedError(f"the node of the timer {self._name!r} is closed")
             with worker.working():

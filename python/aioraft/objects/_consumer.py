@@ -9,7 +9,7 @@ import logging
 from collections.abc import Awaitable, Callable
 from typing import Any, Final
 
-from .._background._loops import Worker, is_passing, retry_delay_s
+from .._background._loops import LoopTask, is_passing, retry_delay_s
 from .._background._skipped_time import followers
 from .._background._supervisor import Handler, HandlerError
 from .._errors import ConfigError, RaftError, safe_repr
@@ -68,7 +68,7 @@ class Consumer:
         finally:
             del followers[self]
 
-    async def _step(self, worker: Worker) -> None:
+    async def _step(self, worker: LoopTask) -> None:
         try:
             job, asked_at = await self.queue._get(self.lease_s, None, None)
             self.taken += 1
@@ -83,7 +83,7 @@ class Consumer:
                 await asyncio.wait(returning, timeout=self.log.home.close_timeout / 10)
             raise
 
-    async def _conclude(self, worker: Worker, job: Any, has_succeeded: bool) -> None:
+    async def _conclude(self, worker: LoopTask, job: Any, has_succeeded: bool) -> None:
         if has_succeeded:
             with contextlib.suppress(TimeoutError):
                 async with asyncio.timeout(self.log.home.close_timeout if worker.is_cancelled else None):
@@ -92,7 +92,7 @@ class Consumer:
             delay_s = retry_delay_s(attempt, self._retry_s, max(self._retry_s, _RETRY_MAX_S))
             await self.queue.give_back(job.lease, delay_s, timeout=None)
 
-    async def _handle(self, worker: Worker, job: Any, asked_at: float) -> bool:
+    async def _handle(self, worker: LoopTask, job: Any, asked_at: float) -> bool:
         """Run the handler while the lease lasts; return whether it has succeeded."""
         body = Body("a job")
         renewing: asyncio.Task[None] | None = None

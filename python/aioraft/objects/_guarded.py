@@ -18,10 +18,10 @@ from .._errors import (
 )
 from .._log._fences import Holding, claim_of
 from .._log._log import Log
-from .._log._route import Call, Record, not_sent_error
+from .._log._route import Call, Compound, not_sent_error
 from .._runtime._pacing import Deadline, paced_call
 from .._wire._outcomes import error_of
-from .._wire._transactions import RESULT_BYTES_MAX, Guarded, Key, Receipt, digest_key
+from .._wire._transactions import RESULT_BYTES_MAX, Guarded, Receipt, RequestKey, digest_key
 from ._raised import revive
 
 __all__ = ["Guards", "call_guarded", "result_of"]
@@ -67,7 +67,7 @@ class _GuardedCall:
             return await self._send(None)
         route, (target, command, _, _) = self.log.current(), self.call
         digest = digest_key(self.guards.key, f"{target._name}/{command}")  # one id can serve several commands
-        key = Key(digest, await route.key_lifetime(self.deadline))
+        key = RequestKey(digest, await route.key_lifetime(self.deadline))
         if route.agreed(target, command) is None and (first := await self._first_call(key, None)):
             return first
         remembered = Deadline(key.lifetime_s / 2)
@@ -81,18 +81,18 @@ class _GuardedCall:
                 if not isinstance(error, AppliedWithoutResultError) or remembered.seconds() == 0:
                     raise
 
-    async def _send(self, key: Key | None) -> tuple[int | None, Receipt]:
+    async def _send(self, key: RequestKey | None) -> tuple[int | None, Receipt]:
         log, (target, command, args, kwargs), (_, holding, fingerprint, _) = self.log, self.call, self.guards
         if holding is not None:
             claim_of(holding, log.id)
         method = log.current().agreed(target, command) or await log.agree(self.call, self.deadline)
         guarded = Guarded(method.head + method.signature.encode(args, kwargs), key, fingerprint)
-        receipt = await log.send(Record(method.signature.what, guarded, [method]), self.deadline.seconds(), holding)
+        receipt = await log.send(Compound(method.signature.what, guarded, [method]), self.deadline.seconds(), holding)
         if isinstance(receipt, str):
             raise NotCommittedError(receipt)
         return method.declared_version, receipt
 
-    async def _first_call(self, key: Key, error: RaftError | None) -> tuple[int | None, Receipt] | None:
+    async def _first_call(self, key: RequestKey, error: RaftError | None) -> tuple[int | None, Receipt] | None:
         """Raises `error` if the receipts cannot be read."""
         log, (target, command, _, _) = self.log, self.call
         signature = next(iter(target._schema().commands[command].values()))

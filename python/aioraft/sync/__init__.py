@@ -23,7 +23,7 @@ Calls have these deadlines. If a call takes `timeout`, None removes its deadline
 a thread of its own.
 """
 
-from ._blocking import Blocking
+from ..objects._blocking import Blocking
 from ._names import (
     Attendance,
     Calls,

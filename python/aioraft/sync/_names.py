@@ -44,9 +44,9 @@ from .._state_machine import StateMachine
 from .._transactions._run import Keyed
 from .._wire._entries import Data
 from ..coordination import Grant, Shard, _lock, _presence, _timer
+from ..objects._blocking import Blocking
 from ..objects._replicated import Replicated, find_on
 from ._background_start import start_soon
-from ._blocking import Blocking
 from ._handlers import run_loop
 from ._transaction import Transaction, transact
 from ._wrapping import (

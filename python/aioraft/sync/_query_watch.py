@@ -5,8 +5,8 @@ from __future__ import annotations
 from typing import Any, ParamSpec, TypeVar, overload
 
 from .. import objects
+from ..objects._blocking import BlockingQueryCall
 from ..objects._query_watch import split_query
-from ._blocking import QueryCall
 from ._wrapping import WAIT_S, Proxy, Steps
 
 __all__ = ["wait_until", "watch_query"]
@@ -15,16 +15,16 @@ P = ParamSpec("P")
 R = TypeVar("R")
 
 
-def watch_query(query: QueryCall[P, R], /, *args: P.args, **kwargs: P.kwargs) -> Steps[R]:
+def watch_query(query: BlockingQueryCall[P, R], /, *args: P.args, **kwargs: P.kwargs) -> Steps[R]:
     """As `aioraft.objects.watch_query`, for a query of a blocking object."""
     steps: Steps[R] = _call(objects.watch_query, query, args, kwargs)
     return steps
 
 
 @overload
-def wait_until(query: QueryCall[P, R | None], /, *args: P.args, **kwargs: P.kwargs) -> R: ...
+def wait_until(query: BlockingQueryCall[P, R | None], /, *args: P.args, **kwargs: P.kwargs) -> R: ...
 @overload
-def wait_until(query: QueryCall[..., R | None], /, *args: Any, timeout: float | None, **kwargs: Any) -> R: ...
+def wait_until(query: BlockingQueryCall[..., R | None], /, *args: Any, timeout: float | None, **kwargs: Any) -> R: ...
 def wait_until(query: Any, /, *args: Any, timeout: Any = WAIT_S, **kwargs: Any) -> Any:
     """As `aioraft.objects.wait_until`, for a query of a blocking object. `timeout` is 10 seconds by default."""
     return _call(objects.wait_until, query, args, {**kwargs, "timeout": timeout})

@@ -11,7 +11,7 @@ from .._errors import ConfigError, RaftError, describe_type
 from .._transactions import _transaction
 from .._transactions._run import Inside, Run, is_conflict
 from .._transactions._transaction import Conflict, split_command
-from ._blocking import CommandCall
+from ..objects._blocking import BlockingCommandCall
 from ._wrapping import Proxy, Runner
 
 __all__ = ["Transaction", "transact"]
@@ -29,9 +29,9 @@ class Transaction:
 
     def on(self, target: T) -> T:
         """Return an object as this transaction sees it: see `aioraft.Transaction.on`."""
-        return cast(T, _View(self._wait, self._attempt.on(_target_of(target))))
+        return cast(T, _BlockingView(self._wait, self._attempt.on(_target_of(target))))
 
-    def write(self, command: CommandCall[P, Any], /, *args: P.args, **kwargs: P.kwargs) -> None:
+    def write(self, command: BlockingCommandCall[P, Any], /, *args: P.args, **kwargs: P.kwargs) -> None:
         """Add a command without asking for its result: see `aioraft.Transaction.write`."""
         proxy, name = split_command(command)
         self._wait(self._attempt.write, getattr(_target_of(proxy), name), *args, **kwargs)
@@ -48,7 +48,7 @@ class Transaction:
         return result
 
 
-class _View:
+class _BlockingView:
     def __init__(self, wait: Callable[..., Any], view: object) -> None:
         self.__wait = wait
         self.__view = view

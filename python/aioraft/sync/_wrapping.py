@@ -468,14 +468,16 @@ class LoopThread:
         self._closing_thread: int | None = None
         self._waiting: dict[object, tuple[int, Collection[object]]] = {}
         self._closing = asyncio.Event()
-        self._calls: set[_Call] = set()
+        self._calls: set[_PendingCall] = set()
         self._inbox: CallQueue  # the calls that the loop has not started yet; set by `_adopt_loop`
         self._start_lock = threading.RLock()  # held only for a moment; reentrant for signal handlers
         self._is_closed = False
         self.is_over = False
         """Whether the loop has ended, or runs only to cancel the remaining tasks."""
 
-    def call(self, function: Callable[..., Any], *args: Any, begin: Callable[[_Call], bool] | None = None) -> Any:
+    def call(
+        self, function: Callable[..., Any], *args: Any, begin: Callable[[_PendingCall], bool] | None = None
+    ) -> Any:
         """Call `function` on the loop's thread, and return its result. If that is a coroutine, wait for it.
 
         `begin` is called first, on this thread. It returns True if it has started the work itself: then `function` is
@@ -488,7 +490,7 @@ class LoopThread:
             return _call_on_loop_thread(function, args)
         if (check := DIRECT_WRITE.get()) is not None:
             function = functools.partial(_inside_transaction, check, function)
-        call = _Call(self._calls, function, args)
+        call = _PendingCall(self._calls, function, args)
         try:
             if begin is None or not call.begin(begin):
                 self._enqueue(call)
@@ -507,7 +509,7 @@ class LoopThread:
             raise
         return call.result()
 
-    def _enqueue(self, call: _Call) -> None:
+    def _enqueue(self, call: _PendingCall) -> None:
         if self._loop is None:
             self._start()
         if self._is_closed:  # if the loop closes after this check, `_run` ends the call
@@ -520,7 +522,7 @@ class LoopThread:
             if not self.is_over:  # else `_run` ends it
                 call.start()
 
-    def _interrupt(self, call: _Call) -> None:
+    def _interrupt(self, call: _PendingCall) -> None:
         self._start_queued_calls()
         call.interrupt()
 
@@ -617,7 +619,7 @@ class LoopThread:
             await self._aclose()
 
 
-class _Call:
+class _PendingCall:
     """A call that runs on the loop's thread, while the calling thread waits for `over` and then takes the `result`."""
 
     __slots__ = (
@@ -634,7 +636,7 @@ class _Call:
         "stopped",
     )
 
-    def __init__(self, calls: set[_Call], function: Callable[..., Any], args: tuple[Any, ...]) -> None:
+    def __init__(self, calls: set[_PendingCall], function: Callable[..., Any], args: tuple[Any, ...]) -> None:
         self._calls = calls
         self._function = function
         self._args = args
@@ -651,7 +653,7 @@ class _Call:
         """An event that `end` sets. It exists only if the waiting thread was interrupted."""
         calls.add(self)
 
-    def begin(self, begin: Callable[[_Call], bool]) -> bool:
+    def begin(self, begin: Callable[[_PendingCall], bool]) -> bool:
         """Call `begin` on the waiting thread; return whether the loop need not start this call."""
         self.is_sent = True
         try:

@@ -27,7 +27,7 @@ __all__ = [
     "AgreementChecker",
     "Disagreement",
     "Record",
-    "Replica",
+    "SimulatedReplica",
     "as_command",
     "chunks_of",
     "compare_outcome",
@@ -109,7 +109,7 @@ class AgreementChecker:
         self._stopped_at: set[tuple[int, int]] = set()
         self._next_state_position = 0
 
-    def check_outcome(self, replica: Replica[Any], entry: Entry, outcome: str) -> None:
+    def check_outcome(self, replica: SimulatedReplica[Any], entry: Entry, outcome: str) -> None:
         """Check the outcome of an entry that `replica` has applied."""
         position = replica.position
         replica.position += 1
@@ -125,7 +125,9 @@ class AgreementChecker:
             record.state = replica.state(entry)
             self._next_state_position = position + 1 + len(record.state) // BYTES_PER_ENTRY
 
-    def record_stop(self, replica: Replica[Any], entry: Entry, message: str, error: BaseException | None) -> None:
+    def record_stop(
+        self, replica: SimulatedReplica[Any], entry: Entry, message: str, error: BaseException | None
+    ) -> None:
         """Record that a node has stopped at an entry. Raise `Disagreement` if it has stopped there before."""
         self.stops += 1
         check = "a restarted node keeps running"
@@ -136,7 +138,7 @@ class AgreementChecker:
             raise Disagreement(check, entry, details, error)
         self._stopped_at.add(where)
 
-    def _compare_state(self, record: Record, expected: bytes, position: int, replica: Replica[Any]) -> None:
+    def _compare_state(self, record: Record, expected: bytes, position: int, replica: SimulatedReplica[Any]) -> None:
         state = replica.state(record.entry)
         if state == expected:
             return
@@ -169,7 +171,7 @@ def compare_outcome(record: Record, outcome: str, where: str) -> None:
         )
 
 
-class Replica(StateMachine[R]):
+class SimulatedReplica(StateMachine[R]):
     """The state machine of a node in the simulated cluster."""
 
     def __init__(

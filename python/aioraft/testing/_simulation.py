@@ -18,7 +18,7 @@ from .._importing import publish_errors
 from .._replica._objects import Objects
 from .._state_machine import StateMachine, already_claimed_error, check_state_machine, has_snapshot
 from ._clocks import Clock, Clocks
-from ._replicas import AgreementChecker, Disagreement, Record, Replica, as_command
+from ._replicas import AgreementChecker, Disagreement, Record, SimulatedReplica, as_command
 from ._round_trips import check_snapshots
 from ._states import GivenObjects, state_factory
 from ._texts import digest
@@ -335,7 +335,7 @@ class _Program(Generic[R]):
             raise TypeError(f"command returned {type(command).__name__}: a command is bytes")
         return command if self._objects is None else as_command(command, self._command_rng, self._objects)
 
-    def start(self, now: int, node: int) -> Replica[R]:
+    def start(self, now: int, node: int) -> SimulatedReplica[R]:
         """Start a replica on `node`. Called by `World`."""
         self._starts[node] = self._starts.get(node, 0) + 1
         clock = self._make_clock(node)
@@ -350,7 +350,7 @@ class _Program(Generic[R]):
         self._machines[node] = machine
         self.has_snapshot = has_snapshot(machine)
         rng = random.Random(self._rng.getrandbits(64))
-        return Replica(self.judge, self._clocks, machine, rng, clock, node=node, start=self._starts[node])
+        return SimulatedReplica(self.judge, self._clocks, machine, rng, clock, node=node, start=self._starts[node])
 
     def _make_clock(self, node: int) -> Clock:
         return Clock(

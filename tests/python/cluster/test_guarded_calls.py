@@ -171,7 +171,7 @@ async def test_the_number_of_keys_is_limited_only_beside_a_former_release(monkey
     async with shops() as it:
         hits, node = it.own.hits, cast("Any", it.own.calls)
         with monkeypatch.context() as beside:
-            beside.setattr("aioraft._replica._site.Site.nodes_below", lambda _, level: [3] * (level > 5))
+            beside.setattr("aioraft._replica._site.CopySite.nodes_below", lambda _, level: [3] * (level > 5))
             assert [await using(hits, key=key).add() for key in "aba"] == [1, 2, 1]
             for call in (using(hits, key="c").add(), node.transact(pay, it.own, key="c")):
                 with pytest.raises(aioraft.NotCommittedError, match="key_lifetime"):

@@ -11,7 +11,7 @@ import pytest
 import pytest_asyncio
 
 import aioraft
-from aioraft._background._loops import Worker
+from aioraft._background._loops import LoopTask
 from aioraft._background._supervisor import Handler
 from aioraft.coordination._shards import Share
 from aioraft.testing import Cluster
@@ -57,7 +57,7 @@ async def test_a_loop_outlives_a_task_group_that_fails(node: aioraft.Node[Any], 
             if resigns:
                 await election.resign()
 
-    async def step(worker: Worker) -> None:
+    async def step(worker: LoopTask) -> None:
         counts.append(worker.task.cancelling())
         if len(counts) == 2:
             return worker.stop()

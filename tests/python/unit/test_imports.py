@@ -2,11 +2,7 @@
 
 from __future__ import annotations
 
-import ast
-import graphlib
-import importlib.util
 import json
-import pathlib
 import pickle
 import subprocess
 import sys
@@ -26,26 +22,6 @@ def loaded_by(program: str, *, after: str = "") -> list[str]:
     done = subprocess.run([sys.executable, "-c", program], stdout=subprocess.PIPE, check=True, text=True)
     found: list[str] = json.loads(done.stdout)
     return sorted(found)
-
-
-def test_no_modules_import_each_other_in_a_circle() -> None:
-    """Imports inside functions and for type checkers count too: they tie files together just as well."""
-    root = pathlib.Path(aioraft.__file__).parent
-    paths = {
-        ".".join(path.relative_to(root.parent).with_suffix("").parts).removesuffix(".__init__"): path
-        for path in root.rglob("*.py")
-    }
-    graph: dict[str, set[str]] = {module: set() for module in [*paths, "aioraft._core"]}
-    for module, path in paths.items():
-        package = module if path.name == "__init__.py" else module.rpartition(".")[0]
-        for node in ast.walk(ast.parse(path.read_bytes())):
-            if isinstance(node, ast.Import):
-                graph[module] |= {it.name for it in node.names}
-            elif isinstance(node, ast.ImportFrom):
-                base = importlib.util.resolve_name("." * node.level + (node.module or ""), package)
-                graph[module] |= {name if (name := f"{base}.{it.name}") in graph else base for it in node.names}
-    assert "aioraft._cluster._calls" in graph["aioraft._cluster._node"]
-    graphlib.TopologicalSorter(graph).prepare()  # its error names a circle
 
 
 def test_the_import_loads_neither_asyncio_nor_anything_else_that_takes_long() -> None:

@@ -7,7 +7,7 @@ import pytest
 
 from aioraft._replica._ledger import SavedLedger
 from aioraft._replica._receipts import Receipts
-from aioraft._wire._transactions import Key, Receipt, digest_key
+from aioraft._wire._transactions import Receipt, RequestKey, digest_key
 
 MARK, OTHER = b"callbody", b"elsebody"
 
@@ -28,7 +28,7 @@ def test_keys_are_kept_for_exactly_their_lifetime(way):
         model = {it: kept for it, kept in model.items() if kept[0] > now}
         assert receipts.find(digest, now, MARK) == model.get(digest, (0, None))[1]
         if digest not in model:
-            key, receipt = Key(digest, draw.choice([1.0, 20.0])), Receipt(index, bytes(draw.randrange(30)))
+            key, receipt = RequestKey(digest, draw.choice([1.0, 20.0])), Receipt(index, bytes(draw.randrange(30)))
             receipts.add(key, MARK, now, receipt)
             model[digest] = now + key.lifetime_s, receipt
         if index % 50 == 0:
@@ -46,7 +46,7 @@ def test_keys_are_kept_for_exactly_their_lifetime(way):
 def test_a_key_is_small():
     receipts = Receipts()
     for number in range(30_000):
-        receipts.add(Key(digest_key(str(number), ""), 1.0), MARK, 0.0, Receipt(number, b"\xc0"))
+        receipts.add(RequestKey(digest_key(str(number), ""), 1.0), MARK, 0.0, Receipt(number, b"\xc0"))
     rows, size_bytes, count = receipts.size()
     assert (rows, count) == (0, 30_000)
     assert size_bytes < 110 * count

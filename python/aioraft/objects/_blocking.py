@@ -15,7 +15,7 @@ from .._config import Timeout
 from .._errors import ConfigError
 from .._log._fences import Holding
 
-__all__ = ["Blocking", "CommandCall", "QueryCall"]
+__all__ = ["Blocking", "BlockingCommandCall", "BlockingQueryCall"]
 
 
 P = ParamSpec("P")
@@ -49,7 +49,7 @@ class Blocking:
         )
 
 
-class CommandCall(Protocol[P, R_co]):
+class BlockingCommandCall(Protocol[P, R_co]):
     """A blocking command. `timeout`: seconds, by default `Config.propose_timeout`; None waits for ever."""
 
     @overload
@@ -60,7 +60,7 @@ class CommandCall(Protocol[P, R_co]):
     def __call__(self, *args: Any, holding: Holding | None, **kwargs: Any) -> R_co: ...
 
 
-class QueryCall(Protocol[P, R_co]):
+class BlockingQueryCall(Protocol[P, R_co]):
     """A blocking query; see `aioraft.objects.QueryCall`."""
 
     @overload
