@@ -116,3 +116,19 @@ async def declared_exceptions_and_migrations(guarded: Guarded, client: aioraft.C
     assert_type(unchanged({}), dict[str, Any])
     assert_type(await Dict[bytes].on(client, "files").get("a"), bytes | None)
     assert_type(await Dict[Any].on(client, "files").items(), dict[str, Any])
+
+
+async def options_leave_the_other_arguments_checked(prices: Dict[float], grant: aioraft.Holding) -> None:
+    assert_type(await prices.put("bolt", 1, ttl=5, holding=grant, timeout=None), None)
+    assert_type(await prices.get("bolt", stale=True, timeout=1), float | None)
+    await prices.put(holding=grant)  # type: ignore[call-arg]  # pyright: ignore[reportCallIssue]
+    await prices.put("bolt", "dear", timeout=1)  # type: ignore[arg-type]  # pyright: ignore[reportArgumentType]
+    await prices.get(5, stale=True)  # type: ignore[arg-type]  # pyright: ignore[reportArgumentType]
+
+
+def a_plain_dict_of_objects() -> None:
+    objects = {"stock": Dict[int](), "names": Dict[str](), "jobs": Queue[str]()}
+    aioraft.Node(id=1, members={}, data_dir=None, objects=objects)
+    aioraft.Node.from_env(objects=objects)
+    aioraft.connect("a:1", objects=objects)
+    Objects(objects)

@@ -82,7 +82,7 @@ def the_objects(cluster: aioraft.sync.Client) -> None:
     stock = cluster.object(BlockingStock, "stock")
     assert_type(stock.add("bolt", 5), int)
     assert_type(stock.count("bolt"), int | None)
-    prices.put(5)  # type: ignore[call-overload]  # pyright: ignore[reportCallIssue, reportArgumentType]
+    prices.put("bolt", timeout=1)  # type: ignore[call-arg]  # pyright: ignore[reportCallIssue]
 
 
 def the_nodes(machine: aioraft.StateMachine[int]) -> None:

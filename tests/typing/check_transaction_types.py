@@ -17,7 +17,7 @@ async def buy(t: aioraft.Transaction, item: str, count: int) -> float:
     assert_type(await t.on(mails).take(), Job[str] | None)
     await t.write(hits.add, count)
     await t.write(stock.put, item, count, ttl=5)
-    await t.on(stock).put(item, "many")  # type: ignore[call-overload]  # pyright: ignore[reportCallIssue, reportArgumentType]
+    await t.on(stock).put(item, "many")  # type: ignore[arg-type]  # pyright: ignore[reportArgumentType]
     await t.write(hits.add, item)  # type: ignore[arg-type]  # pyright: ignore[reportArgumentType]
     t.on(item)  # type: ignore[type-var]  # pyright: ignore[reportArgumentType]
     return 0.25

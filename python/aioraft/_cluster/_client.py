@@ -34,7 +34,7 @@ _ADDRESS_HINT: Final = "it must be 'host:port' or 'unix:/path/of.sock', or sever
 def connect(
     addresses: str | Iterable[str],
     *,
-    objects: Mapping[str, Replicated] | None = None,
+    objects: Mapping[str, Any] | None = None,
     session_ttl: float = 60.0,
     cluster: str = "default",
     config: Config | None = None,
@@ -88,7 +88,7 @@ class Client(Calls[Any]):
         self,
         addresses: str | Iterable[str],
         *,
-        objects: Mapping[str, Replicated] | None = None,
+        objects: Mapping[str, Any] | None = None,
         session_ttl: float = 60.0,
         cluster: str = "default",
         config: Config | None = None,

@@ -43,7 +43,6 @@ from .._state_machine import (
 )
 from .._wire._metrics import Metrics
 from .._wire._status import GroupInfo, GroupOrder
-from ..objects._replicated import Replicated
 from ._calls import ReplicaCalls
 from ._changes import ChangesMembers, check_metadata
 from ._groups import Groups, NodeGroups
@@ -75,7 +74,7 @@ class _Settings(PolicySettings, total=False):
     """Arguments of every `Node`, except its state machine and those that identify it."""
 
     data_dir: Required[str | os.PathLike[str] | None]
-    objects: Mapping[str, Replicated] | None
+    objects: Mapping[str, Any] | None
     listen: str | socket.socket | None
     advertise: str | None
     client_socket: str | os.PathLike[str] | None
@@ -146,7 +145,7 @@ class Node(ReplicaCalls[R], ChangesMembers):
         bootstrap_expect: int | None = None,
         data_dir: str | os.PathLike[str] | None,
         state_machine: StateMachine[R] | None = None,
-        objects: Mapping[str, Replicated] | None = None,
+        objects: Mapping[str, Any] | None = None,
         listen: str | socket.socket | None = None,
         advertise: str | None = None,
         client_socket: str | os.PathLike[str] | None = None,
@@ -290,7 +289,7 @@ class Node(ReplicaCalls[R], ChangesMembers):
     @staticmethod
     def from_env(
         *,
-        objects: Mapping[str, Replicated] | None = None,
+        objects: Mapping[str, Any] | None = None,
         state_machine: Callable[[], StateMachine[Any]] | None = None,
     ) -> Worker:
         """Return this process's access to the machine's node, which environment variables describe (docs/workers.md).

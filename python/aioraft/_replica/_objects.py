@@ -88,11 +88,11 @@ class Objects(StateMachine[Any]):
     A `state_machine` beside the objects applies the commands of `Node.propose`, one entry at a time.
     """
 
-    def __init__(self, objects: Mapping[str, Replicated], state_machine: StateMachine[Any] | None = None) -> None:
+    def __init__(self, objects: Mapping[str, Any], state_machine: StateMachine[Any] | None = None) -> None:
         """Raises `ConfigError` if an object cannot be replicated, or belongs to a node already."""
         for name, target in check_objects(objects).items():
             check_target(name, target)
-        self.targets = dict(sorted(objects.items()))
+        self.targets: dict[str, Replicated] = dict(sorted(objects.items()))
         if state_machine is not None:
             _check_state_machine(state_machine)
         self.own = state_machine

@@ -6,7 +6,7 @@ import asyncio
 import contextlib
 import math
 from collections.abc import Awaitable, Callable, Iterator, Mapping
-from typing import Any, Final, Generic, NamedTuple, TypeVar
+from typing import Any, Final, Generic, NamedTuple, TypeVar, Unpack
 
 from .._config import DEFAULT_TIMEOUT, Timeout, check_timeout
 from .._core import ReadyItems
@@ -20,7 +20,8 @@ from .._wire._status import NO_LEADER
 from ._consumer import Consumer
 from ._deadlines import Deadlines
 from ._growth import decoded_bytes, grows, handles
-from ._replicated import Local, Replicated, command, query
+from ._options import Reads, Writes, command, query
+from ._replicated import Local, Replicated
 from ._table import Table
 from ._turns import Turns
 from ._waiting import current, wait_at
@@ -93,7 +94,7 @@ class Queue(Replicated, Generic[T]):
 
     @command(version=2)
     @grows(4)
-    def put(self, item: T, priority: int = 0, delay: float = 0.0) -> None:
+    def put(self, item: T, priority: int = 0, delay: float = 0.0, **_: Unpack[Writes]) -> None:
         """Add an item, available after `delay` seconds. If the queue is full, this raises `ApplyError`,
         caused by an OverflowError.
         """
@@ -190,7 +191,7 @@ class Queue(Replicated, Generic[T]):
 
     @command(version=2)
     @grows(3, unless=_has_few_leases)
-    def take(self, lease: float = 30.0) -> Job[T] | None:
+    def take(self, lease: float = 30.0, **_: Unpack[Writes]) -> Job[T] | None:
         """Lease the next item for `lease` seconds; return None if there is none."""
         if not self._is_counting:
             self._is_counting = True
@@ -222,7 +223,7 @@ class Queue(Replicated, Generic[T]):
         return Job(self._items[number][1], index)
 
     @command
-    def renew(self, lease: int, seconds: float = 30.0) -> bool:
+    def renew(self, lease: int, seconds: float = 30.0, **_: Unpack[Writes]) -> bool:
         """Let the lease end `seconds` from now; return whether it was still valid."""
         if lease not in self._leases:
             return False
@@ -230,7 +231,7 @@ class Queue(Replicated, Generic[T]):
         return True
 
     @command
-    def done(self, lease: int) -> bool:
+    def done(self, lease: int, **_: Unpack[Writes]) -> bool:
         """Remove the item; return whether the lease was still valid. If it was not, another consumer may have the
         item.
         """
@@ -241,7 +242,7 @@ class Queue(Replicated, Generic[T]):
         return True
 
     @command(version=2)
-    def give_back(self, lease: int, delay: float = 0.0, *, counts: bool = True) -> bool:
+    def give_back(self, lease: int, delay: float = 0.0, *, counts: bool = True, **_: Unpack[Writes]) -> bool:
         """Put the item back at its former position in the queue, available after `delay` seconds; return whether the
         lease was still valid.
 
@@ -264,7 +265,7 @@ class Queue(Replicated, Generic[T]):
 
     @command
     @handles(lambda self: len(self._failed) * ROW_BYTES)
-    def retry_failed(self) -> int:
+    def retry_failed(self, **_: Unpack[Writes]) -> int:
         """Put back all items that were set aside, as if they had never been tried; return how many."""
         numbers = list(self._failed)
         for number in numbers:
@@ -274,14 +275,14 @@ class Queue(Replicated, Generic[T]):
 
     @command
     @handles(lambda self: 2 * decoded_bytes(self._failed))
-    def pop_failed(self) -> list[T]:
+    def pop_failed(self, **_: Unpack[Writes]) -> list[T]:
         """Remove all items that were set aside, and return them."""
         items = [item for _, item in self._failed.values()]
         self._failed.clear()
         return items
 
     @command
-    def clear(self) -> None:
+    def clear(self, **_: Unpack[Writes]) -> None:
         """Remove all items, also leased ones and those that were set aside."""
         for table in (self._items, self._leases, self._ends, self._delayed, self._returns, self._failed):
             table.clear()
@@ -291,7 +292,7 @@ class Queue(Replicated, Generic[T]):
         self._producers.wake()
 
     @command
-    def set_limits(self, *, maxsize: int | None = None, attempts: int | None = None) -> None:
+    def set_limits(self, *, maxsize: int | None = None, attempts: int | None = None, **_: Unpack[Writes]) -> None:
         """Change `maxsize` or `attempts`. The arguments of `Queue` set only their initial values."""
         if maxsize is not None:
             self._maxsize = maxsize
@@ -300,17 +301,17 @@ class Queue(Replicated, Generic[T]):
             self._attempts_max = attempts
 
     @query
-    def failed(self) -> list[T]:
+    def failed(self, **_: Unpack[Reads]) -> list[T]:
         """Return the items that were set aside after too many attempts."""
         return [item for _, item in self._failed.values()]
 
     @query
-    def attempts(self, lease: int) -> int:
+    def attempts(self, lease: int, **_: Unpack[Reads]) -> int:
         """Return which attempt at its item this lease is, beginning with 1; 0 if the lease is over."""
         return self._returns.get(self._leases[lease], 0) + 1 if lease in self._leases else 0
 
     @query
-    def size(self) -> int:
+    def size(self, **_: Unpack[Reads]) -> int:
         """Return how many items there are, including leased and delayed ones."""
         return len(self._items)
 

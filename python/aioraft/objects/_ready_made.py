@@ -7,7 +7,7 @@ from __future__ import annotations
 import functools
 import re
 from collections.abc import Callable, Iterable, Iterator, Mapping
-from typing import Any, Generic, Self, TypeVar, cast
+from typing import Any, Generic, Self, TypeVar, Unpack, cast
 
 from .._codec._offsets import in_utc
 from .._codec._shapes import shape_of
@@ -15,7 +15,8 @@ from .._codec._values import encoder, plain_types, writer
 from .._wire._levels import since_level
 from ._deadlines import Deadlines
 from ._growth import grows, is_no_longer
-from ._replicated import Local, Replicated, command, query
+from ._options import Reads, Writes, command, query
+from ._replicated import Local, Replicated
 from ._table import Table
 from ._waiting import DELETED, Changes, Cursor, Update, Watch
 
@@ -59,13 +60,15 @@ class Dict(Replicated, Generic[V]):
 
     @command
     @grows(3, unless=_replaces)
-    def put(self, key: str, value: V, ttl: float | None = None) -> None:
+    def put(self, key: str, value: V, ttl: float | None = None, **_: Unpack[Writes]) -> None:
         """Store a value, for `ttl` seconds if given."""
         self._put(key, value, ttl)
 
     @command
     @grows(3, unless=_swaps)
-    def compare_and_set(self, key: str, expected: V | None, value: V, ttl: float | None = None) -> bool:
+    def compare_and_set(
+        self, key: str, expected: V | None, value: V, ttl: float | None = None, **_: Unpack[Writes]
+    ) -> bool:
         """Store `value` if the present value is `expected` (None: there is no value); return whether it was stored."""
         if self._items.get(key) != expected:
             return False
@@ -73,7 +76,7 @@ class Dict(Replicated, Generic[V]):
         return True
 
     @command
-    def delete(self, key: str) -> bool:
+    def delete(self, key: str, **_: Unpack[Writes]) -> bool:
         """Remove a key; return whether it was there."""
         if key not in self._items:
             return False
@@ -82,7 +85,7 @@ class Dict(Replicated, Generic[V]):
         return True
 
     @command
-    def compare_and_delete(self, key: str, expected: V) -> bool:
+    def compare_and_delete(self, key: str, expected: V, **_: Unpack[Writes]) -> bool:
         """Remove a key if it has the value `expected`; return whether it was removed."""
         if key not in self._items or self._items[key] != expected:
             return False
@@ -91,7 +94,7 @@ class Dict(Replicated, Generic[V]):
         return True
 
     @command
-    def pop(self, key: str) -> V | None:
+    def pop(self, key: str, **_: Unpack[Writes]) -> V | None:
         """Remove a key; return its value, or None."""
         value = self._items.get(key)
         if key in self._items:
@@ -101,7 +104,7 @@ class Dict(Replicated, Generic[V]):
 
     @command
     @grows(3, unless=_replaces)
-    def setdefault(self, key: str, value: V, ttl: float | None = None) -> V:
+    def setdefault(self, key: str, value: V, ttl: float | None = None, **_: Unpack[Writes]) -> V:
         """Store a value if the key has none; return the value that it has now."""
         if key not in self._items:
             self._put(key, value, ttl)
@@ -109,7 +112,7 @@ class Dict(Replicated, Generic[V]):
 
     @command
     @grows(is_bulk=True, has_ttl=True)
-    def update(self, items: dict[str, V], ttl: float | None = None) -> None:
+    def update(self, items: dict[str, V], ttl: float | None = None, **_: Unpack[Writes]) -> None:
         """Store several values, for `ttl` seconds if given."""
         for key, value in items.items():
             self._put(key, value, ttl)
@@ -118,7 +121,14 @@ class Dict(Replicated, Generic[V]):
     @since_level(3)
     @grows(3, unless=_has_key)
     def increment(
-        self, key: str, n: int = 1, ttl: float | None = None, *, renew: bool = False, create: bool = True
+        self,
+        key: str,
+        n: int = 1,
+        ttl: float | None = None,
+        *,
+        renew: bool = False,
+        create: bool = True,
+        **_: Unpack[Writes],
     ) -> int:
         """Add `n` to a whole number, and return the sum. The value is an `int`, or its digits as `str` or `bytes`.
         Where only `float` is declared, it may be a whole one.
@@ -149,7 +159,7 @@ class Dict(Replicated, Generic[V]):
 
     @command
     @since_level(3)
-    def delete_prefix(self, prefix: str) -> int:
+    def delete_prefix(self, prefix: str, **_: Unpack[Writes]) -> int:
         """Remove all keys that begin with `prefix`; return how many."""
         keys = self._items._sorted_keys(prefix)
         for key in keys:
@@ -160,7 +170,7 @@ class Dict(Replicated, Generic[V]):
     @command
     @since_level(5)
     @grows(is_bulk=True, has_ttl=True)
-    def replace(self, prefix: str, items: dict[str, V], ttl: float | None = None) -> None:
+    def replace(self, prefix: str, items: dict[str, V], ttl: float | None = None, **_: Unpack[Writes]) -> None:
         """Store several values, and remove all other keys that begin with `prefix`, in one step.
 
         Raises `ApplyError`, caused by a ValueError, and changes nothing, if a key does not begin with `prefix`.
@@ -175,7 +185,7 @@ class Dict(Replicated, Generic[V]):
             self._remove(key)
 
     @command
-    def clear(self) -> None:
+    def clear(self, **_: Unpack[Writes]) -> None:
         """Remove everything. Readers of `watch` get an update with `is_whole`."""
         self._items.clear()
         self._ends.clear()
@@ -183,17 +193,19 @@ class Dict(Replicated, Generic[V]):
         self._changes.reset()
 
     @query
-    def get(self, key: str) -> V | None:
+    def get(self, key: str, **_: Unpack[Reads]) -> V | None:
         """Return the value, or None."""
         return self._items.get(key)
 
     @query
-    def items(self, prefix: str = "") -> dict[str, V]:
+    def items(self, prefix: str = "", **_: Unpack[Reads]) -> dict[str, V]:
         """Return all items whose keys begin with `prefix`."""
         return self._under(prefix)
 
     @query
-    def keys(self, prefix: str = "", after: str | None = None, limit: int | None = None) -> list[str]:
+    def keys(
+        self, prefix: str = "", after: str | None = None, limit: int | None = None, **_: Unpack[Reads]
+    ) -> list[str]:
         """Return the keys that begin with `prefix`, sorted.
 
         For one page, pass its size as `limit`, and the last key of the page before as `after`.
@@ -201,7 +213,7 @@ class Dict(Replicated, Generic[V]):
         return self._items._sorted_keys(prefix, after, limit)
 
     @query
-    def size(self) -> int:
+    def size(self, **_: Unpack[Reads]) -> int:
         """Return how many keys there are."""
         return len(self._items)
 
@@ -288,7 +300,7 @@ class Counter(Replicated):
     total: int = 0
 
     @command
-    def add(self, n: int = 1) -> int:
+    def add(self, n: int = 1, **_: Unpack[Writes]) -> int:
         """Add `n`, which may be negative, and return the new total. If the total would not fit into a signed 64-bit
         integer, this raises `ApplyError`, caused by an OverflowError.
         """
@@ -296,14 +308,14 @@ class Counter(Replicated):
         return self.total
 
     @command
-    def set(self, total: int) -> int:
+    def set(self, total: int, **_: Unpack[Writes]) -> int:
         """Replace the total, and return the former one: `await hits.set(0)` reads and resets it in one step."""
         before = self.total
         self._set(total)
         return before
 
     @query
-    def value(self) -> int:
+    def value(self, **_: Unpack[Reads]) -> int:
         """Return the total."""
         return self.total
 
@@ -327,20 +339,20 @@ class Set(Replicated, Generic[E]):
 
     @command
     @grows(unless=_has_element)
-    def add(self, element: E) -> bool:
+    def add(self, element: E, **_: Unpack[Writes]) -> bool:
         """Add an element; return whether it is new."""
         is_new = element not in self.elements
         self.elements[element] = None
         return is_new
 
     @command
-    def discard(self, element: E) -> bool:
+    def discard(self, element: E, **_: Unpack[Writes]) -> bool:
         """Remove an element; return whether it was there."""
         return self.elements.pop(element, False) is None
 
     @command
     @grows(is_bulk=True)
-    def update(self, elements: list[E]) -> int:
+    def update(self, elements: list[E], **_: Unpack[Writes]) -> int:
         """Add several elements; return how many of them are new."""
         size = len(self.elements)
         for element in elements:
@@ -348,27 +360,27 @@ class Set(Replicated, Generic[E]):
         return len(self.elements) - size
 
     @command
-    def pop(self) -> E | None:
+    def pop(self, **_: Unpack[Writes]) -> E | None:
         """Remove the newest element and return it, or None if there is none."""
         return self.elements._pop_newest()
 
     @command
-    def clear(self) -> None:
+    def clear(self, **_: Unpack[Writes]) -> None:
         """Remove everything."""
         self.elements.clear()
 
     @query
-    def has(self, element: E) -> bool:
+    def has(self, element: E, **_: Unpack[Reads]) -> bool:
         """Return whether the element is there."""
         return element in self.elements
 
     @query
-    def size(self) -> int:
+    def size(self, **_: Unpack[Reads]) -> int:
         """Return the number of elements."""
         return len(self.elements)
 
     @query
-    def all(self) -> list[E]:
+    def all(self, **_: Unpack[Reads]) -> list[E]:
         """Return all elements, in the order in which they were added."""
         return list(self.elements)
 
@@ -399,14 +411,14 @@ class List(Replicated, Generic[T]):
 
     @command
     @grows()
-    def append(self, item: T) -> int:
+    def append(self, item: T, **_: Unpack[Writes]) -> int:
         """Add an item at the end; return the new number of items."""
         self._items[self._first + len(self._items)] = item
         return len(self._items)
 
     @command
     @grows(is_bulk=True)
-    def extend(self, items: list[T]) -> int:
+    def extend(self, items: list[T], **_: Unpack[Writes]) -> int:
         """Add several items at the end; return the new number of items."""
         for item in items:
             self._items[self._first + len(self._items)] = item
@@ -414,7 +426,7 @@ class List(Replicated, Generic[T]):
 
     @command
     @grows()
-    def insert(self, index: int, item: T) -> int:
+    def insert(self, index: int, item: T, **_: Unpack[Writes]) -> int:
         """Add an item in front of the one at `index`; return the new number of items."""
         size = len(self._items)
         index = max(0, index + size) if index < 0 else min(index, size)
@@ -425,7 +437,7 @@ class List(Replicated, Generic[T]):
 
     @command
     @grows(unless=_replaces_item)
-    def set(self, index: int, item: T) -> None:
+    def set(self, index: int, item: T, **_: Unpack[Writes]) -> None:
         """Replace the item at `index`. If there is none, it raises `ApplyError`, caused by an IndexError."""
         place = self._place(index)
         if place is None:
@@ -433,13 +445,13 @@ class List(Replicated, Generic[T]):
         self._items[place] = item
 
     @command
-    def pop(self, index: int = -1) -> T | None:
+    def pop(self, index: int = -1, **_: Unpack[Writes]) -> T | None:
         """Remove the item at `index` and return it, or None if there is none."""
         place = self._place(index)
         return None if place is None else self._pop(place)
 
     @command
-    def remove(self, item: T) -> bool:
+    def remove(self, item: T, **_: Unpack[Writes]) -> bool:
         """Remove the first item that equals `item`; return whether there was one."""
         place = self._place_of(item)
         if place is not None:
@@ -447,24 +459,24 @@ class List(Replicated, Generic[T]):
         return place is not None
 
     @command
-    def clear(self) -> None:
+    def clear(self, **_: Unpack[Writes]) -> None:
         """Remove everything."""
         self._items.clear()
         self._first = 0
 
     @query
-    def get(self, index: int) -> T | None:
+    def get(self, index: int, **_: Unpack[Reads]) -> T | None:
         """Return the item at `index`, or None if there is none."""
         place = self._place(index)
         return None if place is None else self._items[place]
 
     @query
-    def items(self, start: int = 0, stop: int | None = None) -> list[T]:
+    def items(self, start: int = 0, stop: int | None = None, **_: Unpack[Reads]) -> list[T]:
         """Return all items, or those of a slice."""
         return [self._items[self._first + index] for index in range(*slice(start, stop).indices(len(self._items)))]
 
     @query
-    def size(self) -> int:
+    def size(self, **_: Unpack[Reads]) -> int:
         """Return the number of items."""
         return len(self._items)
 
@@ -511,26 +523,26 @@ class Map(Replicated, Generic[K, V]):
 
     @command
     @grows(copies=2, unless=_replaces_pair)
-    def put(self, key: K, value: V) -> None:
+    def put(self, key: K, value: V, **_: Unpack[Writes]) -> None:
         """Store a value."""
         self._items[self._encode_key(key)] = (key, value)
 
     @command
     @grows(copies=2, is_bulk=True)
-    def update(self, items: dict[K, V]) -> None:
+    def update(self, items: dict[K, V], **_: Unpack[Writes]) -> None:
         """Store several values."""
         for key, value in items.items():
             self._items[self._encode_key(key)] = (key, value)
 
     @command
     @grows(copies=2, unless=_replaces_pair)
-    def setdefault(self, key: K, value: V) -> V:
+    def setdefault(self, key: K, value: V, **_: Unpack[Writes]) -> V:
         """Store a value if the key has none; return the value that it has now."""
         return self._items.setdefault(self._encode_key(key), (key, value))[1]
 
     @command
     @grows(copies=2, unless=_swaps_pair)
-    def compare_and_set(self, key: K, expected: V | None, value: V) -> bool:
+    def compare_and_set(self, key: K, expected: V | None, value: V, **_: Unpack[Writes]) -> bool:
         """Store `value` if the present value is `expected` (None: there is no value); return whether it was stored."""
         if self._get(key) != expected:
             return False
@@ -538,17 +550,17 @@ class Map(Replicated, Generic[K, V]):
         return True
 
     @command
-    def pop(self, key: K) -> V | None:
+    def pop(self, key: K, **_: Unpack[Writes]) -> V | None:
         """Remove a key; return its value, or None."""
         return self._items.pop(self._encode_key(key), (key, None))[1]
 
     @command
-    def delete(self, key: K) -> bool:
+    def delete(self, key: K, **_: Unpack[Writes]) -> bool:
         """Remove a key; return whether it was there."""
         return self._items.pop(self._encode_key(key), None) is not None
 
     @command
-    def compare_and_delete(self, key: K, expected: V) -> bool:
+    def compare_and_delete(self, key: K, expected: V, **_: Unpack[Writes]) -> bool:
         """Remove a key if it has the value `expected`; return whether it was removed."""
         if self._encode_key(key) not in self._items or self._get(key) != expected:
             return False
@@ -556,22 +568,22 @@ class Map(Replicated, Generic[K, V]):
         return True
 
     @command
-    def clear(self) -> None:
+    def clear(self, **_: Unpack[Writes]) -> None:
         """Remove everything."""
         self._items.clear()
 
     @query
-    def get(self, key: K) -> V | None:
+    def get(self, key: K, **_: Unpack[Reads]) -> V | None:
         """Return the value, or None."""
         return self._get(key)
 
     @query
-    def items(self) -> dict[K, V]:
+    def items(self, **_: Unpack[Reads]) -> dict[K, V]:
         """Return all items."""
         return {_hashable(key): value for key, value in self._items.values()}
 
     @query
-    def size(self) -> int:
+    def size(self, **_: Unpack[Reads]) -> int:
         """Return how many keys there are."""
         return len(self._items)
 

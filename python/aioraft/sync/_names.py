@@ -450,7 +450,7 @@ class Worker(Client):
     def __init__(
         self,
         *,
-        objects: Mapping[str, Replicated] | None = None,
+        objects: Mapping[str, Any] | None = None,
         state_machine: Callable[[], StateMachine[Any]] | None = None,
     ) -> None:
         """See `Node.from_env`."""
@@ -616,7 +616,7 @@ class Node(_ReplicaCalls[R]):
     @staticmethod
     def from_env(
         *,
-        objects: Mapping[str, Replicated] | None = None,
+        objects: Mapping[str, Any] | None = None,
         state_machine: Callable[[], StateMachine[Any]] | None = None,
     ) -> Worker:
         """Return this process's access to the machine's node: see `aioraft.Node.from_env`. Call it at import time.

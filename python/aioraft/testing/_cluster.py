@@ -23,7 +23,6 @@ from .._errors import FatalError, LockLostError, NodeClosedError, RaftError
 from .._state_machine import StateMachine
 from ..coordination import Present
 from ..coordination._shards import names_of, parse_shard
-from ..objects._replicated import Replicated
 from ._lost_changes import find_lost_changes
 from ._states import GivenGroups, GivenObjects, state_factory
 from ._time import ClusterTime
@@ -104,7 +103,7 @@ class Cluster(Generic[R]):
         self,
         addresses: str | Iterable[str] | None = None,
         *,
-        objects: Mapping[str, Replicated] | None = None,
+        objects: Mapping[str, Any] | None = None,
         session_ttl: float = 60.0,
         config: Config | None = None,
         timeout: float | None = None,

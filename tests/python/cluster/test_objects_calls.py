@@ -145,7 +145,7 @@ async def test_timeout_limits_a_call_unless_the_method_has_such_a_parameter() ->
             await hits.add(1, timeout=DEADLINE)
             assert await hits.value(timeout=None, stale=True) > 0
             with pytest.raises(aioraft.ConfigError, match="must be a number of seconds"):
-                await hits.add(timeout="soon")  # type: ignore[call-overload]
+                await hits.add(timeout="soon")  # type: ignore[arg-type]
         cluster.partition()
         for one in (cluster.nodes[0], client):
             with pytest.raises(TimeoutError) as passed:

@@ -86,8 +86,9 @@ async def test_a_replay_that_reaches_another_verdict_is_refused(
     numbers = Dict[int]()
     async with node_with(tmp_path, numbers=numbers) as node:
         await node.transact(lambda t: t.write(numbers.increment, "a"))
-        assert node._copy("").replay is not None
-        node._copy("").replay.store()
+        replay = node._copy("").replay
+        assert replay is not None
+        replay.store()
         await numbers.put("after the check", 1)
     monkeypatch.setattr(Dict, "_zero", lambda _: None)  # in this build, the increment fails
     with pytest.raises(aioraft.FatalError, match="another result"):

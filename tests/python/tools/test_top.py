@@ -25,7 +25,7 @@ from rich.console import Console
 
 from aioraft._cli._command import ExitStatus as Status
 from aioraft._cli._members import CountedGroups, Member, Members, NodeStatus, Peer
-from aioraft._cli._top import History, NodeAnswer, Overview, PolledNode, overview, screen
+from aioraft._cli._top import NodeAnswer, Overview, PolledNode, Samples, overview, screen
 from processes import DEADLINE_S
 from served import Served, hears_hang_ups, three_served
 from test_cli import command
@@ -90,10 +90,10 @@ def polled_node(number: int, *answers: NodeAnswer, trouble: str | None = None) -
     return PolledNode(f"n{number}:1", answers, trouble)
 
 
-def shown(cluster: Overview, history: History | None = None, width: int = COLUMNS) -> str:
+def shown(cluster: Overview, history: Samples | None = None, width: int = COLUMNS) -> str:
     output = io.StringIO()
     if history is None:
-        history = History()
+        history = Samples()
         history.add(cluster)
     Console(file=output, width=width).print(screen(cluster, history, width))
     return output.getvalue()
@@ -201,7 +201,7 @@ def test_an_address_that_has_never_answered_has_its_own_row() -> None:
 
 
 def test_the_history_lists_past_leaders() -> None:
-    history = History()
+    history = Samples()
     for leader, term in ((1, 5), (1, 5), (None, 5), (2, 6)):
         history.add(overview([polled_node(2, node_answer(2, leader=leader, term=term))], NOW))
     assert [leader[:2] for leader in history.leaders] == [(1, 5), (2, 6)]

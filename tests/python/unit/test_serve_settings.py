@@ -15,7 +15,7 @@ from aioraft._cli._command import ExitStatus as Status
 from aioraft._cli._serve_settings import (
     SECTIONS,
     Http,
-    Log,
+    Logging,
     example,
     lists_members_or_seeds,
     read_settings,
@@ -48,7 +48,7 @@ def test_the_example_shows_the_defaults() -> None:
     found = all_keys()
     config = aioraft.Config()
     assert found["config"] == {key: getattr(config, key) for key in found["config"]}
-    assert found["log"]["level"] == Log().level
+    assert found["log"]["level"] == Logging().level
     assert found["http"]["insecure"] == Http().insecure
     assert found["node"]["cluster"] == inspect.signature(aioraft.Node).parameters["cluster"].default
 

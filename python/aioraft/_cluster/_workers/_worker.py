@@ -12,7 +12,6 @@ from ..._errors import ConfigError, RaftError, safe_repr
 from ..._replica._blueprint import Blueprint
 from ..._runtime._pacing import Deadline, paced_calls
 from ..._state_machine import StateMachine
-from ...objects._replicated import Replicated
 from .._calls import Calls
 from .._client import Client, _check_addresses
 from .._groups import ClientGroups
@@ -41,7 +40,7 @@ class Worker(Client):
     def __init__(
         self,
         *,
-        objects: Mapping[str, Replicated] | None = None,
+        objects: Mapping[str, Any] | None = None,
         state_machine: Callable[[], StateMachine[Any]] | None = None,
     ) -> None:
         """Private: use `Node.from_env`."""

@@ -122,7 +122,9 @@ class _SimulatedRuntime:
         if not self.pid():
             return 8 << 30, _BASE_BYTES
         node = self._process()._node()
-        return self._process().machine.memory, _BASE_BYTES + (node._budget._state_bytes if node and node._budget else 0)
+        return self._process().machine.memory, _BASE_BYTES + (
+            node._log.route.budget._state_bytes if node and node._log.route.budget else 0
+        )
 
     def given_socket(self, node: Node[Any]) -> Listening:
         process = self._process()
