@@ -14,30 +14,22 @@
 | `aioraft._cli` | the command `aioraft`, also `python -m aioraft` |
 | `aioraft._web`, `aioraft._patroni` | the dashboard and other HTTP pages; a store for Patroni (PostgreSQL failover) |
 
-Start reading at `_node`. `Node` passes most of its work to the core: the class `Core` of the extension module `_core`.
+Start reading at `_cluster/_node` and `_log/_log`. `Node` passes most of its work to the core: the class `Core` of the
+extension module `_core`. A folder imports only those below it, and its `__init__.py` lists its modules.
 
-| module | what |
+| folder or module | what |
 |---|---|
-| `_node`, `_client`, `_groups` | `Node`; `Client`; groups, which are further logs on the same nodes |
-| `_workers` | `Node.from_env`: one node for all processes of an application on a machine |
-| `_settings` | the environment variables of `Node.from_env` and `aioraft serve` |
-| `_session` | how a client, or a process without a copy of a group, uses a node that has one |
-| `_calls`, `_changes` | the methods that `Node`, `Client` and `Group` share; those of `Node` that change the members |
-| `_config`, `_start` | settings, and checks of arguments; how a node binds its address and gets its id |
-| `_one_cluster` | how nodes with the same seeds avoid a second cluster |
-| `_policy`, `_forgotten`, `_rejoining` | `voters=`; how a removed node joins anew at its start, and while it runs |
-| `_entries`, `_leadership`, `_status`, `_metrics` | turn the core's futures and raw data into the results of methods |
-| `_memory` | the process's memory limit; admits commands by the memory of the voters |
+| `_cluster` | nodes, clients, groups and workers: how they start, find their members, and close |
+| `_replica`, `_session` | the two routes to a log: this node's copy, and a session on a node that has one |
+| `_transactions` | the caller's side of transactions |
+| `objects`, `coordination` | what users declare and hold |
+| `_log` | `Log`, through which all of these propose, query, wait and claim |
+| `_background`, `_memory` | loops that run handlers; the memory of the process and of the voters |
+| `_wire` | what passes between Python and the core, and between Python peers |
+| `_codec`, `_former` | the encoding of values; what only former releases need |
+| `_runtime`, `_system` | clocks, randomness, threads and the event loop; what differs between systems |
+| `_config`, `_state_machine`, `_errors` | settings; the base class of an application's state; the public exceptions |
 | `_field_docs` | shows the docstrings of fields in `help` |
-| `_fences` | checks `holding=`, and turns it into the fence of a command |
-| `_loops`, `_supervisor`, `_databases` | background loops; how they run a handler; Django's connections around it |
-| `_key_lifetime`, `_doubt` | how long a client's idempotency keys last; repeats a comparison after a migration |
-| `_pacing` | keeps calls from blocking the event loop; cancels the body of an `async with` |
-| `_state_machine` | the base class of an application's state |
-| `_comparison`, `_replay` | compare its copies on different nodes; check that a replay gives the same state |
-| `_compared_machine` | a state machine without replicated objects, as the core sees it |
-| `_snapshots`, `_outcomes` | called by the core: take and restore snapshots; encode results for clients |
-| `_errors`, `_admin`, `_moved` | the public exceptions; those of operators' requests, and of a copy that has moved |
 
 Importing this package loads only the extension module and `_importing`, which loads `_public` when the first public
 name is used. `_public` has all public names.

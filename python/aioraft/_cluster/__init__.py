@@ -1,1 +1,11 @@
-"""Nodes, clients, groups and workers: how they start, find their members, and close."""
+"""Nodes, clients, groups and workers: how they start, find their members, and close.
+
+| module | what |
+|---|---|
+| `_node`, `_client`, `_groups` | `Node`; `Client`; groups, which are further logs on the same nodes |
+| `_workers` | `Node.from_env`: one node for all processes of an application on a machine |
+| `_settings` | the environment variables of `Node.from_env` and `aioraft serve` |
+| `_calls`, `_changes` | the methods that `Node`, `Client` and `Group` share; those of `Node` that change the members |
+| `_start`, `_one_cluster` | how a node binds its address, gets its id, and avoids a second cluster |
+| `_policy`, `_forgotten` | `voters=`; how a removed node sets its files aside |
+"""

@@ -277,6 +277,7 @@ class Calls(CoordinationCalls, abc.ABC, Generic[R]):
                 raise failed[0]
         return results
 
+    @paces_itself
     async def transact(
         self,
         function: Callable[[Transaction, *Args], Awaitable[V]],
@@ -323,14 +324,19 @@ class Calls(CoordinationCalls, abc.ABC, Generic[R]):
 
         If it is cancelled after the function has returned, it may still be applied.
         """
-        keyed = None if key is None else Keyed.of(key, function, name, fingerprint)
-        result: V = await transact(self._begin_run(function, keyed, timeout, holding), function, args)
+        try:
+            keyed = None if key is None else Keyed.of(key, function, name, fingerprint)
+            result: V = await transact(self._begin_run(function, keyed, timeout, holding), function, args)
+        except Exception:
+            await pause_after_failures()
+            raise
         return result
 
     def _begin_run(
         self, function: Callable[..., Any], key: Keyed | None, timeout: Timeout, holding: Holding | None
     ) -> Run:
-        return Run(self._running_log(), function, key, holding, resolve_timeout(timeout, self._config.propose_timeout))
+        self._log.running_core()
+        return Run(self._log, function, key, holding, resolve_timeout(timeout, self._config.propose_timeout))
 
     @paces_itself
     async def query(self, question: Data, *, stale: bool = False, timeout: Timeout = DEFAULT_TIMEOUT) -> Any:

@@ -1,1 +1,7 @@
-"""Encodes values by their declared types, and converts them between builds. Begin with `_values`."""
+"""Encodes values by their declared types, and converts them between builds. Begin with `_values`.
+
+`_hints` reads annotations, `_shapes` describes the types in them. Where msgspec does not do, `_lowering` prepares
+values for it, `_validation` checks arguments, `_mirrors` and `_composite` decode, and `_records` makes the instances.
+`_scalars` and `_offsets` have single types, and `_weights` the memory of models. When types change, `_conversion`
+refuses the values or runs their `_migrations`. `_losses` says what another build cannot hold, by its `_traits`.
+"""

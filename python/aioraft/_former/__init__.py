@@ -1,1 +1,1 @@
-"""What only former releases need."""
+"""What only former releases need: the names of their `modules`, and the forms of their `errors`."""

@@ -1,1 +1,13 @@
-"""A log, as this process uses it."""
+"""A log, as this process uses it.
+
+| module | what |
+|---|---|
+| `_log` | `Log`: sends, reads, waits and claims, and repeats what a replaced core has ended |
+| `_route` | what a log needs of a copy or a session |
+| `_moving` | the log of a group, which changes between these two |
+| `_room` | waits while too much is pending |
+| `_claims`, `_fences` | acquires and renews locks; turns `holding=` into the fence of a command |
+| `_commits`, `_leadership` | the iterators of these names |
+| `_remote_wait` | a wait at a host |
+| `_lines` | orders the transactions of this process on a hot key |
+"""

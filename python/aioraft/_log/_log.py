@@ -5,7 +5,7 @@ from __future__ import annotations
 import asyncio
 import functools
 import itertools
-from collections.abc import Awaitable, Callable, Coroutine
+from collections.abc import Awaitable, Callable
 from typing import Any, TypeVar
 
 from .._config import DEFAULT_TIMEOUT, Timeout, check_timeout
@@ -173,7 +173,7 @@ class Log:
 
     async def agree(self, call: Call, deadline: Deadline) -> Version:
         """See `Route.agree`."""
-        return await self.read(lambda _: self.current().agree(call, deadline), None)
+        return await self.on_route(lambda route: route.agree(call, deadline))
 
     # Reading
 
@@ -181,7 +181,7 @@ class Log:
         """Return the result of an action that may be repeated. It gets the seconds that are left."""
         try:
             seconds = self.config.read_timeout if timeout is DEFAULT_TIMEOUT else check_timeout(timeout)
-            began = None if (clock := self.route.clock) is None else clock()
+            began = clock() if self.can_move and (clock := self.route.clock) is not None else None
             left = seconds
             while True:
                 try:
@@ -193,11 +193,18 @@ class Log:
             await pause_after_failures()
             raise
 
-    def query(self, call: Call, timeout: Timeout, stale: bool) -> Coroutine[Any, Any, Any]:
+    async def query(self, call: Call, timeout: Timeout, stale: bool) -> Any:
         """Queries take the route of commands, so that a stale one sees those of this process."""
-        return self.read(
-            lambda left: (self.current() if self.is_diverted else self.route).query(call, stale, left), timeout
-        )
+        try:
+            seconds = self.config.read_timeout if timeout is DEFAULT_TIMEOUT else check_timeout(timeout)
+            return await self.route.query(call, stale, seconds)
+        except Exception:
+            await pause_after_failures()
+            raise
+
+    def on_route(self, action: Callable[[Route], Awaitable[T]]) -> Awaitable[T]:
+        """As `read`, for a step of a call that has a `Deadline`."""
+        return action(self.route)
 
     def barrier(self, seconds: float | None) -> Awaitable[int]:
         return self.nearest.started_core().read_barrier(seconds)

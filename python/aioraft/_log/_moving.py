@@ -4,15 +4,20 @@ from __future__ import annotations
 
 import asyncio
 import contextlib
-from collections.abc import Callable
+from collections.abc import Awaitable, Callable, Coroutine
+from typing import Any, TypeVar
 
+from .._config import Timeout
 from .._core import Core
 from .._errors import FatalError, RaftError
 from .._runtime._pacing import UNREACHABLE_INDEX, Deadline
 from ._log import Log
-from ._route import Route
+from ._route import Call, Route
 
 __all__ = ["MovingLog"]
+
+
+T = TypeVar("T")
 
 
 class MovingLog(Log):
@@ -43,6 +48,14 @@ class MovingLog(Log):
         """The node has joined anew. Its former copy and session have ended. Raises if the group was removed."""
         self._open_session()
         self._drop_copy()
+
+    def query(self, call: Call, timeout: Timeout, stale: bool) -> Coroutine[Any, Any, Any]:  # pyright: ignore[reportIncompatibleMethodOverride]
+        return self.read(
+            lambda left: (self.current() if self.is_diverted else self.route).query(call, stale, left), timeout
+        )
+
+    def on_route(self, action: Callable[[Route], Awaitable[T]]) -> Awaitable[T]:
+        return self.read(lambda _: action(self.current()), None)
 
     async def barrier(self, seconds: float | None) -> int:
         deadline = Deadline(seconds)

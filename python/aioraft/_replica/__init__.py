@@ -1,1 +1,16 @@
-"""A node's copy of a log: applies entries, takes snapshots, admits commands, and compares states."""
+"""A node's copy of a log: applies entries, takes snapshots, admits commands, and compares states.
+
+| module | what |
+|---|---|
+| `_replica`, `_site` | `Replica` wires a state to a core; what it knows of its node |
+| `_route` | how the node's own calls use the copy |
+| `_objects`, `_compared_machine` | apply entries, with and without replicated objects |
+| `_blueprint`, `_fields` | unused objects for each run; their initial fields |
+| `_agreement`, `_logged_types` | the commands and types of each member |
+| `_gate`, `_admission` | refuse commands and transactions that a voter could not apply |
+| `_answers`, `_lookup`, `_imported` | answer the questions of clients |
+| `_client_waits`, `_results` | stand in for waiting clients; keep watched queries current |
+| `_ledger`, `_receipts`, `_draft`, `_reader` | apply transactions, remember keys, try steps, answer reads |
+| `_snapshots`, `_snapshot_codec`, `_staged_snapshot` | take and restore snapshots |
+| `_comparison`, `_doubt`, `_replay`, `_digests` | compare the copies; check that a replay gives the same state |
+"""

@@ -104,7 +104,7 @@ class Replica(LocalRoute):
         self.site = CopySite(self.node.id, self.config, core, node_core, budget, is_common, self.running_core)
         if isinstance(self.machine, Objects):
             self.machine.attach(self.site)
-            self._agreed = self._agreement.agreed
+            self._agreed, self._answers = self._agreement.agreed, self.machine.answers
         self.copies.attach(core)
 
     def answer(self, question: bytes) -> object:

@@ -26,6 +26,9 @@ __all__ = ["LocalRoute"]
 
 
 class LocalRoute(Route):
+    _answers: Answers
+    """Set once its objects take calls."""
+
     def __init__(self, machine: StateMachine[Any], name: str, config: Config, beside: Route | None, group: int) -> None:
         super().__init__(name, config, beside, group)
         self.machine = machine
@@ -46,12 +49,6 @@ class LocalRoute(Route):
         if (agreement := self._objects.agreement) is None:
             raise self._objects.refusal("a call")
         return agreement
-
-    @property
-    def _answers(self) -> Answers:
-        if (objects := self._objects).open_log is None:
-            raise objects.refusal("a transaction")
-        return objects.answers
 
     # The steps of `Log.send`
 
@@ -146,7 +143,8 @@ class LocalRoute(Route):
     # What a `Compound` is made from
 
     def check_transactions(self) -> None:
-        _ = self._answers
+        if (objects := self._objects).open_log is None:
+            raise objects.refusal("a transaction")
 
     def generation(self, target: Replicated) -> int:
         return types_of(self._targets[target._name]._schema()).generation

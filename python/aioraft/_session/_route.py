@@ -31,8 +31,8 @@ from .._wire._questions import (
     NodeQuestion,
     ObjectQuestion,
     ReadTogether,
-    RunQuery,
     WasApplied,
+    encode_query,
     encode_question,
 )
 from .._wire._transactions import (
@@ -205,24 +205,30 @@ class RemoteRoute(Route):
 
     async def query(self, call: Call, stale: bool, seconds: float | None) -> Any:
         target, name, args, kwargs = call
-        core, began, is_repeat = self.started_core(), self._time(), False
-
-        def send(question: bytes) -> Awaitable[tuple[int, bytes]]:
-            nonlocal is_repeat
-            left, is_repeat = Deadline(seconds, began).seconds() if is_repeat else seconds, True
-            return await_query(core.query(question, OBJECT, stale, left))
-
-        return (await self.run_query(target, name, target._schema().queries[name].encode(args, kwargs), send))[1]
+        signature = target._schema().queries[name]
+        core, arguments, began, left = self.started_core(), signature.encode(args, kwargs), self._time(), seconds
+        while True:
+            generation = self.generation(target)
+            question = encode_query(target._name, name, arguments, generation)
+            try:
+                _, encoded = await await_query(core.query(question, OBJECT, stale, left))
+            except RemoteError as error:
+                raise revive(error, signature.raises) from None
+            except ConfigError as error:
+                self.follow_generation(target, generation, error)
+                left = Deadline(seconds, began).seconds()
+            else:
+                return _read(signature, encoded)
 
     async def run_query(
         self, target: Replicated, name: str, arguments: bytes, send: Callable[[bytes], Awaitable[tuple[int, bytes]]]
     ) -> tuple[int, Any]:
-        """Run a query by `send`. Return the index of the last entry that the node had applied, and the result."""
+        """As `query`, for a wait, which has no deadline. Also return the index that the node had applied."""
         signature = target._schema().queries[name]
         while True:
             generation = self.generation(target)
             try:
-                index, encoded = await send(encode_question(RunQuery(target._name, name, arguments, generation)))
+                index, encoded = await send(encode_query(target._name, name, arguments, generation))
             except RemoteError as error:
                 raise revive(error, signature.raises) from None
             except ConfigError as error:

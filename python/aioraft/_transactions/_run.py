@@ -233,9 +233,7 @@ class Run:
             "repeated, with the same key, and is applied once in any case"
         )
         try:
-            was_applied = await self._log.read(
-                lambda _: self._log.current().was_applied(number, after, self._deadline), None
-            )
+            was_applied = await self._log.on_route(lambda route: route.was_applied(number, after, self._deadline))
         except RaftError as error:
             if isinstance(error, FatalError | NodeClosedError):
                 error.outcome = Outcome.UNKNOWN

@@ -4,7 +4,7 @@ from __future__ import annotations
 
 import asyncio
 import functools
-from collections.abc import Callable, Coroutine
+from collections.abc import Awaitable, Callable, Coroutine
 from typing import TYPE_CHECKING, Any, Final, ParamSpec, TypeVar, cast
 
 from .._errors import (
@@ -17,7 +17,7 @@ from .._errors import (
     describe_type,
 )
 from .._log._log import Log
-from .._log._route import not_sent_error
+from .._log._route import Route, not_sent_error
 from .._runtime import runtime
 from .._wire._transactions import KEY, PREFIX, READS_MAX, STEPS_MAX, Answer, Ask, Read, Reading, own_command_error
 from ..objects._methods import Method
@@ -110,7 +110,7 @@ class Transaction:
             )
 
     def _is_in_log(self, target: Replicated) -> bool:
-        return (log := target._home.log) is not None and log.id == self._log.id
+        return (log := target._home.log) is self._log or (log is not None and log.id == self._log.id)
 
     def _check_direct_write(
         self, target: Replicated, command: str, args: tuple[Any, ...], kwargs: dict[str, Any]
@@ -238,7 +238,7 @@ class Transaction:
         """Without `asks`, this only advances the index to the present. Raises `Conflict`."""
         left_s = self._deadline.seconds()
         try:
-            reading = await self._log.read(lambda _: self._read_on_route(asks), None)
+            reading = await self._log.on_route(lambda route: self._read_from(route, asks))
         except ReadTimeoutError as error:
             self._raise_if_late(left_s)
             raise not_sent_error("the transaction", str(error)) from error
@@ -250,11 +250,12 @@ class Transaction:
             self._fetched.clear()
         return reading[1]
 
-    async def _read_on_route(self, asks: list[Ask]) -> Reading:
-        route = self._log.current()
-        if self._index is None:
-            self._route = route
-        return await route.read(self._index, self._reads, asks, self._deadline) if route is self._route else None
+    def _read_from(self, route: Route, asks: list[Ask]) -> Awaitable[Reading]:
+        if route is not self._route and self._index is not None:
+            self._has_conflict = True
+            raise Conflict
+        self._route = route
+        return route.read(self._index, self._reads, asks, self._deadline)
 
     def _raise_if_late(self, left_s: float | None) -> None:
         """The error of a call that had no time left would name a timeout of 0, which the user has not given."""

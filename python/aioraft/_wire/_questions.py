@@ -2,8 +2,11 @@
 
 from __future__ import annotations
 
+import functools
+from collections.abc import Callable
 from typing import Any, Final, NamedTuple, TypeAlias
 
+from .._codec._composite import native_decoder
 from .._codec._hints import msgspec
 from .._codec._values import encoder
 from .._errors import ConfigError, safe_repr
@@ -154,15 +157,14 @@ _TAGS: Final[dict[type, tuple[str, ...]]] = {
     ReadTogether: ("transaction", "read"),
     WasApplied: ("transaction", "verdict"),
 }
-_KINDS: Final = {tags: kind for kind, tags in _TAGS.items()}
 
 ABOUT_NODE: Final = b"\xc1"
 
 
 def encode_question(question: ObjectQuestion | NodeQuestion) -> bytes:
     match question:
-        case RunQuery() if not question.generation:
-            return encoder()(_TAGS[RunQuery] + question[:3])
+        case RunQuery():
+            return encode_query(*question)
         case WhyStopped(group):
             return ABOUT_NODE + b"%d" % group
         case HasGroup(kind, name):
@@ -175,18 +177,29 @@ def encode_question(question: ObjectQuestion | NodeQuestion) -> bytes:
             return encoder()((*_TAGS[type(question)], *question))
 
 
+def encode_query(target: str, query: str, arguments: bytes, generation: int) -> bytes:
+    """Encode a `RunQuery` without making one: each read of a client does this."""
+    return encoder()(
+        ("query", target, query, arguments, generation) if generation else ("query", target, query, arguments)
+    )
+
+
 def decode_object_question(data: bytes) -> ObjectQuestion:
     """Raises `ConfigError` for an unknown question, or one with other fields."""
-    codec = msgspec()
-    parts = codec.msgpack.decode(data)
-    try:
-        count = 2 if parts[0] == "transaction" else 1
-        question: ObjectQuestion = codec.convert(parts[count:], _KINDS[tuple(parts[:count])], builtin_types=(bytes,))
-    except (LookupError, TypeError, codec.ValidationError):
-        raise ConfigError(
-            f"the client asks for {safe_repr(parts)}, which needs a newer aioraft: upgrade the nodes"
-        ) from None
-    return question
+    for tags, count, decode in _decoders():
+        if data.startswith(tags, 1):
+            try:  # the first byte of so short an array counts its items
+                return decode(b"%c%b" % (data[0] - count, data[1 + len(tags) :]))
+            except (ValueError, OverflowError):
+                break
+    asked = safe_repr(msgspec().msgpack.decode(data))
+    raise ConfigError(f"the client asks for {asked}, which needs a newer aioraft: upgrade the nodes")
+
+
+@functools.cache
+def _decoders() -> list[tuple[bytes, int, Callable[[bytes], ObjectQuestion]]]:
+    """Return for each kind its encoded tags, their number, and the decoder of its fields."""
+    return [(encoder()(tags)[1:], len(tags), native_decoder(kind)) for kind, tags in _TAGS.items()]
 
 
 def decode_node_question(data: bytes) -> NodeQuestion:

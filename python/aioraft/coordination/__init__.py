@@ -2,10 +2,9 @@
 
 `DistributedLock` and `LeaderElection` are classes for frameworks that take locks and elections as plug-ins.
 
-Those methods of `Node` are defined in `aioraft._cluster._calls`. In this package, `_lock` has locks, semaphores and
-elections, `_timer` and `_schedules` the timers, and `_drop_in` the plug-in classes. All are built on `_holders`, which
-acquires and renews locks, and times their leases. So are `_presence` and `_shards`, for `Node.present`
-and `Node.share`.
+Inside, `_calls` has those methods of `Node`, `_lock` has locks, semaphores and elections, `_timer` and `_schedules` the
+timers, and `_drop_in` the plug-in classes. All are built on `Log.claim`. So are `_presence` and `_shards`, for
+`Node.present` and `Node.share`.
 """
 
 from .._log._claims import LockHolder

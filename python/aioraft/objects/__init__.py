@@ -8,25 +8,13 @@ async with aioraft.Node(..., objects={"stock": stock}):
 
 Needs `pip install 'aioraft[objects]'`. docs/objects.md has the guarantees, and says how a class may change later.
 
-Inside, `_objects` applies log entries: it finds the command (`_methods`) that an entry names (`_headers`), and decodes
-the arguments (`_values`) by the types that the class declares (`_replicated`). `_snapshot_codec` takes and restores
-snapshots of the tables and the fields (`_fields`). `_caller` proposes the commands of a node, which this package knows
-only as a `_replica`. If a command has several versions, it proposes the newest one that all members know. `_remote`
-sends a client's commands, and `_answers` checks them on the node. `_ready_made` and `_queue` have the ready-made
-objects, and `_waiting` has `Waiters` and `Watch`. `_digests` serves the comparison of the nodes' copies,
-and the check of a replay. `_gate` refuses commands for which a voter has no memory, by the estimates of `_growth`.
+Inside, `_replicated` reads what a class declares, and passes calls to their `Log`; `_guarded` adds a key or a fence.
+`_methods` has the versions of a command, `_growth` estimates its memory, and `_raised` brings its exceptions to
+clients. `_stored_types` and `_builds` compare the types of two builds. `_hidden` is for objects without a copy.
 
-`_table` has `Table`, and `_deadlines` has `Deadlines`. `_hints` reads annotations, `_shapes` describes the types in
-them. Where msgspec does not do, `_lowering` prepares values for it, `_validation` checks arguments, `_mirrors` and
-`_composite` decode, and `_records` makes the instances. `_scalars` and `_offsets` have single types, and `_weights` the
-memory of models. `_raised` brings declared exceptions to clients. When types
-change, `_stored_types` and `_logged_types` know with which shapes the snapshot and the log were written, and
-`_conversion` refuses the values or runs their `_migrations`. `_lookup` finds what a client names. `_losses` and
-`_builds` say what another build cannot hold, by its shapes and `_traits`. `_imported` converts exported values.
-`_transactions` is a package of its own.
-
-`_turns` decides which waiters of a queue are woken. `_query_watch` follows the result of any query, which `_results`
-keeps current on the node. A client waits through `_remote_wait`, and `_client_waits` stands in for it on the node.
+`_ready_made` and `_queue` have the ready-made objects, and `_options` and `_blocking` the types of their calls. They
+are built from `_table`, `_history` and `_deadlines`. `_waiting` has `Waiters` and `Watch`, and `_query_watch` follows
+the result of any query. `_turns` decides which waiters of a queue are woken, and `_consumer` is its loop.
 """
 
 import importlib as _importlib

@@ -19,7 +19,7 @@ from .._errors import (
 from .._log._fences import Holding, claim_of
 from .._log._log import Log
 from .._log._route import Call, Compound, not_sent_error
-from .._runtime._pacing import Deadline, paced_call
+from .._runtime._pacing import Deadline, pause_after_failures
 from .._wire._outcomes import error_of
 from .._wire._transactions import RESULT_BYTES_MAX, Guarded, Receipt, RequestKey, digest_key
 from ._raised import revive
@@ -37,16 +37,17 @@ class Guards(NamedTuple):
     """Returns what tells a repeat from another call with this key."""
 
 
-@paced_call
 async def call_guarded(log: Log, call: Call, timeout: Timeout, guards: Guards) -> Any:
-    deadline = Deadline(resolve_timeout(timeout, log.config.propose_timeout))
     versions = call[0]._schema().commands[call[1]]
     try:
+        deadline = Deadline(resolve_timeout(timeout, log.config.propose_timeout))
         version, receipt = await _GuardedCall(log, call, guards, deadline).run()
         signature = versions[version or max(versions)]
         return result_of(receipt, signature.what, signature.read)
-    except ApplyError as error:
-        error.__cause__ = error.__cause__ and revive(error.__cause__, versions[max(versions)].raises)
+    except Exception as error:
+        if isinstance(error, ApplyError):
+            error.__cause__ = error.__cause__ and revive(error.__cause__, versions[max(versions)].raises)
+        await pause_after_failures()
         raise
 
 
@@ -98,7 +99,7 @@ class _GuardedCall:
         signature = next(iter(target._schema().commands[command].values()))
         mark = b"" if self.guards.mark is None else self.guards.mark(self.call, self.guards.fingerprint)
         try:
-            receipt = await log.read(lambda _: log.current().find_receipt(key.digest, mark, self.deadline), None)
+            receipt = await log.on_route(lambda route: route.find_receipt(key.digest, mark, self.deadline))
         except RaftError as failure:
             if error is not None:
                 raise error from failure
