@@ -29,6 +29,7 @@ from typing import Any, ClassVar, Concatenate, Final, Generic, ParamSpec, Protoc
 
 from .._core import CallQueue
 from .._errors import NodeClosedError, RaftError, ReentrantCallError
+from .._log._log import Log
 from .._runtime import runtime
 from .._runtime._pacing import act_for
 from ..coordination import Grant
@@ -361,7 +362,8 @@ def proposing(method: Callable[Concatenate[Any, P], Coroutine[Any, Any, Any]]) -
         target = None if kwargs or len(args) != 1 else proxy._target_if_connected()
         if target is None:
             return proxy._run(lambda target: target.propose(*args, **kwargs))
-        return target._log.propose_from_thread(
+        log: Log = target._log
+        return log.propose_from_thread(
             args[0],
             lambda left, begin: proxy._run(lambda it: it.propose(*args, timeout=left), begin),
             runtime.monotonic,

@@ -100,10 +100,11 @@ class Worker(Client):
         self._keeper = None
 
     def _make(self, settings: dict[str, Any]) -> Node[Any]:
+        machine: Any = None if self._make_machine is None else self._make_machine()
         node: Node[Any] = Node(
             **settings,
             objects=None if self._blueprint is None else self._blueprint.make(),
-            state_machine=None if self._make_machine is None else self._make_machine(),
+            state_machine=machine,
         )
         for kind, (make, replicas) in list(self._kinds.items()):
             node._groups.of_kind(kind, make, replicas)
