@@ -80,7 +80,10 @@ class Loop(asyncio.BaseEventLoop):
             if self.blocked_until_ns > world.now_ns:
                 return
             if not (handle := ready.popleft()).cancelled():
-                handle._run()
+                try:
+                    handle._run()
+                except SystemExit as error:  # asyncio lets it end the loop
+                    world.fail("no process fails", f"a task of {self.name} has raised {error!r}", error)
 
     def kill(self) -> None:
         """Take no more turns. The tasks stay referenced, so that no `finally` of theirs runs while the world does."""
@@ -93,7 +96,7 @@ class Loop(asyncio.BaseEventLoop):
         while self._unfinished:
             coroutine: Any = self._unfinished.pop().get_coro()
             for _ in range(_CLOSE_ATTEMPTS):  # each `await` in a `finally` defeats one
-                with contextlib.suppress(Exception, BaseExceptionGroup, asyncio.CancelledError):
+                with contextlib.suppress(Exception, BaseExceptionGroup, asyncio.CancelledError, SystemExit):
                     coroutine.close()
                     break
         self.ready.clear()

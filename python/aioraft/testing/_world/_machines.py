@@ -230,7 +230,9 @@ class Process:
     async def _run(self, main: Any) -> None:
         try:
             await (main() if takes_arguments(main, 0) else main(self))
-        except (Exception, BaseExceptionGroup, asyncio.CancelledError, SystemExit) as error:
+        except (KeyboardInterrupt, GeneratorExit):
+            raise
+        except BaseException as error:
             self._judge(error)
         else:
             if not self._is_stopping:

@@ -14,8 +14,8 @@ from . import Outcomes, config_of, despite_faults, node_or_client
 
 BUGS = {
     "field-dropped-by-an-old-build": (mock.patch("aioraft.objects._builds.losses", lambda *_: ()), "differ|email"),
-    "comparison-not-repeated": (
-        mock.patch("aioraft._replica._doubt.Doubt.remind", lambda *_: None),
+    "migrated-copies-not-compared": (
+        mock.patch("aioraft._replica._comparison.StateComparison.request", lambda *_: None),
         "opening.* differs",
     ),
 }
