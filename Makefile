@@ -190,7 +190,7 @@ sim-mutants: venv build ## Inject deliberate bugs, and show which of the simulat
 
 test-large: venv build ## Take, send and restore a snapshot of 1 GiB, and a database of 3 GiB (needs 20 GiB of disk); prints stalls, memory and the latency of proposals
 	AIORAFT_NIGHTLY=1 AIORAFT_STATE_MIB=1024 $(BIN)/python -m pytest -rP tests/python/processes/test_snapshot_size.py tests/python/processes/test_snapshot_transfer.py
-	AIORAFT_DATABASE_MIB=3072 $(BIN)/python -m pytest -rP tests/python/processes/test_large_database.py
+	AIORAFT_NIGHTLY=1 AIORAFT_DATABASE_MIB=3072 $(BIN)/python -m pytest -rP tests/python/processes/test_large_database.py
 
 test-chaos: venv build judge ## Test that `make chaos` detects violations
 	$(BIN)/python -m pytest tests/chaos

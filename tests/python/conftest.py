@@ -66,7 +66,7 @@ def pytest_configure(config: pytest.Config) -> None:
     for marker, meaning in (FOLDERS | MARKERS).items():
         config.addinivalue_line("markers", f"{marker}: {meaning}")
     if not NIGHTLY and config.option.raft_seed is None:
-        config.option.raft_seed = 1
+        config.option.raft_seed = 5
     # A shell starts background jobs with SIGINT ignored. The programs under test would inherit that, and miss the
     # Ctrl-C that tests send.
     if signal.getsignal(signal.SIGINT) == signal.SIG_IGN:

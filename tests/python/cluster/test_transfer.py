@@ -132,6 +132,7 @@ async def test_an_isolated_leader_closes_although_it_cannot_transfer_leadership(
         cluster.heal()
 
 
+@pytest.mark.nightly
 async def test_a_rolling_restart_causes_only_short_pauses(tmp_path: pathlib.Path) -> None:
     seed = make_random().randrange(10**9)
     async with three_of_kind(SteadyProcesses, tmp_path, seed, **DEFAULTS) as processes:

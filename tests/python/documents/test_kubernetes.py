@@ -221,6 +221,7 @@ def warned(pods: Pods) -> dict[str, list[str]]:
 
 
 @pytest.mark.asyncio
+@pytest.mark.nightly
 async def test_the_pods_form_a_cluster_scale_up_restart_and_lose_a_volume(pods: Pods) -> None:
     await pods.scale(3)
     members = await settled(pods[0], votes(3))

@@ -112,6 +112,7 @@ async def test_all_nodes_keep_their_values(nodes: Nodes, build: str, restart: st
     assert others == [first, first]
 
 
+@pytest.mark.nightly
 async def test_a_migration_takes_effect_at_one_index_on_all_nodes(
     tmp_path: pathlib.Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:

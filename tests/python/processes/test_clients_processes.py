@@ -82,6 +82,7 @@ async def client_of(processes: Processes) -> AsyncIterator[Proposer]:
         yield Proposer(client, processes)
 
 
+@pytest.mark.nightly
 async def test_a_clients_commands_are_applied_exactly_once_while_nodes_are_killed(tmp_path: pathlib.Path) -> None:
     chance = make_random()
     async with three_processes(tmp_path, chance.randrange(10**9)) as processes, client_of(processes) as proposer:

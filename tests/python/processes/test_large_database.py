@@ -32,6 +32,7 @@ def folder(tmp_path: pathlib.Path) -> Iterator[pathlib.Path]:
 @pytest.mark.skipif(sys.platform != "linux", reason="reads /proc")
 @pytest.mark.timeout(120 + MIB)
 @pytest.mark.asyncio
+@pytest.mark.nightly
 async def test_a_restart_does_not_read_the_state_and_a_new_node_catches_up(folder: pathlib.Path) -> None:
     def report(what: str, node: Running, began_s: float) -> None:
         read, written = (figure(node, "io", name) >> 20 for name in ("rchar", "wchar"))

@@ -502,6 +502,7 @@ async def killed_on_exit(processes: list[Process]) -> AsyncIterator[None]:
         await asyncio.gather(*(process.kill() for process in processes))
 
 
+@pytest.mark.nightly
 async def test_founders_that_lose_power_at_any_moment_found_one_cluster(
     tmp_path: pathlib.Path, addresses: list[str]
 ) -> None:

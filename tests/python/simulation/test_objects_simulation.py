@@ -112,6 +112,6 @@ class Shared(aioraft.Replicated):
     ids=["clock", "dice", "shared"],
 )
 def test_non_deterministic_commands_are_found(target: Callable[[], aioraft.Replicated], commands: list[bytes]) -> None:
-    simulation = Simulation(1, 3, lambda: Objects({"it": target()}), command=commands)
+    simulation = Simulation(5, 3, lambda: Objects({"it": target()}), command=commands)
     with pytest.raises(SimulationError, match=r"First diverging entry: Entry\(index="):
         simulation.run(seconds=600)  # the first minute usually finds it

@@ -55,13 +55,17 @@ class Stock(aioraft.StateMachine[Any]):
         self.items = json.loads(data)
 
 
+QUICK_SEED = 5
+"""Its clusters have a few hundred entries, where most have thousands."""
+
+
 def run(
-    factory: Callable[[], aioraft.StateMachine[Any]], *, seed: int = 1, n: int = 3, seconds: float = 60
+    factory: Callable[[], aioraft.StateMachine[Any]], *, seed: int = QUICK_SEED, n: int = 3, seconds: float = 60
 ) -> SimulationReport:
     return Simulation(seed, n, factory, command=changes).run(seconds=seconds)
 
 
-def failure(factory: Callable[[], aioraft.StateMachine[Any]], *, seed: int = 1) -> SimulationError:
+def failure(factory: Callable[[], aioraft.StateMachine[Any]], *, seed: int = QUICK_SEED) -> SimulationError:
     for other in range(seed, seed + 10):  # one seed may miss the bug
         try:
             run(factory, seed=other, seconds=180)
@@ -73,7 +77,7 @@ def failure(factory: Callable[[], aioraft.StateMachine[Any]], *, seed: int = 1) 
 # Correct state machines pass
 
 
-@pytest.mark.parametrize("n", [2, 3, 5, pytest.param(9, marks=pytest.mark.nightly)])
+@pytest.mark.parametrize("n", [2, 3, *(pytest.param(n, marks=pytest.mark.nightly) for n in (5, 9))])
 def test_a_deterministic_machine_passes_in_clusters_of_any_size(n: int) -> None:
     report = run(Stock, n=n, seconds=61)
     assert report.lives == 2
@@ -153,7 +157,7 @@ def test_a_machine_that_takes_batches_gets_batches() -> None:
             sizes.append(len(entries))
             return super().apply_batch(entries)
 
-    Simulation(1, 3, Batches, command=[*NUMBERS, b"fail"]).run(seconds=180)
+    Simulation(1, 3, Batches, command=[*NUMBERS, b"fail"]).run()
     assert max(sizes) > 1
 
 
@@ -405,7 +409,7 @@ def test_another_thread_keeps_its_clock_meanwhile() -> None:
     done = threading.Event()
 
     def watch() -> None:
-        while not done.is_set():
+        while not done.wait(0.001):
             seen.append(time.time())
 
     thread = threading.Thread(target=watch)

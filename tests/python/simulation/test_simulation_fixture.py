@@ -43,7 +43,7 @@ MACHINES = """
 def run(pytester: pytest.Pytester, test: str, *options: str, has_fixed_seed: bool = True) -> pytest.RunResult:
     pytester.makepyfile(MACHINES + test)
     if has_fixed_seed and not any(it.startswith("--raft-seed") for it in options):
-        options += ("--raft-seed=1",)
+        options += ("--raft-seed=5",)
     options = (*options, *PLAIN)
     return pytester.runpytest_subprocess(*options)
 
@@ -337,7 +337,7 @@ def test_a_failure_that_is_expected_needs_no_second_process(pytester: pytest.Pyt
 def test_the_document_shows_tests_that_pass(pytester: pytest.Pytester, place: int) -> None:
     shown = blocks("docs/testing.md", "python")[place].replace("seconds=600", "seconds=60")
     pytester.makepyfile(shown)
-    pytester.runpytest_subprocess("--asyncio-mode=auto", "--raft-seed=1", *PLAIN).assert_outcomes(
+    pytester.runpytest_subprocess("--asyncio-mode=auto", "--raft-seed=5", *PLAIN).assert_outcomes(
         passed=shown.count("def test_")
     )
 

@@ -313,6 +313,7 @@ async def test_other_tasks_run_between_two_slow_chunks() -> None:
     await core.close(0)
 
 
+@pytest.mark.nightly
 def test_the_serialising_thread_does_not_starve_the_loop(tmp_path: pathlib.Path) -> None:
     """This holds however long the interpreter's switch interval is."""
     chunks = 500

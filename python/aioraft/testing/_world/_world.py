@@ -207,7 +207,9 @@ class World:
                 tell=lambda: story if len(story) > _STORY_LINES else [],
             ) from failure.cause
         took = runtime.monotonic() - began
-        return WorldReport(self.seed, seconds, took, applied, leaders, restored, dict(self._faults), story, f"{trace:016x}")
+        return WorldReport(
+            self.seed, seconds, took, applied, leaders, restored, dict(self._faults), story, f"{trace:016x}"
+        )
 
     def _close(self, scheduler: Scheduler) -> None:
         self.machines = []

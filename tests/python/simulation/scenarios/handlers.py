@@ -18,7 +18,9 @@ SHARDS, SECONDS = 4, 30
 
 BUGS = {
     "exit-of-a-handler-ends-its-process": (
-        mock.patch("aioraft._background._supervisor._ends_the_process", lambda it: isinstance(it, SystemExit | GeneratorExit)),
+        mock.patch(
+            "aioraft._background._supervisor._ends_the_process", lambda it: isinstance(it, SystemExit | GeneratorExit)
+        ),
         "SystemExit",
     ),
     "lost-work-cancelled-once": (
