@@ -9,7 +9,8 @@ import hashlib
 from collections.abc import Callable
 from typing import Any, Final, NamedTuple, TypeAlias
 
-from .._codec._values import decoder
+from .._codec._values import decoder, encoder
+from .._errors import ConfigError, NotCommittedError
 from ._entries import check_key
 
 COMMIT: Final = b"\x01t"
@@ -40,7 +41,7 @@ RECEIPTS: Final = ""
 """In the place of an object's name: the read has found that an idempotency key is unused."""
 
 
-class Key(NamedTuple):
+class RequestKey(NamedTuple):
     """An idempotency key."""
 
     digest: str
@@ -75,7 +76,7 @@ class Commit(NamedTuple):
     """The same for all attempts at one transaction. Older transactions have lower ones."""
     favour_s: float
     """For how long younger transactions should give way, if this attempt conflicts."""
-    key: Key | None
+    key: RequestKey | None
     result: bytes | None
 
 
@@ -83,7 +84,7 @@ class Guarded(NamedTuple):
     """A single command with a key or a fence. The fence is outside of the entry's data: the engine checks it."""
 
     step: bytes
-    key: Key | None
+    key: RequestKey | None
     fingerprint: bytes | None = None
     """Entries leave out None, so that format 5 reads them."""
 
@@ -125,3 +126,27 @@ Reading: TypeAlias = tuple[int, list[Answer]] | None
 
 
 decoder_of: Callable[[Any], Callable[[bytes], Any]] = functools.cache(decoder)
+
+
+def entry_of(record: Commit | Guarded) -> bytes:
+    """A record is encoded as the arguments of a command."""
+    if isinstance(record, Commit):
+        return COMMIT + encoder()((record,))
+    return GUARDED + encoder()((record[:2] if record.fingerprint is None else record,))
+
+
+def steps_of(record: Commit | Guarded) -> list[bytes]:
+    return record.steps if isinstance(record, Commit) else [record.step]
+
+
+def fingerprint_error(who: str) -> NotCommittedError:
+    return NotCommittedError(
+        f"a command with a fingerprint needs a newer aioraft than {who} runs: upgrade every member"
+    )
+
+
+def own_command_error(what: str) -> ConfigError:
+    return ConfigError(
+        f"{what} cannot be part of a transaction: only the commands of ready-made objects can be tried first. Keep "
+        "this data in a Dict or another ready-made object, or call the command outside of the transaction"
+    )

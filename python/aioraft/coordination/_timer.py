@@ -10,9 +10,9 @@ import itertools
 import weakref
 from collections.abc import AsyncIterator, Awaitable, Callable
 from types import TracebackType
-from typing import Final, Literal, TypeAlias, cast
+from typing import Final, Literal, TypeAlias
 
-from .._background._loops import Worker
+from .._background._loops import LoopTask
 from .._background._skipped_time import calendars, followers, skipped_ns
 from .._background._supervisor import Handler
 from .._errors import (
@@ -22,11 +22,10 @@ from .._errors import (
     RaftError,
     ReentrantCallError,
 )
-from .._log._fences import LogId
+from .._log._claims import CLAIM_ENDED, Claim, default_note
+from .._log._log import Log
 from .._runtime import runtime
 from .._runtime._pacing import Body, paced_calls
-from .._wire._moved import CopyMovedError
-from ._holders import Claim, Claims, default_note
 from ._schedules import MILLISECOND_NS, SECOND_NS, Schedule
 
 __all__ = ["Missed", "Tick", "Timer"]
@@ -134,9 +133,10 @@ class Timer(AsyncIterator[Tick]):
     `FatalError` when the node has stopped by itself. Only one task at a time may iterate.
     """
 
-    def __init__(self, claims: Claims, name: str, schedule: Schedule, *, missed: Missed, ttl: float) -> None:
+    def __init__(self, log: Log, name: str, schedule: Schedule, *, missed: Missed, ttl: float) -> None:
         """`ttl` is that of the lock behind the timer, in seconds."""
-        self._claims = claims
+        self._log = log
+        self._claims = log.claims()
         self._name = name
         self._schedule = schedule
         self._runs_missed = missed == "run"
@@ -178,14 +178,14 @@ class Timer(AsyncIterator[Tick]):
         if self._has_waiter or self._body is not None:
             raise ReentrantCallError(f"another task uses the timer {self._name!r}: make one for each task")
 
-        async def step(worker: Worker) -> None:
+        async def step(worker: LoopTask) -> None:
             if (tick := await anext(self, None)) is None:
                 raise NodeClosedError(f"the node of the timer {self._name!r} is closed")
             with worker.working():
                 async with tick:
                     await worker.call(checked, tick, lambda: tick._claim.is_lost)
 
-        loops, group = cast(LogId, self._claims.log)
+        loops, group = self._log.id
         try:
             await loops.run(f"the timer {self._name!r}", group, step)
         finally:
@@ -207,7 +207,7 @@ class Timer(AsyncIterator[Tick]):
         self._set_idle_timeout(None)
         try:
             while True:
-                with contextlib.suppress(LockLostError, CopyMovedError):
+                with contextlib.suppress(*CLAIM_ENDED):
                     tick = await self._next()
                     if not tick.lost:  # the lock can be lost while the cluster's answer is on its way
                         self._set_idle_timeout(self._ttl)
@@ -246,7 +246,7 @@ class Timer(AsyncIterator[Tick]):
 
     async def _open_record(self, lock: str, covered_s: int) -> Tick | None:
         """Acquire the lock of a record; return its last tick if that must run again."""
-        claim = await self._claims.acquire(f"the timer {self._name!r}", lock, 1, self._ttl, None, default_note())
+        claim = await self._log.claim(f"the timer {self._name!r}", lock, 1, self._ttl, None, default_note())
         claim.is_idle = True  # until a tick begins
         record = _Record(claim)
         self._records.append(record)
@@ -308,7 +308,7 @@ class Timer(AsyncIterator[Tick]):
     def _time(self) -> int:
         """Return the current time of the schedule, as far as it is known here."""
         if not self._schedule.is_replicated:
-            skipped = skipped_ns(log.home) if calendars and isinstance(log := self._claims.log, LogId) else 0
+            skipped = skipped_ns(self._log.id.home) if calendars else 0
             return runtime.wall_ns() - self._claims.clock_ahead_ns() + skipped
         now, received_at = self._now
         return now + runtime.steady_ns() - received_at

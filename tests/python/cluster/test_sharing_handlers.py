@@ -11,7 +11,7 @@ import pytest
 import pytest_asyncio
 
 import aioraft
-from aioraft._background._loops import Worker
+from aioraft._background._loops import LoopTask
 from aioraft._background._supervisor import Handler
 from aioraft.coordination._shards import Share
 from aioraft.testing import Cluster
@@ -57,7 +57,7 @@ async def test_a_loop_outlives_a_task_group_that_fails(node: aioraft.Node[Any], 
             if resigns:
                 await election.resign()
 
-    async def step(worker: Worker) -> None:
+    async def step(worker: LoopTask) -> None:
         counts.append(worker.task.cancelling())
         if len(counts) == 2:
             return worker.stop()
@@ -100,12 +100,12 @@ async def test_a_watch_sees_the_end_of_a_presence_that_began_while_it_read(
 ) -> None:
     async def wait_and_join(*arguments: Any) -> Any:
         monkeypatch.undo()
-        holders = await node._claims().wait_holders(*arguments)
+        holders = await node._log.wait_holders(*arguments)
         await stack.enter_async_context(node.present("p"))
         return holders
 
     watch = node.presence("p").watch()
-    monkeypatch.setattr(node._claims(), "wait_holders", wait_and_join)
+    monkeypatch.setattr(node._log, "wait_holders", wait_and_join)
     async with contextlib.AsyncExitStack() as stack:
         assert len(await anext(watch)) == 1
     assert await asyncio.wait_for(anext(watch), DEADLINE_S) == []

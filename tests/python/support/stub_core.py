@@ -9,6 +9,9 @@ import asyncio
 from typing import TYPE_CHECKING, Any, cast
 
 import aioraft
+from aioraft._log._log import Log
+from aioraft._replica._replica import Replica
+from machines import Adder
 
 if TYPE_CHECKING:
     from aioraft._core import Core
@@ -68,7 +71,7 @@ class StubCore:
             await self.read_gate
         return self.log[after:], self.applied
 
-    def propose_in_task(self, data: bytes, timeout: float | None) -> asyncio.Future[int]:
+    def propose_in_task(self, data: bytes, timeout: float | None, *_: object) -> asyncio.Future[int]:
         self.proposed.append(data)
         future: asyncio.Future[int] = asyncio.get_running_loop().create_future()
         future.set_result(len(self.proposed))
@@ -107,3 +110,10 @@ async def settle() -> None:
     """Let every task run until it waits for the test's next step."""
     for _ in range(20):
         await asyncio.sleep(0)
+
+
+def log_over(core: Core) -> Log:
+    """Return a log whose route has this core."""
+    replica = Replica(Adder(), "the node", aioraft.Config())
+    replica.core = core
+    return replica.log
