@@ -230,9 +230,8 @@ async def test_an_import_that_fails_half_way_reports_its_progress(
     error: aioraft.ProposalError,
     said: str,
 ) -> None:
-    async def fail(
-        _: object, target: object, name: str, args: object, given: dict[str, object], timeout: object
-    ) -> None:
+    async def fail(_log: Log, call: Any, _timeout: object) -> None:
+        *_, given = call
         if given["key"] == "nut":
             raise error
 
