@@ -8,7 +8,7 @@ import contextlib
 import sys
 from collections.abc import Generator
 
-__all__ = ["clean_up", "clean_up_async", "has_databases"]
+__all__ = ["clean_up", "has_databases", "own_connections"]
 
 
 def has_databases() -> bool:
@@ -35,8 +35,18 @@ def clean_up() -> Generator[None]:
         _close_old_connections()
 
 
-async def clean_up_async() -> None:
-    """For those of the thread on which Django runs asynchronous queries. Only before the handler: a wait after it could
-    be cancelled, and its finished work would run again.
+@contextlib.contextmanager
+def own_connections() -> Generator[None]:
+    """Give the asynchronous queries of this task a thread, and so connections, of their own, as a request has.
+
+    `ThreadSensitiveContext` does so too, but its end waits for the thread, and finished work must not wait.
     """
-    await sys.modules["asgiref.sync"].sync_to_async(_close_old_connections)()
+    asgiref = sys.modules["asgiref.sync"]
+    asgiref.SyncToAsync.thread_sensitive_context.set(context := asgiref.ThreadSensitiveContext())
+    try:
+        yield
+    finally:
+        if (executor := asgiref.SyncToAsync.context_to_thread_executor.pop(context, None)) is not None:
+            with contextlib.suppress(RuntimeError):  # the process ends
+                executor.submit(sys.modules["django.db"].connections.close_all)
+            executor.shutdown(wait=False)

@@ -17,9 +17,8 @@ from collections.abc import Callable
 from typing import Any, Final
 
 from .._errors import ConfigError, describe_type, safe_repr
-from .._runtime import runtime
 from .._runtime._pacing import Body, act_for
-from ._databases import clean_up_async, has_databases
+from ._databases import has_databases, own_connections
 
 __all__ = ["Handler", "HandlerCall", "HandlerCounts", "HandlerError", "refuse_unrun", "takes_arguments"]
 
@@ -128,13 +127,12 @@ class HandlerCall:
         act_for([supervisor])
         self._body = Body("a handler")
         try:
-            if not self._handler.is_on_thread and has_databases() and runtime.has_threads:
-                await clean_up_async()
-            result = self._handler.function(argument)
-            if inspect.isawaitable(result):
-                result = await result
-            while inspect.iscoroutine(result):  # an `await` is missing after `return`
-                result = await result
+            with own_connections() if has_databases() else contextlib.nullcontext():
+                result = self._handler.function(argument)
+                if inspect.isawaitable(result):
+                    result = await result
+                while inspect.iscoroutine(result):  # an `await` is missing after `return`
+                    result = await result
             refuse_unrun(result)
         except BaseException as error:
             if _ends_the_process(error):

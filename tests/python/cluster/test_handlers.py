@@ -280,16 +280,19 @@ settings.configure(DATABASES={"default": {"ENGINE": "django.db.backends.sqlite3"
 
 def query_and_lose_connection(_):
     connection.cursor().execute("SELECT 1")
+    together.wait(20)  # each call has a thread of its own
     connection.connection.close()
+
+together = threading.Barrier(2)
 
 async def main():
     jobs = aioraft.objects.Queue[int](attempts=1)
     async with aioraft.Node(id=1, members={1: "127.0.0.1:0"}, data_dir=None, objects={"jobs": jobs}) as node:
         client = aioraft.sync.connect(node.address)
         blocking = client.object(aioraft.objects.Queue[int], "jobs")
-        for loop in jobs.consume(sync_to_async(query_and_lose_connection)), asyncio.to_thread(blocking.consume, query_and_lose_connection):
+        for loop in jobs.consume(sync_to_async(query_and_lose_connection), concurrency=2), asyncio.to_thread(blocking.consume, query_and_lose_connection, concurrency=2):
             task = asyncio.create_task(loop)
-            await asyncio.gather(*map(jobs.put, range(3)))
+            await asyncio.gather(*map(jobs.put, range(4)))
             await anext(it async for it in aioraft.objects.watch_query(jobs.size) if not it)
             task.cancel()
             await asyncio.wait([task])
