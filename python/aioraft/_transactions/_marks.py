@@ -11,7 +11,7 @@ import hashlib
 import re
 import types
 from collections.abc import Callable
-from typing import TYPE_CHECKING, Any, Final
+from typing import TYPE_CHECKING, Any, Final, cast
 
 from .._codec._conversion import builtin
 from .._codec._values import encoder, raw
@@ -52,10 +52,19 @@ def digest_fingerprint(fingerprint: str | bytes | None) -> bytes | None:
 
 
 def mark_of_function(function: Callable[..., Any], name: str | None, fingerprint: bytes | None) -> bytes:
+    return _digest(str(name or _name_of(function))) + (fingerprint or _ANY)
+
+
+def _name_of(function: Any) -> str:
     """The module does not count: it is `__main__` in one process, and has its name in another."""
-    while isinstance(function, functools.partial):
-        function = function.func
-    return _digest(str(name or getattr(function, "__qualname__", type(function).__qualname__))) + (fingerprint or _ANY)
+    if isinstance(function, functools.partial):
+        return _name_of(cast("Any", function).func)
+    if isinstance(function, types.MethodType):  # several classes may inherit it
+        owner = function.__self__
+        return f"{(owner if isinstance(owner, type) else type(owner)).__qualname__}.{function.__name__}"
+    if isinstance(function, types.FunctionType) and function.__name__ == "<lambda>":  # it counts by what it calls
+        return " ".join([function.__qualname__, *sorted({*function.__code__.co_names, *function.__code__.co_freevars})])
+    return str(getattr(function, "__qualname__", None) or function.__class__.__qualname__)
 
 
 def as_read(mark: bytes, digest: str) -> Read:

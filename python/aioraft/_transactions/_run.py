@@ -143,8 +143,11 @@ class Run:
         while True:
             expected = [] if self._attempt is None else await self._wait_after(self._attempt)
             self._began = runtime.monotonic()
-            self._direct_writes += 0 if self._attempt is None else self._attempt._direct_writes
-            self._attempt = attempt = Transaction(self._log, self._deadline, expected)
+            attempt = Transaction(self._log, self._deadline, expected)
+            if self._attempt is not None:
+                self._direct_writes += len(self._attempt._direct_writes)
+                attempt._follow(self._attempt)
+            self._attempt = attempt
             if self._key is not None:
                 # This is a read like any other, so the function never sees the effects of its own first call.
                 found, _ = await attempt._ask(Ask(RECEIPTS, 0, self._key.digest, self._key.mark, ()), None)
@@ -256,7 +259,7 @@ class Run:
 
     def name_direct_writes(self, error: RaftError) -> None:
         """The error must not deny the writes that the function has made beside the transaction."""
-        count = self._direct_writes + (0 if self._attempt is None else self._attempt._direct_writes)
+        count = self._direct_writes + (0 if self._attempt is None else len(self._attempt._direct_writes))
         if count and error.args:
             message = re.sub(r"nothing was (written|sent)", r"the transaction was not \1", str(error))
             error.args = f"{message}. Its function has made {count} writes without t.on, which stay", *error.args[1:]

@@ -15,7 +15,7 @@ from ..objects._ready_made import Counter, Dict, List, Map, Set
 from ..objects._replicated import Replicated
 from ._keys import plain_key
 
-__all__ = ["keyed_table", "may_change", "read_of", "ready_made_base", "ready_made_methods"]
+__all__ = ["keyed_table", "may_change", "read_of", "ready_made_base", "ready_made_methods", "scope_of"]
 
 
 @dataclasses.dataclass(frozen=True)
@@ -65,6 +65,12 @@ ready_made_methods: Callable[[Any], frozenset[str]] = functools.cache(_methods_o
 def keyed_table(target: Replicated) -> Any:
     scopes = _SCOPES.get(ready_made_base(target.__class__))
     return None if scopes is None else getattr(target, scopes.table)
+
+
+def scope_of(target: Replicated, method: str) -> int:
+    """Return the scope that a method reads at least."""
+    scopes = _SCOPES.get(ready_made_base(target.__class__))
+    return WHOLE if scopes is None else scopes.methods.get(method, WHOLE)
 
 
 def may_change(target: Any, command: str, subject: Any, scope: int, key: Any) -> bool:

@@ -4,8 +4,8 @@ from __future__ import annotations
 
 import asyncio
 import functools
-from collections.abc import Awaitable, Callable, Coroutine
-from typing import TYPE_CHECKING, Any, Final, ParamSpec, TypeVar, cast
+from collections.abc import Awaitable, Callable, Coroutine, Iterable, Iterator
+from typing import TYPE_CHECKING, Any, Final, ParamSpec, TypeAlias, TypeVar, cast
 
 from .._errors import (
     ConfigError,
@@ -25,7 +25,7 @@ from ..objects._queue import Queue
 from ..objects._raised import revive
 from ..objects._ready_made import Dict, Set
 from ..objects._replicated import DIRECT_WRITE, Command, CommandCall, Replicated, Signature
-from ._scopes import may_change, ready_made_base, ready_made_methods
+from ._scopes import may_change, ready_made_base, ready_made_methods, scope_of
 
 if TYPE_CHECKING:
     from .._runtime._pacing import Deadline
@@ -34,6 +34,9 @@ __all__ = ["Conflict", "Transaction", "failed_step_error", "split_command"]
 
 P = ParamSpec("P")
 T = TypeVar("T", bound=Replicated)
+
+_Write: TypeAlias = tuple[Replicated, str, Any]
+"""An object, its command, and the first argument."""
 
 _ASK_BYTES: Final = 300
 """What an `Ask` takes in a question besides its data, at most."""
@@ -72,7 +75,11 @@ class Transaction:
         self._has_ended = False
         self._check_in_outer = DIRECT_WRITE.get()
         """Set if this transaction was begun inside of another one's function."""
-        self._direct_writes = 0
+        self._direct_writes: list[_Write] = []
+        self._spoiled: list[tuple[Read, Any]] = []
+        """The reads that direct writes of earlier attempts may have changed."""
+        self._unfinished: list[tuple[Replicated, str, tuple[Any, ...], dict[str, Any]]] = []
+        """The calls through `on` since the last moment at which none was under way."""
 
     def on(self, target: T) -> T:
         """Return an object as this transaction sees it, with the transaction's own writes.
@@ -122,16 +129,35 @@ class Transaction:
             return
         signature = next(iter(target._schema().commands[command].values()))
         subject = _subject(signature, args, kwargs)
-        for (name, scope, _), key in self._reads.items() if self._is_in_log(target) else ():
-            if name == target._name and may_change(target, command, subject, scope, key):
-                raise ReentrantCallError(
-                    f"{signature.what} was not sent: a transaction's function calls it for {name!r}, outside of that "
-                    f"transaction, and it changes what the transaction has read. Write t.on(...).{command}(...), and "
-                    "pass `t` to helpers instead of calling transact again"
-                )
-        self._direct_writes += 1
+        write = target, command, subject
+        is_own = self._is_in_log(target) and self._changed_by(write, [*self._reads.items(), *self._reads_under_way()])
+        if is_own or self._changed_by(write, self._spoiled):
+            raise ReentrantCallError(
+                f"{signature.what} was not sent: a transaction's function calls it for {target._name!r}, outside of "
+                f"that transaction, and it changes what the transaction has read. Write t.on(...).{command}(...), and "
+                "pass `t` to helpers instead of calling transact again"
+            )
+        self._direct_writes.append(write)
         if self._is_in_log(target):  # what was fetched in advance would lack this write
             self._expected, self._fetched = [], {}
+
+    def _changed_by(self, write: _Write, reads: Iterable[tuple[Read, Any]]) -> list[tuple[Read, Any]]:
+        return [(read, key) for read, key in reads if read[0] == write[0]._name and may_change(*write, read[1], key)]
+
+    def _reads_under_way(self) -> Iterator[tuple[Read, Any]]:
+        for target, method, args, kwargs in self._unfinished if self._calls else ():
+            schema = target._schema()
+            signature = schema.queries.get(method) or next(iter(schema.commands[method].values()))
+            if signature.hint is not type(None):
+                yield (target._name, scope_of(target, method), None), _subject(signature, args, kwargs)
+
+    def _follow(self, earlier: Transaction) -> None:
+        """Do not repeat a write that may have caused the conflict: one through another client, or beside a read."""
+        in_group = [
+            it for it in earlier._direct_writes if (log := it[0]._home.log) and log.id.group == self._log.id.group
+        ]
+        spoiled = [read for write in in_group for read in self._changed_by(write, earlier._reads.items())]
+        self._spoiled = earlier._spoiled + spoiled
 
     async def _call(
         self, target: Replicated, method: str, wants_result: bool, args: tuple[Any, ...], kwargs: dict[str, Any]
@@ -304,6 +330,9 @@ def _make_view_class(kind: Any) -> type:
     def method(name: str) -> Callable[..., Any]:
         def call(view: _View, /, *args: Any, **kwargs: Any) -> Coroutine[Any, Any, Any]:
             transaction, target = view._bound_to
+            if not transaction._calls:
+                transaction._unfinished.clear()
+            transaction._unfinished.append((target, name, args, kwargs))
             transaction._calls += 1
             return transaction._call(target, name, True, args, kwargs)
 

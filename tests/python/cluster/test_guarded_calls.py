@@ -157,6 +157,22 @@ async def test_a_command_whose_entry_comes_in_a_snapshot_gets_its_outcome(monkey
             await using(it.own.steps, key="k").set(5, 1)
 
 
+async def test_lambdas_and_inherited_methods_are_different_functions() -> None:
+    class Pay:
+        async def run(self, t: aioraft.Transaction) -> str:
+            return await pay(t, it.own)
+
+    class Refund(Pay):
+        pass
+
+    async with shops() as it:
+        pairs: Any = {"a": (Pay().run, Refund().run), "b": (lambda t: pay(t, it.own), lambda t: refund(t, it.own))}
+        for key, (first, other) in pairs.items():
+            assert await it.own.calls.transact(first, key=key) == await it.own.calls.transact(first, key=key)
+            with pytest.raises(aioraft.KeyReusedError):
+                await it.own.calls.transact(other, key=key)
+
+
 async def test_expired_keys_leave_an_idle_cluster() -> None:
     async with shops(config=dataclasses.replace(TEST_CONFIG, key_lifetime=1)) as it:
         node: Any = it.own.calls

@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import asyncio
 import contextlib
+import contextvars
 import dataclasses
 import random
 from collections.abc import Awaitable, Callable
@@ -142,7 +143,7 @@ async def test_the_function_never_sees_a_mixed_state_and_ends_although_all_its_k
             with contextlib.suppress(Exception):
                 seen.add(await t.on(it.own.stock).get(key))
             views.append(len(seen))
-            await it.other.stock.update(dict.fromkeys(keys, len(views)))
+            await contextvars.Context().run(lambda: it.other.stock.update(dict.fromkeys(keys, len(views))))
 
     async with shops(place) as it:
         keys, views = [str(number) for number in range(4)], list[int]()
@@ -285,7 +286,7 @@ async def test_x4_a_slow_transaction_commits_among_quick_ones_of_another_process
 async def test_a_transaction_that_always_conflicts_ends_at_its_deadline() -> None:
     async def spoil(t: Transaction) -> None:
         await increment(t, it.own)
-        await it.other.stock.put("hot", 0)
+        await contextvars.Context().run(lambda: it.other.stock.put("hot", 0))  # as another task would
 
     async with shops() as it:
         with pytest.raises(TimeoutError):

@@ -48,6 +48,23 @@ async def test_x6_only_a_write_that_would_conflict_is_refused(place):
                     await transact(slip, target, read, harmless, is_nested)
 
 
+@pytest.mark.parametrize("is_gathered", [False, True])
+async def test_x6_a_write_beside_a_read_or_through_another_node_is_not_repeated(is_gathered):
+    async def slip(t):
+        reading = asyncio.ensure_future(t.on(it.own.hits).value())
+        try:
+            is_gathered or await reading
+            await (it.own if is_gathered else it.other).hits.add()
+        finally:
+            await reading
+        await t.on(it.own.stock).put("a", 1)
+
+    async with shops() as it:
+        with pytest.raises(aioraft.ReentrantCallError, match=r"t\.on"):
+            await it.own.calls.transact(slip)
+        assert await it.own.hits.value() == (0 if is_gathered else 1)
+
+
 async def test_an_error_does_not_deny_direct_writes():
     async def fail(t):
         await it.own.hits.add()
