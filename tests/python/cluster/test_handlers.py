@@ -23,7 +23,7 @@ from aioraft.testing import TEST_CONFIG, Cluster
 from processes import DEADLINE_S
 from waiting import until
 
-pytestmark = [pytest.mark.asyncio, pytest.mark.virtual]
+pytestmark = pytest.mark.asyncio
 
 tenant = contextvars.ContextVar("tenant", default="none")
 

@@ -30,7 +30,8 @@ def test_a_rolling_restart_delays_no_call_by_an_election_timeout():
             leader.start()
         await world.settle()
 
-    assert (world := World(1, main=main)).play(script).leaders >= 4
+    world = World(1, main=main)
+    assert world.play(script).leaders >= 4
     assert max(durations) < aioraft.Config().election_timeout / 2
 
 
