@@ -53,6 +53,7 @@ _STATUS_BY_ERROR_KIND = {
     "closed": ExitStatus.REFUSED,
     "unsupported": ExitStatus.REFUSED,
     "forming": ExitStatus.REFUSED,
+    "retired": ExitStatus.REFUSED,
 }
 
 

@@ -26,7 +26,7 @@ from ._command import CommandError, ExitStatus, Subcommand, require_modules
 from ._connect import add_cluster_arguments, add_group_argument, client_addresses, exit_status_of, tls_from_arguments
 from ._content import Record, from_json, records, to_hashable
 from ._files import LineError, progress
-from ._import_types import Choices, check_types, convert_lines
+from ._import_types import Choices, TypedLine, check_types, convert_lines
 from ._kinds import KINDS, Call, is_whole, ready_made_class
 from ._output import printable
 from ._parser import seconds
@@ -64,7 +64,7 @@ def _import_arguments(parser: argparse.ArgumentParser) -> None:
     add_group_argument(parser)
 
 
-class _Line:
+class _Line(TypedLine):
     """A line of the imported file. The constructor makes all checks that do not need the cluster."""
 
     def __init__(self, number: int, record: Record) -> None:

@@ -4,7 +4,7 @@ from __future__ import annotations
 
 import dataclasses
 from collections.abc import Sequence
-from typing import Any, Protocol, cast
+from typing import Any, cast
 
 from aioraft._errors import ConfigError
 
@@ -12,7 +12,7 @@ from ._content import Record
 from ._files import LineError
 from ._kinds import KINDS
 
-__all__ = ["Choices", "check_types", "convert_lines", "exported_types"]
+__all__ = ["Choices", "TypedLine", "check_types", "convert_lines", "exported_types"]
 
 
 def exported_types(kind: str, described: bytes | None) -> Record | None:
@@ -47,13 +47,15 @@ class Choices:
     drops_fields: bool
 
 
-class Line(Protocol):
+class TypedLine:
+    """A line of the file, as far as its types matter."""
+
     number: int
     types: Record | None
     decoded: Record
 
 
-async def convert_lines(target: Any, kind: str, lines: Sequence[Line], choices: Choices) -> None:
+async def convert_lines(target: Any, kind: str, lines: Sequence[TypedLine], choices: Choices) -> None:
     """Give lines with the same `types` their values in the nodes' present form. Raises `LineError`."""
     from aioraft._codec._conversion import builtin
     from aioraft._codec._values import encoder

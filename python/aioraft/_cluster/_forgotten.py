@@ -25,7 +25,7 @@ async def is_retired(seed: AdminClient, name: str, node_id: int, founder: int) -
     try:
         await seed.join(name, founder, "", {"former_id": str(node_id)}, _ASK_TIMEOUT_S)
     except AdminError as error:
-        return error.kind == "refused" and says_id_retired(error)
+        return error.kind == "retired" or (error.kind == "refused" and says_id_retired(error))
     finally:
         seed.give_up()
     return False

@@ -37,7 +37,7 @@ def says_no_transactions(error: ConfigError) -> bool:
 
 
 def says_id_retired(refusal: RaftError) -> bool:
-    """`WAS_REMOVED` in src/core/node/admin/members.rs."""
+    """Whether a release without the kind "retired" means that."""
     return "this id is retired" in str(refusal)
 
 

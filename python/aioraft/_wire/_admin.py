@@ -19,6 +19,7 @@ Kind: TypeAlias = Literal[
     "closed",
     "unsupported",
     "forming",
+    "retired",
 ]
 """Why the request failed.
 
@@ -27,6 +28,7 @@ Kind: TypeAlias = Literal[
 - The node has answered. It does not know whether it carried out the request ("unknown"), has refused it ("refused"), is
   not the leader ("not-leader"), reached the deadline ("timed-out") or was closed ("closed") before it was done, does
   not know this kind of request ("unsupported"), or has no formed cluster yet ("forming").
+- The cluster has removed the id that a node has asked about: "retired".
 """
 
 

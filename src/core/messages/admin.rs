@@ -419,6 +419,9 @@ pub struct Problem {
     /// The address at which the answering node reaches `leader`.
     #[prost(string, tag = "4")]
     pub leader_address: String,
+    /// Whether the id that a request to join has asked about was removed. Older releases know no such kind.
+    #[prost(bool, tag = "5")]
+    pub is_retired: bool,
 }
 
 impl Problem {
@@ -714,7 +717,7 @@ mod tests {
         prop_oneof![
             Just(None),
             (any::<i32>(), ".{0,20}", any::<u64>(), ".{0,20}").prop_map(|(kind, reason, leader, leader_address)| {
-                Some(Answer::Problem(Problem { kind, reason, leader, leader_address }))
+                Some(Answer::Problem(Problem { kind, reason, leader, leader_address, is_retired: kind % 2 == 0 }))
             }),
             (any::<[u64; 4]>(), ".{0,20}", peers).prop_map(|([id, term, leader, commit], cluster, peers)| {
                 let status = Status { id, term, leader, commit, cluster, peers, ..Status::default() };

@@ -420,6 +420,7 @@ fn to_exception(error: CallError) -> PyErr {
         CallError::Problem(problem) => {
             let kind = match problem.kind() {
                 ProblemKind::Unknown => "unknown",
+                ProblemKind::Refused if problem.is_retired => "retired",
                 ProblemKind::Refused => "refused",
                 ProblemKind::NotLeader => "not-leader",
                 ProblemKind::TimedOut => "timed-out",

@@ -17,7 +17,7 @@ use crate::node::{Node, Replica, Routes};
 /// A request to join with this key and no address only asks whether that id was removed. Its identity is a founder's,
 /// which tells clusters of one name apart. It needs no majority and no operator's rights, and older releases refuse it.
 const FORMER_ID_KEY: &str = "former_id";
-/// The answer if so. `python/aioraft/_cluster/_forgotten.py` looks for these words.
+/// The answer if so. Older releases look for these words.
 const WAS_REMOVED: &str = "this id is retired";
 /// A request to join with this key and no address only says that the member of this id, whose address is the request's
 /// name, has a cluster (rule M5).
@@ -81,7 +81,9 @@ impl Node {
             let is_of_this_cluster =
                 members.record.stage.identities().into_iter().flatten().any(|(_, it)| *it == identity);
             let is_removed = id.parse().is_ok_and(|id| self.replica.engine.membership().retired.contains(id));
-            return Err(refused(if is_of_this_cluster && is_removed { WAS_REMOVED } else { "this id is not retired" }));
+            let is_retired = is_of_this_cluster && is_removed;
+            let reason = if is_retired { WAS_REMOVED } else { "this id is not retired" };
+            return Err(Problem { is_retired, ..refused(reason) });
         }
         if identity == 0 || join.name.is_empty() || join.address.is_empty() {
             let reason = "a joining node must send its name, its address and the identity of its data directory";
