@@ -4,4 +4,5 @@
 values for it, `_validation` checks arguments, `_mirrors` and `_composite` decode, and `_records` makes the instances.
 `_scalars` and `_offsets` have single types, and `_weights` the memory of models. When types change, `_conversion`
 refuses the values or runs their `_migrations`. `_losses` says what another build cannot hold, by its `_traits`.
+`_derived` updates the fields that a hook computes, if `_determinism` accepts the hook.
 """

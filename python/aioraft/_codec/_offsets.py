@@ -16,7 +16,7 @@ from .._core import Rows
 from .._runtime._frozen import thawed, unfrozen
 from ._hints import msgspec
 
-__all__ = ["ZONED", "UtcDigest", "UtcListDigest", "Zoned", "in_utc", "keep_offset", "row_number"]
+__all__ = ["ZONED", "UtcDigest", "UtcListDigest", "Zoned", "encode_in_utc", "in_utc", "keep_offset", "row_number"]
 
 _HEADER: Final = b"\xda\x00"
 """Comes before the length of the text. msgspec writes a shorter header, so no `str` is taken for a time."""
@@ -49,6 +49,16 @@ def keep_offset(value: Any) -> Any:
 def in_utc(data: bytes) -> bytes:
     """Return an encoded value with timestamps for its times. Only compare the result: `bytes` in it may be damaged."""
     return ZONED.sub(_timestamp, data) if _HEADER in data else data
+
+
+def encode_in_utc(value: object) -> bytes:
+    """Encode builtin types, with a timestamp for each `Zoned`."""
+
+    def lower(time: Zoned) -> Any:
+        return msgspec().Raw(in_utc(bytes(time.lowered())))
+
+    data: bytes = msgspec().msgpack.encode(value, enc_hook=lower)
+    return data
 
 
 def _timestamp(found: re.Match[bytes]) -> bytes:

@@ -16,7 +16,7 @@ from ._hints import hook_of, msgspec, setter_of
 from ._scalars import without_enum
 from ._shapes import Shape
 
-__all__ = ["Codec", "Make", "bare_maker", "maker", "model_setters"]
+__all__ = ["Codec", "Make", "attempt", "bare_maker", "maker", "model_setters"]
 
 Make: TypeAlias = Callable[[dict[str, Any], Collection[str], dict[str, Any] | None], Any]
 """Takes all fields by their names, the names of those that were not set, and the extra keys of a model."""
@@ -37,16 +37,16 @@ def maker(shape: Shape, mutable: Mapping[str, Codec], any_value: Codec) -> Make:
         # The hook gets the values themselves, and no copies: an attribute may refer to them.
         before = {name: write(stored[name]) for name, (write, _) in mutable.items() if _is_set(stored.get(name))}
         extra_before = None if extra is None else write_any(extra)
-        _attempt(hook, record)
+        attempt(hook, record)
         for name, data in before.items():
             write, read = mutable[name]
-            if _attempt(write, stored[name]) != data:
+            if attempt(write, stored[name]) != data:
                 stored[name] = read(data)
         if is_model:
             set_fields, set_names, set_extra, _ = model_setters()
             if extra_before is not None:
                 set_extra(record, extra := read_any(extra_before))
-            set_fields(record, stored)
+            set_fields(record, {**stored, **record.__dict__, **stored})  # the fields come first
             set_names(record, {*stored, *(extra or ())}.difference(unset))
         else:
             for name, value in stored.items():
@@ -62,7 +62,8 @@ def _is_set(value: object) -> bool:
     return value is not None and value is not msgspec().UNSET
 
 
-def _attempt(function: Callable[[Any], Any], value: object) -> Any:
+def attempt(function: Callable[[Any], Any], value: object) -> Any:
+    """Return None if the function raises: no hook rejects a stored value."""
     try:
         return function(value)
     except (MemoryError, RecursionError):  # they say nothing about the value

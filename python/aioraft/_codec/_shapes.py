@@ -262,20 +262,23 @@ class _Reader:
 
     def _read_alias(self, alias: Any, hint: Any, name: str) -> Shape:
         shape = self.read(hint)
+        marks = [type(it).__module__.partition(".")[0] for it in getattr(alias, "__metadata__", ())]
+        is_marked = "pydantic" in sys.modules and not {"pydantic", "annotated_types"}.isdisjoint(marks)
+        if is_marked and not all(it.style or it.kind == "None" for it in shape.members):
+            shape.validated_as = alias
         if shape.style is None and shape.kind != "union":  # the shape of a record is shared
             shape.hint = shape.hint if shape.parts or shape.is_foreign or shape.name else alias  # keeps `msgspec.Meta`
-            marks = [type(it).__module__.partition(".")[0] for it in getattr(alias, "__metadata__", ())]
-            if "pydantic" in sys.modules and not {"pydantic", "annotated_types"}.isdisjoint(marks):
-                shape.validated_as = alias
             if migrations := migrations_of(alias):
                 shape.name, shape.version, shape.migrations = name, max(migrations), migrations
         return shape
 
     def _read_union(self, hint: Any) -> Shape:
-        declared = [member for member in typing.get_args(hint) if member is not msgspec().UnsetType]
-        members = dict.fromkeys(member for it in declared for member in self.read(it).members)
+        declared = [self.read(member) for member in typing.get_args(hint) if member is not msgspec().UnsetType]
+        members = dict.fromkeys(member for it in declared for member in it.members)
         ordered = sorted(members, key=lambda member: (member.kind, member.name, _label(member)))
         union = Shape("union", parts={str(place): member for place, member in enumerate(ordered)}, hint=hint)
+        if any(it.kind == "union" and it.validated_as is not None for it in declared):
+            union.validated_as = hint
         for builtin in (str, int, bytes):
             alike = {place: _label(it) for place, it in union.parts.items() if builtin in _encodings(it)}
             if len(set(alike.values())) > 1:

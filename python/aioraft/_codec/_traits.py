@@ -9,7 +9,7 @@ from collections.abc import Mapping
 from typing import Any, Final
 
 from ._hints import Field, constant, msgspec
-from ._shapes import Shape, Traits
+from ._shapes import Shape, Traits, shape_of
 from ._values import writer
 
 __all__ = ["add_traits", "traits_in"]
@@ -41,6 +41,8 @@ def _traits_of(shape: Shape) -> Traits:
 
 
 def _encode(hint: Any, default: object) -> bytes | None:
+    if shape_of(hint).has_secrets and default:  # not even a digest, from which a password could be guessed
+        return None
     try:
         return writer(hint)(default)
     except (TypeError, ValueError, OverflowError):  # such as `msgspec.UNSET`

@@ -9,8 +9,8 @@ import enum
 import functools
 import importlib
 import inspect
-from collections.abc import Callable
-from typing import Any, Final
+from collections.abc import Callable, Sequence
+from typing import Any, Final, Literal, TypeAlias, TypeVar
 
 from ._composite import Reading, at_step, placed
 from ._hints import field_names, hook_of, style_of
@@ -18,34 +18,67 @@ from ._lowering import Lower, Lowering, classes_of, encoder, unchanged
 from ._records import bare_maker
 from ._shapes import TAG, UNSET_KEY, VALUE_KEY, Shape, is_labelled
 
-__all__ = ["Validation"]
+__all__ = ["Role", "Validation", "looks_up", "roles_of"]
+
+F = TypeVar("F", bound=Callable[..., Any])
+
+Role: TypeAlias = Literal["expected", "key"]
+"""An argument that only names a stored value, which may not be valid any more. An expected value is taken as it is. A
+key is normalized by its validators, as when it was stored, unless they refuse it."""
 
 _RESERVED_KEYS: Final = frozenset({TAG, UNSET_KEY})
+
+
+def looks_up(key: str = "", *, expected: str = "") -> Callable[[F], F]:
+    """Name the arguments of a method that have a `Role`, below its `@command` or `@query`."""
+
+    def mark(function: F) -> F:
+        function.__dict__["_roles"] = {key: "key", expected: "expected"}
+        return function
+
+    return mark
+
+
+def roles_of(function: Callable[..., Any]) -> dict[str, Role]:
+    return getattr(function, "_roles", {})
 
 
 class Validation(Lowering):
     """Its functions raise ValueError with the place of the fault, or whatever the application's validators raise."""
 
-    def __init__(self, root: Shape) -> None:
+    def __init__(self, root: Shape, roles: Sequence[Role | None]) -> None:
+        """`roles` are those of the parts of `root`, if that is a tuple of arguments."""
         super().__init__(keeps_unset=True)
-        records = [shape for shape in root.walk() if shape.style is not None]
-        self._in_records = {part for record in records for part in record.walk()}
+        self._roles = {part: role for it, role in zip(root.parts.values(), roles, strict=False) for part in it.walk()}
+        self._covered = {part for record in root.walk() if record.style is not None for part in record.walk()}
+        """The types that are validated as a part of another one."""
 
     def of(self, shape: Shape) -> Lower:
         if shape.kind == "enum":
             return functools.partial(_check_enum, shape)
-        lower = super().of(shape)
         if not self._has_validator(shape):
-            return lower
+            return super().of(shape)
         try:
             validate = _validator(shape.validated_as)
         except importlib.import_module("pydantic").PydanticUserError:  # it contains a class that pydantic does not know
-            return lower
-        instances = () if shape.scalar is None else shape.scalar.classes
-        return lambda value: lower(value if isinstance(value, instances) else validate(value))
+            return super().of(shape)
+        self._covered |= {*shape.walk()} - {shape}
+        lower, is_key = super().of(shape), self._roles.get(shape) == "key"
+        instances = tuple(cls for it in shape.members if it.scalar or it.style for cls in classes_of(it))
+
+        def validate_and_lower(value: Any) -> Any:
+            try:
+                value = value if isinstance(value, instances) else validate(value)
+            except ValueError:
+                if not is_key:
+                    raise
+            return lower(value)
+
+        return validate_and_lower
 
     def _has_validator(self, shape: Shape) -> bool:
-        return shape.validated_as is not None and shape not in self._in_records
+        is_as_read = self._roles.get(shape) == "expected" and shape.scalar is None  # text for a URL was not read
+        return shape.validated_as is not None and shape not in self._covered and not is_as_read
 
     def _has_work(self, shape: Shape) -> bool:
         return bool(shape.style) or shape.kind == "enum" or self._has_validator(shape) or super()._has_work(shape)
@@ -64,8 +97,10 @@ class Validation(Lowering):
 
     def _record(self, shape: Shape, *, as_builtin: bool) -> Lower:
         lower, cls, admit = super()._record(shape, as_builtin=as_builtin), shape.cls, self._admission(shape)
-        if shape.style in ("model", "typed dict"):  # the first asks `_admission` itself, and the second has no class
+        if shape.style == "model":  # it asks `_admission` itself
             return lower
+        if shape.style == "typed dict":  # `admit` refuses every other record
+            return lambda value: lower(value if style_of(value.__class__) is None else admit(value))
         return lambda value: lower(value if type(value) is cls else admit(value))
 
     def _admission(self, record: Shape) -> Callable[[Any], Any]:

@@ -8,20 +8,21 @@ stop every node, and would stop it again whenever it restarts and replays its lo
 
 from __future__ import annotations
 
+import dataclasses
 import enum
 import functools
 import importlib
 import types
-from collections.abc import Callable, Iterable, Iterator
+from collections.abc import Callable, Iterable, Iterator, Sequence
 from typing import TYPE_CHECKING, Any, Final, Union, cast, get_args, get_origin
 
 from .._errors import ConfigError
 from ._composite import Reading, native_decoder
-from ._hints import is_model, msgspec
+from ._hints import hints_of, is_model, msgspec
 from ._lowering import Lower, LoweredKey, Lowering, encoder, lower_untyped, unchanged
 from ._mirrors import mirrored_decoder
 from ._shapes import Shape, form, shape_of
-from ._validation import Validation
+from ._validation import Role, Validation
 
 __all__ = [
     "ARGUMENT_LEVELS_MAX",
@@ -76,6 +77,8 @@ def check_encodable(hint: Any, what: str, *, sets: bool = False) -> None:
     try:
         _check_supported(hint, what)
     except ConfigError:
+        for record in root.walk():
+            _check_no_init_var(record)
         fields = [(it, field) for it in root.walk() for field in it.fields]
         # The smallest type that fails is the cause.
         for record, field in sorted(fields, key=lambda it: len([*it[0].parts[it[1].key].walk()])):
@@ -85,6 +88,14 @@ def check_encodable(hint: Any, what: str, *, sets: bool = False) -> None:
         raise ConfigError(
             f"{what} holds a set, whose order differs between nodes: use dict[..., None], a list, or a Table"
         )
+
+
+def _check_no_init_var(shape: Shape) -> None:
+    for name, hint in hints_of(shape.cls, shape.name).items() if shape.style == "dataclass" else ():
+        if dataclasses.InitVar in (hint, hint.__class__):
+            raise ConfigError(
+                f"{shape}.{name} is an InitVar, which is not stored: make it a field, or an argument of a classmethod"
+            ) from None
 
 
 def _has_bare_set(shape: Shape) -> bool:
@@ -162,10 +173,10 @@ def writer(hint: Any, levels_max: int = _LEVELS_MAX, *, keeps_unset: bool = Fals
     return _writer(hint, Lowering(keeps_unset=keeps_unset).of(shape_of(hint)), levels_max)
 
 
-def argument_writer(hint: Any) -> Callable[[object], bytes]:
+def argument_writer(hint: Any, roles: Sequence[Role | None] = ()) -> Callable[[object], bytes]:
     """As `writer`, for what the application passes to a call: see `_validation`."""
     shape = shape_of(hint)
-    return _writer(hint, Validation(shape).of(shape), ARGUMENT_LEVELS_MAX)
+    return _writer(hint, Validation(shape, roles).of(shape), ARGUMENT_LEVELS_MAX)
 
 
 def _has_fixed_depth(root: Shape) -> bool:

@@ -22,7 +22,18 @@ from .._memory import Budget
 from .._runtime._pacing import Deadline
 from .._wire._entries import APPLICATION, Data
 from .._wire._moved import CopyMovedError
-from .._wire._transactions import RECEIPTS, Ask, Commit, Guarded, Read, Reading, Receipt, decoder_of
+from .._wire._transactions import (
+    RECEIPTS,
+    Ask,
+    Commit,
+    Guarded,
+    Read,
+    Reading,
+    Receipt,
+    decoder_of,
+    steps_of,
+    with_steps,
+)
 from ._claims import Claims, Leftovers, LockCounts
 from ._fences import LogId
 
@@ -78,6 +89,11 @@ class Compound:
     content: Commit | Guarded
     methods: list[Version]
     """That of each step."""
+
+    def as_sent(self) -> Commit | Guarded:
+        """See `Method.as_sent`."""
+        steps = zip(self.methods, steps_of(self.content), strict=True)
+        return with_steps(self.content, [method.as_sent(step) for method, step in steps])
 
 
 Request: TypeAlias = Call | Plain | Compound

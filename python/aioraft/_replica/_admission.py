@@ -103,6 +103,8 @@ class Admission:
             method = self._method(step)
             check_generation(method.target, method.generation)
             _, arguments = decode(step)
+            if is_unchecked and method.as_sent(step) != step:
+                return "it has a time whose offset a member would drop"
             if is_unchecked and has_unknown_fields(method, step[len(method.head) :], arguments):
                 return "it has a field that this node does not know"
         self._agreement.gate.budget.promise([data], [verdict])

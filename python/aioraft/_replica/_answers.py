@@ -129,6 +129,8 @@ class Answers:
         check, start = method.signature.check, len(head)
         try:
             for data in commands:
+                if method.as_sent(data) != data:
+                    return False
                 # Only the client knows whether an unknown field has its default: it asks for the "builds".
                 if has_unknown_fields(method, data[start:], check(data[start:])) or agreement.loss(method, data):
                     return False

@@ -128,6 +128,11 @@ class LoggedTypes:
         running = {it: [node for node in nodes if node in members] for it, nodes in builds.items()}
         return {it: nodes for it, nodes in running.items() if nodes and can_follow(next(iter(builds)), it)}
 
+    def of_former_release(self, name: str) -> list[int]:
+        """Return the nodes that run an object with a former release of aioraft."""
+        builds = self._builds.get(name, {}).items()
+        return [node for it, nodes in builds if not stored_types(it).has_all_arguments for node in nodes]
+
     def takes_other_values(self, method: Method, members: Container[int]) -> bool:
         """Whether each call of `method` needs a look at its `loss`."""
         schema = method.target._schema()

@@ -302,6 +302,8 @@ class Objects(StateMachine[Any]):
 
     def _update_decoders(self) -> None:
         for head, method in self._methods.by_head.items():
+            if method.may_use_offsets:
+                method.drops_offsets = bool(self._known_commands.types.of_former_release(method.target._name))
             call, _, *rest = self._dispatch_info[head]
             self._dispatch_info[head] = call, self._known_commands.types.decoder(method, self.copies.node), *rest
 

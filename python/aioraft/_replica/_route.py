@@ -59,6 +59,8 @@ class LocalRoute(Route):
             if method is None or budget is None:
                 return None
             data, size_bytes = method.head + method.signature.encode(args, kwargs), method.short_growth_bytes
+            if method.drops_offsets:
+                data = method.as_sent(data)
             # The usual case of `Gate.check`, inlined.
             if len(data) <= method.short_bytes and budget.taken_bytes + size_bytes <= budget.allowance_bytes:
                 return data, OBJECT, None, False, None, size_bytes, method
@@ -68,7 +70,7 @@ class LocalRoute(Route):
             return request.prepare()
         verdict = self._answers.admission.check_own(request.content)
         return (
-            entry_of(request.content),
+            entry_of(request.as_sent()),
             OBJECT,
             None,
             False,
@@ -79,7 +81,7 @@ class LocalRoute(Route):
 
     async def negotiate(self, request: Call | Compound, declined: Outgoing | None, deadline: Deadline) -> Outgoing:
         method, data = await self._agreement.negotiate_version(*cast(Call, request), deadline.seconds())
-        return data, OBJECT, None, False, None, None, method
+        return method.as_sent(data), OBJECT, None, False, None, None, method
 
     async def reserve(self, request: Request, data: bytes, version: Method, deadline: Deadline) -> int:
         if isinstance(request, tuple):

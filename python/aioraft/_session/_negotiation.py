@@ -9,6 +9,7 @@ from collections.abc import Iterable
 from typing import Final
 
 from .._codec._conversion import builtin
+from .._codec._offsets import ZONED
 from .._core import Core
 from .._errors import ConfigError, FatalError, NodeClosedError, NotCommittedError, Outcome, ReadTimeoutError
 from .._former.errors import from_node
@@ -18,7 +19,7 @@ from .._wire._questions import AdmitCall, AdmitEntries, Admitted, ListBuilds, Tr
 from .._wire._transactions import decoder_of
 from ..objects._builds import describe_unknown_version, why_not_held
 from ..objects._methods import Method
-from ..objects._stored_types import Described
+from ..objects._stored_types import Described, stored_types
 from ._asking import QUESTION_BYTES_MAX, AdmissionBatcher, Poll
 
 __all__ = ["Negotiation"]
@@ -26,20 +27,34 @@ __all__ = ["Negotiation"]
 _TURNS: Final = 8
 """How many commands keep asking a node that has no memory for them yet. Each question repeats the arguments."""
 
+_CHECKED_S: Final = 1.0
+"""Short, because the host may restart with a former release."""
+
 
 class Negotiation:
     def __init__(self, core: Core) -> None:
         self._core = core
         self._admission, self._trial = AdmissionBatcher(core, AdmitEntries), AdmissionBatcher(core, TryEntries)
         self._turns = asyncio.Semaphore(_TURNS)
+        self._time = asyncio.get_running_loop().time
+        self._checked_until = 0.0
+        """Until then, the host counts as one that declines the offsets which a member would drop."""
+
+    def doubts_offsets(self, method: Method, data: bytes) -> bool:
+        """Whether a call needs `wait_until_held` first, because a host of a former release would take it as it is."""
+        return method.may_use_offsets and self._time() >= self._checked_until and bool(ZONED.search(data))
 
     async def choose(self, calls: dict[Method, bytes], deadline: Deadline, *, is_trial: bool) -> Method:
-        """Return the version that the host admits. `calls` maps each to its encoded arguments, newest first."""
+        """Return the version that the host admits. `calls` maps each to its encoded arguments, newest first.
+        These are replaced by what must be sent: see `Method.as_sent`.
+        """
         newest, batcher = next(iter(calls)), self._trial if is_trial else self._admission
         try:
-            if await batcher.admits(newest.head + calls[newest], deadline.seconds()):
+            data = newest.head + calls[newest]
+            if not self.doubts_offsets(newest, data) and await batcher.admits(data, deadline.seconds()):
                 return newest
             await self.wait_until_held(calls.items(), deadline)
+            calls |= {it: it.as_sent(it.head + arguments)[len(it.head) :] for it, arguments in calls.items()}
             return await self._wait_for_admission(calls, deadline)
         except ReadTimeoutError as error:
             raise not_sent_error(newest.signature.what, str(error)) from error
@@ -55,13 +70,17 @@ class Negotiation:
                 try:
                     _, answer = await poll.next(encode_question(ListBuilds(method.head)), deadline)
                 except ConfigError:  # the node runs a former release
-                    return
+                    method.drops_offsets, known[method] = method.may_use_offsets, []
+                    break
                 except TimeoutError as error:
                     raise not_sent_error(what, reason or str(error)) from error
                 except (FatalError, NodeClosedError) as error:  # the command has not been proposed yet
                     error.outcome = Outcome.NOT_COMMITTED
                     raise
                 known[method] = builtin(answer)
+                has_former = any(not stored_types(it).has_all_arguments for it, _ in known[method])
+                method.drops_offsets = method.may_use_offsets and has_former
+                self._checked_until = 0.0 if has_former else self._time() + _CHECKED_S
 
     async def _wait_for_admission(
         self, calls: dict[Method, bytes], deadline: Deadline, *, has_turn: bool = False

@@ -104,11 +104,15 @@ class RemoteRoute(Route):
             arguments = method.signature.encode(args, kwargs)
             if len(arguments) > self.config.max_entry_bytes:
                 self._check_size(self._in_all_versions((method.target, name, args, kwargs), arguments))
+            if method.may_use_offsets and self._negotiation.doubts_offsets(method, arguments):
+                return None
             return method.head + arguments, OBJECT, None, True, None, 0, method
         if isinstance(request, Plain):
             return request.prepare()
         content = request.content
         if isinstance(content, Guarded) and content.fingerprint is not None and self._lifetime.of_node_s is None:
+            return None
+        if any(map(self._negotiation.doubts_offsets, request.methods, steps_of(content))):
             return None
         return entry_of(content), OBJECT, None, True, NO_FENCE, 0, None
 
@@ -170,7 +174,7 @@ class RemoteRoute(Route):
         self._agreed.clear()
         arguments = [split_header(step)[1] for step in steps_of(record.content)]
         await self._negotiation.wait_until_held(zip(record.methods, arguments, strict=True), deadline)
-        question, pause_s = AdmitRecord(entry_of(record.content)), 0.0
+        question, pause_s = AdmitRecord(entry_of(record.as_sent())), 0.0
         try:
             while (reason := await self.ask(question, str | None, deadline.seconds(), stale=False)) is not None:
                 pause_s = await pause_for_admission(record.what, reason, pause_s, deadline)

@@ -139,6 +139,10 @@ def steps_of(record: Commit | Guarded) -> list[bytes]:
     return record.steps if isinstance(record, Commit) else [record.step]
 
 
+def with_steps(record: Commit | Guarded, steps: list[bytes]) -> Commit | Guarded:
+    return record._replace(steps=steps) if isinstance(record, Commit) else record._replace(step=steps[0])
+
+
 def fingerprint_error(who: str) -> NotCommittedError:
     return NotCommittedError(
         f"a command with a fingerprint needs a newer aioraft than {who} runs: upgrade every member"

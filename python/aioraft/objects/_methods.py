@@ -5,6 +5,9 @@ from __future__ import annotations
 from collections.abc import Mapping
 from typing import TYPE_CHECKING, Any
 
+from .._codec._conversion import builtin
+from .._codec._offsets import ZONED, encode_in_utc
+from .._codec._shapes import shape_of
 from .._wire._headers import command_header
 from .._wire._notes import Versions
 from ._growth import SHORT_BYTES, growth_of
@@ -24,10 +27,12 @@ class Method:
     __slots__ = (
         "command",
         "declared_version",
+        "drops_offsets",
         "generation",
         "growth",
         "head",
         "is_former",
+        "may_use_offsets",
         "short_bytes",
         "short_growth_bytes",
         "signature",
@@ -53,6 +58,11 @@ class Method:
         self.is_former = is_former
         """Whether the arguments in its entries need migrations."""
         self.signature = signature
+        is_own = not type(target).__module__.startswith("aioraft.")
+        self.may_use_offsets = is_own and shape_of(signature.arguments).has_datetimes
+        """The application's commands can compute with the offset of a stored time. Ready-made ones only keep it."""
+        self.drops_offsets = False
+        """Set while a member runs a former release. That stores times in UTC, so the copies would differ."""
         self.head = command_header(target._name, command, self.version)
         self.growth = growth = growth_of(signature.function, signature.surplus)
         self.short_bytes = SHORT_BYTES if growth.has_fixed_rows else 0
@@ -63,6 +73,12 @@ class Method:
     def key(self) -> str:
         """Its name in `ObjectTypes.arguments`."""
         return f"{self.command}/{self.declared_version}"
+
+    def as_sent(self, data: bytes) -> bytes:
+        """Return an encoded call, with its times in UTC if the method `drops_offsets`."""
+        if not (self.drops_offsets and ZONED.search(data)):
+            return data
+        return self.head + encode_in_utc(builtin(data[len(self.head) :]))
 
     def encode(self, args: tuple[Any, ...], kwargs: dict[str, Any]) -> bytes:
         """Encode a call as the data of a log entry. Raises TypeError if the command does not take these arguments."""

@@ -11,6 +11,7 @@ from typing import Any, Generic, Self, TypeVar, Unpack, cast
 
 from .._codec._offsets import in_utc
 from .._codec._shapes import shape_of
+from .._codec._validation import looks_up
 from .._codec._values import encoder, plain_types, writer
 from .._wire._levels import since_level
 from ._deadlines import Deadlines
@@ -66,6 +67,7 @@ class Dict(Replicated, Generic[V]):
 
     @command
     @grows(3, unless=_swaps)
+    @looks_up(expected="expected")
     def compare_and_set(
         self, key: str, expected: V | None, value: V, ttl: float | None = None, **_: Unpack[Writes]
     ) -> bool:
@@ -85,6 +87,7 @@ class Dict(Replicated, Generic[V]):
         return True
 
     @command
+    @looks_up(expected="expected")
     def compare_and_delete(self, key: str, expected: V, **_: Unpack[Writes]) -> bool:
         """Remove a key if it has the value `expected`; return whether it was removed."""
         if key not in self._items or self._items[key] != expected:
@@ -346,6 +349,7 @@ class Set(Replicated, Generic[E]):
         return is_new
 
     @command
+    @looks_up("element")
     def discard(self, element: E, **_: Unpack[Writes]) -> bool:
         """Remove an element; return whether it was there."""
         return self.elements.pop(element, False) is None
@@ -370,6 +374,7 @@ class Set(Replicated, Generic[E]):
         self.elements.clear()
 
     @query
+    @looks_up("element")
     def has(self, element: E, **_: Unpack[Reads]) -> bool:
         """Return whether the element is there."""
         return element in self.elements
@@ -451,6 +456,7 @@ class List(Replicated, Generic[T]):
         return None if place is None else self._pop(place)
 
     @command
+    @looks_up("item")
     def remove(self, item: T, **_: Unpack[Writes]) -> bool:
         """Remove the first item that equals `item`; return whether there was one."""
         place = self._place_of(item)
@@ -542,6 +548,7 @@ class Map(Replicated, Generic[K, V]):
 
     @command
     @grows(copies=2, unless=_swaps_pair)
+    @looks_up(expected="expected")
     def compare_and_set(self, key: K, expected: V | None, value: V, **_: Unpack[Writes]) -> bool:
         """Store `value` if the present value is `expected` (None: there is no value); return whether it was stored."""
         if self._get(key) != expected:
@@ -550,16 +557,19 @@ class Map(Replicated, Generic[K, V]):
         return True
 
     @command
+    @looks_up("key")
     def pop(self, key: K, **_: Unpack[Writes]) -> V | None:
         """Remove a key; return its value, or None."""
         return self._items.pop(self._encode_key(key), (key, None))[1]
 
     @command
+    @looks_up("key")
     def delete(self, key: K, **_: Unpack[Writes]) -> bool:
         """Remove a key; return whether it was there."""
         return self._items.pop(self._encode_key(key), None) is not None
 
     @command
+    @looks_up("key", expected="expected")
     def compare_and_delete(self, key: K, expected: V, **_: Unpack[Writes]) -> bool:
         """Remove a key if it has the value `expected`; return whether it was removed."""
         if self._encode_key(key) not in self._items or self._get(key) != expected:
@@ -573,6 +583,7 @@ class Map(Replicated, Generic[K, V]):
         self._items.clear()
 
     @query
+    @looks_up("key")
     def get(self, key: K, **_: Unpack[Reads]) -> V | None:
         """Return the value, or None."""
         return self._get(key)

@@ -31,6 +31,7 @@ from typing import (
 from .._codec._hints import fill_in, hints_of, parameters, signature_of
 from .._codec._offsets import ZONED
 from .._codec._shapes import shape_of
+from .._codec._validation import roles_of
 from .._codec._values import (
     ARGUMENT_LEVELS_MAX,
     argument_writer,
@@ -658,7 +659,7 @@ class Signature:
         self.check = _checking(self.decode, arguments)
         """As `decode`, for arguments that are not in the log yet."""
         self.write_arguments = writer(arguments, ARGUMENT_LEVELS_MAX, keeps_unset=True)
-        self._validate_and_write = argument_writer(arguments)
+        self._validate_and_write = argument_writer(arguments, [*map(roles_of(function).get, self._names)])
         self.surplus = surplus_of(arguments)
         self.write = writer(self.hint)
         """Encodes a result."""

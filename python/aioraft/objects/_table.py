@@ -7,7 +7,7 @@ from collections.abc import Callable, Iterator, MutableMapping
 from itertools import islice
 from typing import Any, Final, TypeVar
 
-from .._codec._derived import deriver_of
+from .._codec._derived import Deriver, deriver_of
 from .._codec._offsets import UtcDigest, UtcListDigest, in_utc, row_number
 from .._codec._shapes import shape_of
 from .._codec._values import decoder, has_floats, writer
@@ -60,7 +60,7 @@ class Table(MutableMapping[K, V]):
     """
 
     __slots__ = (
-        "_derive",
+        "_deriver",
         "_has_floats",
         "_hint",
         "_history",
@@ -84,7 +84,7 @@ class Table(MutableMapping[K, V]):
         self._read: Callable[[bytes], V] = decoder(Any)
         self._write = writer(Any)
         self._hint: Any = Any
-        self._derive: Callable[[bytes], bytes] | None = None
+        self._deriver: Deriver | None = None
         self._has_floats = self._is_list = False
         self._utc_digest: UtcDigest | UtcListDigest | None = None
         """Set if the values have datetimes."""
@@ -94,16 +94,19 @@ class Table(MutableMapping[K, V]):
         data = self._rows.get(key)
         if data is None:
             raise KeyError(key)
-        return self._read(data)
+        value = self._read(data)
+        if self._deriver is not None and not self._home.is_frozen:
+            self._deriver.origin(self._home.entry, value, data)
+        return value
 
     def __setitem__(self, key: K, value: V) -> None:
         if type(key) is not str and type(key) is not int:
             raise TypeError(f"a key of a Table is a str or an int, not {type(key).__name__}")
         data = self._encode(value) if self._has_floats else self._write(value)
-        if self._derive is not None:
-            data = self._derive(data)
         if self._home.is_frozen:
             raise frozen_state_error("a Table")
+        if self._deriver is not None:
+            data = self._deriver.derive(data, self._deriver.origin(self._home.entry, value, self._rows.get(key)))
         if self._utc_digest is not None:
             self._utc_digest.put(self._rows, key, data)
         if is_new := self._rows.put(key, data):
@@ -222,7 +225,7 @@ class Table(MutableMapping[K, V]):
 
         `is_own`: a class of the application declares it.
         """
-        self._derive = deriver_of(shape_of(hint)) if is_own else None
+        self._deriver = deriver_of(shape_of(hint), home) if is_own else None
         self._home, self._hint = home, hint
         self._has_floats = hint is not Any and has_floats(hint)
         self._utc_digest = self._new_utc_digest()
@@ -254,8 +257,8 @@ class Table(MutableMapping[K, V]):
         """
         if has_new_type and (self._has_floats or any(it.style or it.is_set for it in shape_of(self._hint).walk())):
             values = [*map(self._reencode, values)]
-        if is_former and self._derive is not None:  # as a restore by that release does
-            values = [*map(self._derive, values)]
+        if is_former and self._deriver is not None:  # as a restore by that release does
+            values = [self._deriver.derive(data, is_former=True) for data in values]
         if self._utc_digest is not None:
             self._utc_digest.extend(self._rows, keys, values)
         self._rows.extend(keys, values)

@@ -2,11 +2,13 @@
 """Rule E5: half-way through a deployment, no call is acknowledged that a serving member cannot hold."""
 
 import asyncio
+import datetime
 from typing import Any
 
 import pytest
 
 import aioraft
+from aioraft._codec._values import decoder, encoder
 from aioraft.objects import Counter, Dict, Objects
 from aioraft.testing import Cluster
 from records import Item, record
@@ -101,3 +103,33 @@ async def test_a_learner_counts_again_when_it_returns(tmp_path):
         await until(lambda: not agreement.agreed and voter.members()[2].connected, "the learner counts")
         with pytest.raises(aioraft.ProposalTimeoutError, match="node 2"):
             await voter.objects["items"].put("a", PAID, timeout=0.1)
+
+
+class Times(Dict[datetime.datetime]):
+    pass
+
+
+async def test_own_classes_get_times_in_utc_while_a_member_runs_the_former_release(tmp_path):
+    def present():
+        return Objects({"times": Times()})
+
+    def former():
+        announced = (machine := present())._known_commands.types.announced
+        shapes = decoder(dict)(announced["times"])["shapes"][:3]
+        announced["times"] = encoder()({"generation": 0, "version": 1, "shapes": shapes})
+        return machine
+
+    at = datetime.datetime.fromisoformat("2027-01-02T07:00+09:00")
+    async with Cluster(2, builds(present, former, present), data_dir=tmp_path) as cluster, cluster.connect() as client:
+
+        async def hours():
+            nonlocal at
+            for sender in cluster.nodes[0], client:
+                times, at = Times.on(sender, "times"), at + datetime.timedelta(days=1)
+                await asyncio.gather(*ways_to_put(sender, times, at, 30))
+                yield {it.hour for it in (await times.items()).values()}
+
+        assert [it async for it in hours()] == [{22}, {22}]
+        await (await cluster.restart(2)).objects["times"].clear()
+        await cluster.nodes[0].read_barrier()
+        assert [it async for it in hours()] == [{7}, {7}]

@@ -6,7 +6,7 @@ import datetime
 import traceback
 import tracemalloc
 import uuid
-from typing import Annotated, Any
+from typing import Annotated, Any, TypedDict
 
 import attrs
 import msgspec
@@ -21,6 +21,7 @@ from aioraft._codec._values import decoder, encoder, writer
 from aioraft._replica._digests import ObjectDigests
 from aioraft.objects import Dict, List, Map, Objects, Table
 from aioraft.objects._methods import Methods
+from aioraft.objects._stored_types import types_of
 from replicas import alone, snapshot
 
 AT = datetime.datetime.fromisoformat("2027-01-01T00:30:00+09:00")
@@ -87,6 +88,9 @@ class Seat:
         (Payment | CardPayment, {"cents": 1}, "fits several"),
         (Cart, Cart([1, 2, 3]), "length <= 2"),
         (Seat, {"row": 0}, "must be > 0"),
+        (Annotated[int | None, pydantic.Field(gt=0)], -1, "greater than"),
+        (Annotated[int | float, pydantic.Field(gt=0)] | None, -1, "greater than"),
+        (TypedDict("Row", {"cents": int}), CardPayment(), "got `CardPayment`"),
         (pydantic.PositiveInt, 0, "greater than"),
         (uuid.UUID | str | dict[str, str], {"_type": "UUID", "_value": ""}, "another member"),
         (Any, pydantic.SecretStr("a"), "plain text"),
@@ -306,7 +310,7 @@ def test_the_memory_gate_counts_what_decoded_models_take(fields, item):
         (lambda self: setattr(self, "total", hash(str(self.prices)) if self.prices else 0), 0),
     ],
 )
-def test_a_command_stores_a_derived_field_if_every_replica_derives_the_same(hook, total):
+def test_a_command_stores_a_derived_field_if_every_replica_derives_the_same(hook, total, caplog):
     kind = dataclasses.make_dataclass(
         "Cart", [("prices", list[int]), ("total", int)], namespace={"__post_init__": hook}
     )
@@ -316,3 +320,70 @@ def test_a_command_stores_a_derived_field_if_every_replica_derives_the_same(hook
     cart.prices.append(5)
     own.rows["a"] = ready_made._items["a"] = cart
     assert (own.rows["a"].total, ready_made._items["a"].total) == (total, 0)
+    assert ("Cart.total is not updated" in caplog.text) == (total == 0)
+
+
+SHIPPING = 5
+
+
+def with_shipping(prices):
+    return sum(prices) + SHIPPING
+
+
+@dataclasses.dataclass
+class Invoice:
+    prices: list[int]
+    due: int = dataclasses.field(init=False)
+    payments: list[int] = dataclasses.field(init=False)
+
+    def __post_init__(self):
+        self.due, self.payments = with_shipping(self.prices), []
+
+
+class Books(aioraft.Replicated):
+    open: Table[str, Invoice]
+    closed: Table[str, Invoice]
+    lists: Table[str, list[Invoice]]
+
+
+def test_a_hook_updates_only_the_fields_that_the_command_has_not_set():
+    Objects({"it": (books := Books())})
+    invoice = Invoice([])
+    for price in 60, 40:
+        invoice.prices.append(price)
+        books.open["a"] = invoice
+    invoice = books.open.pop("a")
+    invoice.due -= 100
+    invoice.payments.append(100)
+    books.closed["a"] = invoice
+    assert (books.closed["a"].due, books.closed["a"].payments) == (5, [100])
+    books.lists["a"] = [invoice, Invoice([1])]
+    invoices = books.lists["a"][::-1]
+    invoices[0].prices.append(2)
+    books.lists["a"] = invoices
+    assert [it.due for it in books.lists["a"]] == [8, 5]
+
+
+def test_a_model_keeps_what_its_hook_sets_beside_the_fields():
+    class Priced(Payment):
+        def model_post_init(self, _):
+            self._euros = self.cents // 100
+
+    assert stored(Priced, Priced(cents=200))._euros == 2
+
+
+def test_a_look_up_takes_what_is_no_longer_valid():
+    kind = Map[pydantic.PositiveInt, Annotated[int, pydantic.AfterValidator(lambda n: n + 1)]]
+    assert kind.compare_and_delete.encode("it", -1, 1).endswith(encoder()([-1, 1]))
+    assert kind.compare_and_set.encode("it", 1, 1, 1).endswith(encoder()([1, 1, 2]))
+    assert kind.pop.encode("it", "1").endswith(encoder()([1]))
+
+
+def test_the_refusal_of_an_init_var_names_it():
+    with pytest.raises(aioraft.ConfigError, match=r"User\.password"):
+        alone(Dict[dataclasses.make_dataclass("User", [("password", dataclasses.InitVar[str])])])
+
+
+def test_stored_types_do_not_have_the_default_of_a_secret():
+    kind = pydantic.create_model("Account", password=(pydantic.SecretStr, pydantic.SecretStr("hunter2")))
+    assert b"hunter2" not in types_of(alone(Dict[kind]).target("it")._schema()).described
