@@ -247,7 +247,10 @@ class Process:
         """A call that fails on a bad day may end a process, and a supervisor then starts the next."""
         if self._ended.done() or (self._is_stopping and isinstance(error, asyncio.CancelledError | SystemExit)):
             return
-        errors = _leaves(error)
+        errors, node = _leaves(error), self._node()
+        if node and node._running and isinstance(removal := node._running.stopped, RemovedError):
+            # Its sessions in groups end with it, and their errors do not say why.
+            errors = [removal if isinstance(it, FatalError) else it for it in errors]
         for it in errors:
             is_mistake = isinstance(it, ApplyError | ConfigError | FatalError | WrongLoopError)
             # An old build stops at a migrated snapshot. That fails the test only if no newer build follows.
