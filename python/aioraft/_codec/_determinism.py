@@ -40,7 +40,7 @@ class _Judge:
 
     def _named_methods(self) -> Iterator[types.FunctionType]:
         for base in {base for cls in self._classes for base in cls.__mro__ if base.__module__ != "enum"}:
-            for member in map(vars(base).get, self._names - {"__setattr__"}):
+            for member in map(base.__dict__.get, self._names - {"__setattr__"}):
                 function = getattr(member, "fget", None) or getattr(member, "__func__", member)
                 if isinstance(function, types.FunctionType):
                     yield function
@@ -76,8 +76,8 @@ class _Judge:
         if kind is types.FunctionType:
             return self._accepts_function(value)
         if kind is types.ModuleType:
-            taken = names.intersection(vars(value))
-            return bool(taken) and all(self._accepts(vars(value)[it], names - {it}) for it in taken)
+            taken = names.intersection(value.__dict__)
+            return bool(taken) and all(self._accepts(value.__dict__[it], names - {it}) for it in taken)
         self._classes.add(cls := value if issubclass(kind, type) else kind)
         return issubclass(cls, (enum.Enum, Exception))
 
