@@ -14,6 +14,7 @@ from collections.abc import Callable
 from typing import TYPE_CHECKING, Any, Final, cast
 
 from .._codec._conversion import builtin
+from .._codec._offsets import in_utc
 from .._codec._values import encoder, raw
 from .._errors import ConfigError, KeyReusedError, describe_type
 from .._wire._outcomes import of_error
@@ -84,7 +85,7 @@ def mark_of_command(method: Method, arguments: Callable[[], bytes], fingerprint:
     has_keys = first in ("key", "element", "prefix") or (first == "items" and method.command == "update")
     if has_keys and method.command in ready_made_methods(method.target.__class__):
         subject = bytes(decoder_of(types.GenericAlias(list, (raw(),)))(arguments())[0])
-        call = _digest(b"".join(sorted(map(encoder(), builtin(subject)))) if first == "items" else subject)
+        call = _digest(b"".join(sorted(map(encoder(), builtin(subject)))) if first == "items" else in_utc(subject))
     return call + (fingerprint or _ANY)
 
 
