@@ -137,8 +137,8 @@ class Budget:
         """The sums of all admitted commands, and of those that are no longer in flight."""
         self.allowance_bytes = 0
         """Small commands need no `judge` while `taken_bytes` stays within this."""
-        self.changed: set[Counted] = set()
-        """The logs whose size may have changed since it was counted."""
+        self.changed: dict[Counted, None] = {}
+        """The logs whose size may have changed since it was counted. Their order shows in `_recent_sizes`."""
         self.promises: dict[int, list[tuple[int, float]]] = {}
         """Commands in flight that no task of this node awaits, by their hashes: the bytes and the expiry of each."""
         self.keys = 0
@@ -285,7 +285,7 @@ class Budget:
 
     def forget(self, log: Counted) -> None:
         """Stop counting a log that has ended."""
-        self.changed.discard(log)
+        self.changed.pop(log, None)
         self._resize(log, Size())
         del self._sizes[log]
 
@@ -294,7 +294,7 @@ class Budget:
         now = self._loop.time()
         self._was_busy |= bool(self.changed)
         while self.changed:
-            log = self.changed.pop()
+            log, _ = self.changed.popitem()
             self._resize(log, log.size())
         if measures or now > self._measured_at + _READING_AGE_MAX_S:
             self._measure()

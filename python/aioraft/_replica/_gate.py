@@ -41,7 +41,7 @@ class Gate:
     def applied(self, entries: Sequence[Entry]) -> None:
         """Called after the objects have applied these entries, or restored a snapshot."""
         if not self._has_ended:
-            self.budget.changed.add(self)
+            self.budget.changed[self] = None
             if self.budget.promises:
                 self.budget.settle([entry.data for entry in entries])
 
