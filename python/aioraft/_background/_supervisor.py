@@ -17,6 +17,7 @@ from collections.abc import Callable
 from typing import Any, Final
 
 from .._errors import ConfigError, describe_type, safe_repr
+from .._runtime import runtime
 from .._runtime._pacing import Body, act_for
 from ._databases import has_databases, own_connections
 
@@ -137,6 +138,7 @@ class HandlerCall:
         except BaseException as error:
             if _ends_the_process(error):
                 raise
+            runtime.note_failure(f"the handler of {self._what}", error)
             return error
         finally:
             self._body.leave(None)

@@ -78,6 +78,9 @@ class Runtime(threading.local):
     def pause_thread(self, seconds: float) -> None:
         time.sleep(seconds)
 
+    def note_failure(self, what: str, error: BaseException) -> None:
+        """Hear of an exception of the application that reaches no caller."""
+
     def given_memory(self) -> tuple[int, int] | None:
         """Return the limit and the use of memory in bytes, unless the operating system decides them."""
         return None

@@ -12,6 +12,7 @@ from typing import Any, Final, TypeAlias
 from .._background._supervisor import takes_arguments
 from .._cluster._calls import Calls
 from .._errors import ConfigError, describe_type
+from .._runtime import runtime
 
 __all__ = ["Task", "check_tasks", "running_tasks"]
 
@@ -46,6 +47,7 @@ async def running_tasks(node: Calls[Any], tasks: list[Task]) -> AsyncGenerator[N
             await loops.rejoining.outlast(task, lambda: is_ending)
         except (Exception, asyncio.CancelledError) as raised:
             error = raised
+            runtime.note_failure(f"the task {name}", error)
         if not is_ending and not loops.is_closing:
             loops.ended.append(name)
         elif not isinstance(error, Exception):

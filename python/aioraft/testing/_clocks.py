@@ -5,15 +5,18 @@ from __future__ import annotations
 import contextlib
 import ctypes
 import datetime
+import functools
 import gc
 import threading
 import time
 from collections.abc import Callable, Generator, Iterable
+from types import BuiltinFunctionType
 from typing import Any, Final, Protocol, cast
 
 from .._runtime._frozen import unfrozen
+from ._builtins import redirected
 
-__all__ = ["Clock", "Clocks"]
+__all__ = ["Clock", "Clocks", "held_datetime_methods"]
 
 
 TICK_NS: Final = 1_000_003
@@ -67,24 +70,45 @@ class Clocks:
     @contextlib.contextmanager
     def installed(self, *machines: object) -> Generator[None, None, None]:
         """Let the code of `machines` read the clock in `current`, or this machine's if that is None."""
-        substitutes = self._substitutes()
-        try:
+        substitutes = {id(real): self._substitute(name, real) for name, real in REAL_FUNCTIONS.items()}
+        with self._replacing(datetime.datetime):
             for name, real in REAL_FUNCTIONS.items():
                 self._replace(time.__dict__, name, substitutes[id(real)])
-            for name, substitute in self._datetime_substitutes().items():
-                self._replace(_writable_attributes(datetime.datetime), name, classmethod(substitute))
-            _invalidate_type_cache(datetime.datetime)
             for names in _globals(machines):
                 for name, value in list(names.items()):
                     if id(value) in substitutes and names is not time.__dict__:
                         self._replace(names, name, substitutes[id(value)])
+            yield
+
+    @contextlib.contextmanager
+    def everywhere(self, clock: Readable, held: Iterable[BuiltinFunctionType]) -> Generator[None, None, None]:
+        """Let all code on this thread read `clock`, also through the `held` methods of `datetime`.
+
+        The names in modules stay as they are, so freezegun covers this clock as it covers the real one.
+        """
+        kind = unfrozen(datetime, "datetime")
+        with self._replacing(kind), contextlib.ExitStack() as stack:
+            self.current, self._thread = clock, threading.get_ident()
+            for name, real in REAL_FUNCTIONS.items():
+                stack.enter_context(redirected(real, functools.partial(self._substitute, name)))
+            for method in held:
+                stack.enter_context(redirected(method, lambda it: vars(kind)[it.__name__].__get__(None, it.__self__)))
+            yield
+
+    @contextlib.contextmanager
+    def _replacing(self, kind: type) -> Generator[None, None, None]:
+        """Replace the methods of this `datetime` class. At the end, undo every `_replace`."""
+        try:
+            for name, substitute in self._datetime_substitutes(kind).items():
+                self._replace(_writable_attributes(kind), name, classmethod(substitute))
+            _invalidate_type_cache(kind)
             yield
         finally:
             self.current = None
             while self._replaced:
                 names, name, real = self._replaced.pop()
                 names[name] = real
-            _invalidate_type_cache(datetime.datetime)
+            _invalidate_type_cache(kind)
 
     @contextlib.contextmanager
     def at(self, clock: Clock) -> Generator[None, None, None]:
@@ -106,21 +130,17 @@ class Clocks:
         ns = self._read_ns()
         return None if ns is None else ns / 1e9
 
-    def _substitutes(self) -> dict[int, Any]:
-        """Return the substitutes for the functions of `time`, by the `id` of each real function."""
-        found: dict[int, Any] = {}
-        for name, real in REAL_FUNCTIONS.items():
-            if name in ("localtime", "gmtime", "ctime"):
-                found[id(real)] = self._seconds_substitute(real)
-            elif name in ("asctime", "strftime"):
-                found[id(real)] = self._struct_time_substitute(real, takes_format=name == "strftime")
-            else:
-                found[id(real)] = self._clock_substitute(real, name)
-        return found
+    def _substitute(self, name: str, real: Callable[..., Any]) -> Callable[..., Any]:
+        """Return the substitute for a function of `time`."""
+        if name in ("localtime", "gmtime", "ctime"):
+            return self._seconds_substitute(real)
+        if name in ("asctime", "strftime"):
+            return self._struct_time_substitute(real, takes_format=name == "strftime")
+        return self._clock_substitute(real, name)
 
-    def _datetime_substitutes(self) -> dict[str, Callable[..., Any]]:
+    def _datetime_substitutes(self, base: type) -> dict[str, Callable[..., Any]]:
         """Return substitutes for the methods of `datetime`. `today` needs none, because it calls `time.time`."""
-        real_now, real_utcnow = (_writable_attributes(datetime.datetime)[name] for name in ("now", "utcnow"))
+        real_now, real_utcnow = (vars(base)[name] for name in ("now", "utcnow"))
 
         def now(kind: type[datetime.datetime], tz: datetime.tzinfo | None = None) -> datetime.datetime:
             seconds = self._read_seconds()
@@ -159,11 +179,18 @@ class Clocks:
         return convert
 
 
+def held_datetime_methods() -> list[BuiltinFunctionType]:
+    """Search all objects for a `datetime.now` or `utcnow` that someone keeps. Each look-up has made a new object."""
+    kind = unfrozen(datetime, "datetime")
+    found = gc.get_referrers(kind, *kind.__subclasses__())
+    return [it for it in found if type(it) is BuiltinFunctionType and it.__name__ in ("now", "utcnow")]
+
+
 def _globals(machines: Iterable[object]) -> Iterable[dict[str, Any]]:
-    """Return the variables of the modules that define the state machines and their bases, or these functions."""
+    """Return the variables of the modules that define the state machines and their bases."""
     found: dict[int, dict[str, Any]] = {}
     for machine in machines:
-        for value in (machine, *(it for kind in type(machine).__mro__ for it in vars(kind).values())):
+        for value in (it for kind in type(machine).__mro__ for it in vars(kind).values()):
             names = getattr(getattr(value, "__wrapped__", value), "__globals__", None)
             if names is not None and not str(names.get("__name__", "")).startswith(("aioraft.", "abc", "typing")):
                 found[id(names)] = names

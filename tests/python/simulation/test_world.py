@@ -4,6 +4,7 @@
 import asyncio
 import contextlib
 import datetime
+import functools
 import os
 import random
 import re
@@ -15,10 +16,12 @@ import threading
 import time
 import uuid
 
+import freezegun
+import pydantic
 import pytest
 
 import aioraft
-from aioraft.objects import Counter, Dict
+from aioraft.objects import Counter, Dict, Queue
 from aioraft.testing import SimulationError, World
 
 
@@ -204,3 +207,84 @@ def test_the_memory_of_one_machine_limits_all():
 def test_a_wrong_argument_is_named(wrong):
     with pytest.raises((TypeError, ValueError), match=next(iter(wrong))):
         World(1, main=idle).run(**wrong)
+
+
+def run_briefly(main, **options):
+    return World(1, processes=1, main=main).run(seconds=3, faults=[], **options)
+
+
+def inside_a_world(function):
+    results = []
+
+    async def main():
+        results.append(function())
+        await idle()
+
+    run_briefly(functools.partial(main))
+    return results[0]
+
+
+@pytest.mark.parametrize("place", ["timer", "consumer", "task"])
+@pytest.mark.parametrize(
+    "error", [AssertionError, pytest.fail.Exception, lambda text: ExceptionGroup("", [AssertionError(text)])]
+)
+def test_an_assertion_fails_the_test_although_the_process_survives_it(place, error):
+    async def wrong(_):
+        raise error("sold twice")
+
+    async def main():
+        async with aioraft.Node.from_env(objects={"jobs": (jobs := Queue[int]())}) as node:
+            await jobs.put(1)
+            if place == "timer":
+                await node.every(1, name="audit").run(wrong)
+            elif place == "consumer":
+                await jobs.consume(wrong)
+            await asyncio.gather(wrong(0), node.wait_stopped(), return_exceptions=True)
+
+    with pytest.raises(SimulationError, match=r"every assertion holds\n.*process 1.*sold twice"):
+        run_briefly(main)
+
+
+@pytest.mark.parametrize("check", [lambda: False, lambda _: False, lambda: asyncio.sleep(0, False), lambda _: (yield)])
+def test_a_check_that_returns_false_or_does_not_run_fails(check):
+    with pytest.raises(SimulationError, match=r"has returned (False|a generator)"):
+        run_briefly(idle, check=check)
+
+
+@pytest.mark.parametrize("define", [lambda it: it(), inside_a_world], ids=["before", "in an earlier world"])
+def test_functions_that_are_kept_follow_each_world_and_are_real_afterwards(define):
+    def module():
+        class Order(pydantic.BaseModel):
+            at: datetime.datetime = pydantic.Field(default_factory=datetime.datetime.now)
+            seconds: float = pydantic.Field(default_factory=time.time)
+            token: bytes = pydantic.Field(default_factory=functools.partial(os.urandom, 16))
+
+        return Order, time.sleep, socket.getaddrinfo
+
+    make_order, sleep, look_up = define(module)
+    order, now = inside_a_world(lambda: (make_order(), (datetime.datetime.now(), time.time())))
+    assert (order.at, order.seconds) == now
+    assert order == inside_a_world(make_order)
+    with pytest.raises(SimulationError, match=r"calls time\.sleep"):
+        inside_a_world(lambda: sleep(0))
+
+    sleep(0)
+    assert look_up("127.0.0.1", 0, flags=socket.AI_NUMERICHOST)
+    assert make_order().at.year > order.at.year
+    assert make_order().seconds > order.seconds + 86400
+
+
+def test_freezegun_sets_the_date_around_a_world_and_inside_it():
+    def read():
+        return time.time(), datetime.datetime.now(datetime.UTC).timestamp()
+
+    def freeze():
+        before = read()
+        with freezegun.freeze_time("2020-01-01"):
+            frozen = read()
+        assert read() == before
+        return frozen
+
+    with freezegun.freeze_time("2020-01-01"):
+        around = inside_a_world(read)
+    assert around == inside_a_world(freeze) == (1577836800, 1577836800)

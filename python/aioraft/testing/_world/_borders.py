@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import _socket
 import asyncio
 import contextlib
 import gc
@@ -15,7 +16,8 @@ import threading
 import time
 import warnings
 import weakref
-from collections.abc import Callable, Generator
+from collections.abc import Callable, Generator, Iterable
+from types import BuiltinFunctionType
 from typing import Any, Final
 from unittest import mock
 
@@ -25,6 +27,7 @@ from ..._cluster._workers._environment import CONNECT
 from ..._errors import ConfigError
 from ..._runtime import runtime
 from ..._system import files
+from .._builtins import redirected
 from .._clocks import Clocks
 from ._machines import Process, Site
 
@@ -33,10 +36,13 @@ __all__ = ["Listening", "on_this_thread", "simulated"]
 _BASE_BYTES: Final = 32 << 20
 _THREAD_MAX_S: Final = 0.005
 
+_CLOCKS: Final = Clocks()
+"""One for all runs: a `datetime.now` that is looked up in one run may be called in the next."""
+
 _WAYS_OUT: Final = (
     (threading.Thread, "start", "starts a thread"),
     (socket.socket, "__init__", "opens a socket"),
-    (socket, "getaddrinfo", "looks up a name for a socket"),
+    (_socket, "getaddrinfo", "looks up a name for a socket"),
     (subprocess.Popen, "__init__", "starts a program"),
     (time, "sleep", "calls time.sleep"),
 )
@@ -118,6 +124,9 @@ class _SimulatedRuntime:
     def pause_thread(self, _: float) -> None:
         pass
 
+    def note_failure(self, what: str, error: BaseException) -> None:
+        self._scheduler.current.judge_failure(what, error)
+
     def given_memory(self) -> tuple[int, int]:
         if not self.pid():
             return 8 << 30, _BASE_BYTES
@@ -149,18 +158,23 @@ class _ApplicationClock:
 
 
 def on_this_thread(owner: object, name: str, substitute: Callable[..., object]) -> Any:
-    real, thread = getattr(owner, name), threading.get_ident()
+    function, thread = getattr(owner, name), threading.get_ident()
 
-    def choose(*args: object, **keywords: object) -> object:
-        return (substitute if threading.get_ident() == thread else real)(*args, **keywords)
+    def wrap(real: Callable[..., object]) -> Callable[..., object]:
+        def choose(*args: object, **keywords: object) -> object:
+            return (substitute if threading.get_ident() == thread else real)(*args, **keywords)
 
-    return mock.patch.object(owner, name, choose)
+        return choose
+
+    if type(function) is BuiltinFunctionType:
+        return redirected(function, wrap)
+    return mock.patch.object(owner, name, wrap(function))
 
 
 @contextlib.contextmanager
-def simulated(site: Site, seed: int, *mains: object) -> Generator[None]:
+def simulated(site: Site, seed: int, held_clocks: Iterable[BuiltinFunctionType] = ()) -> Generator[None]:
     """Put the code on this thread into the simulation. Afterwards, end all its processes."""
-    scheduler, substitute, clocks = site.scheduler, _SimulatedRuntime(site), Clocks()
+    scheduler, substitute = site.scheduler, _SimulatedRuntime(site)
 
     def refusal(what: str) -> Callable[..., object]:
         return lambda *_, **__: scheduler.refuse(what)
@@ -176,11 +190,9 @@ def simulated(site: Site, seed: int, *mains: object) -> Generator[None]:
         stack.callback(asyncio._set_running_loop, None)
         names = [name for name in dir(substitute) if not name.startswith("_")]
         stack.enter_context(mock.patch.dict(vars(runtime), {name: getattr(substitute, name) for name in names}))
-        stack.enter_context(clocks.installed(*mains))
-        clocks.current = _ApplicationClock(site)
+        stack.enter_context(_CLOCKS.everywhere(_ApplicationClock(site), held_clocks))
         entropy = random.Random(f"entropy {seed}").randbytes
         stack.enter_context(on_this_thread(os, "urandom", entropy))
-        stack.enter_context(on_this_thread(random, "_urandom", entropy))  # for `secrets`
         for owner, name, what in _WAYS_OUT:
             stack.enter_context(on_this_thread(owner, name, refusal(what)))
         stack.callback(_dispose, site)

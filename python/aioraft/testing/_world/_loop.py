@@ -11,11 +11,11 @@ import math
 import socket
 import sys
 from collections.abc import AsyncGenerator, Callable, Iterator
-from typing import Any, Final, NoReturn, Protocol
+from typing import Any, Final, NoReturn, Protocol, cast
 
 from ..._errors import RaftError
 
-__all__ = ["NEVER", "Loop"]
+__all__ = ["NEVER", "Loop", "leaves"]
 
 NEVER: Final = 1 << 62
 _CLOSE_ATTEMPTS: Final = 20
@@ -104,6 +104,17 @@ class Loop(asyncio.BaseEventLoop):
         self.signal_handlers.clear()
         self.close()
 
+    def start_call(self, coroutine: Any) -> asyncio.Task[Any]:
+        """Start a task whose exception the caller passes on."""
+        return _Task(next(self._world.numbers), coroutine, loop=self)
+
+    def judge_failure(self, what: str, error: BaseException) -> None:
+        """A failed assertion fails the test, even if the process would survive it."""
+        pytest = sys.modules.get("pytest")
+        kinds = (AssertionError, pytest.fail.Exception) if pytest else (AssertionError,)
+        if (failed := next((it for it in leaves(error) if isinstance(it, kinds)), None)) is not None:
+            self._world.fail("every assertion holds", f"{what} in {self.name} has raised {failed!r}", failed)
+
     def _close_generator(self, generator: AsyncGenerator[Any, Any]) -> None:
         self.call_soon(lambda: self.create_task(generator.aclose()))
 
@@ -116,7 +127,11 @@ class Loop(asyncio.BaseEventLoop):
         return self.blocked_until_ns != NEVER
 
     def call_soon(self, callback: Callable[..., object], *args: Any, context: Any = None) -> asyncio.Handle:  # type: ignore[override]
-        self.ready.append(handle := asyncio.Handle(callback, args, self, context))
+        handle = asyncio.Handle(callback, args, self, context)
+        if callback is _judge_task:  # at once: the process may be killed before its next turn
+            callback(*args)
+        else:
+            self.ready.append(handle)
         return handle
 
     call_soon_threadsafe = call_soon  # type: ignore[assignment]
@@ -134,7 +149,10 @@ class Loop(asyncio.BaseEventLoop):
         return future
 
     def create_task(self, coro: Any, **options: Any) -> asyncio.Task[Any]:
-        return _Task(next(self._world.numbers), coro, loop=self, **options)
+        task = _Task(next(self._world.numbers), coro, loop=self, **options)
+        if self.pid:  # the test's own tasks may be expected to fail
+            task.add_done_callback(_judge_task)
+        return task
 
     def add_reader(self, fd: Any, callback: Callable[..., object], *args: Any) -> None:  # type: ignore[override]
         if not isinstance(fd, int) or fd >= 0:
@@ -170,3 +188,14 @@ class Loop(asyncio.BaseEventLoop):
         error = context.get("exception")
         if self.is_running() and error is not None and ("handle" in context or not isinstance(error, RaftError)):
             self._world.fail("no exception goes unhandled", f"{self.name}: {context['message']}: {error!r}", error)
+
+
+def _judge_task(task: Any) -> None:
+    if (error := task._exception) is not None:  # `exception()` would mark it as handled
+        task.get_loop().judge_failure("a task", error)
+
+
+def leaves(error: BaseException) -> list[BaseException]:
+    if not isinstance(error, BaseExceptionGroup):
+        return [error]
+    return [leaf for it in cast("BaseExceptionGroup[BaseException]", error).exceptions for leaf in leaves(it)]

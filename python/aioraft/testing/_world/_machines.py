@@ -12,12 +12,13 @@ import shutil
 import signal
 import weakref
 from collections.abc import AsyncIterator, Awaitable, Callable
-from typing import Any, Final, TypeAlias, cast
+from typing import Any, Final, TypeAlias
 
 from ..._background._supervisor import takes_arguments
 from ..._cluster._node import Node
 from ..._codec._conversion import TypeChanged
 from ..._errors import ApplyError, ConfigError, FatalError, RaftError, RemovedError, WrongLoopError
+from ._loop import leaves
 from ._scheduler import Scheduler
 
 __all__ = ["Machine", "Main", "Process", "Site"]
@@ -193,7 +194,7 @@ class Process:
             result = function(*args)
             return await result if inspect.isawaitable(result) else result
 
-        task, done = self._loop.create_task(run()), asyncio.Event()
+        task, done = self._loop.start_call(run()), asyncio.Event()
         for ending in task, self._ended:
             ending.add_done_callback(lambda _: done.set())
         try:
@@ -247,7 +248,7 @@ class Process:
         """A call that fails on a bad day may end a process, and a supervisor then starts the next."""
         if self._ended.done() or (self._is_stopping and isinstance(error, asyncio.CancelledError | SystemExit)):
             return
-        errors, node = _leaves(error), self._node()
+        errors, node = leaves(error), self._node()
         if node and node._running and isinstance(removal := node._running.stopped, RemovedError):
             # Its sessions in groups end with it, and their errors do not say why.
             errors = [removal if isinstance(it, FatalError) else it for it in errors]
@@ -288,9 +289,3 @@ class _Rounds(AsyncIterator[int]):
             await asyncio.sleep(1e9)
         self.worker, self._number = asyncio.current_task(), self._number + 1
         return self._number
-
-
-def _leaves(error: BaseException) -> list[BaseException]:
-    if not isinstance(error, BaseExceptionGroup):
-        return [error]
-    return [leaf for it in cast("BaseExceptionGroup[BaseException]", error).exceptions for leaf in _leaves(it)]

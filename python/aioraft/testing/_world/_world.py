@@ -15,6 +15,7 @@ from ..._background._supervisor import takes_arguments
 from ..._cluster._node import Node
 from ..._errors import RemovedError, describe_type
 from ..._runtime import runtime
+from .._clocks import held_datetime_methods
 from .._simulation import SimulationError, simulation_lock
 from ._borders import simulated
 from ._faults import FAULTS, BadDay, cut_off
@@ -114,7 +115,7 @@ class World:
         - `deploy`: builds that replace `main` meanwhile, in this order, on one machine after the other. One that is
           followed by its predecessor may be rolled back half-way.
         - `check`: a function or coroutine function with assertions, called at the end. If it takes an argument, it is
-          called with each `Node`, in that one's process.
+          called with each `Node`, in that one's process. It also fails by returning False.
         - `faults`: the kinds from which the seed chooses; by default all.
         """
         __tracebackhide__ = True
@@ -135,7 +136,7 @@ class World:
             if check is not None:
                 await self._check(check)
 
-        return self._play(script, 1e9 - 1, deploy)
+        return self._play(script, 1e9 - 1)
 
     def play(self, script: Callable[[], Awaitable[object]], *, timeout: float = 3600.0) -> WorldReport:
         """Run a coroutine function that causes the faults itself, through `machines`. Raises `SimulationError`.
@@ -143,7 +144,7 @@ class World:
         It has a machine of its own, on which it may use `aioraft.connect`, and `timeout` virtual seconds.
         """
         __tracebackhide__ = True
-        return self._play(script, timeout, ())
+        return self._play(script, timeout)
 
     def isolate(self, *machines: Machine) -> contextlib.AbstractContextManager[None]:
         """For a script: cut these machines off from the others, inside a `with`."""
@@ -160,14 +161,17 @@ class World:
         return self.machines[0]._site
 
     async def _check(self, check: Any) -> None:
-        async def run() -> None:
-            if not takes_arguments(check, 0):
-                for machine in [it for it in self.machines if it.node is not None]:
-                    await machine.call(check)
-            elif inspect.isawaitable(result := check()):
-                await result
+        name = getattr(check, "__name__", "check")
 
-        await _within(getattr(check, "__name__", "check"), run, 5 * LIMIT_S)
+        async def run() -> object:
+            if takes_arguments(check, 0):
+                result = check()
+                return await result if inspect.isawaitable(result) else result
+            for machine in [it for it in self.machines if it.node is not None]:
+                _judge_result(name, await machine.call(check), f" on {machine}")
+            return None
+
+        await _within(name, run, 5 * LIMIT_S)
 
     async def _direct(self, script: Callable[[], Awaitable[object]], timeout: float) -> None:
         for machine in self.machines[: self._founders + self._clients]:
@@ -178,7 +182,7 @@ class World:
         except ViolationError as violation:
             self._site.scheduler.fail(violation.args[0], violation.args[1], violation.__cause__)
 
-    def _play(self, script: Callable[[], Awaitable[object]], timeout: float, builds: Sequence[Main]) -> WorldReport:
+    def _play(self, script: Callable[[], Awaitable[object]], timeout: float) -> WorldReport:
         __tracebackhide__ = True
         if asyncio._get_running_loop() is not None:  # pyright: ignore[reportUnnecessaryComparison]
             raise RuntimeError("a world has its own event loops: run it in a plain function, not in an `async def`")
@@ -190,7 +194,7 @@ class World:
             roles = [False] * self._founders + [True] * self._clients + [False] * self._spares
             self.machines = [Machine(site, self._main, is_client=is_client) for is_client in roles]
             site.seeds = [it.address for it in self.machines[: self._founders]]
-            with simulated(site, self.seed, self._main, *builds):
+            with simulated(site, self.seed, held_datetime_methods()):
                 scheduler.run(directing := scheduler.director.create_task(self._direct(script, timeout)))
                 failure, story, seconds = scheduler.failure, list(scheduler.story), scheduler.now_ns / 1e9
                 trace, applied, leaders, restored = scheduler.machines.summary()
@@ -226,6 +230,14 @@ async def _within(name: str, function: Callable[[], Any], seconds: float) -> Non
         raise error
     if error is not None:
         raise ViolationError(name, f"{type(error).__name__}: {error}") from error
+    _judge_result(name, task.result())
+
+
+def _judge_result(name: str, result: object, where: str = "") -> None:
+    if result is False:
+        raise ViolationError(name, f"It has returned False{where}")
+    if inspect.isgenerator(result) or inspect.isasyncgen(result):
+        raise ViolationError(name, "It has returned a generator, whose body does not run: define it without `yield`")
 
 
 def _check_function(name: str, function: object, argument: str) -> None:

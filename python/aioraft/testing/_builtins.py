@@ -1,0 +1,71 @@
+"""Redirects a function that is written in C, for everyone who holds it.
+
+Replacing a name is not enough. `from time import time` and `default_factory=time.time` would keep the real function if
+they ran before, and the substitute for ever if they ran meanwhile. So the function object itself is changed.
+"""
+
+from __future__ import annotations
+
+import contextlib
+import ctypes
+import functools
+from collections.abc import Callable, Generator
+from types import BuiltinFunctionType
+from typing import Any, Final
+
+__all__ = ["redirected"]
+
+_METH_VARARGS_KEYWORDS: Final = 3
+
+
+class _Definition(ctypes.Structure):
+    """CPython's `PyMethodDef`."""
+
+    _fields_ = (("name", ctypes.c_char_p), ("code", ctypes.c_void_p), ("flags", ctypes.c_int), ("doc", ctypes.c_char_p))
+
+
+class _Body(ctypes.Structure):
+    """CPython's `PyCFunctionObject`, after the header that all objects have."""
+
+    _fields_ = tuple((name, ctypes.c_void_p) for name in ("definition", "owner", "module", "weakrefs", "vectorcall"))
+
+
+_new_function: Final = ctypes.PYFUNCTYPE(ctypes.py_object, ctypes.c_void_p, ctypes.py_object, ctypes.py_object)(
+    ("PyCFunction_NewEx", ctypes.pythonapi)
+)
+
+
+@contextlib.contextmanager
+def redirected(function: BuiltinFunctionType, wrap: Callable[[Any], Callable[..., object]]) -> Generator[None]:
+    """Let calls of `function` go to `wrap(real)`, where `real` does what `function` did."""
+    body = _body(function)[0]
+    if type(function).__basicsize__ != object.__basicsize__ + ctypes.sizeof(body) or body.owner != id(
+        function.__self__
+    ):
+        raise RuntimeError(f"{function!r} cannot be simulated in this version of Python: upgrade aioraft")
+    substitute = wrap(_new_function(body.definition, function.__self__, function.__module__))
+    other = _new_function(ctypes.addressof(_calling_its_owner(function.__name__)), substitute, function.__module__)
+    _swap(function, other)
+    try:
+        yield
+    finally:
+        _swap(function, other)
+
+
+@functools.cache  # a definition must outlive its functions
+def _calling_its_owner(name: str) -> _Definition:
+    """Unlike a callback of ctypes, this passes exceptions on."""
+    call = ctypes.cast(ctypes.pythonapi.PyObject_Call, ctypes.c_void_p).value
+    return _Definition(name.encode(), call, _METH_VARARGS_KEYWORDS, None)
+
+
+def _body(function: object) -> ctypes.Array[_Body]:
+    return (_Body * 1).from_address(id(function) + object.__basicsize__)
+
+
+def _swap(first: object, second: object) -> None:
+    """An exchange keeps all reference counts right. Under the GIL, other threads see no half-written body."""
+    ones, others = _body(first), _body(second)
+    one, other = _Body.from_buffer_copy(ones), _Body.from_buffer_copy(others)
+    one.weakrefs, other.weakrefs = others[0].weakrefs, ones[0].weakrefs
+    ones[0], others[0] = other, one
