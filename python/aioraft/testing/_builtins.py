@@ -9,6 +9,8 @@ from __future__ import annotations
 import contextlib
 import ctypes
 import functools
+import operator
+import sys
 from collections.abc import Callable, Generator
 from types import BuiltinFunctionType
 from typing import Any, Final
@@ -64,8 +66,21 @@ def _body(function: object) -> ctypes.Array[_Body]:
 
 
 def _swap(first: object, second: object) -> None:
-    """An exchange keeps all reference counts right. Under the GIL, other threads see no half-written body."""
+    """An exchange keeps all reference counts right."""
     ones, others = _body(first), _body(second)
     one, other = _Body.from_buffer_copy(ones), _Body.from_buffer_copy(others)
     one.weakrefs, other.weakrefs = others[0].weakrefs, ones[0].weakrefs
-    ones[0], others[0] = other, one
+    _run_alone(functools.partial(ones.__setitem__, 0, other), functools.partial(others.__setitem__, 0, one))
+
+
+def _run_alone(*steps: Callable[[], object]) -> None:
+    """Call functions of C while no other thread runs: one that called a half-written function would crash."""
+    if not getattr(sys, "_is_gil_enabled", lambda: True)():
+        api, control = ctypes.pythonapi, ctypes.PYFUNCTYPE(None, ctypes.c_void_p)
+        if not hasattr(api, "_PyEval_StopTheWorld"):
+            raise RuntimeError("in this version of Python, a world needs the GIL: set PYTHON_GIL=1")
+        interpreter = ctypes.PYFUNCTYPE(ctypes.c_void_p)(("PyInterpreterState_Get", api))()
+        stop, start = control(("_PyEval_StopTheWorld", api)), control(("_PyEval_StartTheWorld", api))
+        steps = functools.partial(stop, interpreter), *steps, functools.partial(start, interpreter)
+    call: Callable[[Any], object] = operator.call
+    list(map(call, steps))  # in a loop of Python, a signal or another thread could come between them

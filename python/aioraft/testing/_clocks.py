@@ -91,8 +91,9 @@ class Clocks:
             self.current, self._thread = clock, threading.get_ident()
             for name, real in REAL_FUNCTIONS.items():
                 stack.enter_context(redirected(real, functools.partial(self._substitute, name)))
+            substitutes = _writable_attributes(kind)
             for method in held:
-                stack.enter_context(redirected(method, lambda it: vars(kind)[it.__name__].__get__(None, it.__self__)))
+                stack.enter_context(redirected(method, lambda it: substitutes[it.__name__].__get__(None, it.__self__)))
             yield
 
     @contextlib.contextmanager

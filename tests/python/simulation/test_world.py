@@ -23,6 +23,7 @@ import pytest
 import aioraft
 from aioraft.objects import Counter, Dict, Queue
 from aioraft.testing import SimulationError, World
+from aioraft.testing._builtins import redirected
 
 
 async def idle():
@@ -288,3 +289,19 @@ def test_freezegun_sets_the_date_around_a_world_and_inside_it():
     with freezegun.freeze_time("2020-01-01"):
         around = inside_a_world(read)
     assert around == inside_a_world(freeze) == (1577836800, 1577836800)
+
+
+def test_another_thread_may_call_a_function_while_it_is_redirected():
+    def read():
+        while not done.is_set():
+            time.time()
+
+    done = threading.Event()
+    (thread := threading.Thread(target=read)).start()
+    try:
+        for _ in range(5000):
+            with redirected(time.time, lambda real: lambda: real()):
+                assert time.time() > 0
+    finally:
+        done.set()
+        thread.join()
