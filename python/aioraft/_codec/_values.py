@@ -11,10 +11,9 @@ from __future__ import annotations
 import dataclasses
 import enum
 import functools
-import importlib
 import types
 from collections.abc import Callable, Iterable, Iterator, Sequence
-from typing import TYPE_CHECKING, Any, Final, Union, cast, get_args, get_origin
+from typing import Any, Final, Union, cast, get_args, get_origin
 
 from .._errors import ConfigError
 from ._composite import Reading, native_decoder
@@ -264,12 +263,3 @@ def _fields(value: Any) -> Iterable[Any]:
         return cast("dict[str, Any]", lower_untyped(value)).values()
     names: Iterable[str] = getattr(value, "__struct_fields__", ()) or getattr(value, "__dataclass_fields__", ())
     return [getattr(value, name, None) for name in names or (one.name for one in getattr(value, "__attrs_attrs__", ()))]
-
-
-if not TYPE_CHECKING:
-
-    def __getattr__(name: str) -> object:
-        """Return `Table`: pickles of former releases name this module for it."""
-        if name != "Table":
-            raise AttributeError(f"module {__name__!r} has no attribute {name!r}")
-        return importlib.import_module("aioraft.objects").Table

@@ -26,7 +26,7 @@ _MOVED = {
     "coordination._holders": "_log._claims",
     "objects._conversion": "_codec._conversion",
     "objects._objects": "_replica._objects",
-    "objects._values": "_codec._values",
+    "objects._values": "objects._table",
 }
 
 
