@@ -12,6 +12,8 @@
     python tests/formats/make_archive.py bookmark-5
     python tests/formats/make_archive.py voters-5
     python tests/formats/make_archive.py typed-5
+    python tests/formats/make_archive.py keys-6
+    python tests/formats/make_archive.py shapes-export-3
 
 Run it before a release whose files differ in any way from the last archive's, with a name that identifies the format.
 Existing archives are never rewritten: `test_formats.py` and `test_cli_round_trip.py` open each of them.
@@ -24,12 +26,14 @@ import contextlib
 import dataclasses
 import json
 import pathlib
+import shutil
 import subprocess
 import sys
 import tarfile
 import tempfile
 import types
 from typing import Any
+from unittest import mock
 
 import aioraft
 from aioraft import _core
@@ -305,6 +309,27 @@ async def fill_voters(data_dir: pathlib.Path) -> dict[str, object]:
     return {"aioraft": aioraft.__version__, "metadata": metadata}
 
 
+async def fill_keys(home: pathlib.Path) -> dict[str, Any]:
+    """Copy the directory of a running node that has keys with fingerprints, and no limit on their number."""
+    hits, results = Counter(), {}
+    with mock.patch("aioraft._replica._receipts._KEYS_MAX", 2):
+        async with node_with(home / "running", hits=hits) as node:
+            for key in "abcdef":
+                results[key] = await aioraft.using(hits, key=key, fingerprint="body").add()
+                await (node.snapshot() if key == "d" else hits.add(0))
+            shutil.copytree(home / "running", home / "data")
+    return results
+
+
+async def export_with_shapes(home: pathlib.Path) -> dict[str, Any]:
+    items = Dict[Item]()
+    async with node_with(home / "data", items=items) as node:
+        await items.put("a", Item("bolt", 7))
+        command = [sys.executable, "-m", "aioraft", "export", "--node", node.address, "--cluster", node.cluster]
+        (home / "export.jsonl").write_bytes(await asyncio.to_thread(subprocess.check_output, command))
+    return {}
+
+
 def main() -> None:
     archive = HERE / f"{sys.argv[1]}.tar.gz"
     if archive.exists():
@@ -319,6 +344,10 @@ def main() -> None:
             content, expected = "data", asyncio.run(filled)
         elif sys.argv[1].startswith("transactions"):
             content, expected = "data", asyncio.run(fill_transactions(pathlib.Path(home) / "data"))
+        elif sys.argv[1].startswith("keys"):
+            content, expected = "data", asyncio.run(fill_keys(pathlib.Path(home)))
+        elif sys.argv[1].startswith("shapes"):
+            content, expected = "export.jsonl", asyncio.run(export_with_shapes(pathlib.Path(home)))
         elif sys.argv[1].startswith("bookmark"):
             content, expected = "data", asyncio.run(fill_bookmark(pathlib.Path(home) / "data"))
         elif sys.argv[1].startswith("voters"):

@@ -13,8 +13,8 @@ import pytest
 import aioraft
 import make_archive
 import typed_archive
-from aioraft import _core
-from aioraft.objects import Dict, List
+from aioraft import _cli, _core
+from aioraft.objects import Counter, Dict, List
 from make_archive import Gift, Item
 from records import doubled, migrated, record
 
@@ -252,3 +252,24 @@ async def test_a_group_that_is_placed_around_a_lost_node_needs_only_format_4(tmp
 def format_of(backup: pathlib.Path) -> int:
     """Return the format version in the head of a backup."""
     return int.from_bytes(backup.read_bytes()[8:12], "little")
+
+
+@pytest.mark.asyncio
+async def test_stored_keys_keep_their_results_and_fingerprints(tmp_path: pathlib.Path) -> None:
+    (data_dir, expected), hits = unpacked(make_archive.HERE / "keys-6.tar.gz", tmp_path), Counter()
+    async with make_archive.node_with(data_dir, hits=hits):
+        for key, result in expected.items():
+            assert await aioraft.using(hits, key=key, fingerprint="body").add() == result
+            with pytest.raises(aioraft.KeyReusedError):
+                await aioraft.using(hits, key=key, fingerprint="another").add()
+        assert await hits.value() == 6
+
+
+@pytest.mark.asyncio
+async def test_a_stored_export_with_shapes_is_migrated(tmp_path: pathlib.Path) -> None:
+    file, _ = unpacked(make_archive.HERE / "shapes-export-3.tar.gz", tmp_path, "export.jsonl")
+    new = migrated(record(name=str, amount=int), doubled)
+    items = Dict[new]()  # type: ignore[valid-type]
+    async with make_archive.node_with(tmp_path / "data", items=items) as node:
+        await asyncio.to_thread(_cli.main, ["import", str(file), "--node", node.address, "--cluster", node.cluster])
+        assert await items.items() == {"a": new("bolt", 14)}
