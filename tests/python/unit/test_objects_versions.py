@@ -107,8 +107,9 @@ async def test_a_node_stops_at_an_unknown_command() -> None:
         late = await cluster.add()
         with pytest.raises(aioraft.FatalError, match="this node does not know 'it/limit/1'"):
             await late.wait_stopped()
-        await New.on(cluster.nodes[1], "it").limit(5)  # once the learner counts as absent
-        assert await New.on(cluster.nodes[1], "it").add(9) == 5
+        async with asyncio.timeout(30):
+            while await New.on(cluster.nodes[1], "it").add(9) != 5:
+                pass  # the former version is sent until the learner counts as absent
 
 
 @pytest.mark.asyncio
