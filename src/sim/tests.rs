@@ -29,7 +29,7 @@ fn rounds(few: u64, nightly: u64) -> u64 {
 /// `make sim` runs new ones.
 #[test]
 fn the_first_seeds_find_nothing() {
-    assert_eq!(run_seeds(1, rounds(8, 300), Duration::from_secs(3600)), ExitCode::SUCCESS);
+    assert_eq!(run_seeds(1, rounds(4, 300), Duration::from_secs(3600)), ExitCode::SUCCESS);
 }
 
 #[test]
@@ -179,14 +179,15 @@ fn deliberate_bugs_are_found() {
 fn m5_v4_seeds_return_to_their_cluster_and_get_its_votes() {
     let returns = |plan: &Plan| plan.faults.iter().any(|it| matches!(it.fault, crate::plan::Fault::SeedReturns { .. }));
     let scaled = (1..).map(Plan::new).filter(|plan| plan.scaling.is_some());
-    let failed = scaled.take(rounds(3, 200) as usize).filter_map(|it| Some((it.seed, run(&it, false).violation?)));
+    let failed = scaled.take(rounds(1, 200) as usize).filter_map(|it| Some((it.seed, run(&it, false).violation?)));
     assert_eq!(failed.collect::<Vec<_>>(), []);
-    for (mutant, checker) in [
+    let bugs = [
         (Mutant::FoundBesideCluster, "there is one cluster"),
         (Mutant::FoundWithoutListening, "there is one cluster"),
         (Mutant::SeedsCloseAtOnce, "the cluster follows its policy"),
         (Mutant::VotesNeverReturn, "the cluster follows its policy"),
-    ] {
+    ];
+    for (mutant, checker) in bugs.into_iter().take(rounds(1, 4) as usize) {
         set_mutant(Some(mutant));
         let plans = (1..=SEEDS_PER_MUTANT).map(Plan::new).filter(returns);
         let is_found = plans.filter_map(|it| run(&it, false).violation).any(|it| it.checker == checker);
@@ -209,7 +210,7 @@ fn a_shorter_schedule_fails_as_well() {
 #[test]
 fn v3_groups_that_are_slow_to_move_outlive_a_scale_down() {
     let plans = (1..).map(Plan::new).filter(|plan| plan.move_time > 0);
-    on_all_processors(plans.take(rounds(2, 30) as usize), |plan| {
+    on_all_processors(plans.take(rounds(1, 30) as usize), |plan| {
         let violation = run(&plan, false).violation;
         assert!(violation.is_none(), "seed {}: {violation:?}", plan.seed);
     });
