@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import collections
+import gc
 import inspect
 import pathlib
 import random
@@ -79,6 +80,12 @@ def pytest_configure(config: pytest.Config) -> None:
 def pytest_runtest_setup(item: pytest.Item) -> None:
     if not NIGHTLY:
         random.seed(item.nodeid)
+    if item.get_closest_marker("simulation"):
+        gc.unfreeze()  # a world searches all objects for clocks
+    else:
+        # A collection of all that pytest has gathered can stop the event loop for longer than a lock's ttl.
+        gc.collect()
+        gc.freeze()
     if sys.platform == "win32":
         skip_on_windows(item)
 

@@ -140,15 +140,11 @@ if sys.platform == "win32":
 def run_on(kind: str, main: Coroutine[Any, Any, Any]) -> None:
     """Run `main` on a loop of this kind. Fail if anything reaches the loop's exception handler."""
     reports: list[dict[str, Any]] = []
-    gc.freeze()  # so that garbage collection scans only the test's own objects
-    try:
-        with asyncio.Runner(loop_factory=LOOPS[kind]) as runner:
-            runner.get_loop().set_exception_handler(lambda _, report: reports.append(report))
-            runner.run(asyncio.wait_for(main, DEADLINE))
-            gc.collect()
+    with asyncio.Runner(loop_factory=LOOPS[kind]) as runner:
+        runner.get_loop().set_exception_handler(lambda _, report: reports.append(report))
+        runner.run(asyncio.wait_for(main, DEADLINE))
         gc.collect()
-    finally:
-        gc.unfreeze()
+    gc.collect()
     assert reports == []
 
 

@@ -194,6 +194,7 @@ async def test_locks_of_a_group_are_listed_and_released(raft_cluster: RaftCluste
                 holding = asyncio.create_task(hold(holder, entered))
                 await entered.wait()
                 while not [it for it in await lobby[1].locks() if (it.held_s or 0.0) >= ttl]:
+                    assert not holding.done(), "the lock was lost before its release"
                     await asyncio.sleep(0.05)  # until the lock has been held for its ttl
                     await lobby[1].read_barrier()
                 listed = await as_json(*in_lobby)
