@@ -4,7 +4,7 @@ use prost::Message;
 
 use super::admin::groups::GroupLockList;
 use super::wire::{FrameKind, WireError};
-use crate::engine::GroupId;
+use crate::engine::{GroupId, NodeId};
 
 /// The state of a node's replicas. It is sent when it changes, and to each peer that connects.
 #[derive(Clone, PartialEq, Message)]
@@ -24,20 +24,34 @@ pub struct GroupReport {
     /// Grows while new copies on the sender receive data. That causes a report only while a member hands over (rule V3).
     #[prost(uint64, tag = "5")]
     pub copied: u64,
-    /// The group that the sender is asked to revive (rule G10).
-    #[prost(uint64, optional, tag = "6")]
-    pub inquiry: Option<GroupId>,
+    /// Set while the sender is asked to revive a group (rule G10).
+    #[prost(message, optional, tag = "6")]
+    pub inquiry: Option<Inquiry>,
     /// The answers to the inquiries of its peers.
     #[prost(message, repeated, tag = "7")]
     pub log_ends: Vec<LogEnd>,
 }
 
-/// Where a node's log of a group ends. Without a log, indexes and terms are 0.
+/// Asks all peers where their logs of a group end.
 #[derive(Clone, Copy, PartialEq, Eq, Message)]
-pub struct LogEnd {
+pub struct Inquiry {
     /// The group.
     #[prost(uint64, tag = "1")]
     pub group: GroupId,
+    /// The node that asks.
+    #[prost(uint64, tag = "2")]
+    pub node: NodeId,
+    /// That node's clock when it asked, which tells its inquiries apart.
+    #[prost(uint64, tag = "3")]
+    pub asked_at_ns: u64,
+}
+
+/// Where a node's log of a group ends. Without a log, indexes and terms are 0.
+#[derive(Clone, Copy, PartialEq, Eq, Message)]
+pub struct LogEnd {
+    /// The inquiry that this answers; `None` for a node's own use.
+    #[prost(message, optional, tag = "1")]
+    pub inquiry: Option<Inquiry>,
     /// The index of the last entry.
     #[prost(uint64, tag = "2")]
     pub last_index: u64,

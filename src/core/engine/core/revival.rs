@@ -24,7 +24,7 @@ impl Engine {
     pub fn log_end(&self) -> LogEnd {
         let log = &self.raw.raft.raft_log;
         LogEnd {
-            group: self.group(),
+            inquiry: None,
             last_index: log.last_index(),
             last_term: log.last_term(),
             commit: log.committed,

@@ -15,6 +15,7 @@ use crate::engine::membership::Change;
 use crate::engine::{tokens, GroupId, NodeId};
 use crate::messages::admin::groups::{Revival, ReviveGroup};
 use crate::messages::admin::{Answer, Problem, ProblemKind};
+use crate::messages::Inquiry;
 use crate::node::members::OWN;
 use crate::node::{Node, Routes};
 
@@ -41,7 +42,7 @@ impl Node {
         }
         self.admin_calls.revival =
             Some(PendingRevival { request, group, is_confirmed: asked.is_confirmed, begun: None });
-        self.groups.survey.inquire(Some(group));
+        self.groups.survey.inquire(Some(Inquiry { group, node: self.id, asked_at_ns: self.now.clock.boottime_ns }));
         Ok(())
     }
 
@@ -102,7 +103,7 @@ impl Node {
         let members = &self.replica.engine.membership().members;
         let mut logs = vec![(self.id, self.log_end(group))];
         for peer in members.keys().copied().filter(|id| routes.is_connected(*id)) {
-            match self.groups.survey.log_end_on(peer, group) {
+            match self.groups.survey.log_end_on(peer) {
                 Some(log) => logs.push((peer, log)),
                 None => return Ok(Progress::WaitsFor(format!("node {peer}, which may run an older release"))),
             }

@@ -11,7 +11,7 @@ use super::health::{judge, spare_voters};
 use super::GroupReplica;
 use crate::engine::{GroupId, NodeId};
 use crate::messages::admin::groups::GroupHealth;
-use crate::messages::{GroupReport, LogEnd, ReplicaHealth};
+use crate::messages::{GroupReport, Inquiry, LogEnd, ReplicaHealth};
 use crate::node::{Node, Packet, Routes};
 
 /// The pause after a survey, for each group. It keeps surveys below a hundredth of the time while groups keep changing.
@@ -55,7 +55,7 @@ pub(in crate::node) struct Survey {
     /// When a new copy, on any node, was last known to receive data.
     pub copied_at: Duration,
     /// See [`GroupReport::inquiry`].
-    inquiry: Option<GroupId>,
+    inquiry: Option<Inquiry>,
 }
 
 impl Survey {
@@ -87,14 +87,15 @@ impl Survey {
     }
 
     /// Asks the peers where their logs of a group end, or stops asking.
-    pub fn inquire(&mut self, group: Option<GroupId>) {
-        self.inquiry = group;
+    pub fn inquire(&mut self, inquiry: Option<Inquiry>) {
+        self.inquiry = inquiry;
         self.request();
     }
 
-    /// A peer's answer to [`Self::inquire`].
-    pub fn log_end_on(&self, peer: NodeId, group: GroupId) -> Option<LogEnd> {
-        self.peers.get(&peer)?.log_ends.iter().copied().find(|log| log.group == group)
+    /// A peer's answer to the current inquiry. Its last report may still answer an earlier one, or that of another
+    /// node. Since then, its log may have grown, or its majority may have gone (rule G10).
+    pub fn log_end_on(&self, peer: NodeId) -> Option<LogEnd> {
+        self.peers.get(&peer)?.log_ends.iter().copied().find(|log| log.inquiry == self.inquiry)
     }
 
     /// The peers that report that their application hangs.
@@ -174,7 +175,7 @@ impl Node {
         let connected = routes.connected_peers();
         let (own, due_at) = self.survey_replicas(|id| id == self.id || connected.contains(&id));
         let inquiries = self.groups.survey.peers.values().filter_map(|report| report.inquiry);
-        let log_ends = inquiries.map(|group| self.log_end(group)).collect::<Vec<_>>();
+        let log_ends = inquiries.map(|it| LogEnd { inquiry: Some(it), ..self.log_end(it.group) }).collect::<Vec<_>>();
         let pause = PAUSE_PER_GROUP * self.group_counts().known as u32;
         let (engine, survey) = (&self.replica.engine, &mut self.groups.survey);
         survey.peers.retain(|id, _| connected.contains(id));
@@ -197,7 +198,7 @@ impl Node {
             let log = local.replica.engine.log_end();
             return LogEnd { is_copy: log.is_copy && !local.has_moved_away(), ..log };
         }
-        let none = LogEnd { group, ..LogEnd::default() };
+        let none = LogEnd::default();
         self.groups.store.stored.get(&group).map_or(none, |stored| {
             let (last_index, commit) = (stored.state.last_index, stored.state.hard_state.commit);
             let [last_term, commit_term] = [last_index, commit].map(|index| stored.state.term(index).unwrap_or(0));
@@ -271,5 +272,17 @@ mod tests {
         survey.reset_peer(2);
         survey.handle_report(2, report(1), Duration::ZERO);
         assert_eq!(survey.peers[&2].commits_per_s, 1, "it has restarted");
+    }
+
+    #[test]
+    fn g10_only_an_answer_to_the_current_inquiry_counts() {
+        let current = Inquiry { group: 8, node: 1, asked_at_ns: 2 };
+        let mut survey = Survey::default();
+        survey.inquire(Some(current));
+        for answered in [Inquiry { asked_at_ns: 1, ..current }, Inquiry { node: 3, ..current }, current] {
+            let log_ends = vec![LogEnd { inquiry: Some(answered), ..LogEnd::default() }];
+            survey.handle_report(2, GroupReport { log_ends, ..GroupReport::default() }, Duration::ZERO);
+            assert_eq!(survey.log_end_on(2).is_some(), answered == current);
+        }
     }
 }
