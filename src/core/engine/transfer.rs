@@ -37,6 +37,8 @@ pub struct Transfers {
     committed: u64,
     /// This node closes, and tries to transfer leadership until this deadline.
     closing_until_ns: Option<u64>,
+    /// The arguments of [`Self::await_followers`].
+    awaited: Option<(u64, u64)>,
     /// The voters to which this node has transferred leadership while it closes. Each is a target only once: nodes that
     /// close together would otherwise pass it back and forth.
     past_targets: BTreeSet<NodeId>,
@@ -124,6 +126,11 @@ impl Transfers {
     /// This node closes, and transfers leadership first if it leads. It gives up at `deadline_ns`.
     pub fn prepare_to_close(&mut self, deadline_ns: u64) {
         self.closing_until_ns = Some(self.closing_until_ns.map_or(deadline_ns, |earlier| earlier.min(deadline_ns)));
+    }
+
+    /// Starts no transfer until the connected followers know that `index` is committed, or until `deadline_ns`.
+    pub fn await_followers(&mut self, index: u64, deadline_ns: u64) {
+        self.awaited = Some((index, deadline_ns));
     }
 
     /// This node, if it leads, transfers leadership to one of `voters`. An empty set cancels that.
@@ -237,6 +244,10 @@ impl Transfers {
             return None;
         }
         let prs = raft.prs();
+        let mut followers = connected.iter().filter_map(|id| prs.get(*id));
+        if self.awaited.is_some_and(|(index, _)| followers.any(|it| it.committed_index < index)) {
+            return None;
+        }
         let voters = prs.conf().voters().ids();
         let others = voters.iter().filter(|voter| self.is_eligible_target(*voter));
         let others = others.filter(|voter| self.step_down_targets.is_empty() || self.step_down_targets.contains(voter));
@@ -258,9 +269,9 @@ impl Transfers {
         self.stage == TransferStage::Idle
     }
 
-    /// When a closing node gives up the transfer, or `u64::MAX`.
+    /// When a closing node gives up the transfer or the wait for its followers, or `u64::MAX`.
     pub fn close_deadline_ns(&self) -> u64 {
-        self.closing_until_ns.unwrap_or(u64::MAX)
+        self.closing_until_ns.unwrap_or(u64::MAX).min(self.awaited.map_or(u64::MAX, |(_, deadline_ns)| deadline_ns))
     }
 
     /// Ends calls whose deadline has passed. If no call is left, and this node is neither closing nor about to stop
@@ -275,6 +286,7 @@ impl Transfers {
         if now_ns < calls.next_deadline_ns().min(self.close_deadline_ns()) {
             return;
         }
+        self.awaited.take_if(|(_, deadline_ns)| *deadline_ns <= now_ns);
         self.closing_until_ns.take_if(|deadline_ns| *deadline_ns <= now_ns);
         let reason = self.timeout_reason(raw);
         calls.expire(now_ns, |token, ()| failed(token, Failure::TimedOutUnsent { reason: reason.clone() }));

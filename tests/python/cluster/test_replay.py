@@ -15,6 +15,7 @@ import aioraft
 from aioraft import _core
 from aioraft._replica import _replay
 from aioraft.objects import Dict
+from aioraft.testing import Cluster
 from banks import FORMER, POISON, Ledger, bank_class, checks_are_stored
 from machines import Adder, Kept
 from waiting import until
@@ -75,6 +76,31 @@ async def test_a_small_state_without_a_digest_gets_a_snapshot_within_seconds(
         await until(lambda: node.status().snapshot_index > 0, "a snapshot")
     async with make_node(tmp_path, state_machine=Silent("function")) as node:
         assert await node.query(b"") == 10
+
+
+@pytest.mark.virtual
+async def test_e1_a_slow_follower_catches_up_when_all_nodes_close_together(tmp_path: pathlib.Path) -> None:
+    build = FORMER
+    async with Cluster(3, lambda: Ledger(build), data_dir=tmp_path, config=aioraft.Config()) as cluster:
+        leader = await cluster.leader()
+        await cluster.wait_agreement()
+        cluster.delay(0.1, target=leader.id % 3 + 1)
+        await leader.propose(b"10")
+        await asyncio.gather(*(node.aclose() for node in cluster.nodes))
+        build = "function"
+        nodes = [await cluster.restart(number) for number in (1, 2, 3)]
+        assert [await node.query(b"") for node in nodes] == [10] * 3
+
+
+@pytest.mark.virtual
+async def test_e1_a_silent_follower_does_not_keep_a_closing_leader_from_handing_over(tmp_path: pathlib.Path) -> None:
+    async with Cluster(5, lambda: Ledger(FORMER), data_dir=tmp_path, config=aioraft.Config()) as cluster:
+        leader = await cluster.leader()
+        await cluster.wait_agreement()
+        cluster.isolate(leader.id % 5 + 1)
+        await leader.propose(b"10")
+        await leader.aclose()
+        assert any(node.status().leader == node.id for node in cluster.nodes if node is not leader)
 
 
 async def test_a_refused_replay_never_becomes_a_snapshot(tmp_path: pathlib.Path) -> None:

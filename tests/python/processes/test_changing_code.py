@@ -66,6 +66,7 @@ async def banks(tmp_path: pathlib.Path) -> AsyncIterator[Banks]:
 @pytest.mark.once_each("edit")
 @pytest.mark.parametrize("edit", EDITS)
 async def test_e1_after_a_clean_shutdown_of_all_nodes_the_state_is_what_it_was(banks: Banks, edit: str) -> None:
+    await banks.ask(banks.all, "totals")  # closing waits only briefly for a slow node: see test_replay.py
     await banks.close()
     assert await banks.run(edit, banks.all) == [None] * 3
     assert await banks.ask(banks.all, "totals") == [BEFORE] * 3
@@ -73,6 +74,7 @@ async def test_e1_after_a_clean_shutdown_of_all_nodes_the_state_is_what_it_was(b
 
 @pytest.mark.parametrize("edit", [EDITS[0], pytest.param(EDITS[1], marks=pytest.mark.nightly)])
 async def test_e1_after_a_rolling_restart_the_state_is_what_it_was(banks: Banks, edit: str) -> None:
+    await banks.ask(banks.all, "totals")
     for process in banks.all:
         await process.close()
         assert await banks.run(edit, [process]) == [None]

@@ -69,9 +69,13 @@ impl Engine {
 
     /// Makes a follower catch up with its leader, by a read barrier with this token. It may not know yet of entries that
     /// another node has acknowledged. If it closed without them, its next code would apply them.
+    ///
+    /// A leader waits for its followers instead. If all nodes close together, no later leader would answer their barriers.
     pub fn catch_up_before_closing(&mut self, token: Token, deadline_ns: u64) {
         if self.snapshots.policy.is_supported && self.peers.connected.contains(&self.raw.raft.leader_id) {
             self.handle_read(Waiter { token, deadline_ns });
+        } else if self.snapshots.policy.is_supported && self.leader_state.is_some() {
+            self.transfers.await_followers(self.raw.raft.raft_log.committed, deadline_ns);
         }
     }
 }
