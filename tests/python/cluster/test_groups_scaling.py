@@ -114,7 +114,7 @@ async def test_v3_a_node_that_leaves_waits_while_its_copy_moves(site):
 @pytest.mark.real_time
 async def test_v3_a_drain_says_whether_it_has_finished(site, capsys):
     await site.start(1, 2, 3, voters=3)
-    group = await site.fill(move_s=1)
+    group = await site.fill(move_s=3)
     await site.add_spare()
     assert await site.run(1, "drain", "--node", site.addresses[2]) == ExitStatus.USAGE
     assert await site.run(1, "drain", "--timeout", "0.2") != ExitStatus.OK
@@ -199,9 +199,9 @@ async def test_g10_a_revived_group_continues_with_higher_numbers(raft_cluster, c
             lost_index = await first.read_barrier()
         await cluster.crash(1)
         await cluster.crash(2)
+        await until_connected(cluster.nodes[-3:])  # no entry is on its way to the survivor any more
         cluster.heal()
         await until(lambda: asked.status().group_health.leaderless, "it is reported")
-        await until_connected(cluster.nodes[-3:])
         assert await revive(asked) == ExitStatus.REFUSED
         assert "only node 1 and node 2 had, are lost" in capsys.readouterr().out
         assert all(it.votes for it in asked.members().values()), "nothing is changed without --yes"

@@ -144,6 +144,7 @@ async def test_l7_lost_work_is_shown_and_cancelled_until_it_ends(loop, is_sync, 
         cluster.heal()
 
 
+@pytest.mark.virtual
 async def test_a_shard_that_is_slow_to_end_holds_up_no_other():
     begun, may_end = [], asyncio.Event()
 
@@ -231,6 +232,7 @@ async def test_close_does_not_wait_for_its_own_thread(in_handler):
             assert not grant.lost
 
 
+@pytest.mark.virtual
 async def test_a_tick_that_hangs_is_reported(caplog):
     may_end = asyncio.Event()
     async with cluster_of(1) as cluster, looping(cluster, "tick", lambda _: may_end.wait(), False, ttl=1) as (node, _):
@@ -242,6 +244,7 @@ async def test_a_tick_that_hangs_is_reported(caplog):
 @pytest.mark.parametrize(
     ("before", "after"), [("0 3 1 * *", "0 4 1 * *"), ("0 3 1 * *", "0 3,4 1 * *"), (40 * 86_400, 10 * 86_400)]
 )
+@pytest.mark.virtual
 async def test_an_edited_schedule_fires_no_past_ticks(before, after, missed):
     def timer(calls, when):
         return (calls.cron if isinstance(when, str) else calls.every)(when, name="a", missed=missed)
