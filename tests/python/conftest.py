@@ -3,12 +3,14 @@
 from __future__ import annotations
 
 import collections
+import contextlib
 import gc
 import inspect
 import pathlib
 import random
 import signal
 import sys
+from collections.abc import Generator, Iterator
 
 import hypothesis
 import pytest
@@ -16,6 +18,7 @@ import pytest
 from disks import Disks, build_shim, can_build_shim, preload
 from thorough import NIGHTLY
 from virtual_time import run_in_virtual_time
+from warm_starts import warm_starts
 from windows_skips import skip_on_windows
 
 HERE = pathlib.Path(__file__).parent
@@ -41,6 +44,13 @@ MARKERS = {
 # tries new examples, and prints how to reproduce a failure.
 hypothesis.settings.register_profile("aioraft", derandomize=not NIGHTLY, deadline=None, print_blob=True)
 hypothesis.settings.load_profile("aioraft")
+
+
+@pytest.fixture(scope="session", autouse=True)
+def quick_starts() -> Iterator[None]:
+    """In `make nightly`, every program gets a new interpreter."""
+    with contextlib.nullcontext() if NIGHTLY else warm_starts():
+        yield
 
 
 @pytest.fixture(scope="session")
@@ -75,6 +85,15 @@ def pytest_configure(config: pytest.Config) -> None:
     # Likewise `nohup` and SIGHUP. A handler, unlike SIG_IGN, is not inherited.
     if sys.platform != "win32" and signal.getsignal(signal.SIGHUP) == signal.SIG_IGN:
         signal.signal(signal.SIGHUP, lambda *_: None)
+
+
+@pytest.hookimpl(wrapper=True)
+def pytest_collection() -> Generator[None, object, object]:
+    gc.disable()  # it would take a fifth of the time, and find little
+    try:
+        return (yield)
+    finally:
+        gc.enable()
 
 
 def pytest_runtest_setup(item: pytest.Item) -> None:
