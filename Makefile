@@ -29,6 +29,10 @@ CHECKED := --release --config .ci/checked.toml
 WORLD := $(CHECKED) --no-default-features --features aioraft-sim/mutants
 SIM := $(WORLD) $(foreach crate,core io sim,$(foreach it,codegen-units=1 opt-level=3,--config profile.release.package.aioraft-$(crate).$(it)))
 
+# Only `make nightly` tries new seeds.
+SEEDED := env $(if $(AIORAFT_NIGHTLY),,PROPTEST_RNG_SEED=1 PYTHONHASHSEED=0)
+CARGO_TEST := $(SEEDED) cargo test $(WORLD) --lib
+
 # The stubs are read from a build of the extension module that is never run, so it needs no optimisation.
 STUBS = $(BIN)/maturin generate-stubs --features stubs --profile release $(foreach crate,aioraft aioraft-core aioraft-io aioraft-sim,--config profile.release.package.$(crate).opt-level=0)
 
@@ -47,7 +51,7 @@ SEEDS ?= 1000
 WORKERS ?= 3
 
 .DEFAULT_GOAL := help
-.PHONY: help demo test test-rust test-bridge test-python test-browser test-chaos test-upgrade test-large sim sim-rust sim-python sim-mutants nightly verify verify-rust verify-python verify-features fix bench bench-peers bench-calls bench-raw bench-growth bench-long instructions fuzz soak raw-calls chaos judge exits constraints stubs audit build optimised docs venv wheel wheel-manylinux test-pythons wheels sdist check-macos test-windows test-alerts test-frameworks test-patroni bench-failover test-lowest clean
+.PHONY: help demo test test-rust test-rust-parts test-rust-seeds test-bridge test-python test-browser test-chaos test-upgrade test-large sim sim-rust sim-python sim-mutants nightly verify verify-rust verify-python verify-features fix bench bench-peers bench-calls bench-raw bench-growth bench-long instructions fuzz soak raw-calls chaos judge exits constraints stubs audit build optimised docs venv wheel wheel-manylinux test-pythons wheels sdist check-macos test-windows test-alerts test-frameworks test-patroni bench-failover test-lowest clean
 
 ##@ Start
 
@@ -73,8 +77,16 @@ clean: ## Remove what was built
 
 test: test-rust test-python ## Run the Rust and Python tests: the whole API, every rule and every fault once
 
+# The tests of io mostly wait, for disks and timeouts. The simulator's seeds use the processors meanwhile.
 test-rust: $(BUILD_TOOLS)
-	$(if $(AIORAFT_NIGHTLY),,PROPTEST_RNG_SEED=1) cargo test $(WORLD) --lib $(FILTER)
+	$(CARGO_TEST) $(or $(FILTER),--no-run)
+	@$(if $(FILTER),,$(MAKE) --no-print-directory --jobs 2 --output-sync=target test-rust-parts test-rust-seeds)
+
+test-rust-parts:
+	$(CARGO_TEST) -- --skip seed_tests::
+
+test-rust-seeds:
+	nice -n 5 $(CARGO_TEST) seed_tests::
 
 # The bridge's Rust tests, which must link with libpython. The rest of the bridge is tested from Python.
 test-bridge: $(BUILD_TOOLS)
@@ -83,7 +95,7 @@ test-bridge: $(BUILD_TOOLS)
 	else echo "this Python has no libpython to link with: the bridge is tested by pytest alone"; fi
 
 test-python: venv build
-	$(BIN)/python -m pytest -n $(WORKERS) --dist worksteal $(ARGS)
+	$(SEEDED) $(BIN)/python -m pytest -n $(WORKERS) --dist worksteal $(ARGS)
 
 # The Python checkers use one core each, and so does the last, long crate of a Rust build: in parallel they use two.
 verify: venv build ## Check formatting, lints, types, links in comments and stubs; changes nothing

@@ -74,13 +74,13 @@ mod remote_wiring;
 mod remotes;
 mod replays;
 mod round;
+#[cfg(all(test, feature = "mutants"))]
+mod seed_tests;
 #[cfg(feature = "mutants")]
 mod shrink;
 mod slow_moves;
 mod snapshots;
 mod state;
-#[cfg(all(test, feature = "mutants"))]
-mod tests;
 mod tools;
 mod trace;
 mod transfers;

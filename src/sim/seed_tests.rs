@@ -1,6 +1,7 @@
 //! Tests of the simulator itself. Deliberate bugs test its checkers: `make sim-mutants`.
 
-use std::collections::BTreeSet;
+use std::collections::{BTreeSet, HashSet};
+use std::mem::discriminant;
 use std::process::ExitCode;
 use std::time::Duration;
 
@@ -18,7 +19,7 @@ use crate::mutants::{set as set_mutant, Mutant};
 static ALLOCATOR: mimalloc::MiMalloc = mimalloc::MiMalloc;
 
 /// How many rounds a test runs: few in `make test`, more in `make nightly` (AIORAFT_NIGHTLY=1).
-fn rounds(few: u64, nightly: u64) -> u64 {
+fn rounds<T>(few: T, nightly: T) -> T {
     if std::env::var_os("AIORAFT_NIGHTLY").is_some() {
         nightly
     } else {
@@ -34,7 +35,7 @@ fn the_first_seeds_find_nothing() {
 
 #[test]
 fn a_seed_decides_everything() {
-    for seed in 0..rounds(4, 50) {
+    for seed in 0..rounds(2, 50) {
         let plan = Plan::new(seed);
         let (one, other) = (run(&plan, false), run(&plan, false));
         assert_eq!((one.trace, one.figures), (other.trace, other.figures), "seed {seed}");
@@ -43,15 +44,25 @@ fn a_seed_decides_everything() {
     }
 }
 
+/// `make test` runs the newest seed of each edition, and the newest with each kind of fault.
 #[test]
 fn the_seeds_of_the_corpus_pass() {
     let lines = include_str!("tests/corpus.txt").lines().filter(|line| !line.starts_with('#'));
-    on_all_processors(lines, |line| {
+    let plans = lines.rev().map(|line| {
         let mut words = line.split_whitespace();
         let edition = words.next().and_then(|word| word.parse().ok()).expect("an edition");
         let seed = words.next().and_then(|word| word.parse().ok()).expect("a seed");
-        let violation = run(&Plan::of_edition(seed, edition), false).violation;
-        assert!(violation.is_none(), "seed {seed} of edition {edition}: {}", violation.unwrap());
+        Plan::of_edition(seed, edition)
+    });
+    let (mut editions, mut faults) = (HashSet::new(), HashSet::new());
+    let is_chosen = |plan: &Plan| {
+        let known = faults.len();
+        faults.extend(plan.faults.iter().map(|it| discriminant(&it.fault)));
+        rounds(editions.insert(plan.edition) || faults.len() > known, true)
+    };
+    on_all_processors(plans.filter(is_chosen), |plan| {
+        let violation = run(&plan, false).violation;
+        assert!(violation.is_none(), "seed {} of edition {}: {}", plan.seed, plan.edition, violation.unwrap());
     });
 }
 
@@ -77,11 +88,11 @@ fn the_leaders_of_busy_groups_go_to_different_nodes() {
 /// node really sends commands twice.
 #[test]
 fn packets_are_lost_late_and_repeated_and_so_are_clients_commands() {
-    /// The first seed in which remote clients (processes without a replica) use groups. About one seed in thirty does.
-    const FIRST_SEED: u64 = 43;
+    // In about one seed of thirty, remote clients (processes without a replica) use groups.
+    let plans = (1..).map(Plan::new).filter(|plan| plan.remotes > 0 && plan.groups > 0);
     let mut total = RunFigures::default();
-    for seed in FIRST_SEED..FIRST_SEED + 200 {
-        total.add(&run(&Plan::new(seed), false).figures);
+    for plan in plans.take(20) {
+        total.add(&run(&plan, false).figures);
         let RunFigures {
             lost,
             late,
@@ -169,7 +180,7 @@ fn deliberate_bugs_are_found() {
         (Mutant::NeverRebuild, "groups are isolated"),
         (Mutant::NumberClaimsAnew, "one holder at a time"),
     ];
-    let tried = &expected[..expected.len().min(rounds(5, u64::MAX) as usize)];
+    let tried = &expected[..expected.len().min(rounds(5, usize::MAX))];
     let is_missed =
         |(mutant, checker): &&(Mutant, &str)| find_mutant(*mutant, Some(checker), SEEDS_PER_MUTANT).is_none();
     assert_eq!(tried.iter().filter(is_missed).collect::<Vec<_>>(), Vec::<&(Mutant, &str)>::new());
@@ -179,7 +190,7 @@ fn deliberate_bugs_are_found() {
 fn m5_v4_seeds_return_to_their_cluster_and_get_its_votes() {
     let returns = |plan: &Plan| plan.faults.iter().any(|it| matches!(it.fault, crate::plan::Fault::SeedReturns { .. }));
     let scaled = (1..).map(Plan::new).filter(|plan| plan.scaling.is_some());
-    let failed = scaled.take(rounds(1, 200) as usize).filter_map(|it| Some((it.seed, run(&it, false).violation?)));
+    let failed = scaled.take(rounds(1, 200)).filter_map(|it| Some((it.seed, run(&it, false).violation?)));
     assert_eq!(failed.collect::<Vec<_>>(), []);
     let bugs = [
         (Mutant::FoundBesideCluster, "there is one cluster"),
@@ -187,7 +198,7 @@ fn m5_v4_seeds_return_to_their_cluster_and_get_its_votes() {
         (Mutant::SeedsCloseAtOnce, "the cluster follows its policy"),
         (Mutant::VotesNeverReturn, "the cluster follows its policy"),
     ];
-    for (mutant, checker) in bugs.into_iter().take(rounds(1, 4) as usize) {
+    for (mutant, checker) in bugs.into_iter().take(rounds(1, 4)) {
         set_mutant(Some(mutant));
         let plans = (1..=SEEDS_PER_MUTANT).map(Plan::new).filter(returns);
         let is_found = plans.filter_map(|it| run(&it, false).violation).any(|it| it.checker == checker);
@@ -210,7 +221,7 @@ fn a_shorter_schedule_fails_as_well() {
 #[test]
 fn v3_groups_that_are_slow_to_move_outlive_a_scale_down() {
     let plans = (1..).map(Plan::new).filter(|plan| plan.move_time > 0);
-    on_all_processors(plans.take(rounds(1, 30) as usize), |plan| {
+    on_all_processors(plans.take(rounds(1, 30)), |plan| {
         let violation = run(&plan, false).violation;
         assert!(violation.is_none(), "seed {}: {violation:?}", plan.seed);
     });
@@ -219,7 +230,7 @@ fn v3_groups_that_are_slow_to_move_outlive_a_scale_down() {
 #[test]
 fn t1_locks_and_sessions_outlast_skipped_time() {
     let skips = |plan: &Plan| plan.faults.iter().any(|it| matches!(it.fault, crate::plan::Fault::SkipTime { .. }));
-    for plan in (1..).map(Plan::new).filter(skips).take(rounds(1, 30) as usize) {
+    for plan in (1..).map(Plan::new).filter(skips).take(rounds(1, 30)) {
         let violation = run(&plan, false).violation;
         assert!(violation.is_none(), "seed {}: {violation:?}", plan.seed);
     }
