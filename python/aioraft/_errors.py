@@ -10,12 +10,14 @@ RaftError                          `.outcome` says what became of the proposal, 
  │    ├── NotCommittedError        not applied anywhere, and never will be: safe to retry
  │    │    ├── ProposalTimeoutError     the deadline passed before it left this process          (also TimeoutError)
  │    │    ├── MemoryLimitError         a voter has no memory for it, or `Config.max_state_bytes` is reached
+ │    │    ├── UnknownFieldError        it would erase what another build has stored in a value
  │    │    └── ProposalTooLargeError    longer than `Config.max_entry_bytes`                       (also ValueError)
  │    ├── OutcomeUnknownError      the deadline passed while it was under way: it may be applied  (also TimeoutError)
  │    ├── AppliedWithoutResultError     applied exactly once, but its result is not known here
  │    ├── KeyReusedError           its idempotency key belongs to another call, which was applied
  │    └── ApplyError               applied; `apply` raised, and that exception is the `__cause__`
  ├── ReadTimeoutError              a barrier, or a wait for a leader, passed its deadline         (also TimeoutError)
+ ├── UnreadableValueError          a stored value does not fit this build's type                     (also TypeError)
  ├── SnapshotError                 this `snapshot` failed, or there can be none; the node continues
  │    └── SnapshotTimeoutError          its deadline passed; the snapshot continues              (also TimeoutError)
  ├── TransferError                 this `transfer_leader` failed, and says why; the node continues
@@ -36,6 +38,8 @@ from __future__ import annotations
 
 import enum
 import re
+import types
+from collections.abc import Mapping
 from typing import Any, Final
 
 from ._importing import publish_errors
@@ -69,6 +73,8 @@ __all__ = [
     "SupersededError",
     "TransferError",
     "TransferTimeoutError",
+    "UnknownFieldError",
+    "UnreadableValueError",
     "WrongLoopError",
     "contains_pem",
     "describe_type",
@@ -247,6 +253,39 @@ class AppliedWithoutResultError(ProposalError):
     def index(self) -> int:
         """The log index at or before which the proposal was applied."""
         return int(self.args[1])
+
+
+class _AboutValue(RaftError):
+    def __init__(self, message: str, key: Any = None, field: str = "") -> None:
+        super().__init__(message, key, field)
+
+    @property
+    def key(self) -> Any:
+        """The value's key; its position in a list; or the lease of a queue's item."""
+        return self.args[1]
+
+    @property
+    def field(self) -> str:
+        """The part of the value, such as "Order.state"."""
+        return str(self.args[2])
+
+
+class UnknownFieldError(_AboutValue, NotCommittedError):
+    """The call would replace a value with a part that this build does not know, and that cannot be kept: it is in an
+    item of a list that the call changes, or has had a later migration. Nothing was changed.
+    """
+
+
+class UnreadableValueError(_AboutValue, TypeError):
+    """Another build has stored a value that does not fit this build's type, or a migration has failed for it.
+
+    The value stays stored, unless `outcome` is `APPLIED` after a `pop`. Other calls are not affected.
+    """
+
+    values: Mapping[Any, Any] = types.MappingProxyType({})
+    """All values of the result that could not be read, as builtin types, by their keys."""
+    rest: Any = None
+    """The result without them, if it has several values."""
 
 
 class KeyReusedError(ProposalError):

@@ -37,6 +37,8 @@ from ._errors import (
     SupersededError,
     TransferError,
     TransferTimeoutError,
+    UnknownFieldError,
+    UnreadableValueError,
     WrongLoopError,
 )
 from ._field_docs import explain_fields
@@ -74,7 +76,7 @@ from ._wire._status import (
     Status,
 )
 from .coordination import Shard
-from .objects import Replicated, command, migration, query
+from .objects import Replicated, command, migration, query, rename, retire_migrations
 
 __all__ = [
     "DEFAULT_TIMEOUT",
@@ -157,6 +159,8 @@ __all__ = [
     "Transaction",
     "TransferError",
     "TransferTimeoutError",
+    "UnknownFieldError",
+    "UnreadableValueError",
     "UpdateMember",
     "Worker",
     "WrongLoopError",
@@ -164,6 +168,8 @@ __all__ = [
     "connect",
     "migration",
     "query",
+    "rename",
+    "retire_migrations",
     "using",
 ]
 

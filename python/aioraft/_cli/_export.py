@@ -131,8 +131,8 @@ class _BackupObjects:
 
         The class is recognised by its commands: `versions` must list exactly those of one of its releases.
         """
+        from aioraft._wire._catalog import GENERATION
         from aioraft.objects._methods import Methods
-        from aioraft.objects._stored_types import GENERATION
 
         # Each migration of a value's type lists all commands again, with higher versions.
         versions = {name: {at: it for at, it in known.items() if at < GENERATION} for name, known in versions.items()}

@@ -12,7 +12,7 @@ import msgspec
 import aioraft
 from aioraft._codec._values import plain_types
 from aioraft.objects import Job, Replicated
-from aioraft.objects._replicated import Signature
+from aioraft.objects._signature import Signature
 
 __all__ = [
     "CALLS_MAX",

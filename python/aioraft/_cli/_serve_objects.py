@@ -12,7 +12,7 @@ from aioraft._codec._values import plain_types
 from aioraft._core import weigh_json
 from aioraft._memory import check_spare
 from aioraft.objects import Dict, Replicated
-from aioraft.objects._replicated import Signature
+from aioraft.objects._signature import Signature
 
 from ._content import to_json
 from ._kinds import make_served

@@ -16,6 +16,7 @@ from .._errors import (
     FatalError,
     LockLostError,
     NodeClosedError,
+    OutcomeUnknownError,
     RaftError,
     ReadTimeoutError,
     SnapshotError,
@@ -42,7 +43,7 @@ from .._wire._metrics import LockMetrics, Metrics
 from .._wire._metrics import from_core as metrics_from_core
 from .._wire._status import Status, from_core, why_no_leader
 from ..coordination._calls import CoordinationCalls
-from ..objects._replicated import Replicated
+from ..objects._replicated import Replicated, check_object_name
 
 __all__ = ["Calls", "ReplicaCalls"]
 
@@ -337,6 +338,23 @@ class Calls(CoordinationCalls, abc.ABC, Generic[R]):
     ) -> Run:
         self._log.running_core()
         return Run(self._log, function, key, holding, resolve_timeout(timeout, self._config.propose_timeout))
+
+    async def drop_object(self, name: str, *, timeout: Timeout = DEFAULT_TIMEOUT) -> bool:
+        """Delete a ready-made object with all its data, on every node; return whether there was one.
+
+        Nodes keep an object that their build leaves out, so that a rollback finds it. Drop it once no member declares
+        it. `timeout`: seconds, by default `Config.propose_timeout`. Raises `ConfigError` while a member declares it,
+        and the errors of `propose`. After `OutcomeUnknownError` or a cancellation it may be dropped: repeat the call.
+        """
+        check_object_name(name)
+        limit = asyncio.timeout(resolve_timeout(timeout, self._config.propose_timeout))
+        try:
+            async with limit:
+                return bool(await self._log.on_route(lambda route: route.order("drop", name)))
+        except TimeoutError as error:
+            if not limit.expired():
+                raise
+            raise OutcomeUnknownError(f"{safe_repr(name)} may or may not be dropped: repeat the call") from error
 
     @paces_itself
     async def query(self, question: Data, *, stale: bool = False, timeout: Timeout = DEFAULT_TIMEOUT) -> Any:

@@ -521,6 +521,7 @@ class Node(ReplicaCalls[R], ChangesMembers):
             self._groups.attach(replica)
             if replica.replay is not None:
                 await replica.replay.wait()
+            await replica.check_types()
         except BaseException:
             # The state machine may have seen entries: this node cannot be started again.
             self._closing = True

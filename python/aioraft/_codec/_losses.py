@@ -16,11 +16,11 @@ from ._hints import msgspec
 from ._shapes import TAG, UNSET_KEY, VALUE_KEY, Shape, is_labelled
 from ._values import decoder, encoder
 
-__all__ = ["Loss", "losses"]
+__all__ = ["SCALARS", "Loss", "losses"]
 
 _ANY: Final = Shape("Any")
 
-_SCALARS: Final[dict[str, Any]] = {
+SCALARS: Final[dict[str, Any]] = {
     "None": None,
     **{it.__name__: it for it in (bool, int, float, str, bytes, decimal.Decimal, uuid.UUID)},
     **{it.__name__: it for it in (datetime.datetime, datetime.date, datetime.time, datetime.timedelta)},
@@ -108,9 +108,9 @@ def _fits(value: Any, held: Shape) -> bool:
 
 @functools.cache
 def _scalar_decoder(kind: str, *limits: tuple[str, Any]) -> Any:
-    if kind not in _SCALARS:
+    if kind not in SCALARS:
         return builtin
-    return decoder(cast("Any", Annotated)[_SCALARS[kind], msgspec().Meta(**dict(limits))] if limits else _SCALARS[kind])
+    return decoder(cast("Any", Annotated)[SCALARS[kind], msgspec().Meta(**dict(limits))] if limits else SCALARS[kind])
 
 
 def _misfit(sent: Shape, held: Shape, place: str, value: object = None) -> Loss:

@@ -1,15 +1,24 @@
-"""`migration`: the functions that bring stored values of a type to its next version."""
+"""What a program declares about the history of its types: `migration`, `retire_migrations` and `rename`."""
 
 from __future__ import annotations
 
 import typing
 from collections.abc import Callable, Mapping
-from typing import Annotated, Any, NewType, TypeAlias, TypeVar
+from typing import Annotated, Any, NewType, NoReturn, TypeAlias, TypeVar
 
 from .._errors import ConfigError, safe_repr
-from ._hints import style_of
+from ._hints import field_names, style_of
 
-__all__ = ["Migrations", "label_of", "migration", "migrations_of"]
+__all__ = [
+    "Migrations",
+    "label_of",
+    "migration",
+    "migrations_of",
+    "rename",
+    "renames_of",
+    "retire_migrations",
+    "retired",
+]
 
 F = TypeVar("F", bound=Callable[[Any], Any])
 
@@ -17,6 +26,8 @@ Migrations: TypeAlias = Mapping[int, Callable[[Any], Any]]
 """The migrations of a type, by the version that each returns."""
 
 _declared: dict[Any, dict[int, Callable[[Any], Any]]] = {}
+
+_renames: dict[type, dict[str, str]] = {}
 
 _in_use: set[Any] = set()
 """The types whose versions have been looked up. A later migration would come too late for the objects that use them."""
@@ -36,10 +47,12 @@ def migration(kind: object, /, *, version: int) -> Callable[[F], F]:
     and returns builtin types or an instance. For a `Replicated` class, it gets and returns a dict of all fields and
     tables.
 
-    Each node converts each value once: those in its snapshot, and the arguments of the commands after it. So the result
-    must depend on the argument only. If the function raises an exception, the node stops, and its data stays as it was.
+    The result must depend on the argument only. A value of a ready-made object is converted whenever it is read; if the
+    function raises, that call raises `UnreadableValueError`. For your own classes each node converts each value once;
+    if the function raises, the node stops, and its data stays as it was.
 
-    Declare it before any object that uses the type is created, and keep it. Raises `ConfigError`.
+    Declare it before any object that uses the type is created, and keep it until `retire_migrations`.
+    Raises `ConfigError`.
     """
     name = kind.__name__ if isinstance(kind, type) else safe_repr(kind)
     what = f"migration({name}, version={safe_repr(version)})"
@@ -60,6 +73,44 @@ def migration(kind: object, /, *, version: int) -> Callable[[F], F]:
         return function
 
     return declare
+
+
+def retire_migrations(kind: object, /, *, version: int) -> None:
+    """Declare this in the place of a type's migrations up to `version`, once `rewrite` has converted all its values.
+
+    The type keeps its version. Values of earlier versions, as in older backups, can no longer be read. Raises
+    `ConfigError`, as `migration` does.
+    """
+    migration(kind, version=version)(retired)
+
+
+def retired(value: object) -> NoReturn:
+    raise ConfigError("it is retired: declare it again, and rewrite the values")
+
+
+def rename(kind: type, /, **fields: str) -> None:
+    """Declare new names of fields: `aioraft.rename(Item, count="quantity")`, right after the class.
+
+    Ready-made objects store this with the type, so former builds go on reading and writing `count`, and no call waits.
+    The state of your own classes needs a `migration` instead. Raises `ConfigError`.
+    """
+    if (style := style_of(kind)) is None:
+        raise ConfigError(f"rename({safe_repr(kind)}): it must be a class with fields, such as a dataclass or model")
+    what, renames = f"rename({kind.__name__})", _renames.get(kind, {}) | fields
+    if kind in _in_use:
+        raise ConfigError(f"{what}: an object uses this type already: declare the rename right after the type")
+    names = [*kind.__annotations__] if style == "typed dict" else field_names(kind)
+    for old, new in fields.items():
+        if old in names:
+            raise ConfigError(f'{what}: {old} is still a field: write it as former_name="new_name"')
+        if new not in [*names, *renames] or new == old or [*renames.values()].count(new) > 1:
+            raise ConfigError(f"{what}: {safe_repr(new)} must be a field, and have one former name")
+    _renames[kind] = renames
+
+
+def renames_of(kind: type) -> dict[str, str]:
+    """Return the next name for each former name of a record's fields, also those of its base classes."""
+    return {old: new for base in reversed(kind.__mro__) for old, new in _renames.get(base, {}).items()}
 
 
 def label_of(hint: Any) -> str:

@@ -14,9 +14,9 @@ from typing import Any, Union, cast
 from ._composite import Read, Reading, native_decoder
 from ._hints import msgspec
 from ._records import model_setters
-from ._shapes import TAG, UNSET_KEY, Shape
+from ._shapes import TAG, UNSET_KEY, Shape, shape_of
 
-__all__ = ["mirrored_decoder"]
+__all__ = ["mirrored_check", "mirrored_decoder"]
 
 
 def mirrored_decoder(shape: Shape) -> Read:
@@ -35,6 +35,25 @@ def mirrored_decoder(shape: Shape) -> Read:
         return read_slowly(data)
 
     return read
+
+
+def mirrored_check(shape: Shape, check: Read) -> Read:
+    """Return what raises as `check` does, without making the models where their mirrors can tell."""
+    if shape.is_native or any(it.scalar for it in shape.walk()):
+        return check
+    hint = _Mirroring().mirror(shape).hint
+    if any(it.kind == "other" for it in shape_of(hint).walk()):  # a part stays encoded
+        return check
+    decode = native_decoder(hint)
+
+    def check_quickly(data: Any) -> Any:
+        try:
+            return decode(data)
+        except ValueError:
+            pass
+        return check(data)
+
+    return check_quickly
 
 
 @dataclasses.dataclass(frozen=True)

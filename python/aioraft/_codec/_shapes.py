@@ -26,7 +26,19 @@ from ._hints import Field, Style, fields_of, fill_in, hook_of, msgspec, style_of
 from ._migrations import Migrations, label_of, migrations_of
 from ._scalars import Scalar, literal_of, scalar_of, without_enum
 
-__all__ = ["TAG", "UNSET_KEY", "VALUE_KEY", "Shape", "Traits", "dump", "form", "is_labelled", "load", "shape_of"]
+__all__ = [
+    "TAG",
+    "UNSET_KEY",
+    "VALUE_KEY",
+    "Origin",
+    "Shape",
+    "Traits",
+    "dump",
+    "form",
+    "is_labelled",
+    "load",
+    "shape_of",
+]
 
 TAG: Final = "_type"
 """In a union of several records, each value has the name of its class under this key."""
@@ -48,6 +60,22 @@ class Traits(typing.TypedDict, total=False):
     is_flag: bool
     limits: dict[str, Any]
     """The arguments of a `msgspec.Meta`."""
+    renames: dict[str, list[str]]
+    """The former keys of a record's fields, newest first."""
+    derives: bool
+    """Whether a hook of the record may set the fields that a value lacks."""
+    is_partial: bool
+    """Whether a value may lack fields that its writer did not know."""
+
+
+class Origin(typing.NamedTuple):
+    """A field, as the shape that added it has declared it."""
+
+    key: str
+    """Its first key, which identifies it through renames."""
+    default: bytes | None
+    part: Shape
+    """The shape of `default`."""
 
 
 @dataclasses.dataclass(eq=False, repr=False)
@@ -67,6 +95,10 @@ class Shape:
 
     traits: Traits = dataclasses.field(default_factory=Traits)
     """Only shapes that were loaded have them: see `_traits`."""
+    origins: dict[str, Origin] = dataclasses.field(default_factory=dict[str, Origin])
+    """Those of a record's fields. Only the shapes of a `Lineage` have this, and the next."""
+    earlier: Shape | None = None
+    """The last shape of this type before its latest migration."""
 
     # The rest is not stored. Only the shapes of this build's own types have it.
 

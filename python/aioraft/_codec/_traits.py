@@ -8,7 +8,8 @@ import enum
 from collections.abc import Mapping
 from typing import Any, Final
 
-from ._hints import Field, constant, msgspec
+from ._hints import Field, constant, hook_of, msgspec
+from ._migrations import renames_of
 from ._shapes import Shape, Traits, shape_of
 from ._values import writer
 
@@ -28,6 +29,10 @@ def _traits_of(shape: Shape) -> Traits:
         traits["defaults"] = {
             it.key: _encode(it.hint, it.default()) for it in shape.fields if it.default and not it.is_fresh
         }
+        if renames := _former_keys(shape):
+            traits["renames"] = renames
+        if shape.style != "model" and hook_of(shape.cls):
+            traits["derives"] = True
     if shape.style == "model" and shape.cls.model_config.get("extra") == "allow":
         traits["unknown"] = "kept"
     if shape.style == "struct" and shape.cls.__struct_config__.forbid_unknown_fields:
@@ -38,6 +43,16 @@ def _traits_of(shape: Shape) -> Traits:
     if limits := {name: getattr(it, name) for it in metas for name in _LIMITS if getattr(it, name) is not None}:
         traits["limits"] = limits
     return traits
+
+
+def _former_keys(record: Shape) -> dict[str, list[str]]:
+    former = {new: old for old, new in renames_of(record.cls).items()}
+    found: dict[str, list[str]] = {}
+    for field in record.fields:
+        name = field.name
+        while name in former:
+            found.setdefault(field.key, []).append(name := former.pop(name))
+    return found
 
 
 def _encode(hint: Any, default: object) -> bytes | None:

@@ -46,9 +46,9 @@ def roles_of(function: Callable[..., Any]) -> dict[str, Role]:
 class Validation(Lowering):
     """Its functions raise ValueError with the place of the fault, or whatever the application's validators raise."""
 
-    def __init__(self, root: Shape, roles: Sequence[Role | None]) -> None:
+    def __init__(self, root: Shape, roles: Sequence[Role | None], *, keeps_unset: bool) -> None:
         """`roles` are those of the parts of `root`, if that is a tuple of arguments."""
-        super().__init__(keeps_unset=True)
+        super().__init__(keeps_unset=keeps_unset)
         self._roles = {part: role for it, role in zip(root.parts.values(), roles, strict=False) for part in it.walk()}
         self._covered = {part for record in root.walk() if record.style is not None for part in record.walk()}
         """The types that are validated as a part of another one."""

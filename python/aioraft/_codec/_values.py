@@ -35,6 +35,7 @@ __all__ = [
     "has_floats",
     "plain_types",
     "raw",
+    "trusting_writer",
     "writer",
 ]
 
@@ -172,10 +173,18 @@ def writer(hint: Any, levels_max: int = _LEVELS_MAX, *, keeps_unset: bool = Fals
     return _writer(hint, Lowering(keeps_unset=keeps_unset).of(shape_of(hint)), levels_max)
 
 
-def argument_writer(hint: Any, roles: Sequence[Role | None] = ()) -> Callable[[object], bytes]:
+def trusting_writer(hint: Any) -> Callable[[object], bytes]:
+    """As `writer`, for values whose levels a caller has counted."""
+    lower, encode = Lowering(keeps_unset=False).of(shape_of(hint)), encoder()
+    return encode if lower is unchanged else lambda value: encode(lower(value))
+
+
+def argument_writer(
+    hint: Any, roles: Sequence[Role | None] = (), *, keeps_unset: bool = True
+) -> Callable[[object], bytes]:
     """As `writer`, for what the application passes to a call: see `_validation`."""
     shape = shape_of(hint)
-    return _writer(hint, Validation(shape, roles).of(shape), ARGUMENT_LEVELS_MAX)
+    return _writer(hint, Validation(shape, roles, keeps_unset=keeps_unset).of(shape), ARGUMENT_LEVELS_MAX)
 
 
 def _has_fixed_depth(root: Shape) -> bool:

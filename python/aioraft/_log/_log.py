@@ -10,7 +10,16 @@ from typing import Any, TypeVar
 
 from .._config import DEFAULT_TIMEOUT, Timeout, check_timeout
 from .._core import Core
-from .._errors import ApplyError, FatalError, NodeClosedError, Outcome, OutcomeUnknownError, ReadTimeoutError
+from .._errors import (
+    ApplyError,
+    FatalError,
+    NodeClosedError,
+    Outcome,
+    OutcomeUnknownError,
+    ReadTimeoutError,
+    UnknownFieldError,
+    UnreadableValueError,
+)
 from .._runtime import runtime
 from .._runtime._pacing import Deadline, pause_after_failures
 from .._wire._entries import APPLICATION, OBJECT, Data, check_key, encode_key
@@ -128,6 +137,8 @@ class Log:
                 except DeclinedError:
                     outgoing, declined = None, outgoing
                 except ApplyError as error:
+                    if isinstance(error.__cause__, UnknownFieldError | UnreadableValueError):  # nothing has changed
+                        raise error.__cause__ from None
                     error.__cause__ = route.cause_of(error, version)
                     raise
                 except (OutcomeUnknownError, asyncio.CancelledError):  # it may still be applied

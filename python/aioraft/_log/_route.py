@@ -11,7 +11,7 @@ import copy
 import dataclasses
 import math
 from collections.abc import Callable, Collection, Mapping, Sequence
-from typing import Any, Final, TypeAlias
+from typing import Any, Final, Literal, TypeAlias, TypeVar
 
 from .. import _core
 from .._background._loops import Loops
@@ -59,6 +59,8 @@ _FIRST_PAUSE_S: Final = 0.005
 
 NO_FENCE: Final = 0, 0, 0
 """The fence of a `Compound` without `holding=`. It always holds, and needs the same level as any other (rule R1)."""
+
+T = TypeVar("T")
 
 Target: TypeAlias = Any
 Version: TypeAlias = Any
@@ -220,8 +222,16 @@ class Route(abc.ABC):
         """Return the answer of the application's state machine."""
 
     @abc.abstractmethod
-    async def next_result(self, target: Target, query: str, arguments: bytes, seen: bytes | None) -> tuple[bytes, Any]:
-        """As `Results.next`. Return the result encoded and decoded."""
+    async def next_result(self, target: Target, query: str, arguments: bytes, seen: bytes | None) -> bytes:
+        """As `Results.next`."""
+
+    def as_read(self, target: Target, query: str, result: T) -> T:
+        """Return a result with the types of this build, if it comes straight from this node's copy."""
+        return result
+
+    @abc.abstractmethod
+    async def order(self, kind: Literal["drop", "switch"], name: str) -> list[str]:
+        """See `Orders.run`."""
 
     @abc.abstractmethod
     def future(self) -> asyncio.Future[None]:
@@ -236,9 +246,9 @@ class Route(abc.ABC):
     @abc.abstractmethod
     def generation(self, target: Target) -> int: ...
 
-    def follow_generation(self, target: Target, sent: int, error: ConfigError) -> None:
+    @abc.abstractmethod
+    async def follow_generation(self, target: Target, sent: int, error: ConfigError, deadline: Deadline) -> None:
         """Raise `error`, unless a call of `target` can be repeated with the node's generation."""
-        raise error
 
     @abc.abstractmethod
     def agreed(self, target: Target, command: str) -> Version | None:

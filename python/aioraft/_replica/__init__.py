@@ -7,6 +7,9 @@
 | `_objects`, `_compared_machine` | apply entries, with and without replicated objects |
 | `_blueprint`, `_fields` | unused objects for each run; their initial fields |
 | `_agreement`, `_logged_types` | the commands and types of each member |
+| `_catalog`, `_held` | the ready-made objects that every replica holds as bytes; one of them |
+| `_views`, `_former_callers` | run their methods for callers of each shape, and of former releases |
+| `_registrar`, `_orders`, `_own_classes` | add objects and shapes; switch and drop; give an object to a subclass |
 | `_gate`, `_admission` | refuse commands and transactions that a voter could not apply |
 | `_answers`, `_lookup`, `_imported` | answer the questions of clients |
 | `_client_waits`, `_results` | stand in for waiting clients; keep watched queries current |

@@ -29,10 +29,10 @@ from .._wire._transactions import (
 )
 from ..objects._builds import has_unknown_fields
 from ..objects._growth import check_decodable
-from ._lookup import check_generation, find_target
+from ._lookup import Lookup
 
 if TYPE_CHECKING:
-    from ..objects._methods import Method, Methods
+    from ..objects._methods import Method
     from ._agreement import Agreement
     from ._ledger import Ledger, Step
 
@@ -45,10 +45,10 @@ _RESULT_BYTES: Final = 1024
 class Admission:
     """An entry that some member could not apply, or has no memory for, would stop that member."""
 
-    def __init__(self, ledger: Ledger, methods: Methods, agreement: Agreement) -> None:
-        self._ledger, self._host = ledger, ledger.host
+    def __init__(self, ledger: Ledger, lookup: Lookup, agreement: Agreement) -> None:
+        self._ledger = ledger
         self._lifting: asyncio.Future[Any] | None = None
-        self._methods = methods
+        self._lookup = lookup
         self._agreement = agreement
 
     def check_own(self, record: Commit | Guarded) -> int | str:
@@ -62,7 +62,7 @@ class Admission:
             if (loss := self._agreement.loss(method, data)) is not None:
                 return loss[1]
         for name, _, _ in record.reads if isinstance(record, Commit) else ():
-            if name != RECEIPTS and (lacking := self._agreement.lacking_object(find_target(self._host.targets, name))):
+            if name != RECEIPTS and (lacking := self._agreement.lacking_object(self._lookup.target(name))):
                 return f"node {lacking[0]} has not reported the object {name!r}: start it with this build"
         what = "the transaction" if isinstance(record, Commit) else steps[0][0].signature.what
         size_bytes = self._agreement.gate.check_together(
@@ -101,7 +101,8 @@ class Admission:
         decode = self.check_step if isinstance(record, Commit) else self._decode
         for step in steps_of(record):
             method = self._method(step)
-            check_generation(method.target, method.generation)
+            if not method.is_kept or self._lookup.is_outdated(method):
+                self._lookup.check_generation(method.target._name, method.generation)
             _, arguments = decode(step)
             if is_unchecked and method.as_sent(step) != step:
                 return "it has a time whose offset a member would drop"
@@ -125,9 +126,9 @@ class Admission:
 
     def _method(self, data: bytes) -> Method:
         head = data[: data[0] + 1]
-        if head not in self._methods.by_head:
+        if (method := self._lookup.command(head)) is None:
             raise ConfigError(
                 f"this node does not know {head[1:].decode(errors='replace')!r} (object/command/version): use the same "
                 "classes, and upgrade nodes before their clients"
             )
-        return self._methods.by_head[head]
+        return method

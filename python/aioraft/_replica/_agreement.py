@@ -10,11 +10,12 @@ from __future__ import annotations
 import asyncio
 import contextlib
 import copy
-from collections.abc import Callable, Container, Iterable, Sequence
+from collections.abc import Callable, Container, Iterable, Mapping, Sequence
 from typing import TYPE_CHECKING, Any
 
 from .._codec._values import encoder
 from .._errors import (
+    AppliedWithoutResultError,
     FatalError,
     NodeClosedError,
     Outcome,
@@ -22,6 +23,7 @@ from .._errors import (
 )
 from .._log._route import CHECK_AGAIN_S, not_sent_error
 from .._memory import Size
+from .._runtime import runtime
 from .._runtime._chores import Chores
 from .._runtime._pacing import UNREACHABLE_INDEX
 from .._wire._entries import NOTE
@@ -29,9 +31,12 @@ from .._wire._levels import level_of
 from .._wire._notes import Note, Versions, decode_note
 from .._wire._status import why_no_leader
 from ..objects._builds import describe_unknown_version
-from ..objects._methods import Method, Methods
+from ..objects._methods import Method
+from ._catalog import Catalog
 from ._gate import Gate
 from ._logged_types import Builds, LoggedTypes
+from ._lookup import Lookup
+from ._registrar import Registrar
 from ._site import CopySite
 
 if TYPE_CHECKING:
@@ -49,7 +54,8 @@ class KnownCommands:
     Snapshots contain all of this, because a node that is down cannot repeat its note.
     """
 
-    def __init__(self, own: Versions, initial_fields: InitialFields, types: LoggedTypes) -> None:
+    def __init__(self, own: Versions, initial_fields: InitialFields, types: LoggedTypes, catalog: Catalog) -> None:
+        self.catalog = catalog
         self.nodes: dict[int, Versions] = {}
         self.initial_fields = initial_fields
         self.types = types
@@ -58,12 +64,15 @@ class KnownCommands:
         node's commands change."""
         self._own = own
 
-    def note(self, node: int, *, asks: bool, gone: Sequence[int] = ()) -> bytes:
+    def note(
+        self, node: int, *, asks: bool, gone: Sequence[int] = (), more: Mapping[str, object] | None = None
+    ) -> bytes:
         """Return the note that lists the commands of this node. With `asks` it asks the other nodes to repeat
         theirs. `gone` are former members, whose types no longer count.
         """
         fields, types = self.initial_fields.fields, self.types.announced
-        return encoder()(Note(node=node, knows=self._own, new=fields, asks=asks, types=types, gone=gone))
+        note = Note(node=node, knows=self._own, new=fields, asks=asks, types=types, gone=gone)
+        return encoder()({**note, "stamps": self.catalog.own_stamps, **(more or {})})
 
     def encode_report(self, node: int, report: bytes) -> bytes:
         """Return a note that carries a report: the digests by which `StateComparison` compares the nodes' states. The
@@ -71,10 +80,8 @@ class KnownCommands:
         """
         return encoder()(Note(node=node, knows=self._own, new={}, asks=False, state=report))
 
-    def receive(self, data: bytes) -> tuple[int, bool, bytes | None]:
-        """Store a note's commands. Return its node, whether it asks for an answer, and its report for
-        `StateComparison`, if any.
-        """
+    def receive(self, data: bytes) -> Note:
+        """Store a note's commands and types."""
         note = decode_note(data)
         if self.nodes.get(note["node"]) != note["knows"]:
             self.nodes[note["node"]] = note["knows"]
@@ -83,7 +90,9 @@ class KnownCommands:
         if "state" not in note and self.types.receive(note["node"], described, note.get("gone", ())):
             self.agreed.clear()
         self.initial_fields.receive(note["new"], described)
-        return note["node"], note["asks"], note.get("state")
+        if self.catalog.receive(note):
+            self.agreed.clear()
+        return note
 
     def lacking(self, nodes: Iterable[int], method: Method) -> list[int]:
         """Return those of `nodes` that do not know this version of a command, or have not written a note yet."""
@@ -96,6 +105,7 @@ class KnownCommands:
 
     def forget_others(self, members: Container[int]) -> None:
         self.nodes = {node: known for node, known in self.nodes.items() if node in members}
+        self.catalog.stamps = {node: it for node, it in self.catalog.stamps.items() if node in members}
 
     def save(self) -> dict[str, Any]:
         self.initial_fields.update_types()
@@ -116,7 +126,7 @@ class Agreement:
     def __init__(
         self,
         site: CopySite,
-        methods: Methods,
+        lookup: Lookup,
         known_commands: KnownCommands,
         chores: Chores,
         receipts: Callable[[], Size],
@@ -124,11 +134,14 @@ class Agreement:
         """Write the note of this node into the log."""
         self.site = site
         self._core = core = site.core
-        self._methods = methods
+        self._lookup = lookup
         self._known_commands = known_commands
         self.agreed = known_commands.agreed
         known_commands.types.node = site.id
-        self.gate = Gate(site, (method.target for method in methods.by_head.values()), receipts)
+        self.gate = Gate(site, known_commands.catalog.targets, receipts)
+        self.registrar = Registrar(site, known_commands, lookup, lambda: self._serving(None)[0])
+        self.run = runtime.random.getrandbits(63)
+        """Marks the notes of this run."""
         self._loop = asyncio.get_running_loop()
         self._connected_by = self._loop.time() + site.config.election_timeout
         """Until then, a learner without a connection may be serving: this node has only just started."""
@@ -169,14 +182,15 @@ class Agreement:
         """Wait until every serving member knows some version of a command, and can hold its arguments. Return the
         newest such version, and a call in it.
         """
-        newest, *earlier = self._methods.newest_first(target, name)
-        data = newest.encode(args, kwargs)
+        newest, *earlier = self._lookup.newest_first(target, name)
+        arguments = newest.signature.encode(args, kwargs)
         lacking: list[int] = []
         loss: tuple[list[int], str] | None = None
         try:
             async with asyncio.timeout(seconds):
                 while True:
-                    lacking, loss = self.lacking(newest), None
+                    newest, *earlier = self._lookup.newest_first(target, name)  # it may have entered the catalog
+                    lacking, loss, data = self.lacking(newest), None, newest.head + arguments
                     if not lacking and (loss := self.loss(newest, data)) is None:
                         return newest, data
                     for method in earlier if lacking else ():
@@ -204,7 +218,9 @@ class Agreement:
             return f"there was no leader: {why_no_leader(status)}"
         if self.site.id in lacking and self._known_commands.types.lacks_own_note(method.target._name):
             return self._note_error or "a majority did not answer in time"
-        if (conflict := self._known_commands.types.conflict(method)) is not None:
+        if lacking == [self.site.id] and (method.is_kept or self.registrar.is_awaited(method.target._name)):
+            return self._note_error or "a majority did not answer in time"
+        if not method.is_kept and (conflict := self._known_commands.types.conflict(method)) is not None:
             return conflict
         connection_errors = {peer.id: peer.trouble for peer in status.peers if peer.trouble is not None}
         unreported = [
@@ -229,32 +245,48 @@ class Agreement:
         key, known = (method.target._name, method.command), self._known_commands
         if self.agreed.get(key) is method:
             return []
+        if (lacking := self.registrar.lacking(method)) is not None:
+            if lacking:
+                self._loop.call_soon(self._request_notes, self._serving(method)[0])
+            elif method.generation == self._lookup.generation(method.target) and self._is_newest(method):
+                self._agree(key, method, is_lasting=not self.registrar.behind(method))
+            return lacking
         serving, absent = self._serving(method)
         if lacking := known.lacking(serving, method):
             self._loop.call_soon(self._request_notes, serving)
-        elif method is self._methods.newest_first(method.target, method.command)[0] and (
-            not known.types.takes_other_values(method, serving)
-        ):
+        elif self._is_newest(method) and (not known.types.takes_other_values(method, serving)):
             is_lasting = not (known.lacking(absent, method) or known.types.takes_other_values(method, absent))
             self._agree(key, method, is_lasting=is_lasting)
         return lacking
 
+    def _is_newest(self, method: Method) -> bool:
+        """Whether this node's own calls would use this method."""
+        is_declared = self._known_commands.catalog.declared.get(method.target._name) is method.target
+        return is_declared and method is self._lookup.newest_first(method.target, method.command)[0]
+
     def loss(self, method: Method, data: bytes) -> tuple[list[int], str] | None:
         """Return some serving members that cannot hold the arguments in this entry, and why; None if all can."""
-        if self.agreed.get((method.target._name, method.command)) is method:
+        if method.is_kept or self.agreed.get((method.target._name, method.command)) is method:
             return None
         return self._known_commands.types.loss(method, data[len(method.head) :], self._serving(method)[0])
 
     def holders(self, method: Method) -> Builds:
         """Return the builds that must hold the arguments of a call, eldest first."""
-        return self._known_commands.types.holders(method.target._name, self._serving(method)[0])
+        return (
+            {} if method.is_kept else self._known_commands.types.holders(method.target._name, self._serving(method)[0])
+        )
 
     def lacking_object(self, target: Replicated) -> list[int]:
         """Return the serving members that have not reported this object."""
         name, known = target._name, self._known_commands.nodes
-        if (name, "") in self.agreed or (command := next(iter(target._schema().commands), None)) is None:
+        if (name, "") in self.agreed or (command := next(iter(target._schema().listed), None)) is None:
             return []
-        method = self._methods.newest_first(target, command)[0]
+        if name in self._known_commands.catalog.held:
+            return []
+        method = self._lookup.newest_first(target, command)[0]
+        if (lacking := self.registrar.lacking_object(target)) is not None:
+            self._loop.call_soon(self._request_notes, self._serving(method)[0])
+            return lacking
         serving, absent = self._serving(method)
         if lacking := [node for node in serving if name not in known.get(node, ())]:
             self._loop.call_soon(self._request_notes, serving)
@@ -267,7 +299,7 @@ class Agreement:
         if not is_lasting:  # an absent learner with another build may return without a note
             self._loop.call_later(CHECK_AGAIN_S, self.agreed.pop, key, None)
 
-    def _serving(self, method: Method) -> tuple[list[int], list[int]]:
+    def _serving(self, method: Method | None) -> tuple[list[int], list[int]]:
         """Return the members that must know a command before it is sent, and the learners that will when they return.
 
         Voters count, and so does any member whose release of aioraft is too old for the command (rule R1). A learner
@@ -279,7 +311,7 @@ class Agreement:
         the node runs the newer build.
         """
         members, unreachable = self.site.members(), self.site.unreachable_nodes()
-        level, noted = level_of(method.signature.function), self._known_commands.nodes
+        level, noted = method and level_of(method.signature.function), self._known_commands.nodes
         too_old = self.site.nodes_below(level) if level else []
         is_starting = self._loop.time() < self._connected_by
         serving = [
@@ -300,7 +332,9 @@ class Agreement:
         if not self._has_requested_notes and self.site.id in known and not known.keys() >= set(serving):
             self._has_requested_notes = True
             self._propose_note(asks=True)
-        elif self._core.leadership[2] is not None and self._known_commands.types.needs_note(self.site.members):
+        elif self._core.leadership[2] is not None and (
+            not self.registrar.has_caught_up or self._known_commands.types.needs_note(self.site.members)
+        ):
             self._propose_note()
 
     def answer(self, node: int) -> None:
@@ -327,7 +361,7 @@ class Agreement:
         if asks or self._pending_note is None or self._pending_note.done():
             with contextlib.suppress(NodeClosedError, FatalError):
                 gone = self._known_commands.types.gone(self.site.members)
-                note = self._known_commands.note(self.site.id, asks=asks, gone=gone)
+                note = self._known_commands.note(self.site.id, asks=asks, gone=gone, more={"run": self.run})
                 try:
                     self._pending_note = self._core.propose(note, None, NOTE)
                 except ProposalTooLargeError as error:
@@ -336,4 +370,9 @@ class Agreement:
                         return
                     self._note_error = f"the initial values of this node's objects are too large together: {error}"
                     return
-                self._pending_note.add_done_callback(lambda note: note.cancelled() or note.exception())
+                self._pending_note.add_done_callback(self._after_note)
+
+    def _after_note(self, note: asyncio.Future[Any]) -> None:
+        is_in_snapshot = not note.cancelled() and isinstance(note.exception(), AppliedWithoutResultError)
+        if is_in_snapshot and not self.registrar.has_caught_up:
+            self._propose_note_after_election()

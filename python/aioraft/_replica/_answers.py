@@ -8,11 +8,11 @@ a node has no memory.
 from __future__ import annotations
 
 from collections import defaultdict
-from collections.abc import Mapping
 from typing import Any
 
 from .._errors import MemoryLimitError, NodeClosedError
 from .._former.errors import to_client
+from .._wire._catalog import STAMP_MIN, split_version
 from .._wire._headers import command_header
 from .._wire._outcomes import of_error
 from .._wire._questions import (
@@ -21,6 +21,7 @@ from .._wire._questions import (
     AdmitRecord,
     Admitted,
     Convert,
+    Introduce,
     ListBuilds,
     ObjectQuestion,
     ReadTogether,
@@ -32,14 +33,13 @@ from .._wire._questions import (
 from .._wire._transactions import COMMIT, GUARDED
 from ..objects._builds import has_unknown_fields
 from ..objects._growth import check_decodable
-from ..objects._methods import Methods
-from ..objects._replicated import Replicated, Signature
-from ..objects._stored_types import GENERATION
+from ..objects._replicated import Replicated
+from ..objects._signature import Signature
 from ._admission import Admission
 from ._agreement import Agreement
 from ._imported import convert_exported
 from ._ledger import Ledger
-from ._lookup import check_generation, find_target, unknown_method_error
+from ._lookup import Lookup, unknown_method_error
 from ._reader import Reader
 
 __all__ = ["Answers"]
@@ -48,14 +48,13 @@ __all__ = ["Answers"]
 class Answers:
     """Answers a client's read-only requests: runs its queries, and checks its commands before they are proposed."""
 
-    def __init__(self, targets: Mapping[str, Replicated], methods: Methods, ledger: Ledger) -> None:
+    def __init__(self, lookup: Lookup, ledger: Ledger) -> None:
         self._ledger = ledger
-        self._targets = targets
-        self._methods = methods
+        self.lookup = lookup
 
     def attach(self, agreement: Agreement) -> None:
-        self.admission = Admission(self._ledger, self._methods, agreement)
-        self.reader = Reader(self._ledger, self.admission.check_step)
+        self.admission = Admission(self._ledger, self.lookup, agreement)
+        self.reader = Reader(self._ledger, self.lookup, self.admission.check_step)
 
     def answer(self, question: bytes, agreement: Agreement | None) -> Any:
         """Return the answer. Exceptions are sent to the client. `agreement` is None before the node has started."""
@@ -71,12 +70,14 @@ class Answers:
                 result = signature.function(found, *signature.read_arguments(question.arguments))
                 return result if type(result) in signature.plain else signature.reply(result)
             case AdmitCall(target, command, calls):
-                return self._admit(self._target(target), command, calls, agreement)
+                return self._admit(self.lookup.target(target), command, calls, agreement)
+            case Introduce():
+                return self.lookup.introduce(question)
             case ListBuilds(head):
-                method = self._methods.by_head.get(head)
+                method = self.lookup.command(head)
                 return [] if agreement is None or method is None else [*agreement.holders(method).items()]
             case Convert(target, exported):
-                return convert_exported(self._target(target), exported)
+                return convert_exported(self.lookup.target(target), exported)
             case AdmitEntries(entries) | TryEntries(entries):
                 is_trial = isinstance(question, TryEntries)
                 return agreement is not None and self.admits_all(entries, agreement, is_trial=is_trial)
@@ -92,9 +93,6 @@ class Answers:
                 return reading[0], [
                     (read, data, None if error is None else of_error(error)) for read, data, error in reading[1]
                 ]
-
-    def _target(self, name: str) -> Replicated:
-        return find_target(self._targets, name)
 
     def admits_all(self, entries: list[bytes], agreement: Agreement, *, is_trial: bool = False) -> bool:
         """Return whether every member can apply all these commands of a client. After a trial they are not proposed."""
@@ -120,8 +118,8 @@ class Answers:
 
     def _admits_calls(self, head: bytes, commands: list[bytes], agreement: Agreement, *, is_trial: bool) -> bool:
         """As `admits_all`, for calls of one method."""
-        method = self._methods.by_head.get(head)
-        if method is None or method.is_former or agreement.lacking(method):
+        method = self.lookup.command(head)
+        if method is None or method.is_former or self.lookup.is_outdated(method) or agreement.lacking(method):
             return False
         sizes = agreement.gate.check_all(method, commands, is_trial=is_trial)  # first, because decoding takes memory
         if sizes is None:
@@ -143,11 +141,15 @@ class Answers:
         self, target: Replicated, command: str, calls: list[tuple[int, bytes]], agreement: Agreement | None
     ) -> Admitted:
         for version, _ in calls:
-            check_generation(target, version // GENERATION)
+            is_known = command in target._schema().commands
+            generation = 0 if is_known and version in target._schema().commands[command] else split_version(version)[0]
+            self.lookup.check_generation(target._name, generation)
+            if is_known and generation >= STAMP_MIN and self.lookup.is_awaited(target._name):
+                return 0, [] if agreement is None else agreement.lacking_object(target)
         known = [
             (method, arguments)
             for version, arguments in calls
-            if (method := self._methods.by_head.get(command_header(target._name, command, version))) is not None
+            if (method := self.lookup.command(command_header(target._name, command, version))) is not None
         ]
         if not known:
             raise unknown_method_error(target, command)
@@ -168,10 +170,6 @@ class Answers:
 
     def find_query(self, name: str, query: str, arguments: bytes, generation: int = 0) -> tuple[Replicated, Signature]:
         """Return the object and the query that a client names, if this node can run it with these arguments."""
-        target = self._target(name)
-        check_generation(target, generation)
-        signature = target._schema().queries.get(query)
-        if signature is None:
-            raise unknown_method_error(target, query)
+        target, signature = self.lookup.query(name, query, generation)
         check_decodable(arguments, signature.what, signature.surplus)
         return target, signature

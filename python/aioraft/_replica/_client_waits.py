@@ -8,6 +8,7 @@ from __future__ import annotations
 import asyncio
 from typing import TYPE_CHECKING, Any, cast
 
+from .._codec._values import encoder
 from .._config import check_timeout
 from .._errors import ConfigError, FatalError, MemoryLimitError, NodeClosedError, safe_repr
 from .._former.errors import to_client
@@ -21,6 +22,7 @@ from ..objects._waiting import Cursor
 if TYPE_CHECKING:
     from .._core import Core
     from ._answers import Answers
+    from ._orders import Orders
     from ._results import Results
 
 __all__ = ["ClientWaits"]
@@ -37,8 +39,8 @@ class ClientWaits:
         """What has arrived before the node has started."""
         self._tasks: dict[int, asyncio.Task[None]] = {}
 
-    def attach(self, core: Core) -> None:
-        self._core = core
+    def attach(self, core: Core, orders: Orders) -> None:
+        self._core, self._orders = core, orders
         while self._early:
             self.handle(*self._early.popitem())
 
@@ -65,15 +67,18 @@ class ClientWaits:
     async def _wait(self, question: bytes) -> bytes:
         """Wait for news, and return the encoded result of the query."""
         wait: Wait = decoder_of(Wait)(question)
+        if wait.kind in ("drop", "switch"):
+            return encoder()(await self._orders.run(wait.kind, decoder_of(str)(wait.query)))
         if not isinstance(asked := decode_object_question(wait.query), RunQuery):
             raise ConfigError("the client waits for something that needs a newer aioraft: upgrade the nodes")
         (kind, detail, _), (_, query, arguments, _) = wait, asked
         target, signature = self._answers.find_query(*asked)
         if kind == "result" and isinstance(detail, bytes | None):
-            return await self._results.next(target, query, arguments, detail)
+            return await self._results.next(asked, detail)
         if kind == "changes" and isinstance(target, Dict):
             cursor = Cursor(*signature.read_arguments(arguments))
-            return signature.write(await cast(Any, target)._changes.read(cursor))
+            found = await cast(Any, target)._changes.read(cursor)
+            return self._answers.find_query(*asked)[1].write(found)  # it may have values of a shape that is new
         if kind == "turn" and isinstance(target, Queue) and not isinstance(detail, bytes):
             await target._turns_for(query).wait(check_timeout(detail))
             return signature.write(True)

@@ -8,9 +8,11 @@ from collections.abc import Iterator, Sequence
 from typing import TYPE_CHECKING, Any
 
 from .._core import Entry
+from .._errors import ConfigError
 from .._log._route import Route
 from .._state_machine import StateMachine, has_snapshot, is_durable
 from .._wire._entries import APPLICATION, NOTE, OBJECT
+from ._catalog import has_rows
 from ._comparison import Digests, StateComparison, decode_report, encode_report, value_digest
 from ._objects import Objects
 from ._snapshots import OBJECTS_MAGIC
@@ -95,7 +97,14 @@ class ComparedMachine:
     def _restore_without_objects(self, chunks: Iterator[bytes]) -> None:
         """Restore the snapshot of a build that had objects, or no state machine. Raises if an object has a state."""
         can_be_beside_objects = has_snapshot(self._machine) and not is_durable(self._machine)
-        Objects({}, self._machine if can_be_beside_objects else None).restore(chunks)
+        objects = Objects({}, self._machine if can_be_beside_objects else None)
+        objects.restore(chunks)
+        for name, target in objects.targets.items():
+            if has_rows(target) or getattr(target, "total", 0):
+                raise ConfigError(
+                    f"the snapshot holds the object {name!r}, which this node was not given: see objects=. With "
+                    "objects={}, it holds ready-made objects without using them"
+                )
 
     def digests_for_check(self) -> tuple[Digests, bool]:
         state = self._machine.state_digest()

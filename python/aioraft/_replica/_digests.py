@@ -23,6 +23,9 @@ __all__ = ["ObjectDigests"]
 _COMPARED_BYTES_MAX: Final = 1 << 16
 _CHECKED_BYTES_MAX: Final = 1 << 18
 
+_KEPT_FORM: Final = 0
+"""The values of the catalog are the same bytes in every build."""
+
 
 class ObjectDigests:
     """Computes a digest of each field and table, by the names of the object and the attribute, and the digest of the
@@ -59,10 +62,9 @@ class ObjectDigests:
                 else:
                     digests[f"{name}.{field}"] = _form(schema, field, is_check=is_check), crc32(data)
             for table in schema.tables if fields else ():
-                digests[f"{name}.{table}"] = (
-                    _form(schema, table, is_check=is_check),
-                    *getattr(target, table)._digest(),
-                )
+                rows = getattr(target, table)
+                number = _form(schema, table, is_check=is_check) if rows._kept is None else _KEPT_FORM
+                digests[f"{name}.{table}"] = number, *rows._digest()
         if self._own is None:
             return digests, is_complete
         state = self._own.state_digest()

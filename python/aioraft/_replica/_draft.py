@@ -7,7 +7,7 @@ import heapq
 from collections.abc import Iterator
 from typing import TYPE_CHECKING, Any
 
-from .._transactions._scopes import ready_made_base
+from ..objects._declarations import ready_made_base
 from ..objects._queue import Queue
 from ..objects._ready_made import List
 from ..objects._replicated import Replicated, Unattached
@@ -46,6 +46,8 @@ class Draft:
         for name in self._fields:  # all are immutable
             own[name] = real[name]
         for name, table in self._tables.items():
+            if table._kept is not real[name]._kept:
+                table._keep(real[name]._kept)
             table._utc_digest = None
             # The copy of a list shares its blocks with the original.
             table._rows = copy.deepcopy(real[name]._rows) if self._base is List else _DraftRows(real[name]._rows)

@@ -114,6 +114,12 @@ class InitialFields:
                 if name in self._targets:
                     self._adopt(name, self._converted(name))
 
+    def forget(self, name: str) -> None:
+        """An object was dropped. The next one of its name has its own initial values."""
+        self.logged_values.pop(name, None)
+        self.logged_types.pop(name, None)
+        self._adopted = {it for it in self._adopted if it[0] != id(self._targets.get(name))}
+
     def _notes(self, name: str) -> list[tuple[Upgrade, Fields]]:
         schema, values = self._targets[name]._schema(), self.logged_values.get(name, {})
         return [

@@ -3,7 +3,7 @@
 from __future__ import annotations
 
 import asyncio
-from collections.abc import Callable, Iterable, Sequence
+from collections.abc import Callable, Mapping, Sequence
 from typing import TYPE_CHECKING, Final
 
 from .._errors import MemoryLimitError, ProposalTimeoutError
@@ -25,17 +25,18 @@ _RETRY_S: Final = 0.005
 class Gate:
     """Counts the tables of a log's objects, and decides whether a command may enter that log."""
 
-    def __init__(self, site: CopySite, targets: Iterable[Replicated], receipts: Callable[[], Size]) -> None:
+    def __init__(self, site: CopySite, targets: Mapping[str, Replicated], receipts: Callable[[], Size]) -> None:
         """`receipts` returns the size of the idempotency keys and their results."""
         self._receipts = receipts
         self.budget, self.is_common = site.budget, site.is_common
         self._site = site
-        self._targets = list({id(target): target for target in targets}.values())  # an object can have several names
+        self._targets = targets
         self._has_ended = False
         self.applied(())
 
     def size(self) -> Size:
-        sizes = [Size(*getattr(it, table)._size()) for it in self._targets for table in it._schema().tables]
+        targets = {id(it): it for it in self._targets.values()}  # an object can have several names
+        sizes = [Size(*getattr(it, table)._size()) for it in targets.values() for table in it._schema().tables]
         return Size(*map(sum, zip(*sizes, self._receipts(), strict=True)))
 
     def applied(self, entries: Sequence[Entry]) -> None:

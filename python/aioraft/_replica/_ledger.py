@@ -7,11 +7,11 @@ from itertools import chain
 from typing import TYPE_CHECKING, Any, Final, NamedTuple, Protocol, TypeAlias
 
 from .._codec._values import encoder
-from .._errors import NotCommittedError
+from .._errors import ConfigError, NotCommittedError
 from .._state_machine import LOCAL_ERRORS
 from .._transactions._keys import converter_of
 from .._transactions._marks import NO_MARK, mark_in, mark_of_command
-from .._transactions._scopes import keyed_table, ready_made_base, ready_made_methods
+from .._transactions._scopes import keyed_table, ready_made_methods
 from .._wire._entries import epoch_of
 from .._wire._outcomes import of_error
 from .._wire._transactions import (
@@ -28,6 +28,7 @@ from .._wire._transactions import (
     RequestKey,
     Verdict,
 )
+from ..objects._declarations import ready_made_base
 from ..objects._history import History, Recent
 from ..objects._ready_made import Dict
 from ._draft import Draft
@@ -124,7 +125,10 @@ class Ledger:
         The check of a replay does not look into tuples. It notices another verdict only because True is a scalar.
         """
         entry = self.host.entry
-        decision = (self._check_reads(commit, entry) if commit.reads else None) or self._apply_steps(commit, entry)
+        try:
+            decision = (self._check_reads(commit, entry) if commit.reads else None) or self._apply_steps(commit, entry)
+        except ConfigError as error:  # an object is gone
+            decision = Verdict.FAILED, None, of_error(error)
         if decision is not _APPLIED:
             self.rejected.mark(commit.number, entry)
         if self._favoured is not None and self._favoured.age == commit.age and decision[0] != Verdict.CONFLICT:
@@ -150,7 +154,7 @@ class Ledger:
         untracked = set[str]()
         for name, _, _ in commit.reads:
             if name != RECEIPTS:
-                history = self._histories.get(name) or self.history(self.host.logged_target(name))
+                history = self.history(self.host.logged_target(name))
                 if history.replicated_at is None:
                     history.replicate(entry)
                 if commit.read_index < (history.replicated_at or 0):
@@ -243,6 +247,8 @@ class Ledger:
                 if self.receipts.find(key, entry.timestamp) is not None:
                     return read
                 continue
+            if name not in self.host.targets:  # it was dropped
+                return read
             history = self._histories.get(name) or self.history(self.host.targets[name])
             if history.changed_at <= index:
                 continue
@@ -268,6 +274,11 @@ class Ledger:
             if (table := keyed_table(target)) is not None:
                 table._history = history
         return self._histories[target._name]
+
+    def forget(self, name: str) -> None:
+        """Another instance has the object's state now, or none."""
+        self._histories.pop(name, None)
+        self._drafts.pop(name, None)
 
     def draft(self, target: Replicated) -> Draft:
         if target._name not in self._drafts:
@@ -307,6 +318,8 @@ def _may_fail(method: Method, arguments: Sequence[Any]) -> bool:
     target: Any = method.target
     if method.command != "put" or arguments[-1] is not None or ready_made_base(target.__class__) is not Dict:
         return True
+    if method.is_kept:
+        return bool(target._items._kept.may_refuse(arguments[1]))
     target._items._write(arguments[1])  # the caller may have left a field to its default
     return False
 

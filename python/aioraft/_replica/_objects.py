@@ -26,6 +26,7 @@ from .._state_machine import (
     has_batch,
     has_snapshot,
 )
+from .._wire._catalog import DECLARE, DROP, RELEASE, Registration
 from .._wire._entries import OBJECT, TIME
 from .._wire._headers import split_header
 from .._wire._outcomes import Encoded
@@ -34,12 +35,15 @@ from ..objects._methods import Method, Methods
 from ..objects._replicated import Replicated, check_objects, check_target
 from ._agreement import Agreement, KnownCommands
 from ._answers import Answers
+from ._catalog import Catalog
 from ._client_waits import ClientWaits
 from ._comparison import Digests, StateComparison
 from ._digests import ObjectDigests
 from ._fields import InitialFields, read_fields, write_fields
 from ._ledger import Ledger, Step
 from ._logged_types import LoggedTypes
+from ._lookup import Lookup, ObjectGoneError, name_in
+from ._orders import Orders
 from ._results import Results
 from ._site import CopySite
 from ._snapshot_codec import SnapshotCodec
@@ -92,7 +96,7 @@ class Objects(StateMachine[Any]):
         """Raises `ConfigError` if an object cannot be replicated, or belongs to a node already."""
         for name, target in check_objects(objects).items():
             check_target(name, target)
-        self.targets: dict[str, Replicated] = dict(sorted(objects.items()))
+        self.declared: dict[str, Replicated] = dict(sorted(objects.items()))
         if state_machine is not None:
             _check_state_machine(state_machine)
         self.own = state_machine
@@ -105,47 +109,71 @@ class Objects(StateMachine[Any]):
         entries or restores a snapshot."""
         self.route: Route | None = None
         self.log: Log | None = None
-        self._ledger = Ledger(self)
         self._core: Core | None = None
         self._is_applying = False
         self._alarm: float | None = None
-        self._digests = ObjectDigests(self.targets, state_machine)
         self.replay: ReplayCheck | None = None
         self._due = 0.0
         """When an object's `wake` or the comparison of the state is next due, whichever is earlier. This is replicated
         time: `_run_due` runs before the first entry whose timestamp has reached it."""
-        for name, target in self.targets.items():
-            target._adopt_by(self, name)
-            object.__setattr__(target, "_checked", target._schema().checked)  # `__new__` lacked the type parameters
-            for table, hint in target._schema().tables.items():
-                getattr(target, table)._attach(self, hint, is_own=target._schema().is_own(table))
-        self._methods = Methods(self.targets)
-        self._dispatch_info = {head: _dispatch_info(method) for head, method in self._methods.by_head.items()}
+        for name, target in self.declared.items():
+            self._adopt(name, target)
+        initial_fields = InitialFields(self.declared)
+        self.catalog = catalog = Catalog(self.declared, initial_fields, self._adopt)
+        self.targets = catalog.targets
+        catalog.on_change = self._on_catalog_change
+        self._ledger = Ledger(self)
+        self._digests = ObjectDigests(self.targets, state_machine)
+        self._methods = Methods(self.declared)
+        self.lookup = Lookup(catalog, self._methods)
+        self.orders: Orders | None = None
+        self._dispatch_info = _Dispatch(self._find_step)
+        self._dispatched: dict[bytes, Method] = {}
+        """The commands among these."""
+        self.wrap_command: Callable[[Method, Callable[..., Any]], Callable[..., Any]] = lambda method, call: call
+        """For `aioraft.testing`."""
+        self._hooks: dict[str, Callable[[], None]] = {}
+        for head, change, hint in (
+            (DECLARE, self._declare, tuple[list[Registration]]),
+            (RELEASE, catalog.release, tuple[str]),
+            (DROP, catalog.drop, tuple[str]),
+        ):
+            self._dispatch_info[head] = (
+                functools.partial(self._change_catalog, change),
+                decoder_of(hint),
+                (type(None),),
+                None,
+            )
         self._dispatch_info[COMMIT] = self._ledger.apply_commit, decoder_of(tuple[Commit]), (bool, tuple), None
         self._dispatch_info[GUARDED] = self._ledger.apply_guarded, decoder_of(tuple[Guarded]), (Receipt, str), None
         self._dispatch_info[UNLIMITED] = self._ledger.lift_limit, decoder_of(tuple[()]), (type(None),), None
         self._known_commands = KnownCommands(
-            self._methods.versions(), InitialFields(self.targets), LoggedTypes(self.targets)
+            self._methods.versions(), initial_fields, LoggedTypes(self.declared), catalog
         )
         self.copies = StateComparison(_describe(self.targets), self._known_commands.encode_report, self._find_key)
         self._known_commands.types.on_change = self._update_decoders
-        if any(method.is_former for method in self._methods.by_head.values()):
-            self._update_decoders()
-        self.answers = Answers(self.targets, self._methods, self._ledger)
-        self.results = Results()
+        self.answers = Answers(self.lookup, self._ledger)
+        self.results = Results(self.lookup)
         self.client_waits = ClientWaits(self.answers, self.results)
-        self._snapshot_codec = SnapshotCodec(self.targets, self._known_commands, self._ledger, state_machine)
+        self._snapshot_codec = SnapshotCodec(self._known_commands, self._ledger, state_machine)
         self.copies.migrated = self._snapshot_codec.migrated
         self._load({name: read_fields(target, write_fields(target)) for name, target in self.targets.items()})
+
+    def _adopt(self, name: str, target: Replicated) -> None:
+        target._adopt_by(self, name)
+        object.__setattr__(target, "_checked", target._schema().checked)  # `__new__` lacked the type parameters
+        for table, hint in target._schema().tables.items():
+            getattr(target, table)._attach(self, hint, is_own=target._schema().is_own(table))
 
     def attach(self, site: CopySite) -> None:
         self._core, self.open_log = site.core, self.log
         self.agreement = Agreement(
-            site, self._methods, self._known_commands, self.copies.chores, lambda: self._ledger.receipts.size()
+            site, self.lookup, self._known_commands, self.copies.chores, lambda: self._ledger.receipts.size()
         )
         self.is_frozen = True
         self.answers.attach(self.agreement)
-        self.client_waits.attach(site.core)
+        self.orders = Orders(site, self._known_commands)
+        self.client_waits.attach(site.core, self.orders)
         self.move_alarm()
 
     @property
@@ -225,7 +253,7 @@ class Objects(StateMachine[Any]):
         """As `restore`. Other tasks may run between the steps: only the last one changes the state."""
         if self.replay is not None:
             self.replay.on_restoring()
-        with contextlib.closing(StagedSnapshot(self.targets, self.copies.node)) as staged:
+        with contextlib.closing(StagedSnapshot(self.catalog, self.copies.node)) as staged:
             for _ in staged.read(data):
                 if self.agreement is not None:
                     self.agreement.gate.applied(())
@@ -244,6 +272,7 @@ class Objects(StateMachine[Any]):
             self._load(saved)
             if self.agreement is not None:
                 self.agreement.gate.applied(())
+                self.agreement.registrar.share()
         finally:
             self.is_frozen = self.agreement is not None
 
@@ -256,7 +285,7 @@ class Objects(StateMachine[Any]):
         """Decode a command that is inside of the entry which is being applied."""
         try:
             head = data[: data[0] + 1]
-            method, arguments = self._methods.by_head[head], self._dispatch_info[head][1](data[len(head) :])
+            arguments, method = self._dispatch_info[head][1](data[len(head) :]), self._dispatched[head]
         except (IndexError, KeyError, ValueError) as error:
             raise self._mismatch_error(data, error) from None
         if self.results.watched:
@@ -264,23 +293,60 @@ class Objects(StateMachine[Any]):
         return method, arguments
 
     def logged_target(self, name: str) -> Replicated:
+        if name in self.catalog.dropped:
+            raise ConfigError(str(ObjectGoneError(name)))
         if name not in self.targets:
             raise ObjectsMismatch(f"a transaction has read the object {name!r}: start this node with the same objects")
         return self.targets[name]
 
     def before_commands(self, target: Replicated, hook: Callable[[], None]) -> None:
         """From now on, call `hook` before each command of `target`. Other objects do not pay for it."""
+        self._hooks[target._name] = hook
+        self._forget_steps()
 
-        def hooked(call: Callable[..., Any], *arguments: Any) -> Any:
-            hook()
-            return call(*arguments)
+    # The catalog
 
-        for head, method in self._methods.by_head.items():
-            if method.target is target:
-                call, *rest = self._dispatch_info[head]
-                self._dispatch_info[head] = functools.partial(hooked, call), *rest
+    def _change_catalog(self, change: Callable[[Any], None], content: object) -> None:
+        try:
+            change(content)
+        except TypeChanged as error:
+            raise ObjectsMismatch(str(error)) from None
+        self.copies.migrated = self._snapshot_codec.count_migrations(self.copies.migrated)
+        self.move_alarm()
+        if self.agreement is not None:
+            self.agreement.registrar.share()
+
+    def _declare(self, registrations: list[Registration]) -> None:
+        self.catalog.declare(registrations)
+        if self.agreement is not None and any(it.takes_rows for it in registrations):
+            site = self.agreement.site
+            site.unawaited(lambda: site.core.snapshot(None))  # so that no other build replays the entries before
+
+    def _on_catalog_change(self, name: str, has_left: bool) -> None:
+        if has_left:
+            self._hooks.pop(name, None)
+            self._ledger.forget(name)
+        self._forget_steps()
+        self.lookup.forget()
+        self._known_commands.agreed.clear()
+        self.results.note_changed([name])
 
     # Internal methods
+
+    def _find_step(self, head: bytes) -> tuple[Any, ...]:
+        """Return what `apply_batch` needs of a method. Raises KeyError and `ObjectGoneError`."""
+        if (method := self.lookup.logged_command(head)) is None:
+            raise KeyError(head)
+        self._dispatched[head], signature = method, method.signature
+        call = self.wrap_command(method, types.MethodType(signature.function, method.target))
+        if (hook := self._hooks.get(method.target._name)) is not None:
+            call = functools.partial(_after, hook, call)
+        decode = signature.decode if method.is_kept else self._known_commands.types.decoder(method, self.copies.node)
+        return call, decode, signature.plain, signature.reply
+
+    def _forget_steps(self) -> None:
+        while self._dispatched:
+            del self._dispatch_info[self._dispatched.popitem()[0]]
 
     def _digests_for_comparison(self) -> Digests:
         return self._digests.for_comparison(self._known_commands.initial_fields.logged_values)
@@ -297,21 +363,23 @@ class Objects(StateMachine[Any]):
         if any(entry.kind == TIME and entry.data for entry in entries):  # a note can bring initial fields
             return self.targets
         heads = {(data := entry.data)[: data[0] + 1] for entry in entries if entry.kind == OBJECT}
-        heads -= {COMMIT, GUARDED, UNLIMITED}  # see `decode_step`
-        return {self._methods.by_head[head].target._name for head in heads}
+        return {name_in(head) for head in heads if b"/" in head}  # for the others, see `decode_step`
 
     def _update_decoders(self) -> None:
-        for head, method in self._methods.by_head.items():
+        for method in self._methods.by_head.values():
             if method.may_use_offsets:
                 method.drops_offsets = bool(self._known_commands.types.of_former_release(method.target._name))
-            call, _, *rest = self._dispatch_info[head]
-            self._dispatch_info[head] = call, self._known_commands.types.decoder(method, self.copies.node), *rest
+        self._forget_steps()
 
-    def _mismatch_error(self, data: bytes, error: Exception) -> ObjectsMismatch:
+    def _mismatch_error(self, data: bytes, error: Exception) -> BaseException:
+        if isinstance(error, ObjectGoneError):
+            return ConfigError(str(error))
         if isinstance(error, TypeChanged):
             return ObjectsMismatch(str(error))
         head, _ = split_header(data)
-        method = self._methods.by_head.get(head)
+        method = self.lookup.command(head)
+        if method is not None and method.is_kept:  # no build can apply it, so it is a result
+            return TypeError(f"{method.signature.what} has got wrong arguments: {error}")
         if method is None:
             return ObjectsMismatch(
                 f"this node does not know {head[1:].decode(errors='replace')!r} (object/command/version), which others "
@@ -335,15 +403,26 @@ class Objects(StateMachine[Any]):
         return result
 
     def _receive(self, entry: Entry) -> None:
-        if entry.data:
-            try:
-                node, asks, report = self._known_commands.receive(entry.data)
-            except TypeChanged as error:
-                raise ObjectsMismatch(str(error)) from None
-            if asks and self.agreement is not None:
-                self.agreement.answer(node)
-            if report is not None:
-                self.copies.receive(entry, node, report, self._digests_for_comparison)
+        if not entry.data:
+            return
+        try:
+            note = self._known_commands.receive(entry.data)
+        except TypeChanged as error:
+            raise ObjectsMismatch(str(error)) from None
+        if "state" in note:
+            return self.copies.receive(entry, note["node"], note["state"], self._digests_for_comparison)
+        if (agreement := self.agreement) is None or self.orders is None:
+            return
+        if note["asks"]:
+            agreement.answer(note["node"])
+        self.orders.receive(note)
+        if note.get("run") == agreement.run and not agreement.registrar.has_caught_up:
+            agreement.registrar.on_own_note()
+            if not agreement.site.is_group and (refusal := agreement.registrar.first_refusal()) is not None:
+                raise ObjectsMismatch(refusal)
+        # One entry is enough for a new log. Beside a state machine it waits for a call: a rollback may have no objects.
+        if self.catalog.is_in_use or (agreement.site.core.leads and self.own is None):
+            asyncio.get_running_loop().call_soon(self.copies.chores.add, agreement.registrar.review)
 
     def _run_due(self, entry: Entry) -> None:
         if entry.kind != TIME and self.copies.due_ns <= entry.timestamp_ns:
@@ -410,10 +489,19 @@ def _describe(targets: Mapping[str, Replicated]) -> str:
     return f"a command of {names}" if targets else "apply"
 
 
-def _dispatch_info(method: Method) -> tuple[Any, ...]:
-    """Return what `apply_batch` needs of a method, looked up once instead of for each entry."""
-    signature = method.signature
-    return types.MethodType(signature.function, method.target), signature.decode, signature.plain, signature.reply
+class _Dispatch(dict[bytes, tuple[Any, ...]]):
+    """What `apply_batch` needs for each header, looked up once instead of for each entry."""
+
+    def __init__(self, find: Callable[[bytes], tuple[Any, ...]]) -> None:
+        self._find = find
+
+    def __missing__(self, head: bytes) -> tuple[Any, ...]:
+        return self.setdefault(head, self._find(head))
+
+
+def _after(hook: Callable[[], None], call: Callable[..., Any], *arguments: Any) -> Any:
+    hook()
+    return call(*arguments)
 
 
 def _check_state_machine(machine: StateMachine[Any]) -> None:

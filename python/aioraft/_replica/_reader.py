@@ -11,18 +11,18 @@ from .._transactions._scopes import read_of
 from .._wire._entries import epoch_of
 from .._wire._transactions import KEY, RECEIPTS, WHOLE, Answer, Ask, Read, Reading
 from ..objects._growth import check_decodable
-from ._lookup import check_generation, find_target, unknown_method_error
+from ._lookup import Lookup
 
 if TYPE_CHECKING:
-    from ..objects._replicated import Signature
+    from ..objects._signature import Signature
     from ._ledger import Ledger, Step
 
 __all__ = ["Reader"]
 
 
 class Reader:
-    def __init__(self, ledger: Ledger, check_step: Callable[[bytes], Step]) -> None:
-        self._ledger = ledger
+    def __init__(self, ledger: Ledger, lookup: Lookup, check_step: Callable[[bytes], Step]) -> None:
+        self._ledger, self._lookup = ledger, lookup
         self._host = ledger.host
         self._check_step = check_step
 
@@ -54,20 +54,18 @@ class Reader:
         entry = self._host.entry
         if name == RECEIPTS:
             return (RECEIPTS, KEY, query), encoder()(self._ledger.receipts.find(query, entry.timestamp, data)), None
-        target = find_target(self._host.targets, name)
-        check_generation(target, generation)
+        target = self._lookup.target(name)
         self._ledger.history(target)
         if query is None:
+            self._lookup.check_generation(name, generation)
             method, arguments = self._check_step(data)
             called, signature = method.command, method.signature
-        elif query in (queries := target._schema().queries):
-            called, signature = query, queries[query]
+        else:
+            called, (_, signature) = query, self._lookup.query(name, query, generation)
             check_decodable(data, signature.what, signature.surplus)
             arguments = signature.read_arguments(data)
             if not earlier:
                 return _run(signature, target, arguments, read_of(target, called, arguments, ()))
-        else:
-            raise unknown_method_error(target, query)
         steps = [self._check_step(step) for step in earlier]
         read = read_of(target, called, arguments, [(method.command, args) for method, args in steps])
         following = Entry(entry.index + 1, entry.term, b"", timestamp_ns=entry.timestamp_ns)

@@ -6,7 +6,7 @@ import asyncio
 import contextlib
 import functools
 from collections.abc import Callable
-from typing import Any, NamedTuple
+from typing import Any, Final, NamedTuple
 
 from .._config import Config
 from .._core import Core
@@ -22,9 +22,12 @@ from ._comparison import StateComparison
 from ._objects import Objects
 from ._replay import CheckSchedule, ReplayCheck
 from ._route import LocalRoute
-from ._site import CopySite
+from ._site import CopySite, NodeCatalogs
 
 __all__ = ["NodeParts", "Placement", "Replica"]
+
+
+_ELECTIONS_UNTIL_VERDICT: Final = 5
 
 
 class NodeParts(NamedTuple):
@@ -100,12 +103,27 @@ class Replica(LocalRoute):
             node_core, budget, is_common = core, Budget(self.node.id, core, self.config), True
         else:
             node_core, budget, is_common = group.first.site.core, group.first.site.budget, group.is_common
-        self.budget = budget
-        self.site = CopySite(self.node.id, self.config, core, node_core, budget, is_common, self.running_core)
+        self.budget, catalogs = budget, NodeCatalogs() if group is None else group.first.site.catalogs
+        self.site = CopySite(self.node.id, self.config, core, node_core, budget, is_common, self.running_core, catalogs)
         if isinstance(self.machine, Objects):
             self.machine.attach(self.site)
             self._agreed, self._answers = self._agreement.agreed, self.machine.answers
         self.copies.attach(core)
+
+    async def check_types(self) -> None:
+        """Raise `FatalError` if this build has a new type that cannot read the stored values (rule E8).
+
+        This copy may be outdated, so the verdict waits for a leader. `Objects` repeats it once the copy has caught up.
+        """
+        if not isinstance(self.machine, Objects) or (registrar := self._agreement.registrar).first_refusal() is None:
+            return
+        core = self.started_core()
+        with contextlib.suppress(TimeoutError):
+            async with asyncio.timeout(_ELECTIONS_UNTIL_VERDICT * self.config.election_timeout):
+                while not registrar.has_caught_up:
+                    await core.wait_applied(core.applied)
+        if (refusal := registrar.first_refusal()) is not None:
+            raise FatalError(refusal, False)
 
     def answer(self, question: bytes) -> object:
         """Answer a client. Called by `_outcomes.ask`."""

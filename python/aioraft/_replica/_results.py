@@ -12,9 +12,13 @@ from .._wire._outcomes import digest_of
 from ..objects._waiting import Waiters
 
 if TYPE_CHECKING:
-    from ..objects._replicated import Replicated
+    from .._wire._questions import RunQuery
+    from ._lookup import Lookup
 
-__all__ = ["Results"]
+__all__ = ["OWN", "Results"]
+
+OWN: Final = -1
+"""The generation of this build, which changes when an object enters the catalog."""
 
 _SLICE_S: Final = 0.001
 _PAUSE_FACTOR: Final = 3
@@ -25,11 +29,9 @@ event loop, however many there are, and however often their objects change."""
 class _Result:
     """The result of one query with its arguments, which all its watchers share."""
 
-    def __init__(self, target: Replicated, query: str, arguments: bytes) -> None:
-        self.target = target
-        self._signature = target._schema().queries[query]
-        self._arguments = arguments
-        self.waiters = Waiters(target)
+    def __init__(self, lookup: Lookup, asked: RunQuery) -> None:
+        self._lookup, self.asked = lookup, asked
+        self.waiters = Waiters(lookup.target(asked.target))
         self.watchers = 0
         self.version = -1
         self.data = self.digest = b""
@@ -38,11 +40,14 @@ class _Result:
     def refresh(self, version: int) -> None:
         """Run the query, unless it has run in this version of its object. Raises what the query raises."""
         if version != self.version:
-            signature = self._signature
-            value = signature.function(self.target, *signature.read_arguments(self._arguments))
+            name, query, arguments, generation = self.asked
+            if generation == OWN:
+                generation = self._lookup.generation(self._lookup.target(name))
+            target, signature = self._lookup.query(name, query, generation)
+            value = signature.function(target, *signature.read_arguments(arguments))
             data = signature.write(value)
             if data != self.data:
-                self.is_true, self.data, self.digest = bool(signature.copy(value)), data, digest_of(data)
+                self.is_true, self.data, self.digest = signature.is_true(value), data, digest_of(data)
                 self.waiters.wake()
             self.version = version
 
@@ -50,20 +55,22 @@ class _Result:
 class Results:
     """The queries for whose results tasks and clients wait at this node."""
 
-    def __init__(self) -> None:
-        self.watched: dict[str, dict[tuple[str, bytes], _Result]] = {}
-        """By the name of the object, then by the query and its arguments."""
+    def __init__(self, lookup: Lookup) -> None:
+        self._lookup = lookup
+        self.watched: dict[str, dict[RunQuery, _Result]] = {}
+        """By the names of their objects."""
         self._versions: dict[str, int] = {}
         """Counts the changes of each object while it is watched."""
         self._changed: set[str] = set()
         self._outdated: deque[_Result] | None = None
         """The results that the next slices refresh. None if no slice is scheduled."""
 
-    async def next(self, target: Replicated, query: str, arguments: bytes, seen: bytes | None) -> bytes:
+    async def next(self, asked: RunQuery, seen: bytes | None) -> bytes:
         """Return the encoded result of a query once its digest differs from `seen`; with None, once it is true."""
-        name, key = target._name, (query, arguments)
+        name = asked.target
+        key = asked._replace(generation=OWN) if self._lookup.is_own(name, asked.generation) else asked
         results = self.watched.setdefault(name, {})
-        result = results[key] = results.get(key) or _Result(target, query, arguments)
+        result = results[key] = results.get(key) or _Result(self._lookup, key)
         result.watchers += 1
         try:
             while True:
@@ -99,7 +106,7 @@ class Results:
             result = outdated.popleft()
             try:
                 if result.watchers:
-                    result.refresh(self._versions[result.target._name])
+                    result.refresh(self._versions[result.asked.target])
             except Exception:
                 result.waiters.wake()  # each runs the query itself, and gets an exception of its own
             if runtime.monotonic() - began > _SLICE_S:

@@ -4,25 +4,30 @@ from __future__ import annotations
 
 import asyncio
 from collections.abc import Collection, Mapping, Sequence
-from typing import Any, cast
+from typing import Any, Literal, TypeVar, cast
 
 from .._config import Config
-from .._errors import ConfigError
+from .._errors import ConfigError, ReadTimeoutError
 from .._log._route import NO_FENCE, Call, Compound, Outgoing, Plain, Request, Route, pause_for_admission
 from .._runtime._pacing import Deadline
 from .._state_machine import StateMachine
 from .._wire._entries import OBJECT
 from .._wire._moved import CopyMovedError
+from .._wire._questions import RunQuery
 from .._wire._transactions import Ask, Read, Reading, entry_of
 from ..objects._methods import Method
 from ..objects._replicated import Replicated
-from ..objects._stored_types import types_of
+from ..objects._signature import Signature
 from ._agreement import Agreement
 from ._answers import Answers
 from ._objects import Objects
 from ._replay import ReplayCheck
+from ._results import OWN
+from ._views import ViewSignature
 
 __all__ = ["LocalRoute"]
+
+T = TypeVar("T")
 
 
 class LocalRoute(Route):
@@ -34,9 +39,11 @@ class LocalRoute(Route):
         self.machine = machine
         self.replay: ReplayCheck | None = None
         """Set if the state is checked after a restart. It must not be shown before."""
-        self._targets = machine.targets if isinstance(machine, Objects) else {}
+        self._targets = machine.declared if isinstance(machine, Objects) else {}
         self._agreed: Mapping[tuple[str, str], Method] = {}
         self._is_outdated = False
+        if isinstance(machine, Objects):
+            self._lookup = machine.lookup
 
     @property
     def _objects(self) -> Objects:
@@ -111,13 +118,37 @@ class LocalRoute(Route):
 
     async def query(self, call: Call, stale: bool, seconds: float | None) -> Any:
         given, name, args, kwargs = call
-        target = self._targets[given._name]
-        signature = target._schema().queries[name]
-        arguments = signature.decode(signature.encode(args, kwargs))
+        target, lookup = self._targets[given._name], self._lookup
+        arguments = target._schema().queries[name].encode(args, kwargs)
         if not stale or (self.replay is not None and not self.replay.is_passed):
             await self._wait_until_readable(stale, seconds)
-        result = signature.function(target, *arguments)
+        if (signature := lookup.own_query(target, name)) is None:
+            signature = await self._wait_for_state(target, name, seconds)
+        result = signature.function(target, *signature.decode(arguments))
         return result if type(result) in signature.plain else signature.copy(result)
+
+    async def _wait_for_state(self, target: Replicated, query: str, seconds: float | None) -> Signature:
+        """See `Catalog.is_cut_off`."""
+        core = self.started_core()
+        try:
+            async with asyncio.timeout(seconds):
+                while (signature := self._lookup.own_query(target, query)) is None:
+                    self._agreement.registrar.lacking_object(target)
+                    await core.wait_applied(core.applied)
+        except TimeoutError as error:
+            raise ReadTimeoutError(
+                f"{target._name!r} has other keys or names in this build: finish the deployment"
+            ) from error
+        return signature
+
+    def as_read(self, target: Replicated, query: str, result: T) -> T:
+        signature = self._lookup.own_query(target, query)
+        return cast("T", signature.copy(result)) if isinstance(signature, ViewSignature) else result
+
+    async def order(self, kind: Literal["drop", "switch"], name: str) -> list[str]:
+        if (orders := self._objects.orders) is None:
+            raise self._objects.refusal(kind)
+        return await orders.run(kind, name)
 
     async def query_machine(self, question: bytes, stale: bool, seconds: float | None) -> Any:
         self.running_core()
@@ -132,12 +163,10 @@ class LocalRoute(Route):
         if self._is_outdated:  # the wait has ended just before the copy
             raise CopyMovedError(f"this node's copy of {self.name} was replaced", False)
 
-    async def next_result(
-        self, target: Replicated, query: str, arguments: bytes, seen: bytes | None
-    ) -> tuple[bytes, Any]:
+    async def next_result(self, target: Replicated, query: str, arguments: bytes, seen: bytes | None) -> bytes:
         await self._wait_until_readable(True, None)
-        data = await self._objects.results.next(target, query, arguments, seen)
-        return data, target._schema().queries[query].read(data)
+        await self._wait_for_state(target, query, None)
+        return await self._objects.results.next(RunQuery(target._name, query, arguments, OWN), seen)
 
     def future(self) -> asyncio.Future[None]:
         return self._agreement.future()
@@ -149,7 +178,11 @@ class LocalRoute(Route):
             raise objects.refusal("a transaction")
 
     def generation(self, target: Replicated) -> int:
-        return types_of(self._targets[target._name]._schema()).generation
+        return self._lookup.generation(self._targets[target._name])
+
+    async def follow_generation(self, target: Replicated, sent: int, error: ConfigError, deadline: Deadline) -> None:
+        if self.generation(target) == sent:
+            raise error
 
     def agreed(self, target: Replicated, command: str) -> Method | None:
         return self._agreed.get((target._name, command))

@@ -2,16 +2,32 @@
 
 from __future__ import annotations
 
+import asyncio
+import contextlib
 import dataclasses
 from collections.abc import Callable, Container
+from typing import Any
 
+from .._codec._lineage import Lineage
 from .._config import Config
 from .._core import Core
+from .._errors import RaftError
 from .._memory import Budget
 from .._wire._members import MemberInfo, members_from_status
 from .._wire._status import Status, from_core
 
-__all__ = ["CopySite"]
+__all__ = ["CopySite", "NodeCatalogs"]
+
+
+class NodeCatalogs:
+    """What the catalogs of a node's groups learn from each other."""
+
+    def __init__(self) -> None:
+        self.is_in_use = False
+        """Whether one of them is. The way back to a former release has ended then, so new groups use theirs too."""
+        self.is_new: Callable[[], bool | None] = lambda: False
+        """Whether this release has founded the cluster. None while that is not known."""
+        self.lineages: dict[Lineage, None] = {}
 
 
 @dataclasses.dataclass(slots=True)
@@ -25,10 +41,20 @@ class CopySite:
     is_common: bool
     """Whether every node has a copy of this log."""
     check_running: Callable[[], object]
+    catalogs: NodeCatalogs
 
     @property
     def is_group(self) -> bool:
         return self.core is not self.node_core
+
+    def unawaited(self, begin: Callable[[], asyncio.Future[Any]]) -> None:
+        """Begin a call of the core after `apply` has returned, and ignore its outcome."""
+
+        def run() -> None:
+            with contextlib.suppress(RaftError):
+                begin().add_done_callback(lambda it: it.cancelled() or it.exception())
+
+        asyncio.get_running_loop().call_soon(run)
 
     def status(self) -> Status:
         return from_core(self.core.status())

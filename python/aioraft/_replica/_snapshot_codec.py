@@ -2,7 +2,7 @@
 
 from __future__ import annotations
 
-from collections.abc import Iterable, Iterator, Mapping
+from collections.abc import Iterable, Iterator
 from itertools import chain, islice
 from typing import TYPE_CHECKING, Any
 
@@ -13,10 +13,9 @@ from .._state_machine import (
     SnapshotData,
     StateMachine,
 )
-from ..objects._replicated import Replicated
 from ..objects._stored_types import types_of
 from ._agreement import KnownCommands
-from ._fields import check_fields, read_fields, write_fields
+from ._fields import Fields, check_fields, read_fields, write_fields
 from ._ledger import Ledger
 from ._snapshots import _CHUNK, OBJECTS_MAGIC, _as_bytes, _as_iterator, _is
 from ._staged_snapshot import StagedSnapshot
@@ -36,36 +35,45 @@ class SnapshotCodec:
 
     def __init__(
         self,
-        targets: Mapping[str, Replicated],
         known_commands: KnownCommands,
         ledger: Ledger,
         own: StateMachine[Any] | None,
     ) -> None:
         """`own` is the application's state machine, if it has one."""
-        self._targets = targets
+        self._catalog = known_commands.catalog
+        self._targets = self._catalog.targets
         self._known_commands = known_commands
         self._ledger = ledger
         self._own = own
-        self._migrations = sum(types_of(target._schema()).generation for target in targets.values())
-        self.migrated = (self._migrations, 0) if self._migrations else None
+        self.migrated = self.count_migrations(None)
         """`StateComparison.migrated` of the state that was restored last, or of a new one."""
         self.has_migrated = False
         """Whether the last restore has run migrations."""
+
+    def count_migrations(self, before: tuple[int, int] | None) -> tuple[int, int] | None:
+        """Return `StateComparison.migrated` after a change of the catalog, whose objects no replica migrates."""
+        count = sum(
+            types_of(it._schema()).generation for name, it in self._targets.items() if name not in self._catalog.held
+        )
+        return (count, before[1] if before else 0) if count else None
 
     def take(self, entry: Entry, migrated: tuple[int, int] | None = None) -> SnapshotData:
         """Return the state after `entry`, in chunks that later commands do not change."""
         position: dict[str, object] = {"index": entry.index, "term": entry.term, "timestamp_ns": entry.timestamp_ns}
         position |= {} if migrated is None else {"migrated": migrated}
+        position["catalog"] = self._catalog.save()
         parts: list[Iterable[bytes]] = [[OBJECTS_MAGIC + encoder()({**position, **self._known_commands.save()})]]
+        if self._catalog.is_in_use:
+            parts.append([encoder()(("catalog",))])  # former releases would misread the values: they refuse this
         for name, target in self._targets.items():
-            initial = self._known_commands.initial_fields.fields[name]
+            initial = self._initial(name)
             fields = {field: data for field, data in write_fields(target).items() if data != initial[field]}
             if fields or target._alarm is not None:
                 check_fields(target, fields)
                 parts.append([encoder()(("object", name, target._alarm, fields))])
             parts += [_table_chunks(name, table, getattr(target, table)) for table in target._schema().tables]
         parts.append(self._ledger.save())
-        if self._migrations:
+        if self.count_migrations(None):
             parts.append([encoder()(("migrated",))])  # the first release would misread the values: it refuses this
         objects = chain.from_iterable(parts)
         if self._own is None:
@@ -85,12 +93,13 @@ class SnapshotCodec:
 
         The entry is None if the snapshot is from a node without objects. `is_new` says that no entry was applied yet.
         """
+        self._catalog.restore((staged.head or {}).get("catalog", {}), staged.held)
         entry = None if staged.head is None else self._restore_head(staged.head)
         fields = staged.install(self._known_commands.initial_fields)
         machine, is_single_value = staged.machine, staged.is_single_value
-        initial = self._known_commands.initial_fields.fields
         saved = {
-            name: read_fields(target, initial[name] | fields[id(target)]) for name, target in self._targets.items()
+            name: read_fields(target, self._initial(name) | fields[id(target)])
+            for name, target in self._targets.items()
         }
         if self._own is not None and machine is not None:
             self._own.restore(next(machine) if is_single_value else machine)
@@ -106,13 +115,18 @@ class SnapshotCodec:
             )
         return entry, saved
 
+    def _initial(self, name: str) -> Fields:
+        initial, held = self._known_commands.initial_fields, self._catalog.held.get(name)
+        return initial.logged_values[name] if held is not None and held.own is None else initial.fields[name]
+
     def _restore_head(self, head: dict[str, Any]) -> Entry:
         self._known_commands.restore(head)
         entry = Entry(head["index"], head["term"], b"", timestamp_ns=head["timestamp_ns"])
-        if self._migrations:
-            count, index = head.get("migrated", (0, 0))
-            self.has_migrated = count != self._migrations
-            self.migrated = self._migrations, entry.index if self.has_migrated else index
+        count, index = head.get("migrated", (0, 0))
+        self.migrated = self.count_migrations((count, index))
+        self.has_migrated = self.migrated is not None and self.migrated[0] != count
+        if self.has_migrated:
+            self.migrated = self.count_migrations((count, entry.index))
         return entry
 
 

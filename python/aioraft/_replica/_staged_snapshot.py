@@ -11,10 +11,13 @@ from .._codec._values import decoder, encoder
 from .._errors import ConfigError, safe_repr
 from .._memory import is_half_used
 from .._runtime import runtime
+from ..objects._kept import KeptValues
 from ..objects._replicated import Replicated
 from ..objects._stored_types import Upgrade, types_of, upgrade_of
 from ..objects._table import Table
+from ._catalog import Catalog
 from ._fields import Fields, InitialFields, encode_migrated
+from ._held import Held
 from ._ledger import SavedLedger
 from ._logged_types import later_builds
 from ._snapshots import _CHUNK, OBJECTS_MAGIC, _is
@@ -30,12 +33,13 @@ _ROWS_AT_ONCE: Final = 100
 class StagedSnapshot:
     """Call `read`, then `install` without a turn of the event loop in between, and always `close`."""
 
-    def __init__(self, targets: Mapping[str, Replicated], node: int) -> None:
-        self._targets = targets
+    def __init__(self, catalog: Catalog, node: int) -> None:
+        self._catalog = catalog
+        self._targets = catalog.targets
+        self.held: dict[str, Held] = {}
+        """The objects in the snapshot's catalog."""
         self._node = node
-        self._tables: list[Table[Any, Any]] = [
-            getattr(target, table) for target in targets.values() for table in target._schema().tables
-        ]
+        self._tables = _tables_of(catalog.targets)
         self._readers: dict[int, _ObjectReader] = {}
         """By `id(object)`, since an object can have several names."""
         self.ledger = SavedLedger()
@@ -81,13 +85,22 @@ class StagedSnapshot:
             self.head = decoder(Any)(beginning[len(OBJECTS_MAGIC) :])
         else:
             self.machine = chain([beginning], data)
+        self.held = self._catalog.stage((self.head or {}).get("catalog", {}))
+        self._targets = self._catalog.targets_with(self.held)
+        self._tables += _tables_of(self._targets)
         described, builds = ((self.head or {}).get("types", {}).get(part, {}) for part in ("own", "nodes"))
         # An object can have several names, and the snapshot may know only some of them.
         names = {id(target): name for name, target in self._targets.items()}
         names |= {id(self._targets[name]): name for name in described if name in self._targets}
         for key, name in names.items():
             target = self._targets[name]
-            reader = self._readers[key] = _ObjectReader(name, target, upgrade_of(described.get(name), target._schema()))
+            if name in self.held:  # its values stay as they are
+                as_it_is = upgrade_of(types_of(target._schema()).described, target._schema())
+                self._readers[key] = _ObjectReader(name, target, as_it_is, self.held[name].tables)
+                continue
+            reader = self._readers[key] = _ObjectReader(
+                name, target, upgrade_of(described.get(name), target._schema()), {}
+            )
             later = later_builds(dict(builds.get(name, ())), self._node, types_of(target._schema()).described)
             reader.may_drop = described.get(name) not in later
         if self.head is not None:
@@ -112,7 +125,7 @@ class StagedSnapshot:
                     yield
                 case ["unlimited keys"]:
                     self.ledger.receipts.is_limited = False
-                case ["migrated"]:
+                case ["migrated" | "catalog"]:
                     pass
                 case ["machine", is_single_value]:
                     self.machine, self.is_single_value = chunks, is_single_value
@@ -130,15 +143,19 @@ class StagedSnapshot:
         return self._readers[id(self._targets[name])]
 
 
+def _tables_of(targets: Mapping[str, Replicated]) -> list[Table[Any, Any]]:
+    return [getattr(target, table) for target in targets.values() for table in target._schema().tables]
+
+
 class _ObjectReader:
     """Restores one object, and converts what another build has written."""
 
-    def __init__(self, name: str, target: Replicated, upgrade: Upgrade) -> None:
+    def __init__(self, name: str, target: Replicated, upgrade: Upgrade, kept: Mapping[str, KeptValues]) -> None:
         self.alarm: float | None = None
         self.may_drop = True
         """Whether a field that this build lacks counts as removed."""
         self._name = name
-        self._tables = {table: getattr(target, table)._stage() for table in target._schema().tables}
+        self._tables = {table: getattr(target, table)._stage(kept.get(table)) for table in target._schema().tables}
         self._target = target
         self._upgrade = upgrade
         self._fields: Fields = {}

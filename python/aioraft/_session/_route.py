@@ -9,12 +9,21 @@ from __future__ import annotations
 import asyncio
 import contextlib
 import functools
-from collections.abc import Awaitable, Callable, Collection, Mapping, Sequence
-from typing import Any, Final, Never
+from collections.abc import Awaitable, Callable, Collection, Coroutine, Mapping, Sequence
+from typing import Any, Final, Literal, Never
 
+from .._codec._values import encoder
 from .._config import Config
 from .._core import Core
-from .._errors import ApplyError, ConfigError, NotCommittedError, ProposalTooLargeError, ReadTimeoutError, RemoteError
+from .._errors import (
+    ApplyError,
+    ConfigError,
+    NotCommittedError,
+    ProposalTooLargeError,
+    ReadTimeoutError,
+    RemoteError,
+    UnreadableValueError,
+)
 from .._former.errors import from_node, says_no_transactions
 from .._log._remote_wait import RemoteWait
 from .._log._route import NO_FENCE, Call, Compound, Outgoing, Plain, Request, Route, not_sent_error, pause_for_admission
@@ -23,14 +32,15 @@ from .._wire._entries import APPLICATION, OBJECT
 from .._wire._headers import split_header
 from .._wire._outcomes import DeclinedError, await_query, digest_of, error_of
 from .._wire._questions import (
-    OTHER_GENERATION,
     AdmitRecord,
     Convert,
     Converted,
     Exported,
+    Introduce,
     NodeQuestion,
     ObjectQuestion,
     ReadTogether,
+    Wait,
     WasApplied,
     encode_query,
     encode_question,
@@ -50,9 +60,9 @@ from .._wire._transactions import (
 )
 from ..objects._methods import Method
 from ..objects._raised import revive
-from ..objects._replicated import Replicated, Signature
-from ..objects._stored_types import types_of
+from ..objects._replicated import Replicated
 from ._asking import Poll
+from ._generations import Generations
 from ._key_lifetime import KeyLifetime
 from ._negotiation import Negotiation
 
@@ -69,8 +79,7 @@ class RemoteRoute(Route):
         self.targets: dict[str, Replicated] = {}
         self._methods: dict[tuple[int, str], tuple[Method, list[Method]]] = {}
         """The results of `_look_up`, by `id(object)` and the name of the command."""
-        self._generations: dict[str, int] = {}
-        """The generations of the nodes' objects, for the objects of this client that take values of any type."""
+        self._generations = Generations(self._introduce, self._forget_methods)
         self._agreed: dict[tuple[int, str], Method] = {}
         """The commands whose newest version was admitted before, by `id(object)` and their names."""
 
@@ -100,6 +109,8 @@ class RemoteRoute(Route):
     def prepare(self, request: Request) -> Outgoing | None:
         if isinstance(request, tuple):
             target, name, args, kwargs = request
+            if self._generations.doubted:
+                self._generations.review()
             method, _ = self._methods.get((id(target), name)) or self._look_up(self.own(target), name)
             arguments = method.signature.encode(args, kwargs)
             if len(arguments) > self.config.max_entry_bytes:
@@ -133,7 +144,10 @@ class RemoteRoute(Route):
             try:
                 method = await self._negotiation.choose(calls, deadline, is_trial=is_trial)
             except ConfigError as error:
-                self.follow_generation(call[0], next(iter(calls)).generation, error)
+                try:
+                    await self.follow_generation(call[0], next(iter(calls)).generation, error, deadline)
+                except ReadTimeoutError as late:
+                    raise not_sent_error(next(iter(calls)).signature.what, str(late)) from late
                 arguments = None
             else:
                 return method, calls[method]
@@ -187,7 +201,8 @@ class RemoteRoute(Route):
             try:
                 return version.signature.read(result[1])
             except ValueError as error:
-                raise ApplyError(f"{_result_type_message(version.signature)}, and was applied", result[0]) from error
+                message = f"{version.signature.what} returned a type that this client's class does not declare"
+                raise ApplyError(f"{message}, and was applied", result[0]) from error
         if isinstance(request, Compound):
             return decoder_of(Decision | bool if isinstance(request.content, Commit) else Receipt | str)(result[1])
         return result
@@ -219,10 +234,10 @@ class RemoteRoute(Route):
             except RemoteError as error:
                 raise revive(error, signature.raises) from None
             except ConfigError as error:
-                self.follow_generation(target, generation, error)
+                await self.follow_generation(target, generation, error, Deadline(seconds, began))
                 left = Deadline(seconds, began).seconds()
             else:
-                return _read(signature, encoded)
+                return signature.read_answer(encoded)
 
     async def run_query(
         self, target: Replicated, name: str, arguments: bytes, send: Callable[[bytes], Awaitable[tuple[int, bytes]]]
@@ -236,9 +251,9 @@ class RemoteRoute(Route):
             except RemoteError as error:
                 raise revive(error, signature.raises) from None
             except ConfigError as error:
-                self.follow_generation(target, generation, error)
+                await self.follow_generation(target, generation, error, Deadline(None))
             else:
-                return index, _read(signature, encoded)
+                return index, signature.read_answer(encoded)
 
     async def query_machine(self, question: bytes, stale: bool, seconds: float | None) -> Any:
         return await await_query(self.running_core().query(question, APPLICATION, stale, seconds))
@@ -248,18 +263,28 @@ class RemoteRoute(Route):
             self.started_core, functools.partial(self.run_query, target), lambda: Poll(self.started_core()).next
         )
 
-    async def next_result(
-        self, target: Replicated, query: str, arguments: bytes, seen: bytes | None
-    ) -> tuple[bytes, Any]:
+    async def next_result(self, target: Replicated, query: str, arguments: bytes, seen: bytes | None) -> bytes:
         wait = self.wait(target)
-        while True:
-            try:
-                result = await wait.ask("result", seen, query, arguments)
-            except DeclinedError:
-                _, result = await wait.poll(query, arguments)
-                if not (result if seen is None else digest_of(wait.answer) != seen):
-                    continue
-            return wait.answer, result
+        with contextlib.suppress(UnreadableValueError):  # the caller decodes it again
+            while True:
+                try:
+                    await wait.ask("result", seen, query, arguments)
+                except DeclinedError:
+                    _, result = await wait.poll(query, arguments)
+                    if not (result if seen is None else digest_of(wait.answer) != seen):
+                        continue
+                break
+        return wait.answer
+
+    async def order(self, kind: Literal["drop", "switch"], name: str) -> list[str]:
+        core = self.running_core()
+        number, answer = core.wait(encoder()(Wait(kind, None, encoder()(name))))
+        try:
+            names: list[str] = decoder_of(list[str])((await await_query(answer))[1])
+        except asyncio.CancelledError:
+            core.cancel_wait(number)
+            raise
+        return names
 
     def future(self) -> Never:
         """Raise `ConfigError`, since nothing wakes `Waiters` on a client."""
@@ -271,17 +296,15 @@ class RemoteRoute(Route):
         self.started_core()
 
     def generation(self, target: Replicated) -> int:
-        types = types_of(target._schema())
-        return self._generations.get(target._name, 0) if types.is_untyped else types.generation
+        return self._generations.of(target)
 
-    def follow_generation(self, target: Replicated, sent: int, error: ConfigError) -> None:
-        """Take the node's generation from its refusal, if the object has no types that could differ from the node's.
-        Otherwise raise `error`.
-        """
-        is_untyped = types_of(target._schema()).is_untyped
-        if error.args[1:2] != (OTHER_GENERATION,) or error.args[2] == sent or not is_untyped:
-            raise error
-        self._generations[target._name] = error.args[2]
+    async def follow_generation(self, target: Replicated, sent: int, error: ConfigError, deadline: Deadline) -> None:
+        await self._generations.follow(target, sent, error, deadline)
+
+    def _introduce(self, question: Introduce, seconds: float | None) -> Coroutine[Any, Any, int]:
+        return self.ask(question, int, seconds, stale=True)
+
+    def _forget_methods(self) -> None:
         self._methods.clear()
         self._agreed.clear()
 
@@ -322,14 +345,3 @@ class RemoteRoute(Route):
             Convert(target._name, exported), Converted, self.config.read_timeout, stale=True
         )
         return converted
-
-
-def _read(signature: Signature, encoded: bytes) -> Any:
-    try:
-        return signature.read(encoded)
-    except ValueError as error:
-        raise TypeError(f"{_result_type_message(signature)}: {error}") from None
-
-
-def _result_type_message(signature: Signature) -> str:
-    return f"{signature.what} returned a type that this client's class does not declare"

@@ -9,13 +9,14 @@ from collections.abc import Callable, Sequence
 from typing import Any, Final
 
 from .._wire._transactions import KEY, PREFIX, SIZE, WHOLE, Read
+from ..objects._declarations import ready_made_base
 from ..objects._history import shortened
 from ..objects._queue import Queue
-from ..objects._ready_made import Counter, Dict, List, Map, Set
+from ..objects._ready_made import Dict, Map, Set
 from ..objects._replicated import Replicated
 from ._keys import plain_key
 
-__all__ = ["keyed_table", "may_change", "read_of", "ready_made_base", "ready_made_methods", "scope_of"]
+__all__ = ["keyed_table", "may_change", "read_of", "ready_made_methods", "scope_of"]
 
 
 @dataclasses.dataclass(frozen=True)
@@ -29,7 +30,7 @@ class _Scopes:
 
 
 _OF_MAPPINGS: Final = {
-    **dict.fromkeys(("get", "compare_and_set", "compare_and_delete", "delete", "pop", "setdefault"), KEY),
+    **dict.fromkeys(("get", "compare_and_set", "compare_and_delete", "delete", "pop", "setdefault", "_stored"), KEY),
     "size": SIZE,
 }
 
@@ -43,14 +44,10 @@ _SCOPES: Final[dict[object, _Scopes]] = {
 }
 
 
-def _base_of(cls: Any) -> Any:
-    """Return the ready-made class that `cls` is, or extends; otherwise None."""
-    return next((base for base in cls.__mro__ if base in (Counter, Dict, List, Map, Queue, Set)), None)
-
-
 def _methods_of(cls: Any) -> frozenset[str]:
     """Return the commands and queries of a class that do exactly what those of a ready-made class do."""
-    members: dict[str, Any] = dict(vars(ready_made_base(cls) or object))
+    bases = [it for it in (ready_made_base(cls) or object).__mro__ if it not in Replicated.__mro__]
+    members: dict[str, Any] = {name: it for base in reversed(bases) for name, it in vars(base).items()}
     functions = {name: it for name, it in members.items() if inspect.isfunction(it) and not name.startswith("__")}
     replaced = {name for name, it in functions.items() if getattr(cls, name) is not it}
     if any(name.startswith("_") for name in replaced):
@@ -58,7 +55,6 @@ def _methods_of(cls: Any) -> frozenset[str]:
     return frozenset(name for name, it in functions.items() if hasattr(it, "made_by")) - replaced
 
 
-ready_made_base: Callable[[Any], Any] = functools.cache(_base_of)
 ready_made_methods: Callable[[Any], frozenset[str]] = functools.cache(_methods_of)
 
 

@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import asyncio
+import dataclasses
 import functools
 from collections.abc import Awaitable, Callable, Coroutine, Iterable, Iterator
 from typing import TYPE_CHECKING, Any, Final, ParamSpec, TypeAlias, TypeVar, cast
@@ -14,18 +15,22 @@ from .._errors import (
     ProposalTooLargeError,
     ReadTimeoutError,
     ReentrantCallError,
+    UnreadableValueError,
     describe_type,
 )
 from .._log._log import Log
 from .._log._route import Route, not_sent_error
 from .._runtime import runtime
+from .._wire._catalog import STAMP_MIN
 from .._wire._transactions import KEY, PREFIX, READS_MAX, STEPS_MAX, Answer, Ask, Read, Reading, own_command_error
+from ..objects._declarations import ready_made_base
 from ..objects._methods import Method
 from ..objects._queue import Queue
 from ..objects._raised import revive
 from ..objects._ready_made import Dict, Set
-from ..objects._replicated import DIRECT_WRITE, Command, CommandCall, Replicated, Signature
-from ._scopes import may_change, ready_made_base, ready_made_methods, scope_of
+from ..objects._replicated import DIRECT_WRITE, Command, CommandCall, Replicated
+from ..objects._signature import Signature
+from ._scopes import may_change, ready_made_methods, scope_of
 
 if TYPE_CHECKING:
     from .._runtime._pacing import Deadline
@@ -171,13 +176,22 @@ class Transaction:
                     raise ConfigError("this transaction has ended: use it only inside of its function")
                 signature = target._schema().queries.get(method)
                 if signature is None:
-                    return await self._command(target, method, wants_result, args, kwargs)
-                subject = _subject(signature, args, kwargs)
-                return await self._result(target, method, signature, subject, signature.encode(args, kwargs), method)
+                    signature = next(iter(target._schema().commands[method].values()))
+                    if signature.steps is None:
+                        return await self._command(target, method, wants_result, args, kwargs)
+                    caller = _Caller(self, target, method, signature)
+                    result = await signature.steps(caller, signature, signature.bind(args, kwargs))
+                    return result if wants_result else None
+                return await self._query(target, method, args, kwargs)
             finally:
                 self._order.release()
         finally:
             self._calls -= 1
+
+    def _query(self, target: Replicated, query: str, args: tuple[Any, ...], kwargs: dict[str, Any]) -> Awaitable[Any]:
+        signature = target._schema().queries[query]
+        subject = _subject(signature, args, kwargs)
+        return self._result(target, query, signature, subject, signature.encode(args, kwargs), query)
 
     async def _command(
         self, target: Replicated, command: str, wants_result: bool, args: tuple[Any, ...], kwargs: dict[str, Any]
@@ -222,11 +236,14 @@ class Transaction:
                 result, error = await self._ask(ask, subject)
                 break
             except ConfigError as refusal:
-                self._route.follow_generation(target, ask.generation, refusal)
+                await self._route.follow_generation(target, ask.generation, refusal, self._deadline)
         if error is not None:
             raise failed_step_error(error) if query is None or earlier else revive(error, signature.raises)
         try:
             return signature.read(result)
+        except UnreadableValueError as unreadable:
+            unreadable.outcome = None  # its command does not become a step
+            raise
         except ValueError as wrong:
             raise TypeError(f"{signature.what} returned a type that this class does not declare: {wrong}") from None
 
@@ -308,6 +325,29 @@ class Transaction:
         return key in subjects if scope == KEY else bool(subjects)
 
 
+@dataclasses.dataclass
+class _Caller:
+    """See `Caller`."""
+
+    transaction: Transaction
+    target: Replicated
+    name: str
+    signature: Signature
+
+    def is_kept(self) -> bool:
+        return self.transaction._route.generation(self.target) >= STAMP_MIN
+
+    def query(self, name: str, *args: Any) -> Awaitable[Any]:
+        return self.transaction._query(self.target, name, args, {})
+
+    def command(self, name: str, *args: Any) -> Awaitable[Any]:
+        return self.transaction._command(self.target, name, False, args, {})
+
+    def send(self, args: tuple[Any, ...]) -> Awaitable[Any]:
+        named = dict(zip(self.signature.hints, args, strict=True))
+        return self.transaction._command(self.target, self.name, True, (), named)
+
+
 class _View:
     """An object within a transaction."""
 
@@ -366,8 +406,8 @@ def _too_large_error(what: str, remedy: str) -> ProposalTooLargeError:
     return ProposalTooLargeError(f"the transaction has {what}: split it, or {remedy}; nothing was sent")
 
 
-def failed_step_error(cause: BaseException) -> NotCommittedError:
-    if isinstance(cause, NotCommittedError):
+def failed_step_error(cause: BaseException) -> NotCommittedError | UnreadableValueError:
+    if isinstance(cause, NotCommittedError | UnreadableValueError):
         return cause
     error = NotCommittedError(f"a command of the transaction raised {cause!r}; nothing was written")
     error.__cause__ = cause

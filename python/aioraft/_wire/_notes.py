@@ -29,6 +29,14 @@ class Note(_FirstNote, total=False):
     """The described types of its objects."""
     gone: Sequence[int]
     """Former members, whose types no longer count."""
+    stamps: dict[str, tuple[int, int]]
+    """The stamp and the number of migrations of each object that the catalog can hold. Former releases lack this."""
+    run: int
+    """Tells this note from those of the node's earlier runs."""
+    compares: int
+    """A random number, which asks each member for `copy` before a switch."""
+    copy: tuple[int, dict[str, tuple[int, int]]]
+    """That number, and for each object that would be switched, its stamp and a digest of its content."""
     state: bytes
     """A `DigestReport`, as JSON: nodes without objects may lack msgspec."""
 

@@ -10,10 +10,11 @@ from .._codec._composite import native_decoder
 from .._codec._hints import msgspec
 from .._codec._values import encoder
 from .._errors import ConfigError, safe_repr
+from ._catalog import Declaration
 from ._transactions import Ask, Read
 
 OTHER_GENERATION: Final = "generation"
-"""The second argument of the `ConfigError` for a client whose types have another generation (see `_stored_types`). The
+"""The second argument of the `ConfigError` for a client whose types have another generation (see `_catalog`). The
 third is the node's generation."""
 
 
@@ -59,6 +60,14 @@ class ListBuilds(NamedTuple):
     """Which builds must hold the arguments of the command with this header?"""
 
     head: bytes
+
+
+class Introduce(NamedTuple):
+    """Answered by the generation that a client with this declaration is to name (see `_catalog`)."""
+
+    target: str
+    declaration: Declaration
+    is_untyped: bool
 
 
 class Exported(NamedTuple):
@@ -116,7 +125,7 @@ class Wait(NamedTuple):
     detail: bytes | float | None
     """For "result", the digest of the last one; for "turn", the timeout; for "changes", None."""
     query: bytes
-    """An encoded `RunQuery`."""
+    """An encoded `RunQuery`. The kinds "drop" and "switch" are orders, with the name of an object, or nothing."""
 
 
 # About the node: a byte that begins no MessagePack, and text. A release that lacks one answers with an error.
@@ -142,7 +151,16 @@ class LifetimeOfKeys(NamedTuple):
 
 
 ObjectQuestion: TypeAlias = (
-    RunQuery | AdmitCall | AdmitEntries | TryEntries | ListBuilds | Convert | AdmitRecord | ReadTogether | WasApplied
+    RunQuery
+    | Introduce
+    | AdmitCall
+    | AdmitEntries
+    | TryEntries
+    | ListBuilds
+    | Convert
+    | AdmitRecord
+    | ReadTogether
+    | WasApplied
 )
 NodeQuestion: TypeAlias = WhyStopped | HasGroup | HasCopies | LifetimeOfKeys
 
@@ -152,6 +170,7 @@ _TAGS: Final[dict[type, tuple[str, ...]]] = {
     AdmitEntries: ("entries",),
     TryEntries: ("trial",),
     ListBuilds: ("builds",),
+    Introduce: ("introduce",),
     Convert: ("convert",),
     AdmitRecord: ("transaction", "admit"),
     ReadTogether: ("transaction", "read"),

@@ -9,18 +9,22 @@ async with aioraft.Node(..., objects={"stock": stock}):
 Needs `pip install 'aioraft[objects]'`. docs/objects.md has the guarantees, and says how a class may change later.
 
 Inside, `_replicated` reads what a class declares, and passes calls to their `Log`; `_guarded` adds a key or a fence.
-`_methods` has the versions of a command, `_growth` estimates its memory, and `_raised` brings its exceptions to
+`_signature` has the types of a method,
+`_methods` the versions of a command, `_growth` estimates its memory, and `_raised` brings its exceptions to
 clients. `_stored_types` and `_builds` compare the types of two builds. `_hidden` is for objects without a copy.
 
 `_ready_made` and `_queue` have the ready-made objects, and `_options` and `_blocking` the types of their calls. They
 are built from `_table`, `_history` and `_deadlines`. `_waiting` has `Waiters` and `Watch`, and `_query_watch` follows
 the result of any query. `_turns` decides which waiters of a queue are woken, and `_consumer` is its loop.
+
+Replicas hold their values encoded (`_kept`), if `_declarations` allows it. `_collection` is their base class,
+`_value_signature` reads their results, and `_caller_steps` does what needs the application's code.
 """
 
 import importlib as _importlib
 import typing as _typing
 
-from .._codec._migrations import migration
+from .._codec._migrations import migration, rename, retire_migrations
 from ._deadlines import Deadlines
 from ._query_watch import wait_until, watch_query
 from ._queue import Job, Queue
@@ -63,6 +67,8 @@ __all__ = [
     "command",
     "migration",
     "query",
+    "rename",
+    "retire_migrations",
     "wait_until",
     "watch_query",
 ]

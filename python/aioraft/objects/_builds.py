@@ -7,7 +7,8 @@ from typing import TYPE_CHECKING, Any
 
 from .._codec._conversion import builtin
 from .._codec._losses import Loss, losses
-from ._stored_types import GENERATION, Described, generation_of, stored_types, types_of, upgrade_of
+from .._wire._catalog import STAMP_MIN, split_version
+from ._stored_types import Described, generation_of, stored_types, types_of, upgrade_of
 
 if TYPE_CHECKING:
     from ._methods import Method
@@ -36,7 +37,11 @@ def losses_of_call(
 def has_unknown_fields(method: Method, arguments: bytes, decoded: Sequence[Any]) -> bool:
     """Whether this build has dropped a part of a client's arguments when it has decoded them."""
     own = types_of(method.target._schema()).described
-    if method.key not in stored_types(own).named_arguments or method.signature.write_arguments(decoded) == arguments:
+    if (
+        method.is_kept
+        or method.key not in stored_types(own).named_arguments
+        or method.signature.write_arguments(decoded) == arguments
+    ):
         return False
     return any(loss.is_silent for loss in losses_of_call(method, arguments, own))
 
@@ -65,9 +70,15 @@ def describe_loss(nodes: Iterable[int], loss: Loss) -> str:
 
 def describe_unknown_version(version: int, nodes: list[int]) -> str:
     """Return the part of an error message that says which members run another build."""
-    migrations = ", with the migrations of its types," if version > GENERATION else ""
+    generation, version = split_version(version)
+    migrations = ", with the migrations of its types," if generation else ""
     names = " and ".join(f"node {node_id}" for node_id in nodes)
+    if generation >= STAMP_MIN:
+        return (
+            f"its type, with the migrations of this build, is not known to {names}, according to their last report: "
+            "finish the deployment or roll it back, and remove members that are gone for good"
+        )
     return (
-        f"version {version % GENERATION} of it{migrations} is not known to {names}, according to their last report: "
+        f"version {version} of it{migrations} is not known to {names}, according to their last report: "
         "start them with the build that this process runs, or remove them if they are gone for good"
     )

@@ -12,7 +12,7 @@ from typing import Any, Final
 from .._background._loops import LoopTask, is_passing, retry_delay_s
 from .._background._skipped_time import followers
 from .._background._supervisor import Handler, HandlerError
-from .._errors import ConfigError, RaftError, safe_repr
+from .._errors import ConfigError, RaftError, UnreadableValueError, safe_repr
 from .._log._claims import check_seconds
 from .._runtime import runtime
 from .._runtime._pacing import Body
@@ -57,6 +57,7 @@ class Consumer:
         self.queue = queue
         self.concurrency = concurrency
         self._handler = Handler(handler, "the item", time_limit, _LEASES_UNTIL_HANG * self.lease_s)
+        self._unreadable: set[str] = set()
         self.taken = 0
         self.leases: dict[int, bool] = {}
         """The leases of the jobs under way, and whether their handlers still run."""
@@ -78,6 +79,11 @@ class Consumer:
                     await self._conclude(worker, job, await self._handle(worker, job, asked_at))
             finally:
                 del self.leases[job.lease]
+        except UnreadableValueError as error:  # without a pause, which would starve the readable items
+            if error.field not in self._unreadable:
+                self._unreadable.add(error.field)
+                fields = {"aioraft": {"task": worker.what}}
+                _log.warning("%s leaves items to another build: %s", worker.what, error, extra=fields)
         except (asyncio.CancelledError, HandlerError):
             if returning := self.queue._home.unfinished:  # the client may be closed at once after this loop
                 await asyncio.wait(returning, timeout=self.log.home.close_timeout / 10)

@@ -1,9 +1,9 @@
-"""Commands of objects with an idempotency key or a fence."""
+"""Commands of objects that need more than `Log.send`: an idempotency key, a fence, or steps of their caller."""
 
 from __future__ import annotations
 
 import dataclasses
-from collections.abc import Callable
+from collections.abc import Awaitable, Callable
 from typing import Any, NamedTuple
 
 from .._config import Timeout, resolve_timeout
@@ -19,12 +19,14 @@ from .._errors import (
 from .._log._fences import Holding, claim_of
 from .._log._log import Log
 from .._log._route import Call, Compound, not_sent_error
-from .._runtime._pacing import Deadline, pause_after_failures
+from .._runtime._pacing import Deadline, paced_call, pause_after_failures
+from .._wire._catalog import STAMP_MIN
 from .._wire._outcomes import error_of
 from .._wire._transactions import RESULT_BYTES_MAX, Guarded, Receipt, RequestKey, digest_key
 from ._raised import revive
+from ._signature import Signature
 
-__all__ = ["Guards", "call_guarded", "result_of"]
+__all__ = ["Guards", "call_guarded", "call_in_steps", "result_of"]
 
 
 class Guards(NamedTuple):
@@ -49,6 +51,45 @@ async def call_guarded(log: Log, call: Call, timeout: Timeout, guards: Guards) -
             error.__cause__ = error.__cause__ and revive(error.__cause__, versions[max(versions)].raises)
         await pause_after_failures()
         raise
+
+
+@paced_call
+async def call_in_steps(log: Log, call: Call, timeout: Timeout, guards: Guards | None, signature: Signature) -> Any:
+    deadline = Deadline(resolve_timeout(timeout, log.config.propose_timeout))
+    caller, args = _Caller(log, call, guards, deadline, signature), signature.bind(*call[2:])
+    return await (caller.send(args) if signature.steps is None else signature.steps(caller, signature, args))
+
+
+@dataclasses.dataclass
+class _Caller:
+    """See `Caller`. All steps share one deadline."""
+
+    log: Log
+    call: Call
+    guards: Guards | None
+    deadline: Deadline
+    signature: Signature
+
+    def is_kept(self) -> bool:
+        return self.log.current().generation(self.call[0]) >= STAMP_MIN
+
+    async def query(self, name: str, *args: Any) -> Any:
+        try:
+            return await self.log.query((self.call[0], name, args, {}), self.deadline.seconds(), False)
+        except ReadTimeoutError as error:
+            raise not_sent_error(self.signature.what, str(error)) from error
+
+    def command(self, name: str, *args: Any) -> Awaitable[Any]:
+        return self.log.send((self.call[0], name, args, {}), self.deadline.seconds())
+
+    def send(self, args: tuple[Any, ...]) -> Awaitable[Any]:
+        call, seconds = (
+            (*self.call[:2], (), dict(zip(self.signature.hints, args, strict=True))),
+            self.deadline.seconds(),
+        )
+        return (
+            self.log.send(call, seconds) if self.guards is None else call_guarded(self.log, call, seconds, self.guards)
+        )
 
 
 @dataclasses.dataclass

@@ -8,15 +8,17 @@ from typing import TYPE_CHECKING, Any
 from .._codec._conversion import builtin
 from .._codec._offsets import ZONED, encode_in_utc
 from .._codec._shapes import shape_of
+from .._wire._catalog import version_on_wire
 from .._wire._headers import command_header
 from .._wire._notes import Versions
 from ._growth import SHORT_BYTES, growth_of
-from ._stored_types import GENERATION, types_of
+from ._stored_types import types_of
 
 if TYPE_CHECKING:
     from collections.abc import Mapping
 
-    from ._replicated import Replicated, Signature
+    from ._replicated import Replicated
+    from ._signature import Signature
 
 __all__ = ["Method", "Methods"]
 
@@ -32,6 +34,7 @@ class Method:
         "growth",
         "head",
         "is_former",
+        "is_kept",
         "may_use_offsets",
         "short_bytes",
         "short_growth_bytes",
@@ -49,16 +52,19 @@ class Method:
         generation: int,
         *,
         is_former: bool = False,
+        is_kept: bool = False,
     ) -> None:
         self.target = target
         self.command = command
         self.declared_version, self.generation = version, generation
-        self.version = version + generation * GENERATION
+        self.version = version_on_wire(version, generation)
         """The version that entries and notes name."""
         self.is_former = is_former
         """Whether the arguments in its entries need migrations."""
+        self.is_kept = is_kept
+        """Whether a replica runs it on encoded values."""
         self.signature = signature
-        is_own = not type(target).__module__.startswith("aioraft.")
+        is_own = not is_kept and not type(target).__module__.startswith("aioraft.")
         self.may_use_offsets = is_own and shape_of(signature.arguments).has_datetimes
         """The application's commands can compute with the offset of a stored time. Ready-made ones only keep it."""
         self.drops_offsets = False
@@ -95,7 +101,7 @@ class Methods:
         self._newest_first: dict[tuple[str, str], list[Method]] = {}
         for name, target in targets.items():
             own = types_of(target._schema()).generation
-            for command, versions in target._schema().commands.items():
+            for command, versions in target._schema().listed.items():
                 methods = [
                     Method(target, command, version, signature, generation, is_former=generation < own)
                     for generation in range(own, -1, -1)

@@ -58,7 +58,9 @@ async def wait_until(query: Any, /, *args: Any, timeout: Any = None, **kwargs: A
         return result
     try:
         async with limit:
-            return await watch.read()
+            while not (result := await watch.read()):  # a node cannot always tell whether a value is true
+                pass
+            return result
     except TimeoutError as error:
         if not limit.expired():
             raise
@@ -96,11 +98,12 @@ class _QueryWatch(AsyncIterator[R]):
 
     @paced_call
     async def read(self) -> R:
-        data, result = await wait_at(self._owner, self._read_from)
-        self._seen = digest_of(data)
+        data = await wait_at(self._owner, self._read_from)
+        self._seen = digest_of(data)  # first, so that the iteration can go on after a value that cannot be read
+        result: R = self._signature.read_answer(data)
         return result
 
-    def _read_from(self, owner: Replicated) -> Awaitable[tuple[bytes, R]]:
+    def _read_from(self, owner: Replicated) -> Awaitable[bytes]:
         home = owner._home
         if home.open_log is None or home.route is None:
             raise home.refusal(self._signature.what)

@@ -6,38 +6,44 @@ import asyncio
 import contextlib
 import math
 from collections.abc import Awaitable, Callable, Iterator, Mapping
-from typing import Any, Final, Generic, NamedTuple, TypeVar, Unpack
+from typing import Any, ClassVar, Final, Generic, NamedTuple, Unpack
 
 from .._config import DEFAULT_TIMEOUT, Timeout, check_timeout
 from .._core import ReadyItems
-from .._errors import RaftError, ReadTimeoutError
+from .._errors import RaftError, ReadTimeoutError, UnreadableValueError
 from .._memory import ROW_BYTES
 from .._runtime import runtime
 from .._runtime._pacing import Deadline
 from .._wire._levels import since_level
 from .._wire._outcomes import DeclinedError
 from .._wire._status import NO_LEADER
+from ._caller_steps import removes
+from ._collection import Collection
 from ._consumer import Consumer
 from ._deadlines import Deadlines
 from ._growth import decoded_bytes, grows, handles
 from ._options import Reads, Writes, command, query
-from ._replicated import Local, Replicated
+from ._replicated import Local
 from ._table import Table
 from ._turns import Turns
+from ._value_signature import V
 from ._waiting import current, wait_at
 
 __all__ = ["Job", "Queue"]
 
-T = TypeVar("T")
 
 _FREE_LEASES_MAX: Final = 10_000
 """A node at its memory limit still grants this many leases, so that consumers can empty the queue."""
 
 
-class Job(NamedTuple, Generic[T]):
+_UNREADABLE_DELAY_S: Final = 5.0
+"""An item that `get` cannot read is offered again after this time, perhaps to another build."""
+
+
+class Job(NamedTuple, Generic[V]):
     """An item that `get` or `take` has leased to this consumer."""
 
-    item: T
+    item: V
     lease: int
     """The number of the lease, which no other lease has. `done`, `renew` and `give_back` take it."""
 
@@ -46,7 +52,7 @@ def _has_few_leases(queue: Queue[Any], *_: float) -> bool:
     return len(queue._leases) < _FREE_LEASES_MAX
 
 
-class Queue(Replicated, Generic[T]):
+class Queue(Collection[V]):
     """A queue. Items with a higher `priority` come first, otherwise the order is that of `put`: `jobs = Queue[str]()`.
 
     ```python
@@ -58,7 +64,9 @@ class Queue(Replicated, Generic[T]):
     - `attempts`: an item is set aside (see `failed`) after this many leases ended without `done`; 0 means no limit.
     """
 
-    _items: Table[int, tuple[int, T]]
+    _value_tables: ClassVar[tuple[str, ...]] = ("_items", "_failed")
+
+    _items: Table[int, tuple[int, V]]
     """The priority and the item itself, by the item's number: the index of its `put`. Leased items are included."""
     _leases: Table[int, int]
     """The number of the leased item, by the number of the lease."""
@@ -68,7 +76,7 @@ class Queue(Replicated, Generic[T]):
     """Numbers of the items whose delay has not ended."""
     _returns: Table[int, int]
     """How many attempts at an item have failed, if any have."""
-    _failed: Table[int, tuple[int, T]]
+    _failed: Table[int, tuple[int, V]]
     """Items set aside after too many attempts."""
     _maxsize: int
     _attempts_max: int
@@ -94,7 +102,7 @@ class Queue(Replicated, Generic[T]):
 
     @command(version=2)
     @grows(4)
-    def put(self, item: T, priority: int = 0, delay: float = 0.0, **_: Unpack[Writes]) -> None:
+    def put(self, item: V, priority: int = 0, delay: float = 0.0, **_: Unpack[Writes]) -> None:
         """Add an item, available after `delay` seconds. If the queue is full, this raises `ApplyError`,
         caused by an OverflowError.
         """
@@ -111,7 +119,7 @@ class Queue(Replicated, Generic[T]):
 
     @put.before(1)
     @grows(2)
-    def _put_1(self, item: T, priority: int = 0) -> None:
+    def _put_1(self, item: V, priority: int = 0) -> None:
         number = self._new_number()
         self._items[number] = (priority, item)
         self._offer(number, priority)
@@ -120,7 +128,7 @@ class Queue(Replicated, Generic[T]):
     @since_level(3)
     @grows(5)
     def _put_exported(
-        self, item: T, priority: int = 0, delay: float = 0.0, attempts: int = 0, failed: bool = False
+        self, item: V, priority: int = 0, delay: float = 0.0, attempts: int = 0, failed: bool = False
     ) -> None:
         """Add an item that has had `attempts` already, or was set aside: for `aioraft import`."""
         number = self._new_number()
@@ -144,16 +152,17 @@ class Queue(Replicated, Generic[T]):
         """
         await self._until("_has_room", timeout, "the queue was full")
 
-    async def get(self, *, lease: float = 30.0, timeout: float | None = None) -> Job[T]:
+    async def get(self, *, lease: float = 30.0, timeout: float | None = None) -> Job[V]:
         """Wait for an item, and lease it for `lease` seconds. If the call is cancelled, it takes no item.
 
-        `timeout`: how many seconds to wait for an item; None waits for ever. Raises `ReadTimeoutError`.
+        `timeout`: how many seconds to wait for an item; None waits for ever. Raises `ReadTimeoutError`. After an
+        `UnreadableValueError` the item comes back in five seconds, and has used no attempt.
         """
         return (await self._get(lease, check_timeout(timeout), DEFAULT_TIMEOUT))[0]
 
     async def consume(
         self,
-        handler: Callable[[T], Awaitable[object]],
+        handler: Callable[[V], Awaitable[object]],
         *,
         concurrency: int = 1,
         lease: float = 30.0,
@@ -175,7 +184,7 @@ class Queue(Replicated, Generic[T]):
         """
         await Consumer(self, handler, concurrency, lease, retry_after, time_limit).run()
 
-    async def _get(self, lease: float, seconds: float | None, take_timeout: Timeout) -> tuple[Job[T], float]:
+    async def _get(self, lease: float, seconds: float | None, take_timeout: Timeout) -> tuple[Job[V], float]:
         """Also return when the job was asked for, by `steady`. Its lease has not begun before."""
         deadline = Deadline(seconds)
         while True:
@@ -191,7 +200,7 @@ class Queue(Replicated, Generic[T]):
 
     @command(version=2)
     @grows(3, unless=_has_few_leases)
-    def take(self, lease: float = 30.0, **_: Unpack[Writes]) -> Job[T] | None:
+    def take(self, lease: float = 30.0, **_: Unpack[Writes]) -> Job[V] | None:
         """Lease the next item for `lease` seconds; return None if there is none."""
         if not self._is_counting:
             self._is_counting = True
@@ -199,20 +208,20 @@ class Queue(Replicated, Generic[T]):
 
     @take.before(1)
     @grows(3, unless=_has_few_leases)
-    def _take_1(self, lease: float = 30.0) -> Job[T] | None:
+    def _take_1(self, lease: float = 30.0) -> Job[V] | None:
         return self._take_next(self.entry.index, lease)
 
     @command
     @since_level(5)
     @grows(3, unless=_has_few_leases)
-    def _take_as(self, number: int, lease: float = 30.0) -> Job[T] | None:
+    def _take_as(self, number: int, lease: float = 30.0) -> Job[V] | None:
         """As `take`, for a transaction, which chooses the number of the lease."""
         if number in self._ends:
             raise ValueError("the number that was drawn for the lease is in use: repeat the transaction")
         self._is_counting = True
         return self._take_next(number, lease)
 
-    def _take_next(self, index: int, lease: float) -> Job[T] | None:
+    def _take_next(self, index: int, lease: float) -> Job[V] | None:
         if not self._ready:
             self._consumers.note_missed()
             return None
@@ -275,7 +284,8 @@ class Queue(Replicated, Generic[T]):
 
     @command
     @handles(lambda self: 2 * decoded_bytes(self._failed))
-    def pop_failed(self, **_: Unpack[Writes]) -> list[T]:
+    @removes("failed")
+    def pop_failed(self, **_: Unpack[Writes]) -> list[V]:
         """Remove all items that were set aside, and return them."""
         items = [item for _, item in self._failed.values()]
         self._failed.clear()
@@ -301,7 +311,7 @@ class Queue(Replicated, Generic[T]):
             self._attempts_max = attempts
 
     @query
-    def failed(self, **_: Unpack[Reads]) -> list[T]:
+    def failed(self, **_: Unpack[Reads]) -> list[V]:
         """Return the items that were set aside after too many attempts."""
         return [item for _, item in self._failed.values()]
 
@@ -364,19 +374,22 @@ class Queue(Replicated, Generic[T]):
             hint = f", as far as is known here: {NO_LEADER}" if lacks_leader else ""
             raise ReadTimeoutError(f"{otherwise} for {seconds:.3g} s{hint}") from error
 
-    async def _take(self, lease: float, timeout: Timeout) -> Job[T] | None:
+    async def _take(self, lease: float, timeout: Timeout) -> Job[V] | None:
         try:
             return await self.take(lease, timeout=timeout)
+        except UnreadableValueError as error:
+            await self.give_back(error.key, _UNREADABLE_DELAY_S, counts=False, timeout=timeout)
+            raise
         except Exception:
             current(self)._consumers.pass_on()  # the item is still there: wake another consumer for it
             raise
 
-    def _return_later(self, taking: asyncio.Future[Job[T] | None]) -> None:
+    def _return_later(self, taking: asyncio.Future[Job[V] | None]) -> None:
         returning = asyncio.ensure_future(self._return(taking))
         self._home.unfinished.add(returning)
         returning.add_done_callback(self._home.unfinished.discard)
 
-    async def _return(self, taking: asyncio.Future[Job[T] | None]) -> None:
+    async def _return(self, taking: asyncio.Future[Job[V] | None]) -> None:
         with contextlib.suppress(RaftError, TypeError):  # if this fails, the lease ends by itself
             job = await taking
             if job is not None:

@@ -5,25 +5,26 @@
 from __future__ import annotations
 
 import functools
-import re
 from collections.abc import Callable, Iterable, Iterator, Mapping
 from typing import Any, Generic, Self, TypeVar, Unpack, cast
 
 from .._codec._offsets import in_utc
 from .._codec._shapes import shape_of
 from .._codec._validation import looks_up
-from .._codec._values import encoder, plain_types, writer
+from .._codec._values import writer
 from .._wire._levels import since_level
+from ._caller_steps import compares, computes, removes
+from ._collection import Collection
 from ._deadlines import Deadlines
 from ._growth import grows, is_no_longer
+from ._numbers import Numbers
 from ._options import Reads, Writes, command, query
 from ._replicated import Local, Replicated
 from ._table import Table
+from ._value_signature import K, V
 from ._waiting import DELETED, Changes, Cursor, Update, Watch
 
 __all__ = ["Counter", "Dict", "List", "Map", "Set"]
-
-V = TypeVar("V")
 
 
 def _replaces(target: Dict[Any], key: str, value: object, ttl: float | None) -> bool:
@@ -38,7 +39,7 @@ def _has_key(target: Dict[Any], key: str, *_: object) -> bool:
     return key in target._items
 
 
-class Dict(Replicated, Generic[V]):
+class Dict(Collection[V]):
     """A dictionary whose keys are strings: `prices = Dict[float]()`. Keys can expire, and changes can be watched.
 
     ```python
@@ -63,18 +64,19 @@ class Dict(Replicated, Generic[V]):
     @grows(3, unless=_replaces)
     def put(self, key: str, value: V, ttl: float | None = None, **_: Unpack[Writes]) -> None:
         """Store a value, for `ttl` seconds if given."""
-        self._put(key, value, ttl)
+        self._put(key, self._items._over(key, value), ttl)
 
     @command
     @grows(3, unless=_swaps)
     @looks_up(expected="expected")
+    @compares
     def compare_and_set(
         self, key: str, expected: V | None, value: V, ttl: float | None = None, **_: Unpack[Writes]
     ) -> bool:
         """Store `value` if the present value is `expected` (None: there is no value); return whether it was stored."""
-        if self._items.get(key) != expected:
+        if not self._items._equals(key, self._items.get(key), expected):
             return False
-        self._put(key, value, ttl)
+        self._put(key, self._items._over(key, value), ttl)
         return True
 
     @command
@@ -88,15 +90,17 @@ class Dict(Replicated, Generic[V]):
 
     @command
     @looks_up(expected="expected")
+    @compares
     def compare_and_delete(self, key: str, expected: V, **_: Unpack[Writes]) -> bool:
         """Remove a key if it has the value `expected`; return whether it was removed."""
-        if key not in self._items or self._items[key] != expected:
+        if key not in self._items or not self._items._equals(key, self._items[key], expected):
             return False
         self._deadlines.drop(key)
         self._remove(key)
         return True
 
     @command
+    @removes("get")
     def pop(self, key: str, **_: Unpack[Writes]) -> V | None:
         """Remove a key; return its value, or None."""
         value = self._items.get(key)
@@ -117,12 +121,12 @@ class Dict(Replicated, Generic[V]):
     @grows(is_bulk=True, has_ttl=True)
     def update(self, items: dict[str, V], ttl: float | None = None, **_: Unpack[Writes]) -> None:
         """Store several values, for `ttl` seconds if given."""
-        for key, value in items.items():
-            self._put(key, value, ttl)
+        self._put_all(items, ttl)
 
     @command
     @since_level(3)
     @grows(3, unless=_has_key)
+    @computes
     def increment(
         self,
         key: str,
@@ -142,18 +146,13 @@ class Dict(Replicated, Generic[V]):
         Raises `ApplyError`, and changes nothing. Its cause is a KeyError if there is no such key and `create` is False,
         a ValueError if the value is not a whole number, or an OverflowError if the sum needs over 64 bits.
         """
+        return self._increment(Numbers(self._schema().tables["_items"], self._items._read), key, n, ttl, renew, create)
+
+    def _increment(self, numbers: Numbers, key: str, n: int, ttl: float | None, renew: bool, create: bool) -> int:
         is_new = key not in self._items
         if is_new and not create:
             raise KeyError(key)
-        former = self._zero() if is_new else self._items[key]
-        # A `Dict[int]` may have become a `Dict[float]`, whose log still has increments.
-        if type(former) is float and former.is_integer() and self._reads_as_float(int(former)):
-            former = int(former)
-        total = _whole_number(key, former) + n
-        if not -(2**63) <= total < 2**63:
-            raise OverflowError(f"{total} needs over 64 bits")
-        value: Any = total if type(former) is int else str(total) if type(former) is str else b"%d" % total
-        self._items._read(encoder()(value))  # raises if the declared type is narrower, as a `Literal` is
+        total, value = numbers.add(key, numbers.zero() if is_new else numbers.load(key, self._items[key]), n)
         if is_new or renew:
             self._put(key, value, ttl)
         else:
@@ -181,8 +180,7 @@ class Dict(Replicated, Generic[V]):
         if (stray := next((key for key in items if not key.startswith(prefix)), None)) is not None:
             raise ValueError(f"the key {stray!r} does not begin with {prefix!r}: give the keys with their prefix")
         gone = [key for key in self._items._sorted_keys(prefix) if key not in items]
-        for key, value in items.items():
-            self._put(key, value, ttl)
+        self._put_all(items, ttl)
         for key in gone:
             self._deadlines.drop(key)
             self._remove(key)
@@ -243,6 +241,15 @@ class Dict(Replicated, Generic[V]):
         self._changes.watch()
         return self._changes.after(after, prefix)
 
+    @query
+    def _stored(self, key: str) -> list[tuple[bytes, V]]:
+        return self._with_tokens([self._items[key]] if key in self._items else [])
+
+    def _put_all(self, items: dict[str, V], ttl: float | None) -> None:
+        values = [*map(self._items._over, items, items.values())]  # first, because one may be refused
+        for key, value in zip(items, values, strict=True):
+            self._put(key, value, ttl)
+
     def _under(self, prefix: str) -> dict[str, V]:
         return dict(self._items._under(prefix))
 
@@ -252,14 +259,6 @@ class Dict(Replicated, Generic[V]):
         else:
             self._deadlines.set(key, ttl)
         self._store(key, value)
-
-    def _zero(self) -> object:
-        """Return 0 in the first form that the declared type of the values allows."""
-        allowed = plain_types(self._schema().tables["_items"])
-        return next((zero for zero in (0, "0", b"0", 0.0) if type(zero) in allowed), None if allowed else 0)
-
-    def _reads_as_float(self, number: int) -> bool:
-        return type(self._items._read(encoder()(number))) is float
 
     def _store(self, key: str, value: V) -> None:
         self._items[key] = value
@@ -279,15 +278,6 @@ class Dict(Replicated, Generic[V]):
     def load(self, saved: None) -> None:
         self._deadlines.restart()
         self._changes.reset()
-
-
-def _whole_number(key: str, value: object) -> int:
-    if type(value) is int:
-        return value
-    text = value.decode("latin-1") if type(value) is bytes else value
-    if type(text) is str and re.fullmatch(r"-?[0-9]{1,19}", text):
-        return int(text)
-    raise ValueError(f"the value of {key!r} is not a whole number, or its digits")
 
 
 class Counter(Replicated):
@@ -390,20 +380,17 @@ class Set(Replicated, Generic[E]):
         return list(self.elements)
 
 
-T = TypeVar("T")
-
-
 def _replaces_item(target: List[Any], index: int, item: object) -> bool:
     return is_no_longer(target._items, target._place(index), item)
 
 
-class List(Replicated, Generic[T]):
+class List(Collection[V]):
     """A list: `steps = List[str]()`.
 
     Indexes are as in Python: -1 is the last item. Changes are cheap at any index; `remove` searches the list.
     """
 
-    _items: Table[int, T]
+    _items: Table[int, V]
     """The items by their positions. These are consecutive, and begin with `_first`. An insertion or removal changes
     the positions on its shorter side."""
     _first: int = 0
@@ -416,14 +403,14 @@ class List(Replicated, Generic[T]):
 
     @command
     @grows()
-    def append(self, item: T, **_: Unpack[Writes]) -> int:
+    def append(self, item: V, **_: Unpack[Writes]) -> int:
         """Add an item at the end; return the new number of items."""
         self._items[self._first + len(self._items)] = item
         return len(self._items)
 
     @command
     @grows(is_bulk=True)
-    def extend(self, items: list[T], **_: Unpack[Writes]) -> int:
+    def extend(self, items: list[V], **_: Unpack[Writes]) -> int:
         """Add several items at the end; return the new number of items."""
         for item in items:
             self._items[self._first + len(self._items)] = item
@@ -431,7 +418,7 @@ class List(Replicated, Generic[T]):
 
     @command
     @grows()
-    def insert(self, index: int, item: T, **_: Unpack[Writes]) -> int:
+    def insert(self, index: int, item: V, **_: Unpack[Writes]) -> int:
         """Add an item in front of the one at `index`; return the new number of items."""
         size = len(self._items)
         index = max(0, index + size) if index < 0 else min(index, size)
@@ -442,22 +429,24 @@ class List(Replicated, Generic[T]):
 
     @command
     @grows(unless=_replaces_item)
-    def set(self, index: int, item: T, **_: Unpack[Writes]) -> None:
+    def set(self, index: int, item: V, **_: Unpack[Writes]) -> None:
         """Replace the item at `index`. If there is none, it raises `ApplyError`, caused by an IndexError."""
         place = self._place(index)
         if place is None:
             raise IndexError(f"the list has no item at {index}: it has {len(self._items)} items")
-        self._items[place] = item
+        self._items[place] = self._items._over(place, item, index)
 
     @command
-    def pop(self, index: int = -1, **_: Unpack[Writes]) -> T | None:
+    @removes("get")
+    def pop(self, index: int = -1, **_: Unpack[Writes]) -> V | None:
         """Remove the item at `index` and return it, or None if there is none."""
         place = self._place(index)
         return None if place is None else self._pop(place)
 
     @command
     @looks_up("item")
-    def remove(self, item: T, **_: Unpack[Writes]) -> bool:
+    @compares
+    def remove(self, item: V, **_: Unpack[Writes]) -> bool:
         """Remove the first item that equals `item`; return whether there was one."""
         place = self._place_of(item)
         if place is not None:
@@ -471,13 +460,13 @@ class List(Replicated, Generic[T]):
         self._first = 0
 
     @query
-    def get(self, index: int, **_: Unpack[Reads]) -> T | None:
+    def get(self, index: int, **_: Unpack[Reads]) -> V | None:
         """Return the item at `index`, or None if there is none."""
         place = self._place(index)
         return None if place is None else self._items[place]
 
     @query
-    def items(self, start: int = 0, stop: int | None = None, **_: Unpack[Reads]) -> list[T]:
+    def items(self, start: int = 0, stop: int | None = None, **_: Unpack[Reads]) -> list[V]:
         """Return all items, or those of a slice."""
         return [self._items[self._first + index] for index in range(*slice(start, stop).indices(len(self._items)))]
 
@@ -486,26 +475,32 @@ class List(Replicated, Generic[T]):
         """Return the number of items."""
         return len(self._items)
 
+    @query
+    def _stored(self) -> list[tuple[bytes, V]]:
+        return self._with_tokens(item for _, item in self._items._under(""))
+
     def _place(self, index: int) -> int | None:
         size = len(self._items)
         return self._first + index % size if -size <= index < size else None
 
-    def _place_of(self, item: T) -> int | None:
+    def _place_of(self, item: V) -> int | None:
         items, hint = self._items, self._schema().tables["_items"]
         # Only such values are equal exactly if their encodings are: 1 equals 1.0, and dicts ignore their order.
-        if hint in (str, bytes, int) or (hint is Any and type(item) in (str, bytes)):
+        if items._kept is not None:
+            is_exact = items._kept.has_one_encoding(item)
+        else:
+            is_exact = hint in (str, bytes, int) or (hint is Any and type(item) in (str, bytes))
+        if is_exact:
             return items._rows.find(items._encode(item))
-        return next((place for place, stored in items._under("") if stored == item), None)
+        found = (at for at, stored in items._under("") if items._equals(at - self._first, stored, item, is_search=True))
+        return next(found, None)
 
-    def _pop(self, place: int) -> T:
+    def _pop(self, place: int) -> V:
         item, end = self._items[place], self._first + len(self._items)
         moves_earlier = place - self._first < end - place
         self._items._cut(place, moves_earlier=moves_earlier)
         self._first += moves_earlier
         return item
-
-
-K = TypeVar("K")
 
 
 def _replaces_pair(target: Map[Any, Any], key: object, value: object) -> bool:
@@ -516,7 +511,7 @@ def _swaps_pair(target: Map[Any, Any], key: object, _: object, value: object) ->
     return _replaces_pair(target, key, value)
 
 
-class Map(Replicated, Generic[K, V]):
+class Map(Collection[V], Generic[K, V]):
     """A dictionary whose keys can be numbers, tuples, dates, UUIDs or anything hashable:
     `seats = Map[tuple[int, str], str]()`.
 
@@ -531,14 +526,13 @@ class Map(Replicated, Generic[K, V]):
     @grows(copies=2, unless=_replaces_pair)
     def put(self, key: K, value: V, **_: Unpack[Writes]) -> None:
         """Store a value."""
-        self._items[self._encode_key(key)] = (key, value)
+        self._put_all([(key, value)])
 
     @command
     @grows(copies=2, is_bulk=True)
     def update(self, items: dict[K, V], **_: Unpack[Writes]) -> None:
         """Store several values."""
-        for key, value in items.items():
-            self._items[self._encode_key(key)] = (key, value)
+        self._put_all(items.items())
 
     @command
     @grows(copies=2, unless=_replaces_pair)
@@ -549,15 +543,17 @@ class Map(Replicated, Generic[K, V]):
     @command
     @grows(copies=2, unless=_swaps_pair)
     @looks_up(expected="expected")
+    @compares
     def compare_and_set(self, key: K, expected: V | None, value: V, **_: Unpack[Writes]) -> bool:
         """Store `value` if the present value is `expected` (None: there is no value); return whether it was stored."""
-        if self._get(key) != expected:
+        if not self._items._equals(key, self._get(key), expected):
             return False
-        self._items[self._encode_key(key)] = (key, value)
+        self._put_all([(key, value)])
         return True
 
     @command
     @looks_up("key")
+    @removes("get")
     def pop(self, key: K, **_: Unpack[Writes]) -> V | None:
         """Remove a key; return its value, or None."""
         return self._items.pop(self._encode_key(key), (key, None))[1]
@@ -570,9 +566,10 @@ class Map(Replicated, Generic[K, V]):
 
     @command
     @looks_up("key", expected="expected")
+    @compares
     def compare_and_delete(self, key: K, expected: V, **_: Unpack[Writes]) -> bool:
         """Remove a key if it has the value `expected`; return whether it was removed."""
-        if self._encode_key(key) not in self._items or self._get(key) != expected:
+        if self._encode_key(key) not in self._items or not self._items._equals(key, self._get(key), expected):
             return False
         del self._items[self._encode_key(key)]
         return True
@@ -597,6 +594,17 @@ class Map(Replicated, Generic[K, V]):
     def size(self, **_: Unpack[Reads]) -> int:
         """Return how many keys there are."""
         return len(self._items)
+
+    @query
+    @looks_up("key")
+    def _stored(self, key: K) -> list[tuple[bytes, V]]:
+        found = self._items.get(self._encode_key(key))
+        return self._with_tokens([] if found is None else [found[1]])
+
+    def _put_all(self, pairs: Iterable[tuple[K, V]]) -> None:
+        rows = [(at := self._encode_key(key), (key, self._items._over(at, value, key))) for key, value in pairs]
+        for at, row in rows:  # only now, because one may be refused
+            self._items[at] = row
 
     def _get(self, key: K) -> V | None:
         found = self._items.get(self._encode_key(key))

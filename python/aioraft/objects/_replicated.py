@@ -1,15 +1,13 @@
-"""Declaring replicated objects: the base class `Replicated`, the decorators `command` and `query`, the types of a
-method's arguments and result (`Signature`), and the state of a class (`Schema`).
+"""Declaring replicated objects: the base class `Replicated`, the decorators `command` and `query`, and the state of a
+class (`Schema`).
 """
 
 from __future__ import annotations
 
 import functools
 import inspect
-import re
-import types
 import typing
-from collections.abc import Callable, Coroutine, Iterator, Mapping, Sequence
+from collections.abc import Callable, Coroutine, Iterator, Mapping
 from contextvars import ContextVar
 from typing import (
     TYPE_CHECKING,
@@ -29,32 +27,24 @@ from typing import (
 )
 
 from .._codec._hints import fill_in, hints_of, parameters, signature_of
-from .._codec._offsets import ZONED
-from .._codec._shapes import shape_of
-from .._codec._validation import roles_of
 from .._codec._values import (
-    ARGUMENT_LEVELS_MAX,
-    argument_writer,
     check_encodable,
-    checked_decoder,
     decoder,
     plain_types,
     writer,
 )
-from .._codec._weights import surplus_of
 from .._config import DEFAULT_TIMEOUT, Timeout
 from .._core import Entry
-from .._errors import ConfigError, MemoryLimitError, NodeClosedError, RaftError, describe_type, safe_repr
+from .._errors import ConfigError, NodeClosedError, RaftError, describe_type, safe_repr
 from .._log._fences import Holding
 from .._log._log import Log
 from .._log._route import Route
 from .._runtime._pacing import raise_paced
 from .._wire._headers import ObjectCommand, command_header
-from .._wire._outcomes import Encoded
 from ..coordination._calls import CoordinationCalls
-from ._growth import SMALL_BYTES, check_decodable
-from ._guarded import Guards, call_guarded
+from ._guarded import Guards, call_guarded, call_in_steps
 from ._raised import Raises, check_raises
+from ._signature import Signature
 from ._table import Table, frozen_state_error
 
 if TYPE_CHECKING:
@@ -76,7 +66,6 @@ __all__ = [
     "QueryCall",
     "Replicated",
     "Schema",
-    "Signature",
     "check_object_name",
     "check_objects",
     "check_target",
@@ -200,6 +189,9 @@ class Replicated:
 
     _is_replicated_class = True  # for `_state_machine`, which this module imports
 
+    _unlisted: ClassVar[tuple[str, ...]] = ()
+    """The commands that only objects of the catalog have. Former releases must not see them in notes."""
+
     if TYPE_CHECKING:  # hidden at run time, where these annotations would declare replicated state
         _alarm: float | None
         _home: Home
@@ -311,6 +303,12 @@ class Replicated:
     def _schema(self) -> Schema:
         return self._known_schema or schema_of(cast(Any, getattr(self, "__orig_class__", None) or type(self)))
 
+    @classmethod
+    def _signature_of(
+        cls, function: Callable[..., Any], known: Mapping[Any, Any], what: str, raises: Any, *, is_command: bool
+    ) -> Signature:
+        return Signature(function, known, what, raises)
+
     def _adopt_by(self, home: Home, name: str) -> None:
         self._home, self._name = home, name
         self._known_schema = self._schema()  # `__new__` lacked the type parameters
@@ -409,6 +407,7 @@ class Command(Generic[P, R]):
         name, what = self.name, self.functions[self.version].__qualname__
         has_own_timeout = _has_own_timeout(self.functions[self.version])
         has_own_holding = "holding" in signature_of(self.functions[self.version]).parameters
+        version, may_have_steps = self.version, hasattr(self.functions[self.version], "_choose_steps")
 
         def call(
             target: Replicated, /, *args: Any, timeout: Timeout = DEFAULT_TIMEOUT, **kwargs: Any
@@ -420,13 +419,17 @@ class Command(Generic[P, R]):
                 kwargs["timeout"], timeout = timeout, DEFAULT_TIMEOUT
             if (check := DIRECT_WRITE.get()) is not None:
                 check(target, name, args, kwargs)
+            guards = None
             if kwargs:
                 key, holding, fingerprint, mark = kwargs.pop(GUARDS, (None, None, None, None))
                 if not has_own_holding and (given := kwargs.pop("holding", None)) is not None:
                     holding = given
                 if key is not None or holding is not None:
                     guards = Guards(key, holding, fingerprint, mark)
-                    return call_guarded(log, (target, name, args, kwargs), timeout, guards)
+            if may_have_steps and (signature := target._schema().commands[name].get(version)) and signature.steps:
+                return call_in_steps(log, (target, name, args, kwargs), timeout, guards, signature)
+            if guards is not None:
+                return call_guarded(log, (target, name, args, kwargs), timeout, guards)
             return log.send((target, name, args, kwargs), timeout)
 
         method: Any = functools.wraps(self.functions[self.version])(call)
@@ -600,163 +603,6 @@ def _check_plain(function: Callable[..., Any], what: str) -> None:
         )
 
 
-_ARGUMENT_POSITION: Final = re.compile(r" - at `\$\[(\d+)\]")
-
-
-class Signature:
-    """Encodes and decodes the arguments of one method by its annotations, and converts its results to the declared
-    type.
-    """
-
-    def __init__(
-        self,
-        function: Callable[..., Any],
-        known: Mapping[Any, Any],
-        what: str,
-        raises: tuple[type[Exception], ...] = (),
-    ) -> None:
-        """`known` has the type parameters of the class. Raises `ConfigError`, which mentions `what`, for types that
-        cannot be encoded.
-        """
-        hints = {name: fill_in(hint, dict(known)) for name, hint in hints_of(function, what).items()}
-        signature = signature_of(function)
-        _, *params = signature.parameters.values()
-        keyword_only = [parameter.name for parameter in params if parameter.kind is parameter.KEYWORD_ONLY]
-        for parameter in params:
-            if parameter.kind in (parameter.VAR_POSITIONAL, parameter.VAR_KEYWORD, parameter.POSITIONAL_ONLY):
-                raise ConfigError(f"{what}: its argument {parameter.name} must be an ordinary one, without * or /")
-            check_encodable(hints.get(parameter.name, Any), f"{what}: its argument {parameter.name}")
-        self.what = what
-        self.raises = raises
-        self.function = (
-            _with_positional_args(function, len(params) - len(keyword_only), keyword_only) if keyword_only else function
-        )
-        """Takes the object, then all arguments by position."""
-        self.count = len(params)
-        self._names = [parameter.name for parameter in params]
-        self.defaults = {param.name: param.default for param in params if param.default is not param.empty}
-        # The defaults to append to a call's arguments, by the number of given ones. Calls with keyword arguments take
-        # the slower `_bind_arguments`.
-        self._missing_defaults = {}
-        if not keyword_only:
-            defaults = tuple(self.defaults.values())
-            self._missing_defaults = {
-                len(params) - count: defaults[len(defaults) - count :] for count in range(len(defaults) + 1)
-            }
-        self._positional_count = len(params) - len(keyword_only)
-        self._signature = signature.replace(parameters=params)
-        self.hints = {name: hints.get(name, Any) for name in self._names}
-        """The types of the arguments, by their names."""
-        self.required = [name for name in self._names if name not in self.defaults]
-        self.hint = hints.get("return", Any)
-        """The type of the result."""
-        check_encodable(self.hint, f"{what}: what it returns", sets=True)
-        arguments = types.GenericAlias(tuple, tuple(hints.get(name, Any) for name in self._names))
-        self.arguments = arguments
-        """The type of all arguments together."""
-        self.has_migrations = any(part.migrations for part in shape_of(arguments).walk())
-        self.decode: Callable[[bytes], Sequence[Any]] = decoder(arguments)
-        self.check = _checking(self.decode, arguments)
-        """As `decode`, for arguments that are not in the log yet."""
-        self.write_arguments = writer(arguments, ARGUMENT_LEVELS_MAX, keeps_unset=True)
-        self._validate_and_write = argument_writer(arguments, [*map(roles_of(function).get, self._names)])
-        self.surplus = surplus_of(arguments)
-        self.write = writer(self.hint)
-        """Encodes a result."""
-        self.read: Callable[[bytes], Any] = decoder(self.hint)
-        """Decodes a result; raises ValueError if it has another type."""
-        self.plain = plain_types(self.hint)
-        """Results of these types need no `copy`."""
-        result = shape_of(self.hint)
-        self._needs_its_type = result.has_secrets or any(
-            it.is_tagged or it.labels or it.has_hidden_fields for it in result.walk()
-        )
-        self.reply = self._encode_result if self._needs_its_type or result.has_datetimes else self.copy
-        """As `copy`, for a result that a client may get. It may return an `Encoded`."""
-
-    def encode(self, args: tuple[Any, ...], kwargs: dict[str, Any]) -> bytes:
-        """Encode the arguments of a call; raises TypeError if the method does not take them."""
-        rest = None if kwargs else self._missing_defaults.get(len(args))
-        args = self._bind_arguments(args, kwargs) if rest is None else args + rest
-        try:
-            data = self._validate_and_write(args)
-            if len(data) > SMALL_BYTES:
-                check_decodable(data, self.what, self.surplus)
-            self.check(data)  # check now that the nodes will be able to decode it
-        except MemoryLimitError:
-            raise
-        except Exception as error:
-            raise TypeError(f"{self.what}: {self._with_argument_name(str(error))}; nothing was sent") from None
-        return data
-
-    def read_arguments(self, data: bytes) -> Sequence[Any]:
-        """Decode arguments from a client; raises TypeError if they do not fit the annotations on this node."""
-        try:
-            return self.check(data)
-        except ValueError as error:
-            raise TypeError(f"{self.what}: {self._with_argument_name(str(error))}; nothing was sent") from None
-
-    def copy(self, result: Any) -> Any:
-        """Encode and decode a result: the copy has the declared type."""
-        try:
-            return self.read(self.write(result))
-        except (TypeError, ValueError, OverflowError) as error:
-            raise TypeError(
-                f"{self.what} returned {describe_type(result)}, where {self.hint} is declared: {error}"
-            ) from None
-
-    def _encode_result(self, result: Any) -> Any:
-        value = self.copy(result)
-        data = self.write(value)
-        # An `Encoded` counts for nothing in the digest of results, which must be that of former releases.
-        return Encoded(value, data) if self._needs_its_type or ZONED.search(data) else value
-
-    def _bind_arguments(self, args: tuple[Any, ...], kwargs: dict[str, Any]) -> tuple[Any, ...]:
-        """Return all arguments by position, including those given by name and the defaults."""
-        unused = dict(kwargs)
-        try:
-            rest = [unused.pop(name) if name in unused else self.defaults[name] for name in self._names[len(args) :]]
-            if not unused and len(args) <= self._positional_count:
-                return (*args, *rest)
-        except KeyError:  # an argument without a default is missing
-            pass
-        try:
-            bound = self._signature.bind(*args, **kwargs)  # slow, but its error says what is wrong
-        except TypeError as error:
-            raise TypeError(f"{self.what}: {error}; nothing was sent") from None
-        return tuple(bound.arguments.values())
-
-    def _with_argument_name(self, error: str) -> str:
-        """Replace the position of an argument by its name, in an error message of msgspec."""
-        position = _ARGUMENT_POSITION.search(error)
-        return error if position is None else _ARGUMENT_POSITION.sub(f" - at `{self._names[int(position[1])]}", error)
-
-
-def _checking(decode: Callable[[bytes], Sequence[Any]], hint: Any) -> Callable[[bytes], Sequence[Any]]:
-    """Return a decoder that also refuses a value without a field whose default would differ between the nodes."""
-    if not (shape_of(hint).is_native and shape_of(hint).has_fresh_defaults) or shape_of(hint).has_hooks:
-        return decode
-    encode, decode_slowly = writer(hint), checked_decoder(hint)
-
-    def check(data: bytes) -> Sequence[Any]:
-        values = decode(data)
-        if encode(values) != data:  # the decoder may have added a default
-            decode_slowly(data)
-        return values
-
-    return check
-
-
-def _with_positional_args(function: Callable[..., Any], count: int, keyword_only: list[str]) -> Callable[..., Any]:
-    """Return a function that takes its keyword-only arguments by position, after the `count` others."""
-
-    @functools.wraps(function)
-    def call(target: object, *args: Any) -> Any:
-        return function(target, *args[:count], **dict(zip(keyword_only, args[count:], strict=True)))
-
-    return call
-
-
 T = TypeVar("T")
 
 _LOCAL: Final = "each node's own"
@@ -781,7 +627,7 @@ class Schema:
         """`kind` is the class, perhaps with type parameters. Raises `ConfigError` if it cannot be replicated."""
         cls: type[Replicated] = typing.get_origin(kind) or kind
         known = parameters(kind)
-        self.cls = cls
+        self.kind, self.cls = kind, cls
         variables = [variable for base in cls.__mro__ for variable in getattr(base, "__parameters__", ())]
         self.is_bare = bool(variables) and all(known.get(variable, Any) is Any for variable in variables)
         """Whether the class has type parameters, and all of them are left open."""
@@ -828,10 +674,13 @@ class Schema:
             if isinstance(value, Command):
                 newest_first = sorted(value.functions.items(), reverse=True)
                 self.commands[name] = {
-                    version: Signature(function, known, what, value.raises) for version, function in newest_first
+                    version: cls._signature_of(function, known, what, value.raises, is_command=True)
+                    for version, function in newest_first
                 }
             elif isinstance(value, Query):
-                self.queries[name] = Signature(value.function, known, what, value.raises)
+                self.queries[name] = cls._signature_of(value.function, known, what, value.raises, is_command=False)
+        self.listed = {name: it for name, it in self.commands.items() if name not in cls._unlisted}
+        """The commands that a note lists."""
 
     def is_own(self, name: str) -> bool:
         """Whether a class of the application declares this attribute, and no ready-made one."""

@@ -19,7 +19,6 @@ if TYPE_CHECKING:
     from ._replicated import Schema
 
 __all__ = [
-    "GENERATION",
     "Described",
     "ObjectTypes",
     "Upgrade",
@@ -30,11 +29,6 @@ __all__ = [
     "types_of",
     "upgrade_of",
 ]
-
-GENERATION: Final = 2**48
-"""An object's *generation* is the number of migrations of all its types. An entry names the version of its command
-plus this number for each. So the entry says which migrations its arguments need, and a node that lacks a migration
-does not know the command."""
 
 Described: TypeAlias = bytes | None
 """The encoded `ObjectTypes` of some build. None if its release of aioraft stores no types."""
@@ -52,7 +46,7 @@ class ObjectTypes:
         self.state = {name: shape_of(hint) for name, hint in schema.hints.items()}
         """The fields, and the values of the tables."""
         self.keys = {name: shape_of(hint) for name, hint in schema.keys.items()}
-        signatures = {f"{name}/{at}": it for name, versions in schema.commands.items() for at, it in versions.items()}
+        signatures = {f"{name}/{at}": it for name, versions in schema.listed.items() for at, it in versions.items()}
         self.arguments = {name: shape_of(signature.arguments) for name, signature in signatures.items()}
         results = [shape_of(it.hint) for it in (*signatures.values(), *schema.queries.values())]
         questions = [shape_of(it.arguments) for it in schema.queries.values()]

@@ -14,6 +14,7 @@ from .._codec._values import decoder, has_floats, writer
 from .._core import RowParts, Rows
 from .._errors import ConfigError
 from ._history import History
+from ._kept import KeptValues, value_in
 
 __all__ = ["Table", "frozen_state_error"]
 
@@ -66,6 +67,7 @@ class Table(MutableMapping[K, V]):
         "_history",
         "_home",
         "_is_list",
+        "_kept",
         "_keys_version",
         "_read",
         "_rows",
@@ -84,6 +86,8 @@ class Table(MutableMapping[K, V]):
         self._read: Callable[[bytes], V] = decoder(Any)
         self._write = writer(Any)
         self._hint: Any = Any
+        self._kept: KeptValues | None = None
+        """Set if the table has the values of an object in the catalog. It then takes and returns them encoded."""
         self._deriver: Deriver | None = None
         self._has_floats = self._is_list = False
         self._utc_digest: UtcDigest | UtcListDigest | None = None
@@ -161,6 +165,20 @@ class Table(MutableMapping[K, V]):
     def _find(self, key: Any) -> bytes | None:
         return self._rows.get(key)
 
+    def _over(self, key: K, value: Any, shown: object = None) -> Any:
+        """Return a value with those fields of the key's present one that its writer does not know (rule E7).
+
+        Raises `UnknownFieldError`, about the key `shown` if that is given.
+        """
+        if self._kept is None or not self._kept.may_refuse(value) or (row := self._rows.get(key)) is None:
+            return value
+        return self._kept.over(key if shown is None else shown, value_in(self._read(row)), value)
+
+    def _equals(self, key: object, stored: Any, expected: Any, *, is_search: bool = False) -> bool:
+        if self._kept is None:
+            return bool(stored == expected)
+        return self._kept.equals(key, stored, expected, is_search=is_search)
+
     def _encode(self, value: V) -> bytes:
         data = self._write(value)
         # Store an `int` as the declared `float`, as a replica does that has read the value from a restored field.
@@ -192,7 +210,7 @@ class Table(MutableMapping[K, V]):
         return self._utc_digest.twin if isinstance(self._utc_digest, UtcListDigest) else None
 
     def _new_utc_digest(self) -> UtcDigest | UtcListDigest | None:
-        if not shape_of(self._hint).has_datetimes:
+        if self._kept is not None or not shape_of(self._hint).has_datetimes:
             return None
         return UtcListDigest() if self._is_list else UtcDigest()
 
@@ -227,24 +245,33 @@ class Table(MutableMapping[K, V]):
         """
         self._deriver = deriver_of(shape_of(hint), home) if is_own else None
         self._home, self._hint = home, hint
-        self._has_floats = hint is not Any and has_floats(hint)
+        self._keep(None)
+
+    def _keep(self, kept: KeptValues | None) -> None:
+        """Leave the values encoded from now on; or with None, decode them. The rows stay as they are."""
+        self._kept, hint = kept, self._hint
+        self._has_floats = kept is None and hint is not Any and has_floats(hint)
         self._utc_digest = self._new_utc_digest()
-        self._read, self._write = decoder(hint), writer(hint)
+        self._read, self._write = (decoder(hint), writer(hint)) if kept is None else (kept.read, kept.write)
 
     def _snapshot(self) -> Iterator[tuple[list[Any], list[bytes]]]:
         """Return the present keys and encoded values in parts. These may be read later, and in another thread."""
         return iter(self._rows.snapshot().read, None)
 
-    def _stage(self) -> Table[K, V]:
+    def _stage(self, kept: KeptValues | None = None) -> Table[K, V]:
         """Return an empty table of the same type, whose rows `_take_staged` will take."""
         staged = copy.copy(self)
         staged._rows, staged._home, staged._history = self._rows.emptied(), _UNFROZEN, None
         staged._utc_digest = self._new_utc_digest()
+        if kept is not self._kept:
+            staged._keep(kept)
         self._staged = staged
         return staged
 
     def _take_staged(self) -> None:
         if self._staged is not None:
+            if self._staged._kept is not self._kept:
+                self._keep(self._staged._kept)
             self._rows, self._utc_digest, self._staged = self._staged._rows, self._staged._utc_digest, None
             self._keys_version += 1
 
@@ -255,7 +282,11 @@ class Table(MutableMapping[K, V]):
 
         Unless `has_new_type`, they keep their bytes: the replicas that have not restored have the same ones.
         """
-        if has_new_type and (self._has_floats or any(it.style or it.is_set for it in shape_of(self._hint).walk())):
+        if (
+            has_new_type
+            and self._kept is None
+            and (self._has_floats or any(it.style or it.is_set for it in shape_of(self._hint).walk()))
+        ):
             values = [*map(self._reencode, values)]
         if is_former and self._deriver is not None:  # as a restore by that release does
             values = [self._deriver.derive(data, is_former=True) for data in values]

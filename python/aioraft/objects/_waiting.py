@@ -14,7 +14,7 @@ from collections.abc import AsyncIterator, Awaitable, Callable, Mapping, Mutable
 from typing import TYPE_CHECKING, Any, Final, Generic, TypeVar
 
 from .._core import Core
-from .._errors import NodeClosedError
+from .._errors import NodeClosedError, UnreadableValueError
 from .._log._remote_wait import RemoteWait
 from .._runtime._pacing import paced_call
 from .._wire._entries import epoch_of
@@ -210,6 +210,10 @@ class Changes(Generic[V]):
             self._complete_after = self._owner.entry.index
 
     @property
+    def has_values(self) -> bool:
+        return bool(self._recent)
+
+    @property
     def has_begun(self) -> bool:
         """Whether the node has started."""
         return self._owner._home.open_log is not None
@@ -360,7 +364,10 @@ class Watch(AsyncIterator[Update[V]]):
         return self
 
     async def __anext__(self) -> Update[V]:
-        """Return the next update, waiting for it; the iteration ends when the node is closed."""
+        """Return the next update, waiting for it; the iteration ends when the node is closed.
+
+        After an `UnreadableValueError` it can go on, and the updates lack those keys.
+        """
         try:
             while not self._buffer:
                 if self._cursor.last_key is not None:
@@ -368,16 +375,20 @@ class Watch(AsyncIterator[Update[V]]):
                 found = await wait_at(self._owner, self._read)
                 if found[0]:
                     self._take(*found)
+        except UnreadableValueError as error:
+            self._take(*error.rest)
+            raise
         except NodeClosedError:
             if not self._changes.has_begun:
                 raise
             raise StopAsyncIteration from None
         return self._buffer.popleft()
 
-    def _read(self, owner: Replicated) -> Awaitable[tuple[list[Update[V]], str | None]]:
+    async def _read(self, owner: Replicated) -> tuple[list[Update[V]], str | None]:
         if owner is not self._owner or owner._home is not self._home:
             self._follow(owner)
-        return self._changes.read(self._cursor)
+        found = await self._changes.read(self._cursor)
+        return found if (route := owner._home.route) is None else route.as_read(owner, "_watch_step", found)
 
     def _take(self, updates: list[Update[V]], last_key: str | None) -> None:
         """Buffer updates. Pages are put together first: the reader gets the whole content as one update."""

@@ -16,6 +16,7 @@ from .._codec._lowering import revealing_encoder
 from .._codec._values import PLAIN
 from .._errors import ConfigError, safe_repr
 from .._replica._objects import Objects
+from ..objects._methods import Method
 from ..objects._replicated import Replicated
 from ..objects._table import Table
 
@@ -63,12 +64,13 @@ class _WatchedTable(Table[Any, Any]):
 
 def find_lost_changes(machine: object) -> None:
     """If `machine` has replicated objects, make their commands raise `LostChange`."""
-    if not isinstance(machine, Objects):
-        return
-    for head, method in machine._methods.by_head.items():
-        if not method.signature.function.__module__.startswith("aioraft."):
-            call, *rest = machine._dispatch_info[head]
-            machine._dispatch_info[head] = functools.partial(_run, call, method.target, method.signature.what), *rest
+    if isinstance(machine, Objects):
+        machine.wrap_command = _watching
+
+
+def _watching(method: Method, call: Callable[..., Any]) -> Callable[..., Any]:
+    is_own = not method.signature.function.__module__.startswith("aioraft.")
+    return functools.partial(_run, call, method.target, method.signature.what) if is_own else call
 
 
 def _run(call: Callable[..., Any], target: Replicated, what: str, *arguments: Any) -> Any:

@@ -1,0 +1,199 @@
+"""`Merging`: when a value is overwritten, the fields that its writer does not know stay (rule E7).
+
+A removal and a rollback look alike, so a missing field never counts as removed. Every replica does this in `apply`:
+later releases must give the same results.
+"""
+
+from __future__ import annotations
+
+import dataclasses
+from collections import defaultdict, deque
+from typing import Any
+
+from ._conversion import builtin
+from ._descent import fields_in, matching_keys, record_of
+from ._lowering import as_key
+from ._pairing import counterpart, is_map, member_of
+from ._shapes import TAG, UNSET_KEY, Shape
+from ._translation import Manner, Misfit, Rivals, Translation
+from ._values import encoder
+
+__all__ = ["Merging", "combined"]
+
+
+def combined(new: Shape, old: Shape, rivals: Rivals) -> Shape:
+    """Return the shape of a value that was written as `new` over one of the shape `old`."""
+    made: dict[tuple[Shape, Shape], Shape] = {}
+
+    def combine(new: Shape, old: Shape) -> Shape:
+        if (new, old) in made:
+            return made[new, old]
+        if "union" in (new.kind, old.kind):
+            members = {found: combine(found, it) for it in old.members if (found := counterpart(old, it, new))}
+            parts = {key: members.get(it, it) for key, it in new.parts.items()}
+            return dataclasses.replace(new, parts=parts) if new.kind == "union" else members.get(new, new)
+        if not _continues(old, new, rivals):
+            return new
+        both = made[new, old] = dataclasses.replace(new, parts=dict(new.parts), origins=dict(new.origins))
+        keys = matching_keys(old, new)
+        for key, part in old.parts.items():
+            if key in keys:
+                both.parts[keys[key]] = combine(new.parts[keys[key]], part)
+            elif key not in both.parts:
+                both.parts[key], both.origins[key] = part, old.origins[key]
+        if new.is_record:
+            both.traits = {**new.traits, "is_partial": True}
+            if old.traits.get("unknown") == "kept":
+                both.traits["unknown"] = "kept"
+        return both
+
+    return combine(new, old)
+
+
+def _continues(old: Shape, new: Shape, rivals: Rivals) -> bool:
+    """Whether the parts of a value of `old` have places in one of `new`."""
+    if old.version != new.version or (old.name, new.name) in rivals:
+        return False
+    if old.is_record and new.is_record:
+        return old.name == new.name or bool(matching_keys(old, new))
+    return old.kind == new.kind and len(old.parts) == len(new.parts) > 0
+
+
+class Merging:
+    """Its methods take a stored and a written value as builtin types, each with its shape. They return the written
+    value itself if nothing has to stay.
+    """
+
+    def __init__(self, rivals: Rivals) -> None:
+        self._rivals = rivals
+        self._views: dict[tuple[Shape, Shape], Translation] = {}
+        self._last_kept = ""
+
+    def merge(self, stored: Any, old: Shape, written: Any, new: Shape) -> Any:
+        """Raises `Misfit` if it is not clear where a stored part belongs."""
+        if "union" in (old.kind, new.kind):
+            (before, stored), (after, bare) = member_of(old, stored), member_of(new, written)
+            if before is None or after is None or counterpart(old, before, new) is not after:
+                return written
+            merged = self.merge(stored, before, bare, after)
+            return written if merged is bare else merged  # only scalars have labels
+        if old.version > new.version and new.kind != "Any" and (old.name, new.name) not in self._rivals:
+            raise Misfit(f"it has version {old.version} of {old}, and this build has version {new.version}", old.name)
+        if not _continues(old, new, self._rivals):
+            return written
+        if new.is_record:
+            return self._of_record(stored, old, written, new)
+        if new.kind == "dict":
+            return self._of_dict(stored, old, written, new)
+        if new.kind == "list":
+            items = self._of_list(stored, old.parts["0"], written, new.parts["0"])
+        else:
+            items = [*map(self.merge, stored, old.parts.values(), written, new.parts.values())]
+        return written if all(it is own for it, own in zip(items, written, strict=True)) else items
+
+    def _seen(self, value: Any, old: Shape, new: Shape) -> Any:
+        """Return a value as a reader with the shape `new` gets it."""
+        if (old, new) not in self._views:
+            self._views[old, new] = Translation(old, new, self._rivals, Manner.CANONICAL | Manner.LENIENT)
+        return self._views[old, new].step(value)
+
+    def _of_record(self, stored: Any, old: Shape, written: Any, new: Shape) -> Any:
+        keys, before, after = matching_keys(old, new), fields_in(old, stored), fields_in(new, written)
+        if "defaults" in old.detail:  # they were left out
+            before = {key: builtin(it) for key, it in old.traits.get("defaults", {}).items() if it} | before
+        kept = dict[str, Any]()
+        for key, item in before.items():
+            own = keys.get(key)
+            if own is not None and own in after:
+                if (merged := self.merge(item, old.parts[key], after[own], new.parts[own])) is not after[own]:
+                    kept[own] = merged
+            elif _is_unknown(key, old, own, new) and not _is_default(item, old, key):
+                self._last_kept = f"{old}.{key}"
+                if own is not None:
+                    seen = self._seen(item, old.parts[key], new.parts[own])
+                    kept[own] = self.merge(item, old.parts[key], seen, new.parts[own])
+                elif key in new.parts:
+                    raise Misfit(f"{old}.{key} is another field than in this build", self._last_kept)
+                elif key not in after:
+                    kept[key] = item
+        if kept and new.kind == "row":  # it has no gaps
+            seen = fields_in(new, self._seen(stored, old, new)) if "is_partial" in new.traits else {}
+            rest = {key: before[key] for key in old.parts if key in before and key not in keys}
+            after = fields_in(new, self._seen(written, new, new)) | seen | after | rest
+        return record_of(new, after | kept) if kept else written
+
+    def _of_dict(self, stored: Any, old: Shape, written: Any, new: Shape) -> Any:
+        (old_key, old_item), (new_key, new_item), encode = old.parts.values(), new.parts.values(), encoder()
+        before = {encode(self._seen(key, old_key, new_key)): (key, item) for key, item in stored.items()}
+        merged, has_kept = dict[Any, Any](), False
+        for key, item in written.items():
+            pair = key, item
+            if (found := before.get(encode(self._seen(key, new_key, new_key)))) is not None:
+                pair = self.merge(found[0], old_key, key, new_key), self.merge(found[1], old_item, item, new_item)
+                has_kept |= pair[0] is not key or pair[1] is not item
+            merged[as_key(pair[0])] = pair[1]
+        return merged if has_kept else written
+
+    def _of_list(self, stored: Any, old: Shape, written: Any, new: Shape) -> list[Any]:
+        """Items have no keys. So an item keeps its fields only if the writer has left it as it has read it."""
+        if not written or not any(it.name for it in old.walk()):
+            return [*written]
+        encode = encoder()
+        known = _keys_in(written) if any("is_partial" in it.traits for it in new.walk()) else None
+
+        def as_read(item: Any, shape: Shape) -> Any:
+            seen = self._seen(item, shape, new)
+            return seen if known is None else _only(known, seen)
+
+        alike = defaultdict[bytes, deque[tuple[Any, str]]](deque)
+        for item in stored:
+            seen = as_read(item, old)
+            alike[encode(seen)].append((item, "" if self.merge(item, old, seen, new) is seen else self._last_kept))
+        unknown = {seen: field for seen, items in alike.items() for _, field in items if field}
+        merged, taken, has_new = list[Any](), set[bytes](), False
+        for item in written:
+            if candidates := alike.get(seen := encode(as_read(item, new))):
+                merged.append(self.merge(candidates.popleft()[0], old, item, new))
+                taken.add(seen)
+            else:
+                merged.append(item)
+                has_new = True
+        # An item that is left over was removed, unless a new one is its edit, or one of its twins was removed instead.
+        for seen, field in unknown.items():
+            if alike[seen] and (has_new or seen in taken):
+                raise Misfit(f"this build has no field {field}, and has changed an item of a list that has it", field)
+        return merged
+
+
+def _is_unknown(key: str, old: Shape, own: str | None, new: Shape) -> bool:
+    """Whether the writer does not know a stored field that its value lacks. `own` is its key in the writer's shape."""
+    if own is not None:
+        may_omit = "defaults" in new.detail or new.traits.get("defaults", {}).get(own, b"") is None
+        return "is_partial" in new.traits and not may_omit
+    if key in old.parts:
+        return True
+    is_extra = old.traits.get("unknown") == "kept" and key not in (TAG, UNSET_KEY, *new.parts)
+    return is_extra and new.kind == "record" and new.traits.get("unknown") != "kept"
+
+
+def _is_default(item: Any, record: Shape, key: str) -> bool:
+    """Whether readers get the same without this field."""
+    origin = record.origins.get(key)
+    if origin is None or record.traits.get("derives") or encoder()(item) != origin.default:
+        return False
+    return item is None or [it.version for it in origin.part.members] == [
+        it.version for it in record.parts[key].members
+    ]
+
+
+def _keys_in(value: Any) -> set[Any]:
+    """Return the keys of all maps in a value: the fields that a writer of unknown shape is seen to know."""
+    if is_map(value):
+        return set(value).union(*map(_keys_in, value.values()))
+    return set[Any]().union(*map(_keys_in, value)) if value.__class__ is list else set()
+
+
+def _only(keys: set[Any], value: Any) -> Any:
+    if is_map(value):
+        return {key: _only(keys, it) for key, it in value.items() if key in keys}
+    return [_only(keys, it) for it in value] if value.__class__ is list else value

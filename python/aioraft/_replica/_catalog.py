@@ -1,0 +1,177 @@
+"""`Catalog`: the ready-made objects that each replica holds, whether its build declares them or not (rule E6).
+
+It is replicated state. Objects outside of it are decoded by each replica: the application's own classes, and the
+objects of a former release until they are switched.
+"""
+
+from __future__ import annotations
+
+from collections import Counter
+from collections.abc import Callable, Mapping
+from typing import Any
+
+from .._codec._conversion import TypeChanged
+from .._wire._catalog import NAME_BYTES_MAX, Declaration, Registration
+from .._wire._notes import Note
+from ..objects._declarations import declaration_of, is_plain
+from ..objects._replicated import Replicated
+from ._fields import InitialFields, read_fields
+from ._held import Held, link_of
+from ._own_classes import hand_over
+
+__all__ = ["Catalog", "has_rows"]
+
+
+def has_rows(target: Replicated) -> bool:
+    return any(getattr(target, table) for table in target._schema().tables)
+
+
+class Catalog:
+    def __init__(
+        self, declared: Mapping[str, Replicated], initial: InitialFields, adopt: Callable[[str, Replicated], None]
+    ) -> None:
+        """`adopt` makes a new instance a part of the replica."""
+        self.declared = declared
+        self.targets = dict(declared)
+        """The instances that have the state, sorted by their names."""
+        self.held: dict[str, Held] = {}
+        self.dropped: set[str] = set()
+        """Entries that were under way may still name these."""
+        self.stamps: dict[int, dict[str, tuple[int, int]]] = {}
+        """`Note.stamps` of each member."""
+        self.is_in_use = False
+        """Whether the log has had an entry that former releases cannot apply."""
+        self.is_new = True
+        """Whether no former release has written into the log."""
+        names = Counter(map(id, declared.values()))
+        self._with_one_name = {name: it for name, it in declared.items() if names[id(it)] == 1}
+        self.plain: dict[str, Declaration] = {
+            name: declaration
+            for name, it in self._with_one_name.items()
+            if is_plain(it._schema())
+            and len(name.encode()) <= NAME_BYTES_MAX
+            and (declaration := declaration_of(it._schema()))
+        }
+        """The objects of this build that need none of its code."""
+        self.on_change: Callable[[str, bool], None] = lambda name, has_left: None
+        self._initial, self._adopt = initial, adopt
+
+    @property
+    def own_stamps(self) -> dict[str, tuple[int, int]]:
+        return {name: (it.stamp, it.generation) for name, it in self.plain.items()}
+
+    @property
+    def unswitched(self) -> list[str]:
+        return [name for name in self.plain if name not in self.held]
+
+    def is_cut_off(self, target: Replicated) -> bool:
+        """Whether another instance has the state of an object of this build, until `_own_classes` hands it over."""
+        return any(it.own is None and self.declared.get(name) is target for name, it in self.held.items())
+
+    # Entries
+
+    def receive(self, note: Note) -> bool:
+        """Return whether its node runs another build than before."""
+        if "state" in note:
+            return False
+        before = self.stamps.get(note["node"])
+        self.is_new &= "stamps" in note
+        stamps = self.stamps[note["node"]] = note.get("stamps", {})
+        for name, held in self.held.items():
+            if name in stamps and (number := held.lineage.numbers.get(stamps[name][0], held.current)) != held.current:
+                held.current = number
+                self.on_change(name, False)
+        return stamps != before
+
+    def declare(self, registrations: list[Registration]) -> None:
+        """Raises `TypeChanged` if this build cannot take part in a switch."""
+        self.is_in_use = True
+        for name, declarations, fields, takes_rows in registrations:
+            own = declarations[-1]
+            if (held := self.held.get(name)) is not None:
+                if held.matches(own):
+                    held.register(declarations)
+                    if fields is not None:
+                        held.current = held.lineage.numbers.get(own.stamp, held.current)
+                    self.on_change(name, False)
+            elif fields is not None:
+                self._add(name, own, fields, takes_rows=takes_rows)
+
+    def _add(self, name: str, declaration: Declaration, fields: dict[str, bytes], *, takes_rows: bool) -> None:
+        if name in self.declared and has_rows(self.declared[name]):
+            if not takes_rows:
+                return
+            if name not in self.plain or self.plain[name].stamp != declaration.stamp:
+                raise TypeChanged(
+                    f"{name!r} was switched with another type than this build has: start this node once with the build "
+                    "that ran at `aioraft switch`, or take a peer's state: `aioraft replay DATA_DIR --from NODE`"
+                )
+        self._initial.receive({name: fields}, {})
+        held = self.held[name] = self._make(name, declaration.kind, declaration.keys, [link_of(declaration, 0)], 0)
+        if held.own is None:
+            read_fields(held.target, self._initial.logged_values[name])
+        for table, values in held.tables.items():
+            getattr(held.target, table)._keep(values)
+        if (changes := getattr(held.target, "_changes", None)) is not None and changes.has_values:
+            changes.reset()
+        self.dropped.discard(name)
+        self._update_targets()
+        self.on_change(name, False)
+
+    def release(self, name: str) -> None:
+        """Give an object to the class that this build declares for it. Raises `TypeChanged`."""
+        self.dropped.discard(name)
+        if (held := self.held.get(name)) is not None:
+            hand_over(name, held, self.declared.get(name))
+            del self.held[name]
+            self._update_targets()
+        self.on_change(name, held is not None)
+
+    def drop(self, name: str) -> None:
+        if (held := self.held.pop(name, None)) is None:
+            return
+        target = held.target
+        if "clear" in held.schema.commands:
+            held.schema.commands["clear"][1].function(target)
+        for table in held.tables:
+            getattr(target, table)._keep(None)
+        if held.own is not None:
+            read_fields(target, self._initial.fields[name])
+        self._initial.forget(name)
+        self.dropped.add(name)
+        self._update_targets()
+        self.on_change(name, True)
+
+    def _make(self, name: str, kind: str, keys: bytes, links: list[Any], current: int) -> Held:
+        held, before = Held(kind, keys, links, current, self._with_one_name.get(name)), self.held.get(name)
+        if before is not None and before.schema is held.schema:
+            held.target = before.target  # clients wait at it
+        elif held.own is None:
+            self._adopt(name, held.target)
+        return held
+
+    def targets_with(self, held: Mapping[str, Held]) -> dict[str, Replicated]:
+        return dict(sorted({**self.declared, **{name: it.target for name, it in held.items()}}.items()))
+
+    def _update_targets(self) -> None:
+        self.targets.clear()  # others refer to this dict
+        self.targets.update(self.targets_with(self.held))
+
+    # Snapshots
+
+    def save(self) -> dict[str, Any]:
+        saved = {"is_new": self.is_new, "stamps": dict(sorted(self.stamps.items()))}
+        held = {name: it.save() for name, it in sorted(self.held.items())}
+        return {**saved, "held": held, "dropped": sorted(self.dropped)} if self.is_in_use else saved
+
+    def stage(self, saved: Mapping[str, Any]) -> dict[str, Held]:
+        """Return the objects of a snapshot, and change nothing yet."""
+        return {name: self._make(name, *it) for name, it in saved.get("held", {}).items()}
+
+    def restore(self, saved: Mapping[str, Any], held: dict[str, Held]) -> None:
+        before, changed = dict(self.targets), {*self.held, *held, *self.dropped, *saved.get("dropped", ())}
+        self.is_new, self.is_in_use, self.stamps = saved.get("is_new", False), "held" in saved, saved.get("stamps", {})
+        self.held, self.dropped = held, set(saved.get("dropped", ()))
+        self._update_targets()
+        for name in sorted(changed):
+            self.on_change(name, before.get(name) is not self.targets.get(name))

@@ -1,0 +1,113 @@
+"""`Orders`: the changes of the catalog that only an operator makes."""
+
+from __future__ import annotations
+
+import asyncio
+import contextlib
+import zlib
+from typing import Any, Final
+
+from .._codec._values import encoder
+from .._errors import AppliedWithoutResultError, ConfigError, NotCommittedError
+from .._runtime import runtime
+from .._wire._catalog import CATALOG_LEVEL, DECLARE, DROP, Registration
+from .._wire._entries import NOTE, OBJECT
+from .._wire._notes import Note
+from ._agreement import KnownCommands
+from ._fields import write_fields
+from ._site import CopySite
+
+__all__ = ["Orders"]
+
+_ANSWER_S: Final = 10.0
+
+
+class Orders:
+    def __init__(self, site: CopySite, known: KnownCommands) -> None:
+        self._site, self._known, self._catalog = site, known, known.catalog
+        self._copies: dict[int, dict[int, dict[str, tuple[int, int]]]] = {}
+        """The members' answers, for each comparison that this node has asked for."""
+
+    async def run(self, kind: str, name: str) -> list[str]:
+        """Drop the object `name`, or switch all objects. Return the names of those that this has changed."""
+        await self._site.core.read_barrier(self._site.config.read_timeout)
+        return await (self._drop(name) if kind == "drop" else self._switch())
+
+    async def _drop(self, name: str) -> list[str]:
+        members = self._site.members()
+        declaring = {node for node, knows in self._known.nodes.items() if name in knows and node in members}
+        if declaring := declaring | ({self._site.id} if name in self._catalog.declared else set()):
+            raise ConfigError(
+                f"{name!r} was not dropped: {_names(declaring)} would add it again. First deploy a build without it, "
+                "and remove members that are gone for good"
+            )
+        if name not in self._catalog.held:
+            return []
+        await self._propose(DROP + encoder()((name,)), OBJECT)
+        return [name]
+
+    async def _switch(self) -> list[str]:
+        catalog = self._catalog
+        if catalog.is_in_use and not catalog.unswitched:
+            return []
+        if former := self._site.nodes_below(CATALOG_LEVEL):
+            raise NotCommittedError(f"nothing was switched: first upgrade aioraft on {_names(former)}")
+        copies = await self._compare()
+        own = copies[self._site.id]
+        for name, (stamp, _) in own.items():
+            if others := [node for node, it in copies.items() if it.get(name, (0, 0))[0] != stamp]:
+                raise NotCommittedError(
+                    f"nothing was switched: {name!r} has another type on {_names(others)} than on node "
+                    f"{self._site.id}. Finish the deployment first"
+                )
+            if others := [node for node, it in copies.items() if it[name] != own[name]]:
+                raise NotCommittedError(
+                    f"nothing was switched: the copy of {name!r} on {_names(others)} differs from that on node "
+                    f"{self._site.id}. `aioraft repair --from NODE` makes them equal"
+                )
+        fields = self._known.initial_fields.fields
+        registrations = [Registration(name, [catalog.plain[name]], fields[name], takes_rows=True) for name in own]
+        await self._propose(DECLARE + encoder()((registrations,)), OBJECT)
+        return [*own]
+
+    async def _compare(self) -> dict[int, dict[str, tuple[int, int]]]:
+        """Return what each member has after one entry. From there on the same build applies the same entries."""
+        core, request = self._site.core, runtime.random.getrandbits(63)
+        copies = self._copies[request] = {}
+        try:
+            await self._propose(self._known.note(self._site.id, asks=False, more={"compares": request}), NOTE)
+            with contextlib.suppress(TimeoutError):
+                async with asyncio.timeout(_ANSWER_S):
+                    while self._site.members().keys() - copies.keys():
+                        await core.wait_applied(core.applied)
+        finally:
+            del self._copies[request]
+        if silent := {self._site.id, *self._site.members()} - copies.keys():
+            raise NotCommittedError(
+                f"nothing was switched: the copies cannot be compared without {_names(silent)}. Start all members, "
+                "and remove those that are gone for good"
+            )
+        return copies
+
+    def receive(self, note: Note) -> None:
+        """Called inside `apply`."""
+        if "copy" in note and note["copy"][0] in self._copies:
+            self._copies[note["copy"][0]][note["node"]] = note["copy"][1]
+        if "compares" in note:
+            copy = {name: (self._catalog.plain[name].stamp, self._digest(name)) for name in self._catalog.unswitched}
+            answer = self._known.note(self._site.id, asks=False, more={"copy": (note["compares"], copy)})
+            self._site.unawaited(lambda: self._site.core.propose(answer, _ANSWER_S, NOTE))
+
+    def _digest(self, name: str) -> int:
+        """Unlike the usual comparison, this counts every byte."""
+        target = self._catalog.targets[name]
+        tables = [getattr(target, table)._rows.digest() for table in target._schema().tables]
+        return zlib.crc32(repr((tables, write_fields(target))).encode())
+
+    async def _propose(self, data: bytes, kind: int) -> None:
+        with contextlib.suppress(AppliedWithoutResultError):
+            await self._site.core.propose(data, self._site.config.propose_timeout, kind)
+
+
+def _names(nodes: Any) -> str:
+    return " and ".join(f"node {node}" for node in sorted(nodes))

@@ -1,0 +1,102 @@
+"""A build may give an object of the catalog a class with commands of its own, other keys, or a second name. Once all
+members run that build, the object leaves the catalog.
+"""
+
+from __future__ import annotations
+
+import contextlib
+import copy
+import functools
+from collections.abc import Callable
+from typing import Any
+
+from .._codec._conversion import Conversion, TypeChanged, builtin
+from .._codec._lineage import split
+from .._codec._shapes import load, shape_of
+from .._codec._values import decoder, encoder
+from ..objects._declarations import declaration_of, key_hint, value_hint
+from ..objects._kept import value_in, with_value
+from ..objects._replicated import Replicated
+from ..objects._signature import Signature
+from ..objects._stored_types import types_of
+from ..objects._table import Table
+from ._held import Held
+
+__all__ = ["decoding", "hand_over", "why_no_heir"]
+
+
+def why_no_heir(name: str, held: Held, heir: Replicated | None) -> str | None:
+    """Return why this build's object cannot take the state of `held`."""
+    declaration = None if heir is None else declaration_of(heir._schema())
+    if heir is None or declaration is None or declaration.kind != held.kind:
+        found = "does not declare it" if heir is None else f"declares a {type(heir).__name__}"
+        return (
+            f"{name!r} is a {held.kind}, and this build {found}: use another name, or drop it first with `aioraft drop`"
+        )
+    return next(iter(_key_conversion(name, held, heir).refusals), None)
+
+
+def hand_over(name: str, held: Held, heir: Replicated | None) -> None:
+    """Convert all rows to the types of `heir`, which may be the instance that has them. Raises `TypeChanged`."""
+    if (refusal := why_no_heir(name, held, heir)) is not None or heir is None:
+        raise TypeChanged(f"the other members have a class of their own for it now: {refusal}")
+    read_value, convert_key = _reader(held, heir), _key_conversion(name, held, heir).convert
+    read_key = decoder(key_hint(heir._schema()))
+    tables: dict[str, Table[Any, Any]] = {table: getattr(heir, table)._stage() for table in held.schema.tables}
+    for table, staged in tables.items():
+        for key, row in getattr(held.target, table)._under(""):
+            try:
+                if held.kind == "Set":
+                    staged[builtin(convert_key(encoder()(key)))] = row
+                elif held.kind == "Map":
+                    staged[key] = read_key(convert_key(encoder()(row[0]))), read_value(row[1])
+                else:
+                    staged[key] = with_value(row, read_value(value_in(row))) if table in held.tables else row
+            except ValueError as problem:
+                raise TypeChanged(f"a stored value of {name!r} cannot be read: {problem}") from None
+    for _ in heir._prepare_load({it: getattr(heir, it) for it in heir._schema().tables} | tables, has_new_types=True):
+        pass
+    for table in tables:
+        getattr(heir, table)._take_staged()
+    for field in held.schema.fields:
+        setattr(heir, field, getattr(held.target, field))
+    heir.load(builtin(encoder()(heir.save())))
+
+
+def decoding(held: Held, query: Signature) -> Signature:
+    """Return a query of the application's class, for which the tables decode their values until it has them."""
+    read_value = _reader(held, held.target)
+
+    def read_row(read: Callable[[bytes], Any], data: bytes) -> Any:
+        return with_value(row := read(data), read_value(value_in(row)))
+
+    def run(target: Replicated, *args: Any) -> Any:
+        with contextlib.ExitStack() as undo:
+            for name, values in held.tables.items():
+                table = getattr(target, name)
+                table._read = functools.partial(read_row, values.read)
+                undo.callback(table._keep, values)
+            return query.function(target, *args)
+
+    decoded = copy.copy(query)
+    decoded.function = run
+    return decoded
+
+
+def _key_conversion(name: str, held: Held, heir: Replicated) -> Conversion:
+    schema = heir._schema()
+    return Conversion(
+        load(builtin(held.keys), []), shape_of(key_hint(schema)), f"a key of {name!r}", types_of(schema).named
+    )
+
+
+def _reader(held: Held, heir: Replicated) -> Callable[[Any], Any]:
+    declarations, hint = [*filter(None, [declaration_of(heir._schema())])], value_hint(heir._schema())
+    lineage, own, read = held.with_shapes(declarations), shape_of(hint), decoder(hint)
+    number = lineage.numbers[declarations[0].stamp]
+
+    def read_value(stored: Any) -> Any:
+        tag, data = split(bytes(stored))
+        return read(lineage.migrating(tag, number, own).of(data))
+
+    return read_value

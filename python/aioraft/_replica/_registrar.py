@@ -1,0 +1,210 @@
+"""`Registrar`: proposes what the catalog lacks of this build and of its clients, and holds their commands back until
+the log has it. Only here is a new shape judged: once it is in the log, its build starts on any node (rule E8).
+"""
+
+from __future__ import annotations
+
+import asyncio
+import contextlib
+import logging
+from collections.abc import Callable
+from typing import TYPE_CHECKING, Any, Final, TypeAlias
+
+from .._codec._lineage import SHAPES_MAX, Lineage
+from .._codec._values import encoder
+from .._errors import FatalError, NodeClosedError, ProposalTooLargeError
+from .._wire._catalog import CATALOG_LEVEL, DECLARE, RELEASE, STAMP_MIN, UNCHECKED, Registration
+from .._wire._entries import OBJECT
+from ..objects._methods import Method
+from ..objects._replicated import Replicated
+from ._catalog import has_rows
+from ._held import Held
+from ._lookup import Lookup
+from ._own_classes import why_no_heir
+from ._site import CopySite
+from ._views import ViewSignature
+
+if TYPE_CHECKING:
+    from ._agreement import KnownCommands
+
+__all__ = ["Registrar"]
+
+_log: Final = logging.getLogger("aioraft.objects")
+
+Serving: TypeAlias = Callable[[], list[int]]
+
+
+class Registrar:
+    def __init__(self, site: CopySite, known: KnownCommands, lookup: Lookup, serving: Serving) -> None:
+        self._site, self._known, self._catalog, self._lookup, self._serving = (
+            site,
+            known,
+            known.catalog,
+            lookup,
+            serving,
+        )
+        self._proposed: dict[bytes, asyncio.Future[Any]] = {}
+        self._verdicts: dict[str, tuple[Lineage, str | None]] = {}
+        self._too_large: ProposalTooLargeError | None = None
+        self.has_caught_up = False
+        """Whether this run's note is applied. Before that, the catalog may be outdated."""
+        lookup.is_awaited = self.is_awaited
+        if site.is_group:
+            lookup.relatives = site.catalogs.lineages
+        else:
+            site.catalogs.is_new = self._is_new
+        self.share()
+
+    def share(self) -> None:
+        """The catalog has changed."""
+        self._site.catalogs.is_in_use |= self._catalog.is_in_use
+        if self._site.is_group:
+            self._site.catalogs.lineages |= {it.lineage: None for it in self._catalog.held.values()}
+
+    def _is_new(self) -> bool | None:
+        if not (self._catalog.is_new and self.has_caught_up):
+            return None if self._catalog.is_new else False
+        return not (former := self._site.nodes_below(CATALOG_LEVEL)) or set(former).isdisjoint(self._serving())
+
+    def _is_wanted(self) -> bool | None:
+        return self._site.catalogs.is_in_use or self._site.catalogs.is_new()
+
+    def is_awaited(self, name: str) -> bool:
+        """Whether an object of this build is empty, and is to enter the catalog before its first command."""
+        catalog = self._catalog
+        if name not in catalog.plain or name in catalog.held or self._too_large or has_rows(catalog.targets[name]):
+            return False
+        others = [
+            it for it, knows in self._known.nodes.items() if name in knows and name not in catalog.stamps.get(it, ())
+        ]
+        return self._is_wanted() is not False and not (others and self._site.members().keys() & others)
+
+    # Commands
+
+    def lacking(self, method: Method) -> list[int] | None:
+        """Return the members for which a command must wait; None if that is no matter of the catalog.
+
+        Raises `FatalError` if this build's type is refused.
+        """
+        if not method.is_kept:
+            return self.lacking_object(method.target)
+        name, stamp = method.target._name, method.generation & ~UNCHECKED
+        if stamp >= STAMP_MIN and stamp not in (held := self._catalog.held[name]).lineage.numbers:
+            self._request_shape(name, held, stamp)
+            return [self._site.id]
+        return (behind := self.behind(method)) and [node for node in self._serving() if node in behind]
+
+    def behind(self, method: Method) -> list[int]:
+        """Return the nodes that lack a migration of the values that a command writes."""
+        name, signature = method.target._name, method.signature
+        if not (isinstance(signature, ViewSignature) and signature.writes_values):
+            return []
+        lineage, number = signature.view.lineage, signature.view.number
+
+        def must_wait_for(theirs: int, generation: int) -> bool:
+            if method.command == "_rewrite":  # it erases what only they know
+                return theirs != method.generation
+            if theirs not in lineage.numbers:
+                return generation < lineage.links[number].generation
+            return lineage.translation((number,), lineage.numbers[theirs]).lacks_migration
+
+        return [node for node, it in self._catalog.stamps.items() if name in it and must_wait_for(*it[name])]
+
+    def lacking_object(self, target: Replicated) -> list[int] | None:
+        """As `lacking`, for the commands of this build's class."""
+        name, catalog = target._name, self._catalog
+        if not (name in catalog.held or name in catalog.dropped or self.is_awaited(name) or catalog.is_cut_off(target)):
+            return None
+        if self.has_caught_up and (refusal := self.refusal(name)) is not None:
+            raise FatalError(refusal, False)
+        asyncio.get_running_loop().call_soon(self.review)
+        return (self._still_plain(name) if name in catalog.held else self._silent()) or [self._site.id]
+
+    def _silent(self) -> list[int]:
+        """Return the members that may run no objects at all, or a former release. The first entry would stop them."""
+        return [] if self._catalog.is_in_use else [it for it in self._serving() if it not in self._known.nodes]
+
+    def _still_plain(self, name: str) -> list[int]:
+        """Return the members that could not take an object out of the catalog."""
+        stamps, numbers = self._catalog.stamps, self._catalog.held[name].lineage.numbers
+        return [
+            node
+            for node in self._serving()
+            if name not in self._known.nodes.get(node, ()) or stamps.get(node, {}).get(name, (0, 0))[0] in numbers
+        ]
+
+    def _request_shape(self, name: str, held: Held, stamp: int) -> None:
+        if self._too_large is not None:
+            raise ProposalTooLargeError(f"the type of {name!r} is too large for an entry: {self._too_large}")
+        loop = asyncio.get_running_loop()
+        if held.own is not None and held.own.stamp == stamp:
+            if self.has_caught_up and (refusal := self.refusal(name)) is not None:
+                raise FatalError(refusal, False)
+            loop.call_soon(self.review)
+        elif (declaration := self._lookup.declaration(name, stamp)) is not None:
+            loop.call_soon(self._propose, DECLARE, [Registration(name, self._lookup.path(held, declaration), None)])
+
+    # This build's declarations
+
+    def refusal(self, name: str) -> str | None:
+        """Return why this build must not use an object."""
+        held, declared = self._catalog.held.get(name), self._catalog.declared.get(name)
+        if held is None or declared is None:
+            return None
+        if held.own is None:
+            return why_no_heir(name, held, declared)
+        if held.own.stamp in held.lineage.numbers:
+            return None
+        lineage = held.with_shapes(self._lookup.path(held, held.own))
+        if held.own.stamp not in lineage.numbers:
+            return f"the type of {name!r} has had {SHAPES_MAX} shapes, which is the limit: copy it to another name"
+        if name not in self._verdicts or self._verdicts[name][0].links != lineage.links:
+            problem = held.why_misread(lineage)
+            self._verdicts[name] = lineage, problem and f"a stored value of {name!r} cannot be read: {problem}"
+        return self._verdicts[name][1]
+
+    def first_refusal(self) -> str | None:
+        return next(filter(None, map(self.refusal, self._catalog.declared)), None)
+
+    def on_own_note(self) -> None:
+        self.has_caught_up = True
+        self._verdicts.clear()
+        if self._site.is_group and (refusal := self.first_refusal()) is not None:
+            _log.error("this node's calls to a group fail: %s", refusal)
+
+    def review(self) -> asyncio.Future[Any] | None:
+        """Propose what is due."""
+        if not self.has_caught_up or self._site.core.stopped is not None:
+            return None
+        catalog, registrations = self._catalog, list[Registration]()
+        for name in catalog.declared:
+            held, fields = catalog.held.get(name), self._known.initial_fields.fields[name]
+            if held is None:
+                if not self.is_awaited(name):
+                    if name in catalog.dropped:
+                        self._propose(RELEASE, name)
+                elif self._is_wanted() and not self._silent():
+                    registrations.append(Registration(name, [catalog.plain[name]], fields))
+            elif self.refusal(name) is None:
+                if held.own is not None and held.own.stamp not in held.lineage.numbers:
+                    registrations.append(Registration(name, self._lookup.path(held, held.own), fields))
+                if (held.own is None or name not in catalog.plain) and not self._still_plain(name):
+                    self._propose(RELEASE, name)
+        return self._propose(DECLARE, registrations) if registrations else None
+
+    def _propose(self, head: bytes, content: Any) -> asyncio.Future[Any] | None:
+        """Not without a leader: the entry would delay the closing of the node. A call that waits asks again."""
+        data, core = head + encoder()((content,)), self._site.core
+        if data in self._proposed or core.leadership[2] is None:
+            return None
+        with contextlib.suppress(NodeClosedError, FatalError):
+            try:
+                proposed = self._proposed[data] = core.propose(data, self._site.config.propose_timeout, OBJECT)
+            except ProposalTooLargeError as error:
+                if head == DECLARE and len(content) > 1:
+                    return [self._propose(head, [it]) for it in content][-1]
+                self._too_large = error
+                return None
+            proposed.add_done_callback(lambda it: (self._proposed.pop(data), it.cancelled() or it.exception()))
+            return proposed
+        return None

@@ -1,0 +1,98 @@
+"""`Generations`: by which number a session names the types of each object (see `_wire._catalog`).
+
+It begins with the object's stamp, which the nodes know if they run the same build. Only after a refusal does it
+introduce its types, and the host answers with the number to use.
+"""
+
+from __future__ import annotations
+
+import asyncio
+from collections.abc import Callable, Coroutine
+from typing import Any, Final, TypeAlias
+
+from .._errors import ConfigError, RemoteError
+from .._runtime import runtime
+from .._runtime._pacing import Deadline
+from .._wire._catalog import NAME_BYTES_MAX, STAMP_MIN, UNCHECKED
+from .._wire._questions import OTHER_GENERATION, Introduce
+from ..objects._declarations import declaration_of, is_plain, value_hint
+from ..objects._replicated import Replicated, Schema
+from ..objects._stored_types import types_of
+
+__all__ = ["Generations"]
+
+_REVIEW_S: Final = 10.0
+"""How often a busy session asks whether an object has entered the catalog."""
+
+_Key: TypeAlias = tuple[str, Schema]
+
+
+class Generations:
+    def __init__(
+        self, ask: Callable[[Introduce, float | None], Coroutine[Any, Any, int]], on_change: Callable[[], None]
+    ) -> None:
+        self._ask, self._on_change = ask, on_change
+        self._known: dict[_Key, int] = {}
+        self._confirmed: set[_Key] = set()
+        self.doubted: dict[_Key, Introduce] = {}
+        """The objects that have a stamp, and cannot use it yet."""
+        self._review_at = 0.0
+        self._reviewing: asyncio.Task[None] | None = None
+
+    def of(self, target: Replicated) -> int:
+        key = target._name, target._schema()
+        if self.doubted:
+            self.review()
+        if key not in self._known:
+            own = _introduction(*key)
+            self._known[key] = (
+                types_of(key[1]).generation if own is None else own.declaration.stamp + own.is_untyped * UNCHECKED
+            )
+        return self._known[key]
+
+    async def follow(self, target: Replicated, sent: int, error: ConfigError, deadline: Deadline) -> None:
+        """Raise `error`, the host's answer to the generation `sent`, unless the call is worth repeating."""
+        key, is_other = (target._name, target._schema()), error.args[1:2] == (OTHER_GENERATION,)
+        if (own := _introduction(*key)) is not None and (is_other or key not in self._confirmed):
+            await self._introduce(key, own, deadline.seconds())
+            if is_other and self._known[key] >= STAMP_MIN:
+                return
+        if is_other and types_of(key[1]).is_untyped:  # it has no types that could differ from the node's
+            self._set(key, error.args[2])
+        if self.of(target) == sent:
+            raise error
+
+    def review(self) -> None:
+        if (now := runtime.monotonic()) >= self._review_at:
+            self._review_at = now + _REVIEW_S
+            self._reviewing = asyncio.create_task(self._review())
+            self._reviewing.add_done_callback(lambda it: it.cancelled() or it.exception())  # calls report the outage
+
+    async def _review(self) -> None:
+        for key, own in [*self.doubted.items()]:
+            await self._introduce(key, own, _REVIEW_S)
+
+    async def _introduce(self, key: _Key, own: Introduce, seconds: float | None) -> None:
+        try:
+            generation = await self._ask(own, seconds)
+        except (ConfigError, RemoteError):  # the host runs a former release
+            generation = own.declaration.generation
+        if generation >= STAMP_MIN:
+            self.doubted.pop(key, None)
+            self._set(key, generation)
+        elif key not in self.doubted:
+            self.doubted[key], self._review_at = own, runtime.monotonic() + _REVIEW_S
+            self._set(key, generation)
+        self._confirmed.add(key)
+
+    def _set(self, key: _Key, generation: int) -> None:
+        if self._known.get(key) != generation:
+            self._known[key] = generation
+            self._on_change()
+
+
+def _introduction(name: str, schema: Schema) -> Introduce | None:
+    declaration = declaration_of(schema)
+    if declaration is None or value_hint(schema) is None or not is_plain(schema) or len(name.encode()) > NAME_BYTES_MAX:
+        return None
+    return Introduce(name, declaration, value_hint(schema) is Any)

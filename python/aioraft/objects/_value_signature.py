@@ -1,0 +1,144 @@
+"""`ValueSignature`: a caller's side of the methods that take or return the values of a ready-made object.
+
+A replica shows a result in its caller's shape. If that needs a function, or is not possible, it sends an *envelope*
+instead, in which those values have their tags, together with the lineage.
+"""
+
+from __future__ import annotations
+
+import functools
+import types
+from collections.abc import Callable, Mapping, Sequence
+from typing import Any, Final, NamedTuple, TypeVar
+
+from .._codec._conversion import builtin
+from .._codec._hints import fill_in, hints_of
+from .._codec._lineage import is_tagged, split, unpack_lineage
+from .._codec._lowering import as_key
+from .._codec._mirrors import mirrored_check
+from .._codec._shapes import shape_of
+from .._codec._translation import WHOLE, Misfit
+from .._codec._validation import roles_of
+from .._codec._values import PLAIN, argument_writer, decoder, raw
+from .._errors import Outcome, UnreadableValueError
+from .._wire._transactions import decoder_of
+from ._growth import check_decodable
+from ._kept import unreadable_error
+from ._signature import Signature
+from ._waiting import Update
+
+__all__ = ["ENVELOPE", "Envelope", "K", "V", "ValueSignature", "each_value", "has_values"]
+
+K = TypeVar("K")
+V = TypeVar("V")
+
+ENVELOPE: Final = b"\xc1"
+"""No MessagePack begins with this byte."""
+
+_LEFT_OUT: Final = object()
+
+
+class Envelope(NamedTuple):
+    lineage: bytes
+    reader: int
+    key: Any
+    """That of the call, if it has one."""
+    result: bytes
+
+
+def each_value(found: Any, change: Callable[[Any, Any], Any], key: Any = None) -> Any:
+    """Return an argument or result with `change(value, key)` in the place of each encoded value."""
+    kind = found.__class__
+    if kind is raw():
+        return change(found, key)
+    if kind is dict:
+        return {at: it for at, old in found.items() if (it := each_value(old, change, at)) is not _LEFT_OUT}
+    if kind is list:
+        items = (each_value(old, change, at if key is None else key) for at, old in enumerate(found))
+        return [it for it in items if it is not _LEFT_OUT]
+    if kind is Update:
+        return Update(found.index, each_value(found.items, change), found.gone, found.is_whole)
+    if not issubclass(kind, tuple):
+        return found
+    parts = [each_value(it, change, getattr(found, "lease", key)) for it in found]
+    return _LEFT_OUT if any(it is _LEFT_OUT for it in parts) else getattr(kind, "_make", tuple)(parts)
+
+
+def has_values(hint: Any) -> bool:
+    """Whether an annotation of a ready-made class contains the type of its values."""
+    return hint is V or V in getattr(hint, "__parameters__", ())
+
+
+class ValueSignature(Signature):
+    def __init__(self, function: Callable[..., Any], known: Mapping[Any, Any], what: str, *, is_command: bool) -> None:
+        super().__init__(function, known, what)
+        hints = hints_of(function, what)
+        self.value = fill_in(V, dict(known))
+        self.takes_values = [at for at, name in enumerate(self.hints) if has_values(hints[name])]
+        self.returns_values = has_values(hints["return"])
+        self._encoded_hints = {name: _encoded(hint, known) for name, hint in hints.items()}
+        self._is_command = is_command
+        shape, roles = shape_of(self.value), [*map(roles_of(function).get, self.hints)]
+        self.expected_at = next((at for at in self.takes_values if roles[at] is not None), None)
+        if (choose := getattr(function, "_choose_steps", None)) is not None:
+            self.steps = choose(shape)
+        if self.returns_values:
+            self._read_plain, self.read = self.read, self._read
+        if self.takes_values:
+            self._validate_and_write = argument_writer(self.arguments, roles, keeps_unset=False)
+            if any(it.style for it in shape.walk()):
+                self._check_written = mirrored_check(shape_of(self.arguments), self.check)
+            elif self.value is float or (self.value is not Any and not any(self.value is it for it in PLAIN)):
+                write = self._validate_and_write  # no replica turns 1 into 1.0, or a text into a time
+                self._validate_and_write = lambda args: self._written_again(write(args))
+
+    @functools.cached_property
+    def decode_for_replica(self) -> Callable[[bytes], Sequence[Any]]:
+        """As `decode`, and leaves the values encoded."""
+        return decoder(types.GenericAlias(tuple, tuple(self._encoded_hints[name] for name in self.hints)))
+
+    def _written_again(self, data: bytes) -> bytes:
+        check_decodable(data, self.what)
+        return self.write_arguments(self.decode(data))
+
+    def _read(self, data: bytes) -> Any:
+        return self._open(data) if data[:1] == ENVELOPE else self._read_plain(data)
+
+    def _open(self, data: bytes) -> Any:
+        """Raises `UnreadableValueError`."""
+        envelope: Envelope = decoder_of(Envelope)(data[1:])
+        lineage, read = unpack_lineage(envelope.lineage), decoder(self.value)
+        errors, unread = list[UnreadableValueError](), dict[Any, Any]()
+
+        def convert(value: Any, key: Any) -> Any:
+            tag, stored = split(bytes(value))
+            try:
+                if not is_tagged(bytes(value)):
+                    return read(stored)
+                if self.value is Any:
+                    return read(lineage.translation(tag, envelope.reader).of(stored))
+                return read(lineage.migrating(tag, envelope.reader, shape_of(self.value)).of(stored))
+            except ValueError as problem:
+                unread[key] = builtin(stored)
+                if not errors:
+                    errors.append(unreadable_error(key, problem if isinstance(problem, Misfit) else _misfit(problem)))
+                    errors[0].args, errors[0].__cause__ = (str(errors[0]), key, errors[0].field), problem.__cause__
+                return _LEFT_OUT
+
+        result = each_value(decoder(self._encoded_hints["return"])(envelope.result), convert, as_key(envelope.key))
+        for error in errors:
+            error.values, error.rest = unread, None if result is _LEFT_OUT else result
+            error.outcome = Outcome.APPLIED if self._is_command else None
+            raise error
+        return result
+
+
+def _misfit(problem: ValueError) -> Misfit:
+    place = str(problem).partition(" - at `$")[2].strip(".`")
+    return Misfit(f"it does not fit after its conversion ({problem}): correct that", place or WHOLE)
+
+
+def _encoded(hint: Any, known: Mapping[Any, Any]) -> Any:
+    """Return an annotation with `msgspec.Raw` for the values. That also takes None, and is not allowed in a union."""
+    filled = fill_in(hint, {**known, V: raw()})
+    return raw() if filled == raw() | None else filled
