@@ -19,6 +19,7 @@ from ._values import encoder
 
 __all__ = [
     "describe",
+    "describe_stored",
     "fields_in",
     "fingerprint",
     "inherit",
@@ -33,6 +34,11 @@ __all__ = [
 def describe(shape: Shape) -> bytes:
     """Return one of this build's types as the log has it."""
     return encoder()((dump(shape, {}), traits_in(shape)))
+
+
+def describe_stored(shape: Shape) -> bytes:
+    """As `describe`, for a shape that was loaded."""
+    return encoder()((dump(shape, {}), {at: it.traits for at, it in enumerate(shape.walk()) if it.traits}))
 
 
 def shape_in(described: bytes) -> Shape:

@@ -72,7 +72,7 @@ class Link(NamedTuple):
     generation: int
     """What clients of former releases name it by: the number of its migrations."""
     parent: int
-    """The number of the shape from which its fields descend; 0 for the first."""
+    """The number of the shape from which its fields descend; its own if there is none."""
 
 
 class Lineage:
@@ -82,13 +82,12 @@ class Lineage:
         self.links = links
         self.numbers = {link.stamp: number for number, link in enumerate(links)}
         self.shapes = [shape_in(link.described) for link in links]
-        for link, shape in zip(links[1:], self.shapes[1:], strict=True):
-            inherit(self.shapes[link.parent], shape)
+        descents = [(self.shapes[it.parent], self.shapes[at]) for at, it in enumerate(links) if it.parent != at]
+        for parent, child in descents:
+            inherit(parent, child)
         unions = {frozenset(it.name for it in part.members if it.name) for root in self.shapes for part in root.walk()}
         self._rivals = {pair for names in unions for pair in itertools.permutations(names, 2)}
-        for link, shape in zip(links[1:], self.shapes[1:], strict=True):
-            for gone, added in swaps(self.shapes[link.parent], shape):
-                self._rivals |= {(gone, added), (added, gone)}
+        self._rivals |= {pair for it in descents for names in swaps(*it) for pair in itertools.permutations(names, 2)}
         self._merging = Merging(self._rivals)
         self.has_names = any(unions)
         """False if all values are of builtin types, without migrations."""

@@ -26,6 +26,7 @@ from .._wire._questions import (
     ObjectQuestion,
     ReadTogether,
     RunQuery,
+    TryCall,
     TryEntries,
     WasApplied,
     decode_object_question,
@@ -69,8 +70,8 @@ class Answers:
                 found, signature = self.find_query(*question)
                 result = signature.function(found, *signature.read_arguments(question.arguments))
                 return result if type(result) in signature.plain else signature.reply(result)
-            case AdmitCall(target, command, calls):
-                return self._admit(self.lookup.target(target), command, calls, agreement)
+            case AdmitCall() | TryCall():
+                return self._admit(question, agreement)
             case Introduce():
                 return self.lookup.introduce(question)
             case ListBuilds(head):
@@ -137,9 +138,8 @@ class Answers:
         agreement.gate.budget.promise(commands, sizes)
         return True
 
-    def _admit(
-        self, target: Replicated, command: str, calls: list[tuple[int, bytes]], agreement: Agreement | None
-    ) -> Admitted:
+    def _admit(self, question: AdmitCall | TryCall, agreement: Agreement | None) -> Admitted:
+        target, (_, command, calls) = self.lookup.target(question.target), question
         for version, _ in calls:
             is_known = command in target._schema().commands
             generation = 0 if is_known and version in target._schema().commands[command] else split_version(version)[0]
@@ -164,7 +164,8 @@ class Answers:
                 method.signature.read_arguments(arguments)
                 if (loss := agreement.loss(method, method.head + arguments)) is not None:
                     return 0, loss[0]
-                agreement.gate.budget.promise([method.head + arguments], [size_bytes])
+                if isinstance(question, AdmitCall):
+                    agreement.gate.budget.promise([method.head + arguments], [size_bytes])
                 return method.version, []
         return 0, lacking[0]
 

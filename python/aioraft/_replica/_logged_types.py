@@ -11,8 +11,9 @@ from __future__ import annotations
 from collections.abc import Callable, Container, Iterable, Mapping, Sequence
 from typing import TYPE_CHECKING, Any, TypeAlias
 
-from .._codec._conversion import TypeChanged
+from .._codec._conversion import TypeChanged, builtin
 from ..objects._builds import describe_loss, losses_of_call
+from ..objects._declarations import is_plain
 from ..objects._stored_types import (
     Described,
     can_follow,
@@ -172,7 +173,9 @@ class LoggedTypes:
         own = self.own[method.target._name]
         later = later_builds(self._builds.get(method.target._name, {}), node, own)
         later = [it for it in later if upgrade_of(it, schema).takes_other_values(method.key)]
-        if refusal is None and not conversions and not later:
+        tables = () if is_plain(schema) else schema.tables
+        richer = {table: shape for it in reversed(upgrades) for table in tables if (shape := it.richer_rows(table))}
+        if refusal is None and not conversions and not later and not richer:
             return decode
 
         def convert_and_decode(data: bytes) -> Sequence[Any]:
@@ -181,6 +184,9 @@ class LoggedTypes:
             for loss in (it for sender in later for it in losses_of_call(method, data, own, sender=sender)):
                 if loss.kind == "dropped":
                     raise missed_deployment_error(loss.problem)
+            for name, shape in richer.items():
+                table = getattr(method.target, name)
+                table._with_originals().offer(method.target.entry, builtin(data), shape, table._reencode)
             for conversion in conversions:
                 data = conversion.convert(data)
             return decode(data)

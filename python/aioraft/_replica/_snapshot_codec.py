@@ -13,6 +13,8 @@ from .._state_machine import (
     SnapshotData,
     StateMachine,
 )
+from ..objects._originals import Originals
+from ..objects._replicated import Replicated
 from ..objects._stored_types import types_of
 from ._agreement import KnownCommands
 from ._fields import Fields, check_fields, read_fields, write_fields
@@ -62,6 +64,10 @@ class SnapshotCodec:
         position: dict[str, object] = {"index": entry.index, "term": entry.term, "timestamp_ns": entry.timestamp_ns}
         position |= {} if migrated is None else {"migrated": migrated}
         position["catalog"] = self._catalog.save()
+        originals = {name: found for name, it in self._targets.items() if (found := _originals_of(it))}
+        position["originals"] = {
+            name: {at: it.lineage.links for at, it in of.items()} for name, of in originals.items()
+        }
         parts: list[Iterable[bytes]] = [[OBJECTS_MAGIC + encoder()({**position, **self._known_commands.save()})]]
         if self._catalog.is_in_use:
             parts.append([encoder()(("catalog",))])  # former releases would misread the values: they refuse this
@@ -72,6 +78,7 @@ class SnapshotCodec:
                 check_fields(target, fields)
                 parts.append([encoder()(("object", name, target._alarm, fields))])
             parts += [_table_chunks(name, table, getattr(target, table)) for table in target._schema().tables]
+        parts += [_original_chunks(name, table, it) for name, of in originals.items() for table, it in of.items()]
         parts.append(self._ledger.save())
         if self.count_migrations(None):
             parts.append([encoder()(("migrated",))])  # the first release would misread the values: it refuses this
@@ -133,6 +140,16 @@ class SnapshotCodec:
 def _table_chunks(name: str, table: str, rows: Any) -> Iterator[bytes]:
     """Return chunks with the present rows of a table."""
     return (encoder()(("rows", name, table, keys, values)) for keys, values in rows._snapshot())
+
+
+def _originals_of(target: Replicated) -> dict[str, Originals]:
+    return {it: found for it in target._schema().tables if (found := getattr(target, it)._originals) and found.rows}
+
+
+def _original_chunks(name: str, table: str, originals: Originals) -> Iterator[bytes]:
+    """Format 5 takes these for the history of an unknown object, and ignores them."""
+    parts = iter(originals.rows.snapshot().read, None)
+    return (encoder()(("transactions", "history", "/originals", (name, table, *part))) for part in parts)
 
 
 def _machine_chunks(snapshot: Any) -> Iterator[bytes]:

@@ -7,10 +7,12 @@ from itertools import chain
 from typing import Any, Final, cast
 
 from .._codec._conversion import TypeChanged
+from .._codec._lineage import prefix_of
 from .._codec._values import decoder, encoder
 from .._errors import ConfigError, safe_repr
 from .._memory import is_half_used
 from .._runtime import runtime
+from ..objects._declarations import is_plain
 from ..objects._kept import KeptValues
 from ..objects._replicated import Replicated
 from ..objects._stored_types import Upgrade, types_of, upgrade_of
@@ -102,6 +104,7 @@ class StagedSnapshot:
                 name, target, upgrade_of(described.get(name), target._schema()), {}
             )
             later = later_builds(dict(builds.get(name, ())), self._node, types_of(target._schema()).described)
+            reader.links = (self.head or {}).get("originals", {}).get(name, {})
             reader.may_drop = described.get(name) not in later
         if self.head is not None:
             yield from self._read_objects(data)
@@ -119,6 +122,11 @@ class StagedSnapshot:
                     for start in range(0, max(len(keys), len(values)), _ROWS_AT_ONCE):
                         some = slice(start, start + _ROWS_AT_ONCE)
                         self._reader(name).read_rows(name, table, keys[some], values[some])
+                        yield
+                case ["transactions", "history", "/originals", [name, table, keys, values]]:
+                    for start in range(0, len(keys), _ROWS_AT_ONCE):
+                        some = slice(start, start + _ROWS_AT_ONCE)
+                        self._reader(name).read_originals(table, keys[some], values[some])
                         yield
                 case ["transactions", *part]:
                     self.ledger.read(*part)
@@ -154,6 +162,8 @@ class _ObjectReader:
         self.alarm: float | None = None
         self.may_drop = True
         """Whether a field that this build lacks counts as removed."""
+        self.links: Mapping[str, Any] = {}
+        """The shapes of the `Originals` of each table."""
         self._name = name
         self._tables = {table: getattr(target, table)._stage(kept.get(table)) for table in target._schema().tables}
         self._target = target
@@ -184,11 +194,22 @@ class _ObjectReader:
             return
         self._check_known(name, table, self._target._schema().tables)
         self._upgrade.check_whole(table, () if self.may_drop else values)
-        self._tables[table]._restore(
-            *self._upgrade.rows(table, keys, values),
+        staged, (keys, rows) = self._tables[table], self._upgrade.rows(table, keys, values)
+        staged._restore(
+            keys,
+            rows,
             has_new_type=not self._upgrade.keeps_rows(table),
             is_former=self._upgrade.is_of_former_release,
         )
+        if not is_plain(self._target._schema()) and (shape := self._upgrade.richer_rows(table)) is not None:
+            prefix = prefix_of((staged._with_originals(self.links.get(table, ())).number_of(shape),))
+            staged._restore_originals(keys, [prefix + it for it in values], renews_rows=False)
+
+    def read_originals(self, table: str, keys: list[Any], values: list[bytes]) -> None:
+        if table in self._tables and not self._upgrade.migrates_object:
+            self._tables[table]._with_originals(self.links[table])
+            keys, _ = self._upgrade.rows(table, keys, [])
+            self._tables[table]._restore_originals(keys, values, renews_rows=not self._upgrade.keeps_rows(table))
 
     def prepare_load(self) -> Iterator[None]:
         return self._target._prepare_load(self._tables, has_new_types=not self._upgrade.is_same)

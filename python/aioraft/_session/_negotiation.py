@@ -15,7 +15,8 @@ from .._errors import ConfigError, FatalError, NodeClosedError, NotCommittedErro
 from .._former.errors import from_node
 from .._log._route import CHECK_AGAIN_S, not_sent_error
 from .._runtime._pacing import Deadline
-from .._wire._questions import AdmitCall, AdmitEntries, Admitted, ListBuilds, TryEntries, encode_question
+from .._wire._catalog import STAMP_MIN
+from .._wire._questions import AdmitCall, AdmitEntries, Admitted, ListBuilds, TryCall, TryEntries, encode_question
 from .._wire._transactions import decoder_of
 from ..objects._builds import describe_unknown_version, why_not_held
 from ..objects._methods import Method
@@ -55,7 +56,8 @@ class Negotiation:
                 return newest
             await self.wait_until_held(calls.items(), deadline)
             calls |= {it: it.as_sent(it.head + arguments)[len(it.head) :] for it, arguments in calls.items()}
-            return await self._wait_for_admission(calls, deadline)
+            kind = TryCall if is_trial and newest.generation >= STAMP_MIN else AdmitCall
+            return await self._wait_for_admission(kind, calls, deadline)
         except ReadTimeoutError as error:
             raise not_sent_error(newest.signature.what, str(error)) from error
 
@@ -83,7 +85,7 @@ class Negotiation:
                 self._checked_until = 0.0 if has_former else self._time() + _CHECKED_S
 
     async def _wait_for_admission(
-        self, calls: dict[Method, bytes], deadline: Deadline, *, has_turn: bool = False
+        self, kind: type[AdmitCall | TryCall], calls: dict[Method, bytes], deadline: Deadline, *, has_turn: bool = False
     ) -> Method:
         """Wait until every voter knows one of these versions of a command, and return that version. `calls` maps each
         version to its encoded arguments, newest first.
@@ -94,7 +96,7 @@ class Negotiation:
         # Poll on a timer, too, because the answer can change without a new log entry. In a group of `Node.groups`, a
         # voter that has never reported which commands it knows stops counting once it is disconnected.
         polls = [
-            (Poll(self._core, CHECK_AGAIN_S), encode_question(AdmitCall(newest.target._name, newest.command, part)))
+            (Poll(self._core, CHECK_AGAIN_S), encode_question(kind(newest.target._name, newest.command, part)))
             for part in parts
         ]
         lacking: list[int] = []
@@ -126,16 +128,18 @@ class Negotiation:
                 raise refused[0]
             lacking = missing[0]
             if not lacking and not has_turn:
-                return await self._wait_in_turn(calls, deadline)
+                return await self._wait_in_turn(kind, calls, deadline)
 
-    async def _wait_in_turn(self, calls: dict[Method, bytes], deadline: Deadline) -> Method:
+    async def _wait_in_turn(
+        self, kind: type[AdmitCall | TryCall], calls: dict[Method, bytes], deadline: Deadline
+    ) -> Method:
         try:
             async with asyncio.timeout(deadline.seconds()):
                 await self._turns.acquire()
         except TimeoutError as error:
             raise not_sent_error(next(iter(calls)).signature.what, self._explain_wait(0, [])) from error
         try:
-            return await self._wait_for_admission(calls, deadline, has_turn=True)
+            return await self._wait_for_admission(kind, calls, deadline, has_turn=True)
         finally:
             self._turns.release()
 

@@ -40,6 +40,14 @@ class AdmitCall(NamedTuple):
     """Each version with its arguments, newest first."""
 
 
+class TryCall(NamedTuple):
+    """As `AdmitCall`, but the node reserves no memory. Only nodes that know stamps know this."""
+
+    target: str
+    command: str
+    calls: list[tuple[int, bytes]]
+
+
 Admitted: TypeAlias = tuple[int, list[int]]
 """The version in which a client may send a command; or 0, and the voters that do not know the command yet."""
 
@@ -154,6 +162,7 @@ ObjectQuestion: TypeAlias = (
     RunQuery
     | Introduce
     | AdmitCall
+    | TryCall
     | AdmitEntries
     | TryEntries
     | ListBuilds
@@ -167,6 +176,7 @@ NodeQuestion: TypeAlias = WhyStopped | HasGroup | HasCopies | LifetimeOfKeys
 _TAGS: Final[dict[type, tuple[str, ...]]] = {
     RunQuery: ("query",),
     AdmitCall: ("command",),
+    TryCall: ("command trial",),
     AdmitEntries: ("entries",),
     TryEntries: ("trial",),
     ListBuilds: ("builds",),

@@ -18,7 +18,8 @@ are built from `_table`, `_history` and `_deadlines`. `_waiting` has `Waiters` a
 the result of any query. `_turns` decides which waiters of a queue are woken, and `_consumer` is its loop.
 
 Replicas hold their values encoded (`_kept`), if `_declarations` allows it. `_collection` is their base class,
-`_value_signature` reads their results, and `_caller_steps` does what needs the application's code.
+`_value_signature` reads their results, and `_caller_steps` does what needs the application's code. `_numbers` is the
+arithmetic of `increment`. In the tables of other classes, `_originals` keeps the fields that a build lacks.
 """
 
 import importlib as _importlib

@@ -75,7 +75,7 @@ def describe_unknown_version(version: int, nodes: list[int]) -> str:
     names = " and ".join(f"node {node_id}" for node_id in nodes)
     if generation >= STAMP_MIN:
         return (
-            f"its type, with the migrations of this build, is not known to {names}, according to their last report: "
+            f"this build, with the migrations of its types, is not known to {names}, according to their last report: "
             "finish the deployment or roll it back, and remove members that are gone for good"
         )
     return (

@@ -14,6 +14,7 @@ from .._codec._migrations import migrations_of
 from .._codec._shapes import Shape, dump, load, shape_of
 from .._codec._traits import add_traits, traits_in
 from .._codec._values import decoder, encoder
+from ._originals import drops_fields
 
 if TYPE_CHECKING:
     from ._replicated import Schema
@@ -172,6 +173,13 @@ class Upgrade:
     def keeps_rows(self, table: str) -> bool:
         """Whether that build is known to have this table, with the same type of values."""
         return table in self._keys and repr(dump(self._state[table], {})) == repr(dump(self._own.state[table], {}))
+
+    def richer_rows(self, table: str) -> Shape | None:
+        """Return the shape of that build's rows in a table, if they have fields that this build lacks."""
+        is_comparable = table in self._keys and not (self.is_same or self.migrates_object)
+        return (
+            self._state[table] if is_comparable and drops_fields(self._state[table], self._own.state[table]) else None
+        )
 
     def builtin(self, name: str, data: bytes) -> Any:
         """Return a field, or a value of a table, as the migration of the object's class gets it."""

@@ -3,7 +3,7 @@
 from __future__ import annotations
 
 import copy
-from collections.abc import Callable, Iterator, MutableMapping
+from collections.abc import Callable, Iterable, Iterator, MutableMapping
 from itertools import islice
 from typing import Any, Final, TypeVar
 
@@ -15,6 +15,7 @@ from .._core import RowParts, Rows
 from .._errors import ConfigError
 from ._history import History
 from ._kept import KeptValues, value_in
+from ._originals import Originals
 
 __all__ = ["Table", "frozen_state_error"]
 
@@ -69,6 +70,7 @@ class Table(MutableMapping[K, V]):
         "_is_list",
         "_kept",
         "_keys_version",
+        "_originals",
         "_read",
         "_rows",
         "_staged",
@@ -88,6 +90,7 @@ class Table(MutableMapping[K, V]):
         self._hint: Any = Any
         self._kept: KeptValues | None = None
         """Set if the table has the values of an object in the catalog. It then takes and returns them encoded."""
+        self._originals: Originals | None = None
         self._deriver: Deriver | None = None
         self._has_floats = self._is_list = False
         self._utc_digest: UtcDigest | UtcListDigest | None = None
@@ -101,6 +104,8 @@ class Table(MutableMapping[K, V]):
         value = self._read(data)
         if self._deriver is not None and not self._home.is_frozen:
             self._deriver.origin(self._home.entry, value, data)
+        if self._originals is not None and not self._home.is_frozen:
+            self._originals.note_read(self._home.entry, key)
         return value
 
     def __setitem__(self, key: K, value: V) -> None:
@@ -113,6 +118,8 @@ class Table(MutableMapping[K, V]):
             data = self._deriver.derive(data, self._deriver.origin(self._home.entry, value, self._rows.get(key)))
         if self._utc_digest is not None:
             self._utc_digest.put(self._rows, key, data)
+        if self._originals is not None:
+            self._originals.note_put(self._home.entry, key, data)
         if is_new := self._rows.put(key, data):
             self._keys_version += 1
         if self._history is not None:
@@ -123,6 +130,8 @@ class Table(MutableMapping[K, V]):
             raise frozen_state_error("a Table")
         if self._utc_digest is not None:
             self._utc_digest.put(self._rows, key, None)
+        if self._originals is not None:
+            self._originals.rows.remove(key)
         if not self._rows.remove(key):
             raise KeyError(key)
         self._keys_version += 1
@@ -146,7 +155,7 @@ class Table(MutableMapping[K, V]):
             keys, cursor = self._rows.page(cursor, min(8 * len(keys), _PAGE_KEYS_MAX))
 
     def clear(self) -> None:
-        self._rows = self._rows_to_change().emptied()
+        self._rows, self._originals = self._rows_to_change().emptied(), None
         self._utc_digest = self._new_utc_digest()
         if self._history is not None:
             self._history.mark_all(self._home.entry)
@@ -200,9 +209,15 @@ class Table(MutableMapping[K, V]):
         if isinstance(digest, UtcListDigest) and (twin := digest.twin_for(rows, data)) is not None:
             twin.insert(place, in_utc(data), moves_earlier=moves_earlier)
         rows.insert(place, data, moves_earlier=moves_earlier)
+        if self._originals is not None:
+            self._originals.shift(place.__ge__ if moves_earlier else place.__le__, -1 if moves_earlier else 1)
 
     def _cut(self, place: int, *, moves_earlier: bool) -> None:
         self._rows_to_change().cut(place, moves_earlier=moves_earlier)
+        if self._originals is not None:
+            self._originals.rows.remove(place)
+            if self._rows.has(place):  # otherwise it was at an end
+                self._originals.shift(place.__gt__ if moves_earlier else place.__lt__, 1 if moves_earlier else -1)
         if (twin := self._twin()) is not None:
             twin.cut(place, moves_earlier=moves_earlier)
 
@@ -229,7 +244,8 @@ class Table(MutableMapping[K, V]):
     def _size(self) -> tuple[int, int]:
         """Return the number of rows, and their bytes. A restore must not look like memory that is lost to the state."""
         rows, size_bytes = self._rows.size()
-        size = rows, size_bytes if self._twin() is None else 2 * size_bytes
+        more_rows, more_bytes = (0, 0) if self._originals is None else self._originals.rows.size()
+        size = rows + more_rows, more_bytes + (size_bytes if self._twin() is None else 2 * size_bytes)
         return size if self._staged is None else max(size, self._staged._size())
 
     # Snapshots
@@ -249,7 +265,7 @@ class Table(MutableMapping[K, V]):
 
     def _keep(self, kept: KeptValues | None) -> None:
         """Leave the values encoded from now on; or with None, decode them. The rows stay as they are."""
-        self._kept, hint = kept, self._hint
+        self._kept, self._originals, hint = kept, None, self._hint
         self._has_floats = kept is None and hint is not Any and has_floats(hint)
         self._utc_digest = self._new_utc_digest()
         self._read, self._write = (decoder(hint), writer(hint)) if kept is None else (kept.read, kept.write)
@@ -262,7 +278,7 @@ class Table(MutableMapping[K, V]):
         """Return an empty table of the same type, whose rows `_take_staged` will take."""
         staged = copy.copy(self)
         staged._rows, staged._home, staged._history = self._rows.emptied(), _UNFROZEN, None
-        staged._utc_digest = self._new_utc_digest()
+        staged._utc_digest, staged._originals = self._new_utc_digest(), None
         if kept is not self._kept:
             staged._keep(kept)
         self._staged = staged
@@ -272,6 +288,7 @@ class Table(MutableMapping[K, V]):
         if self._staged is not None:
             if self._staged._kept is not self._kept:
                 self._keep(self._staged._kept)
+            self._originals = self._staged._originals
             self._rows, self._utc_digest, self._staged = self._staged._rows, self._staged._utc_digest, None
             self._keys_version += 1
 
@@ -293,6 +310,22 @@ class Table(MutableMapping[K, V]):
         if self._utc_digest is not None:
             self._utc_digest.extend(self._rows, keys, values)
         self._rows.extend(keys, values)
+
+    def _with_originals(self, links: Iterable[Any] = ()) -> Originals:
+        self._originals = self._originals or Originals(shape_of(self._hint), links)
+        return self._originals
+
+    def _restore_originals(self, keys: list[K], values: list[bytes], *, renews_rows: bool) -> None:
+        """Add the tagged originals of restored rows. With `renews_rows`, those get the fields that have returned."""
+        originals = self._with_originals()
+        for key, original in zip(keys, values, strict=True):
+            if key in self and (row := originals.as_row(original)) is not None:
+                if renews_rows:
+                    row = self._reencode(row)
+                    if self._utc_digest is not None:
+                        self._utc_digest.put(self._rows, key, row)
+                    self._rows.put(key, row)
+                originals.keep(key, original, row)
 
     def _digest(self) -> tuple[int, int]:
         """Return a digest of the rows, which depends neither on their order nor on the process.

@@ -315,6 +315,7 @@ class Calls(Proxy, Returning[R]):
         run = self._run(lambda calls: calls._begin_run(function, keyed, timeout, holding))
         return cast(T, transact(self._per_process.runner(), run, function, args))
 
+    drop_object = blocking(_Calls.drop_object)
     query = blocking(_Calls.query)
     read_barrier = blocking(_Calls.read_barrier)
     commits = returning_proxy(Commits, _Calls.commits)
@@ -667,6 +668,10 @@ class Counter(Blocking, objects.Counter):
 class Dict(Blocking, objects.Dict[V], Generic[V]):
     """As `aioraft.objects.Dict`."""
 
+    def rewrite(self) -> int:  # type: ignore[override]  # pyright: ignore[reportIncompatibleMethodOverride]
+        """See `aioraft.objects.Dict.rewrite`."""
+        raise NotImplementedError
+
     def watch(  # type: ignore[override]  # pyright: ignore[reportIncompatibleMethodOverride]
         self, prefix: str = "", *, after: int | None = None
     ) -> Steps[objects.Update[V]]:
@@ -677,13 +682,25 @@ class Dict(Blocking, objects.Dict[V], Generic[V]):
 class List(Blocking, objects.List[T], Generic[T]):
     """As `aioraft.objects.List`."""
 
+    def rewrite(self) -> int:  # type: ignore[override]  # pyright: ignore[reportIncompatibleMethodOverride]
+        """See `aioraft.objects.List.rewrite`."""
+        raise NotImplementedError
+
 
 class Map(Blocking, objects.Map[K, V], Generic[K, V]):
     """As `aioraft.objects.Map`."""
 
+    def rewrite(self) -> int:  # type: ignore[override]  # pyright: ignore[reportIncompatibleMethodOverride]
+        """See `aioraft.objects.Map.rewrite`."""
+        raise NotImplementedError
+
 
 class Queue(Blocking, objects.Queue[T], Generic[T]):
     """As `aioraft.objects.Queue`."""
+
+    def rewrite(self) -> int:  # type: ignore[override]  # pyright: ignore[reportIncompatibleMethodOverride]
+        """See `aioraft.objects.Queue.rewrite`."""
+        raise NotImplementedError
 
     def get(  # type: ignore[override]  # pyright: ignore[reportIncompatibleMethodOverride]
         self, *, lease: float = 30.0, timeout: float | None = WAIT_S

@@ -1,5 +1,7 @@
 # mypy: ignore-errors
-"""Rule E5: half-way through a deployment, no call is acknowledged that a serving member cannot hold."""
+"""Rule E5: half-way through a deployment, no call of a class with own commands is acknowledged that a serving
+member cannot hold.
+"""
 
 import asyncio
 import datetime
@@ -9,9 +11,9 @@ import pytest
 
 import aioraft
 from aioraft._codec._values import decoder, encoder
-from aioraft.objects import Counter, Dict, Objects
+from aioraft.objects import Dict, Objects
 from aioraft.testing import Cluster
-from records import Item, record
+from records import Item, OwnDict, record
 from test_objects_versions import builds
 from waiting import until
 
@@ -22,11 +24,11 @@ PAID, UNPAID = Paid("bolt", 7, True), Paid("bolt", 7)
 
 
 def old():
-    return Objects({"items": Dict[Item]()})
+    return Objects({"items": OwnDict[Item]()})
 
 
 def new():
-    return Objects({"items": Dict[Paid](), "likes": Counter()})
+    return Objects({"items": OwnDict[Paid](), "likes": OwnDict[int]()})
 
 
 def ways_to_put(calls, items, value, timeout):
@@ -39,7 +41,7 @@ def ways_to_put(calls, items, value, timeout):
 
 async def test_a_new_field_waits_for_the_last_member_on_every_way_to_the_log(tmp_path):
     async with Cluster(3, builds(new, new, old, new), data_dir=tmp_path) as cluster, cluster.connect() as client:
-        agreements = [(it, Dict[Paid].on(it, "items")) for it in (cluster.nodes[0], client)]
+        agreements = [(it, OwnDict[Paid].on(it, "items")) for it in (cluster.nodes[0], client)]
 
         def calls(value, timeout):
             return [call for agreement in agreements for call in ways_to_put(*agreement, value, timeout)]
@@ -55,7 +57,7 @@ async def test_a_new_field_waits_for_the_last_member_on_every_way_to_the_log(tmp
 
 async def test_a_client_cannot_write_a_field_that_no_node_has():
     async with Cluster(1, old) as cluster, cluster.connect() as client:
-        items = Dict[Paid].on(client, "items")
+        items = OwnDict[Paid].on(client, "items")
         await asyncio.gather(*ways_to_put(client, items, UNPAID, 30))
         untyped = Dict[Any].on(client, "items").put("a", {"name": "bolt", "count": 1, "paid": False})
         for error in await asyncio.gather(*ways_to_put(client, items, PAID, 30), untyped, return_exceptions=True):
@@ -65,7 +67,7 @@ async def test_a_client_cannot_write_a_field_that_no_node_has():
 
 async def test_a_group_waits_as_well():
     async with Cluster(2, old) as cluster:
-        kinds = [node.groups("shops", Dict[hint]) for node, hint in zip(cluster.nodes, (Paid, Item), strict=True)]
+        kinds = [node.groups("shops", OwnDict[hint]) for node, hint in zip(cluster.nodes, (Paid, Item), strict=True)]
         shop = await kinds[0].open("a")
         await shop.state.put("a", UNPAID)
         with pytest.raises(aioraft.ProposalTimeoutError, match="node 2 has no field"):
@@ -80,7 +82,7 @@ async def test_a_learner_counts_while_it_is_there(tmp_path):
         await learner.objects["items"].size()
         items, likes = voter.objects["items"], voter.objects["likes"]
         await items.put("a", UNPAID)
-        for call in (lambda: items.put("a", PAID, timeout=0.1), lambda: likes.add(timeout=0.1)):
+        for call in (lambda: items.put("a", PAID, timeout=0.1), lambda: likes.increment("a", timeout=0.1)):
             with pytest.raises(aioraft.ProposalTimeoutError, match="node 2"):
                 await call()
         await learner.aclose()
@@ -105,7 +107,7 @@ async def test_a_learner_counts_again_when_it_returns(tmp_path):
             await voter.objects["items"].put("a", PAID, timeout=0.1)
 
 
-class Times(Dict[datetime.datetime]):
+class Times(OwnDict[datetime.datetime]):
     pass
 
 

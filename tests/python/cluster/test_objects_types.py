@@ -17,7 +17,7 @@ import aioraft.sync
 from aioraft.objects import Dict, Objects, Queue, Table
 from aioraft.testing import TEST_CONFIG, Cluster, SimulationError
 from aioraft.testing.plugin import RaftSimulation
-from records import BOLT, Item, doubled, migrated, record
+from records import BOLT, Item, OwnDict, doubled, migrated, record
 from test_objects_models import Order, Start, Stop
 from test_objects_versions import builds
 from typed import Typed
@@ -146,14 +146,18 @@ async def test_calls_with_a_migrated_type_wait_for_all_voters(tmp_path: pathlib.
             assert await items_on(client, Any).setdefault("d", {"name": "saw", "amount": 3})
             found = await items_on(client, Migrated).items()
             assert found == {"b": Migrated("bolt", 14), "c": Migrated("nut", 1), "d": Migrated("saw", 3)}
-            for call in (items_on(client, Item).get("b"), items_on(client, Item).put("e", BOLT)):
+            assert await items_on(client, Item).get("b") == BOLT
+            unknown = items_on(client, record(name=str, count=int, note=(str, "")))
+            for call in (unknown.get("b"), unknown.put("e", {"name": "bolt", "count": 7})):
                 with pytest.raises(aioraft.ConfigError, match="1 migrations on the node, and 0 in this client"):
                     await call
 
 
 @pytest.mark.asyncio
 async def test_a_node_with_other_types_sends_nothing_until_the_former_build_is_gone() -> None:
-    async with Cluster(3, builds(*[items(Item)] * 3, items(Renamed))) as cluster:
+    async with Cluster(
+        3, builds(*[lambda: Objects({"items": OwnDict[Item]()})] * 3, lambda: Objects({"items": OwnDict[Renamed]()}))
+    ) as cluster:
         for node in cluster.nodes:
             await node.read_barrier()
         first = cluster.nodes[0]
@@ -179,10 +183,10 @@ async def test_types_that_do_not_fit_into_an_entry_are_left_out() -> None:
 @pytest.mark.asyncio
 async def test_a_group_says_what_is_wrong_and_takes_the_migration(tmp_path: pathlib.Path, source: str) -> None:
     async def restart(hint: Any) -> Any:
-        return (await cluster.restart(1)).groups("shops", Dict[hint])
+        return (await cluster.restart(1)).groups("shops", OwnDict[hint])
 
     async with Cluster(1, lambda: Objects({}), data_dir=tmp_path) as cluster:
-        shop: Any = await cluster.nodes[0].groups("shops", Dict[Item]).open("north")
+        shop: Any = await cluster.nodes[0].groups("shops", OwnDict[Item]).open("north")
         await shop.state.put("a", BOLT)
         if source == "snapshot":
             await shop.snapshot()
@@ -192,7 +196,7 @@ async def test_a_group_says_what_is_wrong_and_takes_the_migration(tmp_path: path
                 await getattr((await shops.open("north")).state, method)(*arguments)
         async with cluster.connect() as client:
             with pytest.raises(aioraft.RaftError, match=r"Item.count is gone and Item.amount is new"):
-                await client.groups("shops", Dict[Renamed]).open("north", timeout=1)
+                await client.groups("shops", OwnDict[Renamed]).open("north", timeout=1)
         shop = await (await restart(Migrated)).open("north")
         assert await shop.state.setdefault("a", Migrated("nut", 1)) == Migrated("bolt", 14)
 

@@ -14,9 +14,9 @@ import pytest
 import aioraft
 from aioraft import _core
 from aioraft._replica import _replay
-from aioraft.objects import Dict
 from banks import FORMER, POISON, Ledger, bank_class, checks_are_stored
 from machines import Adder, Kept
+from records import OwnDict
 from waiting import until
 
 pytestmark = pytest.mark.asyncio
@@ -165,12 +165,12 @@ async def test_a_changed_type_passes_only_after_a_short_replay(
     tmp_path: pathlib.Path, monkeypatch: pytest.MonkeyPatch, limit_s: float, passes: bool
 ) -> None:
     monkeypatch.setattr(_replay, "_UNCHECKED_S_MAX", limit_s)
-    before = Dict[int]()
+    before = OwnDict[int]()
     async with killed_afterwards(tmp_path, objects={"prices": before}):
         await before.put("bolt", 1)
         await asyncio.sleep(0.2)  # the commands must be apart in time
         await before.put("bolt", 2)
-    after = Dict[float]()
+    after = OwnDict[float]()
     with contextlib.nullcontext() if passes else pytest.raises(aioraft.FatalError, match="cannot be checked"):
         async with make_node(tmp_path, objects={"prices": after}):
             assert await after.get("bolt") == 2

@@ -4,9 +4,10 @@ from __future__ import annotations
 
 import dataclasses
 from collections.abc import Callable
-from typing import Any
+from typing import Any, TypeVar
 
 import aioraft
+from aioraft.objects import Dict
 
 
 def record(name: str = "Item", /, **fields: Any) -> Any:
@@ -17,6 +18,17 @@ def record(name: str = "Item", /, **fields: Any) -> Any:
         options = {"default_factory" if callable(value) else "default": value for value in default}
         declared.append((field, hint, dataclasses.field(**options)))
     return dataclasses.make_dataclass(name, declared, frozen=True)
+
+
+V = TypeVar("V")
+
+
+class OwnDict(Dict[V]):
+    """Its command makes every replica decode its values."""
+
+    @aioraft.command
+    def touch(self, key: str) -> None:
+        self._items[key] = self._items[key]
 
 
 def migrated(kind: Any, *functions: Callable[[Any], Any]) -> Any:
