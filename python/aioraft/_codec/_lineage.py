@@ -143,7 +143,7 @@ class Lineage:
         (old, before), (new, after) = split(stored), split(expected)
         if NIL in (before, after):
             return before == after
-        if len(new) > 1:  # the fields that it lacks do not count
+        if new[1:]:  # the fields that it lacks do not count
             new, after = split(self.over(stored, expected))
         seen = self.translation(old, new[0], Manner.CANONICAL).builtin(before)
         return bool(seen == self.translation(new, new[0], Manner.CANONICAL).builtin(after))

@@ -6,7 +6,7 @@
 | `_route` | how the node's own calls use the copy |
 | `_objects`, `_compared_machine` | apply entries, with and without replicated objects |
 | `_blueprint`, `_fields` | unused objects for each run; their initial fields |
-| `_agreement`, `_logged_types` | the commands and types of each member |
+| `_agreement`, `_known_commands`, `_logged_types` | the commands and types of each member |
 | `_catalog`, `_held` | the ready-made objects that every replica holds as bytes; one of them |
 | `_views`, `_former_callers` | run their methods for callers of each shape, and of former releases |
 | `_registrar`, `_orders`, `_own_classes` | add objects and shapes; switch and drop; give an object to a subclass |

@@ -10,10 +10,9 @@ from __future__ import annotations
 import asyncio
 import contextlib
 import copy
-from collections.abc import Callable, Container, Iterable, Mapping, Sequence
+from collections.abc import Callable, Container
 from typing import TYPE_CHECKING, Any
 
-from .._codec._values import encoder
 from .._errors import (
     AppliedWithoutResultError,
     FatalError,
@@ -28,13 +27,12 @@ from .._runtime._chores import Chores
 from .._runtime._pacing import UNREACHABLE_INDEX
 from .._wire._entries import NOTE
 from .._wire._levels import level_of
-from .._wire._notes import Note, Versions, decode_note
 from .._wire._status import why_no_leader
 from ..objects._builds import describe_unknown_version
 from ..objects._methods import Method
-from ._catalog import Catalog
 from ._gate import Gate
-from ._logged_types import Builds, LoggedTypes
+from ._known_commands import KnownCommands
+from ._logged_types import Builds
 from ._lookup import Lookup
 from ._registrar import Registrar
 from ._site import CopySite
@@ -43,81 +41,8 @@ if TYPE_CHECKING:
     from collections.abc import Container
 
     from ..objects._replicated import Replicated
-    from ._fields import InitialFields
 
-__all__ = ["Agreement", "KnownCommands"]
-
-
-class KnownCommands:
-    """The commands that each node knows, and the initial fields of objects, from the notes in the log.
-
-    Snapshots contain all of this, because a node that is down cannot repeat its note.
-    """
-
-    def __init__(self, own: Versions, initial_fields: InitialFields, types: LoggedTypes, catalog: Catalog) -> None:
-        self.catalog = catalog
-        self.nodes: dict[int, Versions] = {}
-        self.initial_fields = initial_fields
-        self.types = types
-        self.agreed: dict[tuple[str, str], Method] = {}
-        """Caches each command's newest version once every serving member knows it, with the same types. Cleared when a
-        node's commands change."""
-        self._own = own
-
-    def note(
-        self, node: int, *, asks: bool, gone: Sequence[int] = (), more: Mapping[str, object] | None = None
-    ) -> bytes:
-        """Return the note that lists the commands of this node. With `asks` it asks the other nodes to repeat
-        theirs. `gone` are former members, whose types no longer count.
-        """
-        fields, types = self.initial_fields.fields, self.types.announced
-        note = Note(node=node, knows=self._own, new=fields, asks=asks, types=types, gone=gone)
-        return encoder()({**note, "stamps": self.catalog.own_stamps, **(more or {})})
-
-    def encode_report(self, node: int, report: bytes) -> bytes:
-        """Return a note that carries a report: the digests by which `StateComparison` compares the nodes' states. The
-        note lists the commands too, because older builds expect them in every note.
-        """
-        return encoder()(Note(node=node, knows=self._own, new={}, asks=False, state=report))
-
-    def receive(self, data: bytes) -> Note:
-        """Store a note's commands and types."""
-        note = decode_note(data)
-        if self.nodes.get(note["node"]) != note["knows"]:
-            self.nodes[note["node"]] = note["knows"]
-            self.agreed.clear()
-        described = {name: note.get("types", {}).get(name) for name in note["knows"]}
-        if "state" not in note and self.types.receive(note["node"], described, note.get("gone", ())):
-            self.agreed.clear()
-        self.initial_fields.receive(note["new"], described)
-        if self.catalog.receive(note):
-            self.agreed.clear()
-        return note
-
-    def lacking(self, nodes: Iterable[int], method: Method) -> list[int]:
-        """Return those of `nodes` that do not know this version of a command, or have not written a note yet."""
-        return [node for node in nodes if not self._knows(node, method)] or self.types.blocking(method)
-
-    def _knows(self, node: int, method: Method) -> bool:
-        versions = self.nodes.get(node, {}).get(method.target._name, {}).get(method.command, {})
-        # A different number of arguments means that the command was changed without a new version.
-        return versions.get(method.version) == method.signature.count
-
-    def forget_others(self, members: Container[int]) -> None:
-        self.nodes = {node: known for node, known in self.nodes.items() if node in members}
-        self.catalog.stamps = {node: it for node, it in self.catalog.stamps.items() if node in members}
-
-    def save(self) -> dict[str, Any]:
-        self.initial_fields.update_types()
-        types = {"own": self.types.own, "nodes": self.types.save(), "new": self.initial_fields.logged_types}
-        return {"nodes": dict(sorted(self.nodes.items())), "new": self.initial_fields.logged_values, "types": types}
-
-    def restore(self, saved: dict[str, Any]) -> None:
-        """Replace everything by what a snapshot contains."""
-        self.nodes = saved["nodes"]
-        self.agreed.clear()
-        self.types.restore(saved.get("types", {}).get("nodes", {}))
-        self.initial_fields.restore(saved["new"], saved.get("types", {}).get("new", {}))
+__all__ = ["Agreement"]
 
 
 class Agreement:
@@ -245,12 +170,12 @@ class Agreement:
         key, known = (method.target._name, method.command), self._known_commands
         if self.agreed.get(key) is method:
             return []
-        if (lacking := self.registrar.lacking(method)) is not None:
-            if lacking:
+        if (awaited := self.registrar.lacking(method)) is not None:
+            if awaited:
                 self._loop.call_soon(self._request_notes, self._serving(method)[0])
             elif method.generation == self._lookup.generation(method.target) and self._is_newest(method):
                 self._agree(key, method, is_lasting=not self.registrar.behind(method))
-            return lacking
+            return awaited
         serving, absent = self._serving(method)
         if lacking := known.lacking(serving, method):
             self._loop.call_soon(self._request_notes, serving)
@@ -284,9 +209,9 @@ class Agreement:
         if name in self._known_commands.catalog.held:
             return []
         method = self._lookup.newest_first(target, command)[0]
-        if (lacking := self.registrar.lacking_object(target)) is not None:
+        if (awaited := self.registrar.lacking_object(target)) is not None:
             self._loop.call_soon(self._request_notes, self._serving(method)[0])
-            return lacking
+            return awaited
         serving, absent = self._serving(method)
         if lacking := [node for node in serving if name not in known.get(node, ())]:
             self._loop.call_soon(self._request_notes, serving)

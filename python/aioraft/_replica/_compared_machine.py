@@ -100,7 +100,7 @@ class ComparedMachine:
         objects = Objects({}, self._machine if can_be_beside_objects else None)
         objects.restore(chunks)
         for name, target in objects.targets.items():
-            if has_rows(target) or getattr(target, "total", 0):
+            if has_rows(target) or vars(target).get("total"):
                 raise ConfigError(
                     f"the snapshot holds the object {name!r}, which this node was not given: see objects=. With "
                     "objects={}, it holds ready-made objects without using them"

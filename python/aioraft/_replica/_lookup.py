@@ -214,7 +214,7 @@ class Lookup:
         if held is not None and signature is not None:
             view = self._view(name, held, generation, held.usual.stamp)
             is_own = getattr(target.__class__, query) is not getattr(held.schema.cls, query, None)
-            signature = decoding(held, signature) if is_own else view and view.signature(query)
+            signature = decoding(held, signature) if is_own else None if view is None else view.signature(query)
             is_lasting = view is not None and len(view.lineage.links) == len(held.lineage.links)
         if signature is None:
             raise unknown_method_error(target, query)

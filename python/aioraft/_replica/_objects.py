@@ -33,13 +33,14 @@ from .._wire._outcomes import Encoded
 from .._wire._transactions import COMMIT, GUARDED, UNLIMITED, Commit, Guarded, Receipt, decoder_of
 from ..objects._methods import Method, Methods
 from ..objects._replicated import Replicated, check_objects, check_target
-from ._agreement import Agreement, KnownCommands
+from ._agreement import Agreement
 from ._answers import Answers
 from ._catalog import Catalog
 from ._client_waits import ClientWaits
 from ._comparison import Digests, StateComparison
 from ._digests import ObjectDigests
 from ._fields import InitialFields, read_fields, write_fields
+from ._known_commands import KnownCommands
 from ._ledger import Ledger, Step
 from ._logged_types import LoggedTypes
 from ._lookup import Lookup, ObjectGoneError, name_in

@@ -13,8 +13,8 @@ from .._runtime import runtime
 from .._wire._catalog import CATALOG_LEVEL, DECLARE, DROP, Registration
 from .._wire._entries import NOTE, OBJECT
 from .._wire._notes import Note
-from ._agreement import KnownCommands
 from ._fields import write_fields
+from ._known_commands import KnownCommands
 from ._site import CopySite
 
 __all__ = ["Orders"]
@@ -36,7 +36,7 @@ class Orders:
     async def _drop(self, name: str) -> list[str]:
         members = self._site.members()
         declaring = {node for node, knows in self._known.nodes.items() if name in knows and node in members}
-        if declaring := declaring | ({self._site.id} if name in self._catalog.declared else set()):
+        if declaring := declaring | ({self._site.id} if name in self._catalog.declared else set[int]()):
             raise ConfigError(
                 f"{name!r} was not dropped: {_names(declaring)} would add it again. First deploy a build without it, "
                 "and remove members that are gone for good"

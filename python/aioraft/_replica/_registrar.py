@@ -8,7 +8,7 @@ import asyncio
 import contextlib
 import logging
 from collections.abc import Callable
-from typing import TYPE_CHECKING, Any, Final, TypeAlias
+from typing import Any, Final, TypeAlias
 
 from .._codec._lineage import SHAPES_MAX, Lineage
 from .._codec._values import encoder
@@ -19,13 +19,11 @@ from ..objects._methods import Method
 from ..objects._replicated import Replicated
 from ._catalog import has_rows
 from ._held import Held
+from ._known_commands import KnownCommands
 from ._lookup import Lookup
 from ._own_classes import why_no_heir
 from ._site import CopySite
 from ._views import ViewSignature
-
-if TYPE_CHECKING:
-    from ._agreement import KnownCommands
 
 __all__ = ["Registrar"]
 

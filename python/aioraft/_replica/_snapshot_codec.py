@@ -16,8 +16,8 @@ from .._state_machine import (
 from ..objects._originals import Originals
 from ..objects._replicated import Replicated
 from ..objects._stored_types import types_of
-from ._agreement import KnownCommands
 from ._fields import Fields, check_fields, read_fields, write_fields
+from ._known_commands import KnownCommands
 from ._ledger import Ledger
 from ._snapshots import _CHUNK, OBJECTS_MAGIC, _as_bytes, _as_iterator, _is
 from ._staged_snapshot import StagedSnapshot

@@ -194,10 +194,10 @@ class _ObjectReader:
             return
         self._check_known(name, table, self._target._schema().tables)
         self._upgrade.check_whole(table, () if self.may_drop else values)
-        staged, (keys, rows) = self._tables[table], self._upgrade.rows(table, keys, values)
+        staged, (keys, converted) = self._tables[table], self._upgrade.rows(table, keys, values)
         staged._restore(
             keys,
-            rows,
+            converted,
             has_new_type=not self._upgrade.keeps_rows(table),
             is_former=self._upgrade.is_of_former_release,
         )

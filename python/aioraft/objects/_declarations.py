@@ -6,6 +6,7 @@ import functools
 import hashlib
 import inspect
 import types
+from collections.abc import Callable
 from typing import Any, Final, Union, cast
 
 from .._codec._conversion import builtin
@@ -27,10 +28,12 @@ __all__ = ["builtin_hint", "declaration_of", "held_class", "is_plain", "key_hint
 _CLASSES: Final[dict[str, Any]] = {it.__name__: it for it in (Counter, Dict, List, Map, Queue, Set)}
 
 
-@functools.cache
-def ready_made_base(cls: Any) -> Any:
+def _base_of(cls: Any) -> Any:
     """Return the ready-made class that `cls` is, or extends; otherwise None."""
     return next((base for base in cls.__mro__ if base in _CLASSES.values()), None)
+
+
+ready_made_base: Callable[[Any], Any] = functools.cache(_base_of)
 
 
 def value_hint(schema: Schema) -> Any:
@@ -88,4 +91,4 @@ def builtin_hint(shape: Shape) -> Any:
 def held_class(kind: str, keys: bytes) -> Any:
     """Return the class that a replica sees in an object: with its keys, and with values that stay encoded."""
     base, key = _CLASSES[kind], builtin_hint(load(builtin(keys), []))
-    return base if base is Counter else base[key] if base is Set else base[key, raw()] if base is Map else base[raw()]
+    return base if kind == "Counter" else base[{"Set": key, "Map": (key, raw())}.get(kind, raw())]

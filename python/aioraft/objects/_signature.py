@@ -122,7 +122,9 @@ class Signature:
         """As `decode`, for arguments that are not in the log yet."""
         self._check_written: Callable[[bytes], object] = self.check
         self.write_arguments = writer(arguments, ARGUMENT_LEVELS_MAX, keeps_unset=True)
-        self._validate_and_write = argument_writer(arguments, [*map(roles_of(function).get, self._names)])
+        self._validate_and_write: Callable[[object], bytes] = argument_writer(
+            arguments, [*map(roles_of(function).get, self._names)]
+        )
         self.surplus = surplus_of(arguments)
         self.write = writer(self.hint)
         """Encodes a result."""
@@ -134,7 +136,9 @@ class Signature:
         self._needs_its_type = result.has_secrets or any(
             it.is_tagged or it.labels or it.has_hidden_fields for it in result.walk()
         )
-        self.reply = self._encode_result if self._needs_its_type or result.has_datetimes else self.copy
+        self.reply: Callable[[Any], Any] = (
+            self._encode_result if self._needs_its_type or result.has_datetimes else self.copy
+        )
         """As `copy`, for a result that a client may get. It may return an `Encoded`."""
 
     def encode(self, args: tuple[Any, ...], kwargs: dict[str, Any]) -> bytes:

@@ -18,7 +18,7 @@ from .._codec._lowering import as_key
 from .._codec._mirrors import mirrored_check
 from .._codec._shapes import shape_of
 from .._codec._translation import WHOLE, Misfit
-from .._codec._validation import roles_of
+from .._codec._validation import Role, roles_of
 from .._codec._values import PLAIN, argument_writer, decoder, raw
 from .._errors import Outcome, UnreadableValueError
 from .._wire._transactions import decoder_of
@@ -61,7 +61,7 @@ def each_value(found: Any, change: Callable[[Any, Any], Any], key: Any = None) -
     if not issubclass(kind, tuple):
         return found
     parts = [each_value(it, change, getattr(found, "lease", key)) for it in found]
-    return _LEFT_OUT if any(it is _LEFT_OUT for it in parts) else getattr(kind, "_make", tuple)(parts)
+    return _LEFT_OUT if any(it is _LEFT_OUT for it in parts) else getattr(found, "_make", tuple)(parts)
 
 
 def has_values(hint: Any) -> bool:
@@ -78,7 +78,8 @@ class ValueSignature(Signature):
         self.returns_values = has_values(hints["return"])
         self._encoded_hints = {name: _encoded(hint, known) for name, hint in hints.items()}
         self._is_command = is_command
-        shape, roles = shape_of(self.value), [*map(roles_of(function).get, self.hints)]
+        shape = shape_of(self.value)
+        roles: list[Role | None] = [roles_of(function).get(name) for name in self.hints]
         self.expected_at = next((at for at in self.takes_values if roles[at] is not None), None)
         if (choose := getattr(function, "_choose_steps", None)) is not None:
             self.steps = choose(shape)

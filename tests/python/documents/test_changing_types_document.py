@@ -4,7 +4,7 @@ from __future__ import annotations
 
 import pathlib
 import uuid
-from typing import Any
+from typing import Any, cast
 
 import pytest
 
@@ -16,7 +16,7 @@ from records import record
 
 pytestmark = pytest.mark.asyncio
 
-FIRST, ADDED, RENAMED, WITH_ID, CENTS, VISITS = blocks("docs/changing-types.md", "python")
+FIRST, ADDED, RENAMED, RETYPED, WITH_ID, CENTS, RETIRED, VISITS = blocks("docs/changing-types.md", "python")
 
 
 def declared(program: str, name: str) -> Any:
@@ -39,11 +39,12 @@ async def stored_as(data_dir: pathlib.Path, hint: Any, value: Any) -> Any:
 @pytest.mark.parametrize(
     ("program", "fields"),
     [
-        (ADDED, {"count": 7.0, "tags": []}),
+        (ADDED, {"count": 7, "tags": []}),
         (RENAMED, {"quantity": 7}),
+        (RETYPED, {"count": {"main": 7}}),
         (WITH_ID, {"count": 7, "id": uuid.uuid5(uuid.NAMESPACE_OID, "bolt")}),
     ],
-    ids=["added", "renamed", "with an id"],
+    ids=["added", "renamed", "retyped", "with an id"],
 )
 async def test_the_builds_of_an_item(program: str, fields: dict[str, Any], tmp_path: pathlib.Path) -> None:
     first, new = declared(FIRST, "Item"), declared(program, "Item")
@@ -51,6 +52,14 @@ async def test_the_builds_of_an_item(program: str, fields: dict[str, Any], tmp_p
     with pytest.raises(aioraft.FatalError, match=r"Item.count is gone"):
         await stored_as(tmp_path, record(name=str, n=int), None)
     assert await stored_as(tmp_path, new, None) == new("bolt", **fields)
+
+
+async def test_a_retired_migration(tmp_path: pathlib.Path) -> None:
+    first, second, last = (declared(it, "Item") for it in (FIRST, RETYPED, RETIRED))
+    await stored_as(tmp_path, first, first("bolt", 7))
+    async with node(tmp_path, items := cast(Any, Dict)[second]()):
+        await items.rewrite()
+    assert await stored_as(tmp_path, last, None) == last("bolt", {"main": 7})
 
 
 async def test_cents(tmp_path: pathlib.Path) -> None:

@@ -65,7 +65,7 @@ class Calls:
 
     async def state(self) -> Any:
         await self.node.read_barrier(timeout=None)
-        parts = self.shop.items.values(), self.shop.sold, self.last._items.values()
+        parts = self.shop.items.values(), self.shop.sold, (await self.last.items(timeout=None)).values()
         digests = self.shop.items._digest(), self.last._items._digest()
         return [[dataclasses.asdict(item) for item in part] for part in parts], digests
 

@@ -37,6 +37,11 @@ def migrated(kind: Any, *functions: Callable[[Any], Any]) -> Any:
     return kind
 
 
+def renamed(kind: Any, **fields: str) -> Any:
+    aioraft.rename(kind, **fields)
+    return kind
+
+
 def doubled(old: dict[str, Any]) -> dict[str, Any]:
     return {"name": old["name"], "amount": 2 * old["count"]}
 

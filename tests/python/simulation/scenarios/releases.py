@@ -1,5 +1,5 @@
 # mypy: ignore-errors
-"""A release that adds a field, and then one with a migration: no acknowledged field is lost, and the copies become
+"""Own classes get a new field, and then a migration: no acknowledged field is lost, and the copies become
 equal although the log is idle after the last restart.
 """
 
@@ -7,8 +7,8 @@ import dataclasses
 from unittest import mock
 
 import aioraft
-from aioraft.objects import Dict
 from aioraft.testing import World
+from records import OwnDict
 
 from . import Outcomes, config_of, despite_faults, node_or_client
 
@@ -51,7 +51,7 @@ def run(seed):
         user, till = RELEASES[release]
 
         async def main(process):
-            objects = {"users": Dict[user](), "till": till()}
+            objects = {"users": OwnDict[user](), "till": till()}
             async with node_or_client(process, config_of(seed), objects) as node:
                 if release == 3:
                     await node.wait_stopped()

@@ -1,0 +1,73 @@
+# mypy: ignore-errors
+"""Releases of an application whose orders are counters, and the account that shows whether one is lost.
+
+A counter is known by its first name. Orders gain fields and their customers lose some, so no two edits look like a
+rename that was not declared, even if the cluster misses the release between them.
+"""
+
+import collections
+import dataclasses
+import itertools
+from typing import Annotated
+
+import aioraft
+from aioraft.objects import Counter, Dict
+from records import migrated, record
+
+CENTS = migrated(Annotated[int, "cents of an order"], lambda euros: 100 * euros)
+KEYS = "abcd"
+EDITS = ("add", "remove", "rename", "object")
+
+
+class Release:
+    def __init__(self, edits=()):
+        self.edits = tuple(edits)
+        self.has_cents = "migrate" in edits
+        self.names = {it: it for it in ("price", "items", *(f"added_{n}" for n in range(edits.count("add"))))}
+        former = ["items", *(f"items_{n}" for n in range(edits.count("rename")))]
+        self.names["items"] = former[-1]
+        self.of_customer = [f"visits_{n}" for n in range(0 if "restore" in edits else edits.count("remove"), 6)]
+        customer = record("Customer", **dict.fromkeys(self.of_customer, (int, 0)))
+        fields = dict.fromkeys(self.names.values(), (int, 0)) | {"price": (CENTS if self.has_cents else int, 0)}
+        self.order = record("Order", **fields, customer=(customer, customer()))
+        aioraft.rename(self.order, **dict(itertools.pairwise(former)))
+
+    def objects(self):
+        return {"orders": Dict[self.order](), **({"likes": Counter()} if self.edits.count("object") % 2 else {})}
+
+    @property
+    def counters(self):
+        return [*self.names, *self.of_customer]
+
+    def counts(self, order):
+        found = {it: getattr(order, name) for it, name in self.names.items()} | dataclasses.asdict(order.customer)
+        return found | {"price": order.price / (100 if self.has_cents else 1)}
+
+    def counted(self, order, counter):
+        order = order or self.order()
+        if counter in self.of_customer:
+            customer = dataclasses.replace(order.customer, **{counter: getattr(order.customer, counter) + 1})
+            return dataclasses.replace(order, customer=customer)
+        name, step = self.names[counter], 100 if counter == "price" and self.has_cents else 1
+        return dataclasses.replace(order, **{name: getattr(order, name) + step})
+
+    async def count(self, node, key, counter, *, by_transaction):
+        orders = node.objects["orders"]
+
+        async def change(t):
+            await t.on(orders).put(key, self.counted(await t.on(orders).get(key), counter))
+
+        if by_transaction:
+            return await node.transact(change)
+        while not await orders.compare_and_set(key, order := await orders.get(key), self.counted(order, counter)):
+            pass
+
+
+class Account:
+    def __init__(self):
+        self.begun, self.acknowledged = collections.Counter(), collections.Counter()
+
+    def check(self, counts):
+        for key, counter in self.begun:
+            least, found = self.acknowledged[key, counter], counts.get(key, {}).get(counter, 0)
+            assert least <= found <= self.begun[key, counter], f"{counter} of {key} is {found}, after {least} calls"

@@ -1,0 +1,192 @@
+# mypy: ignore-errors
+"""Rules E6 and E7 for single values: what a reader gets, and what an overwrite keeps."""
+
+import datetime
+import decimal
+import enum
+from typing import Any, NamedTuple
+
+import msgspec
+import pydantic
+import pytest
+
+import aioraft
+from aioraft._codec._descent import describe
+from aioraft._codec._lineage import Lineage, Link, prefix_of, split
+from aioraft._codec._shapes import shape_of
+from aioraft._codec._translation import Misfit
+from aioraft._codec._values import argument_writer, decoder
+from records import BOLT, Item, doubled, migrated, record, renamed
+from test_objects_changed_types import COMPATIBLE, CONVERSIONS, INCOMPATIBLE, Start, Stop
+
+
+class Builds:
+    """Each type is the parent of the next."""
+
+    def __init__(self, *hints):
+        self.hints = hints
+        self.lineage = Lineage(tuple(Link(n, describe(shape_of(it)), 0, max(0, n - 1)) for n, it in enumerate(hints)))
+        self.stored = None
+
+    def encode(self, build, value):
+        return prefix_of((build,)) + argument_writer(self.hints[build], keeps_unset=False)(value)
+
+    def put(self, build, value):
+        written = self.encode(build, value)
+        self.stored = written if self.stored is None else self.lineage.over(self.stored, written)
+        return self
+
+    def get(self, build):
+        (tag, data), hint = split(self.stored), self.hints[build]
+        return decoder(hint)(self.lineage.migrating(tag, build, shape_of(hint)).of(data))
+
+
+Paid = record(name=str, count=int, paid=(bool, False))
+PAID, NUT = Paid("bolt", 7, True), Item("nut", 1)
+TRANSLATED = {"reordered": "box=2, shelf=1", "omitted default": "count=1"}
+
+
+@pytest.mark.parametrize("change", COMPATIBLE)
+def test_a_compatible_change_is_read(change):
+    old, value, new, shown = COMPATIBLE[change]
+    assert shown in repr(Builds(old, new).put(0, value).get(1))
+
+
+@pytest.mark.parametrize("change", INCOMPATIBLE)
+def test_no_other_change_is_misread(change):
+    old, value, new, _ = INCOMPATIBLE[change]
+    builds = Builds(old, new).put(0, value)
+    if change in TRANSLATED:
+        assert TRANSLATED[change] in repr(builds.get(1))
+    else:
+        assert builds.lineage.migrating((0,), 1, shape_of(new)).has_doubts
+        with pytest.raises(Misfit, match=r"migration|newer build|in the union"):
+            builds.get(1)
+
+
+@pytest.mark.parametrize("change", CONVERSIONS)
+def test_a_migration_reaches_its_type_wherever_that_is(change):
+    old, value, new, expected = CONVERSIONS[change]
+    assert Builds(old, new).put(0, value).get(1) == expected
+
+
+def test_a_migration_gets_the_fields_of_the_last_build_before_it():
+    def two(old):
+        return {"name": old["name"], "amount": old["count"] + old["spare"]}
+
+    spare, second = record(name=str, count=int, spare=(int, 2)), migrated(record(name=str, amount=int), two)
+    boxed = migrated(record(name=str, amount=int, boxes=(int, 3)), two)
+    third = migrated(record(total=int), two, lambda old: {"total": old["amount"] * old["boxes"]})
+    assert Builds(Item, spare, second, boxed, third).put(0, BOLT).get(4) == third(27)
+
+
+def test_a_missing_field_has_the_default_of_the_build_that_added_it():
+    later = record(name=str, count=int, paid=(bool, True), note=(str, ""))
+    assert Builds(Item, Paid, later).put(0, BOLT).get(2).paid is False
+
+
+def test_a_hook_derives_an_added_field():
+    class Total(record(name=str, count=int, twice=(int, 0))):
+        def __post_init__(self):
+            object.__setattr__(self, "twice", 2 * self.count)
+
+    assert Builds(Item, Total).put(0, BOLT).get(1).twice == 14
+
+
+def test_a_value_never_arrives_as_another_class():
+    for writer in (1, 2):
+        with pytest.raises(Misfit):
+            Builds(Start, Start | Stop, Stop).put(writer, Stop(1)).get(0)
+
+
+def test_a_rename_is_read_both_ways_also_when_its_declaration_is_gone():
+    second, third = renamed(record(name=str, n=int), count="n"), renamed(record(name=str, total=int), n="total")
+    reused = record(name=str, total=int, count=(str, "new"))
+    builds = Builds(Item, second, third, reused)
+    assert [builds.put(0, BOLT).get(it) for it in (1, 2, 3)] == [second("bolt", 7), third("bolt", 7), reused("bolt", 7)]
+    assert builds.put(3, reused("nut", 1, "other")).get(0) == NUT
+    with pytest.raises(Misfit, match="another field"):
+        builds.put(0, BOLT)
+
+
+@pytest.mark.parametrize("names", [{"n": "count"}, {"count": "m"}, {"a": "n", "b": "n"}])
+def test_a_wrong_rename_is_refused(names):
+    with pytest.raises(aioraft.ConfigError, match="field"):
+        renamed(record(n=int), **names)
+
+
+Row, LongerRow = NamedTuple("Row", [("n", int)]), msgspec.defstruct("Row", [("n", int), ("m", int, 0)], array_like=True)
+Open = pydantic.create_model("Item", __config__={"extra": "allow"}, name=(str, ...), count=(int, ...))
+Sparse = msgspec.defstruct("Item", [("name", str), ("count", int), ("paid", bool, False)], omit_defaults=True)
+KEPT = Paid("nut", 1, True)
+
+OVERWRITES = {
+    "a field": (Item, Paid, PAID, NUT, KEPT),
+    "in an optional record": (Item | None, Paid | None, PAID, NUT, KEPT),
+    "set to None": (Item | None, Paid | None, PAID, None, None),
+    "in a union": (Item | Stop, Paid | Stop, PAID, NUT, KEPT),
+    "in a new union": (Item, Paid | Stop, PAID, NUT, KEPT),
+    "another member": (Item | Stop, Paid | Stop, PAID, Stop(1), Stop(1)),
+    "by key": (dict[int, Item], dict[int, Paid], {1: PAID, 2: PAID}, {1: NUT, 3: NUT}, {1: KEPT, 3: Paid("nut", 1)}),
+    "by position": (tuple[int, Item], tuple[int, Paid], (1, PAID), (2, NUT), (2, KEPT)),
+    "a longer list": (list[Item], list[Paid], [PAID], [NUT, BOLT], [Paid("nut", 1), PAID]),
+    "a shorter list": (list[Item], list[Paid], [PAID, KEPT], [NUT], [KEPT]),
+    "a list with defaults": (list[Item], list[Paid], [Paid("bolt", 7)], [NUT], [Paid("nut", 1)]),
+    "a row": (Row, LongerRow, LongerRow(1, 2), Row(3), LongerRow(3, 2)),
+    "extra keys": (Item, Open, Open(name="a", count=1, more=2), NUT, Open(name="nut", count=1, more=2)),
+    "a default that is left out": (Sparse, Paid, PAID, Sparse("nut", 1), Paid("nut", 1)),
+    "without a type": (Any, Paid, PAID, {"name": "nut", "count": 1}, Paid("nut", 1)),
+}
+
+
+@pytest.mark.parametrize("case", OVERWRITES)
+def test_e7_an_overwrite_keeps_the_fields_that_its_writer_does_not_know(case):
+    old, new, stored, written, expected = OVERWRITES[case]
+    builds = Builds(old, new).put(1, stored).put(0, written).put(0, written)
+    assert (builds.get(0), builds.get(1)) == (written, expected)
+
+
+@pytest.mark.parametrize(
+    ("old", "new", "stored", "written"),
+    [
+        (list[Item], list[Paid], [PAID], [NUT]),
+        (list[Item], list[Paid], [PAID, Paid("bolt", 7)], [BOLT]),
+        (Item, migrated(record(name=str, amount=int), doubled), {"name": "a", "amount": 1}, NUT),
+    ],
+    ids=["an edited item", "one of two twins", "a later migration"],
+)
+def test_e7_an_ambiguous_overwrite_is_refused(old, new, stored, written):
+    builds = Builds(old, new).put(1, stored)
+    with pytest.raises(Misfit):
+        builds.put(0, written)
+
+
+def test_a_tag_does_not_grow_with_the_releases():
+    later = [record(name=str, count=int, **{f"f{n}": (int, 0) for n in range(count)}) for count in range(9)]
+    builds = Builds(Paid, *later).put(0, PAID)
+    for number, kind in enumerate(later, 1):
+        builds.put(number, kind("nut", 1))
+    assert (split(builds.stored)[0], builds.get(0)) == ((9, 0), KEPT)
+
+
+def test_a_former_build_reads_what_fits_of_a_wider_type():
+    small, large = enum.Enum("Size", "S"), enum.Enum("Size", "S L")
+    builds = Builds(tuple[int, small], tuple[float | None, large])
+    assert builds.put(1, (2.0, large.S)).get(0) == (2, small.S)
+    for value in (2.5, large.S), (None, large.S), (2.0, large.L):
+        with pytest.raises(Misfit):
+            builds.put(1, value).get(0)
+
+
+@pytest.mark.parametrize(
+    ("hint", "stored", "equal", "other"),
+    [
+        (float, 1, 1.0, 2),
+        (decimal.Decimal, decimal.Decimal("1.0"), decimal.Decimal("1.00"), decimal.Decimal(2)),
+        (dict[int, int], {1: 1, 2: 2}, {2: 2, 1: 1}, {1: 1}),
+        (datetime.datetime, *(datetime.datetime.fromisoformat(f"2027-01-01T{it}") for it in ("09+09", "00Z", "09Z"))),
+    ],
+)
+def test_equal_values_may_have_other_bytes(hint, stored, equal, other):
+    builds = Builds(hint).put(0, stored)
+    assert [builds.lineage.equals(builds.stored, builds.encode(0, it)) for it in (equal, other)] == [True, False]
