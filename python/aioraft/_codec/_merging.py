@@ -7,7 +7,7 @@ later releases must give the same results.
 from __future__ import annotations
 
 import dataclasses
-from collections import defaultdict, deque
+from collections import Counter, defaultdict
 from typing import Any
 
 from ._conversion import builtin
@@ -145,23 +145,25 @@ class Merging:
             seen = self._seen(item, shape, new)
             return seen if known is None else _only(known, seen)
 
-        alike = defaultdict[bytes, deque[tuple[Any, str]]](deque)
+        alike = defaultdict[bytes, list[Any]](list)
         for item in stored:
-            seen = as_read(item, old)
-            alike[encode(seen)].append((item, "" if self.merge(item, old, seen, new) is seen else self._last_kept))
-        unknown = {seen: field for seen, items in alike.items() for _, field in items if field}
-        merged, taken, has_new = list[Any](), set[bytes](), False
+            alike[encode(as_read(item, old))].append(item)
+        merged, taken, has_new = list[Any](), Counter[bytes](), False
         for item in written:
-            if candidates := alike.get(seen := encode(as_read(item, new))):
-                merged.append(self.merge(candidates.popleft()[0], old, item, new))
-                taken.add(seen)
+            if taken[seen := encode(as_read(item, new))] < len(alike[seen]):
+                merged.append(self.merge(alike[seen][taken[seen]], old, item, new))
+                taken[seen] += 1
             else:
                 merged.append(item)
                 has_new = True
         # An item that is left over was removed, unless a new one is its edit, or one of its twins was removed instead.
-        for seen, field in unknown.items():
-            if alike[seen] and (has_new or seen in taken):
-                raise Misfit(f"this build has no field {field}, and has changed an item of a list that has it", field)
+        for seen, twins in alike.items():
+            for item in twins if taken[seen] < len(twins) else ():
+                if self.merge(item, old, read := as_read(item, old), new) is not read and (has_new or taken[seen]):
+                    problem = (
+                        f"this build has no field {self._last_kept}, and has changed an item of a list that has it"
+                    )
+                    raise Misfit(problem, self._last_kept)
         return merged
 
 

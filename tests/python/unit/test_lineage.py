@@ -161,6 +161,23 @@ def test_e7_an_ambiguous_overwrite_is_refused(old, new, stored, written):
         builds.put(0, written)
 
 
+class Post(msgspec.Struct):
+    replies: list["Post"]
+
+
+class LikedPost(msgspec.Struct):
+    replies: list["LikedPost"]
+    likes: int = 0
+
+
+def test_e7_a_deep_tree_is_merged_in_one_pass():
+    thread = LikedPost([], 1)
+    for _ in range(45):
+        thread = LikedPost([thread], 1)
+    builds = Builds(Post, LikedPost).put(1, thread)
+    assert builds.put(0, builds.get(0)).get(1) == thread
+
+
 def test_a_tag_does_not_grow_with_the_releases():
     later = [record(name=str, count=int, **{f"f{n}": (int, 0) for n in range(count)}) for count in range(9)]
     builds = Builds(Paid, *later).put(0, PAID)
