@@ -70,6 +70,7 @@ def inherit(parent: Shape, child: Shape) -> None:
             continue
         former = _former_keys(old, new)
         taken = {old.origins[key].key for key in former.values()}
+        new.removed = old.removed | {it.key for it in old.origins.values() if it.key not in taken}
         for key, own in new.origins.items():
             if key in former:
                 origin = old.origins[former[key]]

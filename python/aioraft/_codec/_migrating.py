@@ -7,6 +7,7 @@ from collections.abc import Callable, Mapping
 from typing import Any
 
 from ._conversion import TypeChanged, builtin, migrate
+from ._descent import matching_keys
 from ._lowering import unchanged
 from ._migrations import retired
 from ._pairing import Place, Step, is_map, part_of
@@ -42,7 +43,7 @@ class Migrating(Translation):
         last = {new.version: new}
         while (earlier := last[min(last)].earlier) is not None and earlier.version < min(last):
             last[earlier.version] = earlier
-        given = last.get(old.version, old)
+        given = _with_stray_fields(last.get(old.version, old), old, new)
         prepare = self._plan(old, self._with_present_parts(given, new if new.kind == given.kind else None, {}), place)
 
         def step(value: Any) -> Any:
@@ -75,6 +76,28 @@ class Migrating(Translation):
                 is_named = beside is not None and beside.name and part.kind != "union"
                 made[old].parts[key] = beside if beside and is_named else self._with_present_parts(part, beside, made)
         return made[old]
+
+
+def _with_stray_fields(last: Shape, stored: Shape, new: Shape) -> Shape:
+    """Add the stored fields that the last build before a migration has never had: those of a client, or of a release
+    that was rolled back. Also those that the migration brings back.
+    """
+    if not last.kind == stored.kind == "record":
+        return last
+    known = {*matching_keys(stored, last), *last.parts}
+    stray = {
+        key: origin
+        for key, origin in stored.origins.items()
+        if key not in known and (origin.key not in last.removed or key in new.parts)
+    }
+    if not stray:
+        return last
+    return dataclasses.replace(
+        last,
+        parts=last.parts | {key: stored.parts[key] for key in stray},
+        origins=last.origins | stray,
+        traits={**last.traits, "defaults": last.traits.get("defaults", {}) | dict.fromkeys(stray)},
+    )
 
 
 def _completed(value: Any, record: Shape | None) -> Any:

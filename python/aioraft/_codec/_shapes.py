@@ -96,7 +96,9 @@ class Shape:
     traits: Traits = dataclasses.field(default_factory=Traits)
     """Only shapes that were loaded have them: see `_traits`."""
     origins: dict[str, Origin] = dataclasses.field(default_factory=dict[str, Origin])
-    """Those of a record's fields. Only the shapes of a `Lineage` have this, and the next."""
+    """Those of a record's fields. Only the shapes of a `Lineage` have this, and the next two."""
+    removed: frozenset[str] = frozenset()
+    """The first keys of the fields that a record has lost since its latest migration."""
     earlier: Shape | None = None
     """The last shape of this type before its latest migration."""
 

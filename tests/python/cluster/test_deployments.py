@@ -183,6 +183,15 @@ async def test_a_wrong_migration_loses_nothing_and_is_rolled_back(tmp_path):
         assert await (await cluster.deploy(1, it=Dict[Paid])).items() == {"a": Paid("bolt", 7)}
 
 
+async def test_a_migration_gets_the_fields_of_a_release_that_was_rolled_back(tmp_path):
+    new = migrated(record(state=str), lambda old: {"state": "paid" if old.get("paid") else "open"})
+    async with Deployment(tmp_path, it=Dict[Item]) as cluster:
+        await cluster[1].put("a", BOLT)
+        await (await cluster.deploy(it=Dict[Paid])).put("b", PAID)
+        await (await cluster.deploy(it=Dict[Item])).put("b", NUT)
+        assert await (await cluster.deploy(it=Dict[new])).items() == {"a": new("open"), "b": new("paid")}
+
+
 async def test_commands_compare_and_compute_with_migrated_values(tmp_path):
     cents = migrated(Annotated[int, "cents of a deployment"], lambda euros: round(100 * euros))
     async with Deployment(tmp_path, it=Dict[float], list=List[float]) as cluster, cluster.connect() as client:

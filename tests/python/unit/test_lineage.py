@@ -80,6 +80,13 @@ def test_a_migration_gets_the_fields_of_the_last_build_before_it():
     assert Builds(Item, spare, second, boxed, third).put(0, BOLT).get(4) == third(27)
 
 
+def test_a_migration_gets_a_removed_field_only_if_it_brings_that_back():
+    strict = migrated(record(name=str, count=int), lambda old: vars(Item(**old)))
+    again = migrated(record(name=str, count=int, paid=(bool, False)), dict)
+    assert Builds(Paid, Item, strict).put(0, PAID).get(2) == strict("bolt", 7)
+    assert Builds(Paid, Item, again).put(0, PAID).get(2).paid
+
+
 def test_a_missing_field_has_the_default_of_the_build_that_added_it():
     later = record(name=str, count=int, paid=(bool, True), note=(str, ""))
     assert Builds(Item, Paid, later).put(0, BOLT).get(2).paid is False
