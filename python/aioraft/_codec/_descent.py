@@ -121,7 +121,7 @@ def _former_keys(old: Shape, new: Shape) -> dict[str, str]:
     renames = new.traits.get("renames", {})
     found = {key: former for key in new.parts for former in [*renames.get(key, ()), key] if former in old.parts}
     # A build from before a rename may appear after it.
-    unpaired = [(former, key) for key, keys in old.traits.get("renames", {}).items() for former in keys]
+    unpaired = _renames(old)
     unpaired += zip(new.parts, old.parts, strict=False) if old.kind == new.kind == "row" else ()
     for key, former in unpaired:
         if key in new.parts and key not in found and former not in found.values():
@@ -134,7 +134,17 @@ def matching_keys(old: Shape, new: Shape) -> dict[str, str]:
     """Return the key in the record `new` of each field of `old` that it has too."""
     by_origin = {origin.key: key for key, origin in new.origins.items()}
     found = {key: by_origin[origin.key] for key, origin in old.origins.items() if origin.key in by_origin}
-    return {key: key for key in old.parts if key in new.parts and key not in found.values()} | found
+    found = {key: key for key in old.parts if key in new.parts and key not in found.values()} | found
+    # A rename may have been declared only after a build had run with the new name.
+    for stored, key in *_renames(new), *(pair[::-1] for pair in _renames(old)):
+        if stored in old.parts and key in new.parts and stored not in found and key not in found.values():
+            found[stored] = key
+    return found
+
+
+def _renames(record: Shape) -> list[tuple[str, str]]:
+    """Return each declared former key, with the present one."""
+    return [(former, key) for key, keys in record.traits.get("renames", {}).items() for former in keys]
 
 
 def fields_in(record: Shape, value: Any) -> dict[str, Any]:

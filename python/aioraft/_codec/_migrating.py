@@ -105,8 +105,9 @@ def _completed(value: Any, record: Shape | None) -> Any:
     if record is None or not is_map(value) or value.get(TAG, record.name) != record.name:
         return value
     for key, (first, default, _) in record.origins.items():
-        if key not in value and first in value and first not in record.parts:
-            value[key] = value.pop(first)
+        names = *record.traits.get("renames", {}).get(key, ()), first
+        if key not in value and (former := [it for it in names if it in value and it not in record.parts]):
+            value[key] = value.pop(former[0])
         elif key not in value and default is not None and not record.traits.get("derives"):
             value[key] = builtin(default)
     return value

@@ -116,6 +116,18 @@ def test_a_rename_is_read_both_ways_also_when_its_declaration_is_gone():
         builds.put(0, BOLT)
 
 
+def test_a_forgotten_rename_can_be_declared_later():
+    mended = renamed(record(name=str, n=int), count="n")
+    builds = Builds(Item, record(name=str, n=int), mended)
+    assert builds.put(0, BOLT).get(2) == mended("bolt", 7)
+    assert builds.put(2, mended("nut", 1)).get(0) == NUT
+
+
+def test_a_migration_may_return_any_former_name():
+    last = renamed(migrated(record(name=str, total=(int, 0)), doubled), n="amount", amount="total")
+    assert Builds(Item, last).put(0, BOLT).get(1).total == 14
+
+
 @pytest.mark.parametrize("names", [{"n": "count"}, {"count": "m"}, {"a": "n", "b": "n"}])
 def test_a_wrong_rename_is_refused(names):
     with pytest.raises(aioraft.ConfigError, match="field"):
