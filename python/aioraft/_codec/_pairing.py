@@ -49,8 +49,8 @@ _KINDS_OF_VALUES: Final[dict[type, tuple[str, ...]]] = {
     list: ("list", "tuple", "row"),
     tuple: ("list", "tuple", "row"),
     type(None): ("None",),
-    bool: ("bool",),
-    bytes: ("bytes",),
+    bool: ("bool", "literal"),
+    bytes: ("bytes", "literal"),
     int: ("int", "enum", "literal", "float"),
     float: ("float",),
 }

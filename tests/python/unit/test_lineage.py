@@ -4,7 +4,7 @@
 import datetime
 import decimal
 import enum
-from typing import Any, NamedTuple
+from typing import Any, Literal, NamedTuple
 
 import msgspec
 import pydantic
@@ -144,6 +144,7 @@ OVERWRITES = {
     "in an optional record": (Item | None, Paid | None, PAID, NUT, KEPT),
     "set to None": (Item | None, Paid | None, PAID, None, None),
     "in a union": (Item | Stop, Paid | Stop, PAID, NUT, KEPT),
+    "a literal": (Item | Literal[False], Paid | Literal[False], PAID, False, False),
     "in a new union": (Item, Paid | Stop, PAID, NUT, KEPT),
     "another member": (Item | Stop, Paid | Stop, PAID, Stop(1), Stop(1)),
     "by key": (dict[int, Item], dict[int, Paid], {1: PAID, 2: PAID}, {1: NUT, 3: NUT}, {1: KEPT, 3: Paid("nut", 1)}),
