@@ -63,7 +63,7 @@ def _needs_code_to_compare(root: Shape) -> bool:
     return (
         root.has_hooks
         or _has_migrations(root)
-        or any(it.style for it in keys)
+        or any(it.style or it.labels for it in keys)
         or any(it.is_set or it.kind == "text" or _has_own_equality(it) for it in root.walk())
     )
 

@@ -5,6 +5,7 @@ import asyncio
 import dataclasses
 import enum
 import functools
+import uuid
 from typing import Annotated, Any
 
 import pydantic
@@ -206,6 +207,12 @@ async def test_commands_compare_and_compute_with_migrated_values(tmp_path):
         assert await Dict[Any].on(client, "it").items() == {"a": 5, "c": 101, "d": 102, "e": 6, "f": 100}
         numbers = List[cents].on(client, "list")
         assert (await numbers.remove(200), await numbers.items()) == (True, [100])
+
+
+async def test_dicts_with_labelled_keys_are_equal_in_any_order():
+    async with Deployment(None, it=Dict[dict[uuid.UUID | str, int]]) as cluster:
+        await cluster[1].put("a", {uuid.NAMESPACE_OID: 1, "b": 2})
+        assert await cluster[1].compare_and_delete("a", {"b": 2, uuid.NAMESPACE_OID: 1})
 
 
 async def test_the_caller_compares_and_judges_by_its_own_class():
