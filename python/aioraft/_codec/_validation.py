@@ -22,18 +22,19 @@ __all__ = ["Role", "Validation", "looks_up", "roles_of"]
 
 F = TypeVar("F", bound=Callable[..., Any])
 
-Role: TypeAlias = Literal["expected", "key"]
+Role: TypeAlias = Literal["expected", "key", "stored"]
 """An argument that only names a stored value, which may not be valid any more. An expected value is taken as it is. A
-key is normalized by its validators, as when it was stored, unless they refuse it."""
+key is normalized by its validators, as when it was stored, unless they refuse it. "stored" marks values
+that were read, and are written back as they are."""
 
 _RESERVED_KEYS: Final = frozenset({TAG, UNSET_KEY})
 
 
-def looks_up(key: str = "", *, expected: str = "") -> Callable[[F], F]:
+def looks_up(key: str = "", *, expected: str = "", stored: str = "") -> Callable[[F], F]:
     """Name the arguments of a method that have a `Role`, below its `@command` or `@query`."""
 
     def mark(function: F) -> F:
-        function.__dict__["_roles"] = {key: "key", expected: "expected"}
+        function.__dict__["_roles"] = {key: "key", expected: "expected", stored: "stored"}
         return function
 
     return mark
@@ -77,7 +78,8 @@ class Validation(Lowering):
         return validate_and_lower
 
     def _has_validator(self, shape: Shape) -> bool:
-        is_as_read = self._roles.get(shape) == "expected" and shape.scalar is None  # text for a URL was not read
+        # Text for a URL was not read.
+        is_as_read = self._roles.get(shape) in ("expected", "stored") and shape.scalar is None
         return shape.validated_as is not None and shape not in self._covered and not is_as_read
 
     def _has_work(self, shape: Shape) -> bool:

@@ -6,6 +6,7 @@ import contextlib
 from collections.abc import Callable, Iterable, Mapping
 from typing import Any, ClassVar, Final, Generic
 
+from .._codec._validation import looks_up
 from .._errors import AppliedWithoutResultError, ConfigError, NotCommittedError, OutcomeUnknownError
 from .._wire._catalog import STAMP_MIN, UNCHECKED
 from ._growth import grows
@@ -105,6 +106,7 @@ class Collection(Replicated, Generic[V]):
 
     @command
     @grows(is_bulk=True, unless=lambda *_: True)
+    @looks_up(stored="values")
     def _rewrite(self, values: dict[str | int, tuple[bytes, V]], table: str) -> None:
         rows = self._value_table(table)
         for key, (token, value) in values.items():

@@ -80,7 +80,7 @@ class ValueSignature(Signature):
         self._is_command = is_command
         shape = shape_of(self.value)
         roles: list[Role | None] = [roles_of(function).get(name) for name in self.hints]
-        self.expected_at = next((at for at in self.takes_values if roles[at] is not None), None)
+        self.expected_at = next((at for at in self.takes_values if roles[at] in ("expected", "key")), None)
         if (choose := getattr(function, "_choose_steps", None)) is not None:
             self.steps = choose(shape)
         if self.returns_values:

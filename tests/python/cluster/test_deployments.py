@@ -296,6 +296,14 @@ async def test_a_rewrite_erases_a_field_and_loses_no_concurrent_write(tmp_path):
         assert await cluster[1].keys() == ["250"]
 
 
+async def test_a_rewrite_runs_no_validator_again(tmp_path):
+    salted = Annotated[str, pydantic.AfterValidator(lambda it: f"{it}!")]
+    async with Deployment(tmp_path, it=Dict[salted]) as cluster:
+        await cluster[1].put("a", "x")
+        new = await cluster.deploy(it=Dict[salted | None])
+        assert (await new.rewrite(), await new.get("a")) == (1, "x!")
+
+
 async def test_a_rewrite_retires_a_migration_and_keeps_leases_and_order(tmp_path):
     retired = record(name=str, amount=int, note=(str, ""))
     aioraft.retire_migrations(retired, version=2)
