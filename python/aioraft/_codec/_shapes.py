@@ -60,6 +60,8 @@ class Traits(typing.TypedDict, total=False):
     is_flag: bool
     limits: dict[str, Any]
     """The arguments of a `msgspec.Meta`."""
+    parsed_as: str
+    """The name of a class that is stored as text, such as `HttpUrl`."""
     renames: dict[str, list[str]]
     """The former keys of a record's fields, newest first."""
     derives: bool

@@ -39,6 +39,8 @@ def _traits_of(shape: Shape) -> Traits:
         traits["unknown"] = "refused"
     if shape.kind == "enum" and issubclass(shape.cls, enum.Flag):
         traits["is_flag"] = True
+    if shape.kind == "text":
+        traits["parsed_as"] = shape.cls.__name__
     metas = [it for it in getattr(shape.hint, "__metadata__", ()) if isinstance(it, msgspec().Meta)]
     if limits := {name: getattr(it, name) for it in metas for name in _LIMITS if getattr(it, name) is not None}:
         traits["limits"] = limits

@@ -170,8 +170,8 @@ class Translation:
 
     def _plan_scalar(self, old: Shape, new: Shape, place: Place) -> Step:
         step = _canonical(new.kind) if Manner.CANONICAL in self._manner else unchanged
-        if new.kind == "text" != old.kind:
-            return self._leave_to_reader(f"{place[0]} is no plain string any more", place)
+        if new.traits.get("parsed_as") not in (None, old.traits.get("parsed_as")):
+            return self._leave_to_reader(f"{place[0]} is parsed by another class now", place)
         if old.kind == new.kind == "enum" and (moved := moved_members(old, new)) is not None:
             step = self._refuse(moved[0], place, moved[1])
         is_wider = old.kind == new.kind or (old.kind, new.kind) == ("int", "float")

@@ -40,7 +40,7 @@ def removes(query: str) -> Callable[[F], F]:
 
     def mark(function: F) -> F:
         function.__dict__["_removes"] = query
-        return _mark(function, read_first, _has_migrations)
+        return _mark(function, read_first, _needs_code_to_read)
 
     return mark
 
@@ -55,6 +55,10 @@ def _mark(function: F, steps: Steps, is_needed: Callable[[Shape], bool]) -> F:
 
 def _has_migrations(shape: Shape) -> bool:
     return any(it.version > 1 for it in shape.walk())
+
+
+def _needs_code_to_read(root: Shape) -> bool:
+    return _has_migrations(root) or any(it.kind == "text" for it in root.walk())
 
 
 def _needs_code_to_compare(root: Shape) -> bool:

@@ -160,6 +160,15 @@ async def test_an_unreadable_value_fails_only_its_call(reader):
         assert await anext(results) == Shirt(Few.S)
 
 
+async def test_a_text_that_only_a_wider_class_parses_is_not_lost():
+    async with side_by_side(*(Dict[record(url=it)] for it in (pydantic.HttpUrl, pydantic.AnyUrl))) as (old, new):
+        await new.update({"a": {"url": "http://a/"}, "b": {"url": "ftp://b/"}})
+        assert (await old.pop("a")).url.host == "a"
+        with pytest.raises(UnreadableValueError) as unread:
+            await old.pop("b")
+        assert (unread.value.key, unread.value.field, await new.keys()) == ("b", "url", ["b"])
+
+
 async def test_a_consumer_leaves_unreadable_items_to_another_build():
     async with side_by_side(functools.partial(Queue[Shirt], attempts=1), Queue[NewShirt]) as (old, new):
         for item in LARGE, LARGE, SMALL:
