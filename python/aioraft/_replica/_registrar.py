@@ -156,6 +156,9 @@ class Registrar:
         lineage = held.with_shapes(self._lookup.path(held, held.own))
         if held.own.stamp not in lineage.numbers:
             return f"the type of {name!r} has had {SHAPES_MAX} shapes, which is the limit: copy it to another name"
+        own, current = held.own.stamp, held.lineage.links[held.current].stamp
+        if any(it.numbers.get(own, SHAPES_MAX) < it.numbers.get(current, 0) for it in self._lookup.relatives):
+            return None  # a rollback, to a build that is older than this group
         if name not in self._verdicts or self._verdicts[name][0].links != lineage.links:
             problem = held.why_misread(lineage)
             self._verdicts[name] = lineage, problem and f"a stored value of {name!r} cannot be read: {problem}"

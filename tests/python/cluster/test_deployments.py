@@ -252,6 +252,15 @@ async def test_e8_only_a_new_shape_is_refused(tmp_path, snapshot):
             assert await (await cluster.deploy(it=Dict[hint], snapshot=False)).pop("a") in (Shirt(Few.S), None)
 
 
+async def test_e8_a_rollback_serves_the_groups_that_the_later_build_has_created(tmp_path):
+    async with Deployment(tmp_path) as cluster:
+        for hint, value, names in (Shirt, Shirt(Few.S), "a"), (NewShirt, LARGE, "ab"), (Shirt, Shirt(Few.S), "ab"):
+            await cluster.deploy()
+            shops = cluster.nodes[0].groups("shops", List[hint])
+            sizes = [await (await shops.open(name)).state.append(value) for name in names]
+        assert sizes == [3, 2]
+
+
 async def test_e8_a_new_member_with_a_wrong_type_stops_alone():
     async with Deployment(None, it=Dict[Item]) as cluster:
         await cluster[1].put("a", BOLT)
