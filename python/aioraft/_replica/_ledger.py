@@ -202,13 +202,13 @@ class Ledger:
         if key is not None:
             mark = mark_of_command(method, lambda: guarded.step[len(method.head) :], guarded.fingerprint)
             if (receipt := self.receipts.find(key.digest, entry.timestamp, mark)) is not None:
-                return receipt
+                return receipt._replace(result=receipt.result and method.signature.from_receipt(receipt.result))
             try:
                 self.receipts.make_room(entry.timestamp)
             except NotCommittedError as error:
                 return str(error)
         try:
-            result = method.signature.write(self._run(step, entry))
+            result = method.signature.write(returned := self._run(step, entry))
         except Exception as error:
             # A ready-made command that raises has changed nothing, so its key stays unused. Others may have.
             if key is not None and method.command not in ready_made_methods(method.target.__class__):
@@ -216,7 +216,7 @@ class Ledger:
                 self._remember(key, mark, Receipt(entry.index, None, kept))
             raise
         if key is not None:
-            self._remember(key, mark, Receipt(entry.index, _if_small(result)))
+            self._remember(key, mark, Receipt(entry.index, _if_small(method.signature.for_receipt(returned, result))))
         return Receipt(entry.index, result)
 
     def lift_limit(self) -> None:

@@ -124,10 +124,12 @@ class ViewSignature(Signature):
             self._split = held.decode_for_replica
             self.decode = self._split if view.stores_as_sent else self._decode
             self.check = self.decode if view.is_typed else self._check
-        if self._returns_values:
-            self._encode_shown = trusting_writer(held.hint)
+        if isinstance(held, ValueSignature) and self._returns_values:
+            self._encode_shown, self._held = trusting_writer(held.hint), held
             self.function, self.write, self.reply = self._showing(held), self._write, unchanged
             self.plain = frozenset({type(None)})
+        elif method == "_recall":
+            self.function = self._recall
         elif method == "increment":
             numbers = _StoredNumbers(view)
 
@@ -173,7 +175,7 @@ class ViewSignature(Signature):
             if peek is not None:
                 each_value(peek(target, *args), self._check_readable, key)
             result = function(target, *args)
-            return None if result is None else Encoded(None, show(result, key), read)
+            return None if result is None else Encoded(result, show(result, key), read)
 
         return run
 
@@ -215,6 +217,21 @@ class ViewSignature(Signature):
 
     def copy(self, result: Any) -> Any:
         return self.read_answer(self._write(result)) if self._returns_values else super().copy(result)
+
+    def for_receipt(self, result: Any, written: bytes) -> bytes:
+        return self._encode_shown(result.returned) if type(result) is Encoded else written
+
+    def from_receipt(self, kept: bytes) -> bytes | None:
+        if not self._returns_values or kept == NIL:
+            return kept
+        try:
+            return self._show(self._held.split_result(kept), None)
+        except (IndexError, ValueError):  # it is from a dropped object of this name
+            return None
+
+    def _recall(self, target: object, command: str, kept: bytes) -> bytes | None:
+        signature = self.view.signature(command, max(self.view.held.commands[command]))
+        return kept if signature is None else signature.from_receipt(kept)
 
     def is_true(self, result: Any) -> bool:
         return result is not None if self._returns_values else super().is_true(result)

@@ -69,15 +69,15 @@ def declare_error(kind: type, describe: Callable[[BaseException], object]) -> No
 class Encoded:
     """A result that cannot be encoded without its declared type. A client gets `data`, a caller on the node `value`."""
 
-    __slots__ = ("_read", "_value", "data")
+    __slots__ = ("_read", "data", "returned")
 
     def __init__(self, value: object, data: bytes, read: Callable[[bytes], object] | None = None) -> None:
-        """With `read`, only the node that was called makes the value."""
-        self._value, self.data, self._read = value, data, read
+        """With `read`, only the node that was called makes the value, from `data`."""
+        self.returned, self.data, self._read = value, data, read
 
     @property
     def value(self) -> object:
-        return self._value if self._read is None else self._read(self.data)
+        return self.returned if self._read is None else self._read(self.data)
 
     def __repr__(self) -> str:
         return repr(self.value)

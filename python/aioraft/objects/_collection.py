@@ -113,6 +113,11 @@ class Collection(Replicated, Generic[V]):
             if rows._kept is not None and (row := rows.get(key)) is not None:
                 rows[key] = with_value(row, rows._kept.rewritten(value_in(row), token, value))
 
+    @query
+    def _recall(self, command: str, kept: bytes) -> bytes | None:
+        """Return the result in a receipt for this caller. In the catalog, the caller's view answers instead."""
+        return kept
+
     def _value_table(self, name: str) -> Table[Any, Any]:
         if name not in self._value_tables:
             raise KeyError(name)

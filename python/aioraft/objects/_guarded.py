@@ -10,6 +10,7 @@ from .._config import Timeout, resolve_timeout
 from .._errors import (
     AppliedWithoutResultError,
     ApplyError,
+    ConfigError,
     KeyReusedError,
     LockLostError,
     NotCommittedError,
@@ -22,9 +23,11 @@ from .._log._route import Call, Compound, not_sent_error
 from .._runtime._pacing import Deadline, paced_call, pause_after_failures
 from .._wire._catalog import STAMP_MIN
 from .._wire._outcomes import error_of
+from .._wire._questions import OTHER_GENERATION
 from .._wire._transactions import RESULT_BYTES_MAX, Guarded, Receipt, RequestKey, digest_key
 from ._raised import revive
 from ._signature import Signature
+from ._value_signature import ValueSignature
 
 __all__ = ["Guards", "call_guarded", "call_in_steps", "result_of"]
 
@@ -141,6 +144,8 @@ class _GuardedCall:
         mark = b"" if self.guards.mark is None else self.guards.mark(self.call, self.guards.fingerprint)
         try:
             receipt = await log.on_route(lambda route: route.find_receipt(key.digest, mark, self.deadline))
+            if receipt and receipt.result and isinstance(signature, ValueSignature) and signature.returns_values:
+                receipt = receipt._replace(result=await self._recall(receipt.result))
         except RaftError as failure:
             if error is not None:
                 raise error from failure
@@ -148,6 +153,17 @@ class _GuardedCall:
                 raise not_sent_error(signature.what, str(failure)) from failure
             return None  # sending fails too, with an outcome
         return None if receipt is None else (None, receipt)
+
+    async def _recall(self, kept: bytes) -> bytes | None:
+        """Another build may have made the first call."""
+        target, command, _, _ = self.call
+        try:
+            shown: bytes | None = await self.log.query(
+                (target, "_recall", (command, kept), {}), self.deadline.seconds(), False
+            )
+        except ConfigError as error:  # the host runs a former release, or has other migrations
+            return None if OTHER_GENERATION in error.args else kept
+        return shown
 
 
 def result_of(receipt: Receipt, what: str, read: Callable[[bytes], Any]) -> Any:

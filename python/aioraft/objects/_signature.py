@@ -187,6 +187,14 @@ class Signature:
                 f"{self.what} returned {describe_type(result)}, where {self.hint} is declared: {error}"
             ) from None
 
+    def for_receipt(self, result: Any, written: bytes) -> bytes:
+        """Return what an idempotency key keeps of a result, for callers of any build. `written` is from `write`."""
+        return written
+
+    def from_receipt(self, kept: bytes) -> bytes | None:
+        """Return such a result as `write` would; None if its type is not known any more."""
+        return kept
+
     def is_true(self, result: Any) -> bool:
         """Whether `wait_until` may end with this result."""
         return bool(self.copy(result))

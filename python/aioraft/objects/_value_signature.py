@@ -98,6 +98,11 @@ class ValueSignature(Signature):
         """As `decode`, and leaves the values encoded."""
         return decoder(types.GenericAlias(tuple, tuple(self._encoded_hints[name] for name in self.hints)))
 
+    @functools.cached_property
+    def split_result(self) -> Callable[[bytes], Any]:
+        """As `read`, and leaves the values encoded."""
+        return decoder(self._encoded_hints["return"])
+
     def _written_again(self, data: bytes) -> bytes:
         check_decodable(data, self.what)
         return self.write_arguments(self.decode(data))
@@ -126,7 +131,7 @@ class ValueSignature(Signature):
                     errors[0].args, errors[0].__cause__ = (str(errors[0]), key, errors[0].field), problem.__cause__
                 return _LEFT_OUT
 
-        result = each_value(decoder(self._encoded_hints["return"])(envelope.result), convert, as_key(envelope.key))
+        result = each_value(self.split_result(envelope.result), convert, as_key(envelope.key))
         for error in errors:
             error.values, error.rest = unread, None if result is _LEFT_OUT else result
             error.outcome = Outcome.APPLIED if self._is_command else None

@@ -218,6 +218,20 @@ async def test_commands_compare_and_compute_with_migrated_values(tmp_path):
         assert (await numbers.remove(200), await numbers.items()) == (True, [100])
 
 
+@pytest.mark.parametrize(("new", "amount"), [(renamed(record(name=str, n=(int, 0)), count="n"), 7), (Migrated, 14)])
+async def test_a_repeat_by_another_build_gets_the_first_result_in_its_own_type(tmp_path, new, amount):
+    async with Deployment(tmp_path, it=Queue[Item]) as cluster:
+        await cluster[1].put(BOLT)
+        first = await aioraft.using(cluster[1], key="k").take(1000)
+        await cluster.deploy(it=Queue[new])
+        async with cluster.connect() as client:
+            for jobs in [cluster[1], Queue[new].on(client, "it")] * 2:  # looked up at first, and then sent
+                assert await aioraft.using(jobs, key="k").take(1000) == (new("bolt", amount), first.lease)
+                assert await jobs.take() is None
+            await jobs.put(new("nut", 1))
+            assert [(await aioraft.using(jobs, key="l").take()).item for _ in range(2)] == [new("nut", 1)] * 2
+
+
 async def test_dicts_with_labelled_keys_are_equal_in_any_order():
     async with Deployment(None, it=Dict[dict[uuid.UUID | str, int]]) as cluster:
         await cluster[1].put("a", {uuid.NAMESPACE_OID: 1, "b": 2})
