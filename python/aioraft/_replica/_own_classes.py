@@ -22,7 +22,7 @@ from ..objects._stored_types import types_of
 from ..objects._table import Table
 from ._held import Held
 
-__all__ = ["decoding", "hand_over", "why_no_heir"]
+__all__ = ["decoding", "hand_over", "why_no_heir", "why_unreadable"]
 
 
 def why_no_heir(name: str, held: Held, heir: Replicated | None) -> str | None:
@@ -34,6 +34,17 @@ def why_no_heir(name: str, held: Held, heir: Replicated | None) -> str | None:
             f"{name!r} is a {held.kind}, and this build {found}: use another name, or drop it first with `aioraft drop`"
         )
     return next(iter(_key_conversion(name, held, heir).refusals), None)
+
+
+def why_unreadable(name: str, held: Held, heir: Replicated) -> str | None:
+    """Return why `hand_over` would fail at a stored value, and so stop every node."""
+    read_value = _reader(held, heir)
+    try:
+        for value in held.values():
+            read_value(value)
+    except ValueError as problem:
+        return f"a stored value of {name!r} cannot be read: {problem}"
+    return None
 
 
 def hand_over(name: str, held: Held, heir: Replicated | None) -> None:

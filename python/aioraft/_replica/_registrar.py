@@ -13,6 +13,7 @@ from typing import Any, Final, TypeAlias
 from .._codec._lineage import SHAPES_MAX, Lineage
 from .._codec._values import encoder
 from .._errors import FatalError, NodeClosedError, ProposalTooLargeError
+from .._runtime import runtime
 from .._wire._catalog import CATALOG_LEVEL, DECLARE, RELEASE, STAMP_MIN, UNCHECKED, Registration
 from .._wire._entries import OBJECT
 from ..objects._methods import Method
@@ -21,13 +22,16 @@ from ._catalog import has_rows
 from ._held import Held
 from ._known_commands import KnownCommands
 from ._lookup import Lookup
-from ._own_classes import why_no_heir
+from ._own_classes import why_no_heir, why_unreadable
 from ._site import CopySite
 from ._views import ViewSignature
 
 __all__ = ["Registrar"]
 
 _log: Final = logging.getLogger("aioraft.objects")
+
+_RECHECK_S: Final = 10.0
+"""How long an unreadable value keeps an object from its own class, before all values are read again."""
 
 Serving: TypeAlias = Callable[[], list[int]]
 
@@ -43,6 +47,7 @@ class Registrar:
         )
         self._proposed: dict[bytes, asyncio.Future[Any]] = {}
         self._verdicts: dict[str, tuple[Lineage, str | None]] = {}
+        self._obstacles: dict[str, tuple[float, str]] = {}
         self._too_large: ProposalTooLargeError | None = None
         self.has_caught_up = False
         """Whether this run's note is applied. Before that, the catalog may be outdated."""
@@ -113,7 +118,7 @@ class Registrar:
         name, catalog = target._name, self._catalog
         if not (name in catalog.held or name in catalog.dropped or self.is_awaited(name) or catalog.is_cut_off(target)):
             return None
-        if self.has_caught_up and (refusal := self.refusal(name)) is not None:
+        if self.has_caught_up and (refusal := self.refusal(name) or self._obstacle(name)) is not None:
             raise FatalError(refusal, False)
         asyncio.get_running_loop().call_soon(self.review)
         return (self._still_plain(name) if name in catalog.held else self._silent()) or [self._site.id]
@@ -190,8 +195,20 @@ class Registrar:
                 if held.own is not None and held.own.stamp not in held.lineage.numbers:
                     registrations.append(Registration(name, self._lookup.path(held, held.own), fields))
                 if (held.own is None or name not in catalog.plain) and not self._still_plain(name):
-                    self._propose(RELEASE, name)
+                    self._release(name, held)
         return self._propose(DECLARE, registrations) if registrations else None
+
+    def _release(self, name: str, held: Held) -> None:
+        if self._obstacle(name) is not None or RELEASE + encoder()((name,)) in self._proposed:
+            return
+        if (problem := why_unreadable(name, held, self._catalog.declared[name])) is None:
+            self._propose(RELEASE, name)
+        else:
+            self._obstacles[name] = runtime.monotonic() + _RECHECK_S, problem
+
+    def _obstacle(self, name: str) -> str | None:
+        until, problem = self._obstacles.get(name, (0.0, None))
+        return problem if runtime.monotonic() < until else None
 
     def _propose(self, head: bytes, content: Any) -> asyncio.Future[Any] | None:
         """Not without a leader: the entry would delay the closing of the node. A call that waits asks again."""

@@ -379,6 +379,18 @@ async def test_an_object_can_get_commands_of_its_own(tmp_path, snapshot):
         assert await (await cluster.deploy(2, it=Stock, snapshot=snapshot)).items() == {"b": PAID}
 
 
+async def test_an_unreadable_value_keeps_an_object_from_its_own_class_and_stops_no_node(tmp_path):
+    async with Deployment(tmp_path, it=Dict[Shirt]) as cluster:
+        await cluster[1].put("a", Shirt(Few.S))
+        await (await cluster.deploy(it=Dict[NewShirt])).put("b", LARGE)
+        own = await cluster.deploy(it=OwnDict[Shirt])
+        with pytest.raises(aioraft.FatalError, match=r"Size\.L"):
+            await own.touch("a")
+        assert await own.delete("b")
+        await asyncio.sleep(10)
+        await own.touch("a")
+
+
 async def test_keys_can_get_another_type(tmp_path):
     seat = migrated(record("Seat", row=int), lambda old: {"row": old})
     async with Deployment(tmp_path, it=Map[int, Item], set=Set[int]) as cluster:
