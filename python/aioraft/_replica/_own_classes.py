@@ -7,13 +7,15 @@ from __future__ import annotations
 import contextlib
 import copy
 import functools
+import types
 from collections.abc import Callable
 from typing import Any
 
 from .._codec._conversion import Conversion, TypeChanged, builtin
-from .._codec._lineage import split
-from .._codec._shapes import load, shape_of
-from .._codec._values import decoder, encoder
+from .._codec._lineage import Lineage, Tag, prefix_of, split
+from .._codec._shapes import Shape, load, shape_of
+from .._codec._translation import Misfit
+from .._codec._values import decoder, encoder, raw
 from ..objects._declarations import declaration_of, key_hint, value_hint
 from ..objects._kept import value_in, with_value
 from ..objects._replicated import Replicated
@@ -65,6 +67,8 @@ def hand_over(name: str, held: Held, heir: Replicated | None) -> None:
                     staged[key] = with_value(row, read_value(value_in(row))) if table in held.tables else row
             except ValueError as problem:
                 raise TypeChanged(f"a stored value of {name!r} cannot be read: {problem}") from None
+    for table in held.tables:
+        _keep_unknown_fields(held, heir, table, tables[table])
     for _ in heir._prepare_load({it: getattr(heir, it) for it in heir._schema().tables} | tables, has_new_types=True):
         pass
     for table in tables:
@@ -101,10 +105,35 @@ def _key_conversion(name: str, held: Held, heir: Replicated) -> Conversion:
     )
 
 
+def _keep_unknown_fields(held: Held, heir: Replicated, table: str, staged: Table[Any, Any]) -> None:
+    """Give the converted rows their `Originals`."""
+    (lineage, number), own = _shape_of_heir(held, heir), shape_of(heir._schema().tables[table])
+    read_pair = decoder(types.GenericAlias(tuple, (raw(), raw())))
+
+    @functools.cache
+    def prefix(tag: Tag, is_pair: bool) -> bytes:
+        shape = Shape("tuple", parts=own.parts | {"1": lineage.shape(tag)}) if is_pair else lineage.shape(tag)
+        return prefix_of((staged._with_originals().number_of(shape),))
+
+    for key, row in getattr(held.target, table)._under(""):
+        if lineage.translation(split(stored := bytes(value_in(row)))[0], number).drops_fields:
+            is_pair = row.__class__ is tuple
+            converted = (read_pair if is_pair else raw())(staged._find(key) or b"")
+            with contextlib.suppress(Misfit):  # it is not clear where those fields belong
+                tag, whole = split(lineage.over(stored, prefix_of((number,)) + bytes(value_in(converted))))
+                original = prefix(tag, is_pair) + encoder()(with_value(converted, raw()(whole)))
+                staged._restore_originals([key], [original], renews_rows=False)
+
+
+def _shape_of_heir(held: Held, heir: Replicated) -> tuple[Lineage, int]:
+    declarations = [*filter(None, [declaration_of(heir._schema())])]
+    lineage = held.with_shapes(declarations)
+    return lineage, lineage.numbers[declarations[0].stamp]
+
+
 def _reader(held: Held, heir: Replicated) -> Callable[[Any], Any]:
-    declarations, hint = [*filter(None, [declaration_of(heir._schema())])], value_hint(heir._schema())
-    lineage, own, read = held.with_shapes(declarations), shape_of(hint), decoder(hint)
-    number = lineage.numbers[declarations[0].stamp]
+    (lineage, number), hint = _shape_of_heir(held, heir), value_hint(heir._schema())
+    own, read = shape_of(hint), decoder(hint)
 
     def read_value(stored: Any) -> Any:
         tag, data = split(bytes(stored))

@@ -431,6 +431,22 @@ async def test_e9_a_rollback_erases_no_field_in_the_table_of_an_own_class(tmp_pa
         assert [*new.items.values()] == [PAID, Paid("bolt", 0, True), Paid("nut", 1)]
 
 
+@pytest.mark.parametrize("kind", [lambda it: Dict[it], lambda it: Map[str, it]], ids=["Dict", "Map"])
+async def test_e9_an_object_takes_unknown_fields_along_to_its_own_class(tmp_path, kind):
+    def own(item):
+        class Own(kind(item)):
+            @aioraft.command
+            def nothing(self) -> None:
+                pass
+
+        return Own
+
+    async with Deployment(tmp_path, it=kind(Paid)) as cluster:
+        await cluster[1].put("a", PAID)
+        await (await cluster.deploy(it=own(Item))).nothing()
+        assert await (await cluster.deploy(it=own(Paid))).get("a") == PAID
+
+
 async def test_e9_fields_move_with_the_items_of_a_list(tmp_path):
     def own(item):
         class Own(List[item]):
