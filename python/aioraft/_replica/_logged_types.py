@@ -156,7 +156,7 @@ class LoggedTypes:
                         return nodes, describe_loss(nodes, loss)
         return None
 
-    def decoder(self, method: Method, node: int) -> Callable[[bytes], Sequence[Any]]:
+    def decoder(self, method: Method, node: int, *, has_catalog: bool) -> Callable[[bytes], Sequence[Any]]:
         """Return the decoder for the arguments in the next entries of `method`. It may raise `TypeChanged`."""
         schema, decode = method.target._schema(), method.signature.decode
         builds = self._candidates(method)
@@ -173,7 +173,7 @@ class LoggedTypes:
         own = self.own[method.target._name]
         later = later_builds(self._builds.get(method.target._name, {}), node, own)
         later = [it for it in later if upgrade_of(it, schema).takes_other_values(method.key)]
-        tables = () if is_plain(schema) else schema.tables
+        tables = schema.tables if has_catalog or not is_plain(schema) else ()
         richer = {table: shape for it in reversed(upgrades) for table in tables if (shape := it.richer_rows(table))}
         if refusal is None and not conversions and not later and not richer:
             return decode

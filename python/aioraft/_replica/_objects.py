@@ -342,7 +342,9 @@ class Objects(StateMachine[Any]):
         call = self.wrap_command(method, types.MethodType(signature.function, method.target))
         if (hook := self._hooks.get(method.target._name)) is not None:
             call = functools.partial(_after, hook, call)
-        decode = signature.decode if method.is_kept else self._known_commands.types.decoder(method, self.copies.node)
+        decode = signature.decode
+        if not method.is_kept:
+            decode = self._known_commands.types.decoder(method, self.copies.node, has_catalog=self.catalog.is_in_use)
         return call, decode, signature.plain, signature.reply
 
     def _forget_steps(self) -> None:

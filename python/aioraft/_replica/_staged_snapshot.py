@@ -87,7 +87,7 @@ class StagedSnapshot:
             self.head = decoder(Any)(beginning[len(OBJECTS_MAGIC) :])
         else:
             self.machine = chain([beginning], data)
-        self.held = self._catalog.stage((self.head or {}).get("catalog", {}))
+        self.held = self._catalog.stage(catalog := (self.head or {}).get("catalog", {}))
         self._targets = self._catalog.targets_with(self.held)
         self._tables += _tables_of(self._targets)
         described, builds = ((self.head or {}).get("types", {}).get(part, {}) for part in ("own", "nodes"))
@@ -105,6 +105,7 @@ class StagedSnapshot:
             )
             later = later_builds(dict(builds.get(name, ())), self._node, types_of(target._schema()).described)
             reader.links = (self.head or {}).get("originals", {}).get(name, {})
+            reader.keeps_originals = "held" in catalog or not is_plain(target._schema())
             reader.may_drop = described.get(name) not in later
         if self.head is not None:
             yield from self._read_objects(data)
@@ -162,6 +163,8 @@ class _ObjectReader:
         self.alarm: float | None = None
         self.may_drop = True
         """Whether a field that this build lacks counts as removed."""
+        self.keeps_originals = False
+        """False for the ready-made objects of a former release, whose dropped fields never return."""
         self.links: Mapping[str, Any] = {}
         """The shapes of the `Originals` of each table."""
         self._name = name
@@ -201,7 +204,7 @@ class _ObjectReader:
             has_new_type=not self._upgrade.keeps_rows(table),
             is_former=self._upgrade.is_of_former_release,
         )
-        if not is_plain(self._target._schema()) and (shape := self._upgrade.richer_rows(table)) is not None:
+        if self.keeps_originals and (shape := self._upgrade.richer_rows(table)) is not None:
             prefix = prefix_of((staged._with_originals(self.links.get(table, ())).number_of(shape),))
             staged._restore_originals(keys, [prefix + it for it in values], renews_rows=False)
 

@@ -447,6 +447,17 @@ async def test_e9_an_object_takes_unknown_fields_along_to_its_own_class(tmp_path
         assert await (await cluster.deploy(it=own(Paid))).get("a") == PAID
 
 
+@sources
+async def test_e9_a_rollback_from_an_own_class_to_the_ready_made_one_erases_no_field(tmp_path, snapshot):
+    async with Deployment(tmp_path, it=Dict[Item]) as cluster:
+        await cluster[1].put("a", BOLT)
+        await (await cluster.deploy(it=Stock)).touch("a")
+        await cluster.nodes[0].snapshot()
+        await cluster[1].put("b", PAID)
+        await cluster.deploy(it=Dict[Item], snapshot=snapshot)
+        assert await (await cluster.deploy(it=Stock)).get("b") == PAID
+
+
 async def test_e9_fields_move_with_the_items_of_a_list(tmp_path):
     def own(item):
         class Own(List[item]):
