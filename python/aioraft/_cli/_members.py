@@ -87,6 +87,9 @@ def _status_sections(status: StatusAnswer) -> Iterator[tuple[str, list[str]]]:
     yield "voters", [_voters_line(status)]
     if status["difference"] is not None:
         yield "difference", [f"the copies of the state differ: {status['difference']}"]
+    if logs := status["unswitched_logs"]:
+        waiting = f"the ready-made objects in {logs} of this node's logs wait for `aioraft switch`"
+        yield "switch", [waiting, "it keeps fields safe from rollbacks, and ends the way back to aioraft c65567d6"]
     if (memory := status["memory"]) is not None:
         trouble = status["memory_trouble"]
         yield "memory", [_memory_line(memory), *([] if trouble is None else [trouble])]
@@ -254,6 +257,8 @@ class NodeStatus(TypedDict):
     trouble: str | None
     """Says why there is no leader, which nodes cannot be reached, and which groups have failed or have no leader."""
     difference: str | None
+    unswitched_logs: int
+    """How many of the node's logs, its own and those of its groups, wait for `aioraft switch`."""
     memory: NodeMemory | None
     """None from a node of an older version."""
     memory_trouble: str | None

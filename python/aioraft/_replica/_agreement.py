@@ -94,6 +94,7 @@ class Agreement:
 
     def _fail_waiters(self, applied: asyncio.Future[None]) -> None:
         self.gate.end()
+        self.registrar.report()
         error = None if applied.cancelled() else applied.exception()
         for future in list(self._waiting):
             if error is not None and not future.done():

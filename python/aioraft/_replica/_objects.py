@@ -423,6 +423,7 @@ class Objects(StateMachine[Any]):
             agreement.registrar.on_own_note()
             if not agreement.site.is_group and (refusal := agreement.registrar.first_refusal()) is not None:
                 raise ObjectsMismatch(refusal)
+        agreement.registrar.report()
         # One entry is enough for a new log. Beside a state machine it waits for a call: a rollback may have no objects.
         if self.catalog.is_in_use or (agreement.site.core.leads and self.own is None):
             asyncio.get_running_loop().call_soon(self.copies.chores.add, agreement.registrar.review)

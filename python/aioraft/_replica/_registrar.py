@@ -63,6 +63,19 @@ class Registrar:
         self._site.catalogs.is_in_use |= self._catalog.is_in_use
         if self._site.is_group:
             self._site.catalogs.lineages |= {it.lineage: None for it in self._catalog.held.values()}
+        self.report()
+
+    def report(self) -> None:
+        """Update the node's status: after a note, a change of the catalog, and the end of this copy."""
+        site = self._site
+        if site.node_core.stopped is None:
+            is_unswitched = self.has_caught_up and site.core.stopped is None and bool(self._catalog.unswitched)
+            site.catalogs.report(site.node_core, self._needs_switch, is_unswitched=is_unswitched)
+
+    def _needs_switch(self) -> bool:
+        if all(map(self.is_awaited, self._catalog.unswitched)):
+            return False
+        return self._site.is_group or not (self._catalog.is_new and self._silent())  # a founder has yet to start
 
     def _is_new(self) -> bool | None:
         if not (self._catalog.is_new and self.has_caught_up):

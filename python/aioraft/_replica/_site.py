@@ -28,6 +28,21 @@ class NodeCatalogs:
         self.is_new: Callable[[], bool | None] = lambda: False
         """Whether this release has founded the cluster. None while that is not known."""
         self.lineages: dict[Lineage, None] = {}
+        self._unswitched: dict[Callable[[], bool], bool] = {}
+        self._count = 0
+        self._counted_with: tuple[bool, bool | None] | None = None
+
+    def report(self, node_core: Core, needs_switch: Callable[[], bool], *, is_unswitched: bool) -> None:
+        """Count a log anew for `aioraft status`. While it `is_unswitched`, its need also depends on the other logs."""
+        before = self._count
+        self._count -= self._unswitched.pop(needs_switch, False)
+        if is_unswitched:
+            self._count += self._unswitched.setdefault(needs_switch, needs_switch())
+        if self._unswitched and self._counted_with != (common := (self.is_in_use, self.is_new())):
+            self._counted_with, self._unswitched = common, {it: it() for it in self._unswitched}
+            self._count = sum(self._unswitched.values())
+        if self._count != before:
+            node_core.set_unswitched(self._count)
 
 
 @dataclasses.dataclass(slots=True)

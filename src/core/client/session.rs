@@ -236,6 +236,7 @@ impl<C: Connection> Client<C> {
             Request::Alarm { .. }
             | Request::Replay(_)
             | Request::ReportDifference { .. }
+            | Request::ReportUnswitched { .. }
             | Request::ReportMemory { .. }
             | Request::OfferGroups { .. }
             | Request::OpenGroup { .. } => return,

@@ -483,6 +483,9 @@ crate::counter_table!(message_with_counters {
         /// How its state differs from that of other nodes, if its application has found a difference.
         #[prost(string, optional, tag = "27")]
         pub difference: Option<String>,
+        /// How many of its logs have objects that wait for `aioraft switch`.
+        #[prost(uint64, tag = "43")]
+        pub unswitched_logs: u64,
         /// Its memory; `None` from older builds.
         #[prost(message, optional, tag = "40")]
         pub memory: Option<MemoryReport>,

@@ -170,6 +170,7 @@ impl PortService<'_> {
                     };
                     self.ports.reported.is_stale = true;
                 }
+                Request::ReportUnswitched { logs } => self.ports.reported.unswitched_logs = logs,
                 Request::ReportMemory { memory, trouble } => {
                     self.network.report_memory(*memory);
                     self.ports.reported.memory_trouble = trouble;

@@ -240,6 +240,7 @@ impl Replica {
             | Request::Close { .. }
             | Request::OpenGroup { .. }
             | Request::ReportDifference { .. }
+            | Request::ReportUnswitched { .. }
             | Request::ReportMemory { .. }
             | Request::KeepSession
             | Request::CancelWait { .. }

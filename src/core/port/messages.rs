@@ -136,6 +136,11 @@ pub enum Request {
         /// The difference, in one sentence; `None` if there is none.
         difference: Option<String>,
     },
+    /// Report to operators that objects are still stored as former releases store them.
+    ReportUnswitched {
+        /// How many logs of this node have such objects.
+        logs: u64,
+    },
     /// Report this node's memory, in its status and to its peers.
     ReportMemory {
         /// The figures.

@@ -628,6 +628,16 @@ impl Core {
         Ok(())
     }
 
+    /// Report in `aioraft status` how many logs of this node wait for `aioraft switch`.
+    #[pyo3(signature = (logs: "int"))]
+    fn set_unswitched(&self, py: Python<'_>, logs: u64) -> PyResult<()> {
+        self.check_loop(py)?;
+        if let Some(port) = self.port.get() {
+            port.inbox.request(Request::ReportUnswitched { logs });
+        }
+        Ok(())
+    }
+
     /// Report this node's memory, an `aioraft.MemoryStatus`, in its status and to its peers. `trouble` becomes
     /// `Status.memory_trouble`.
     #[pyo3(signature = (memory, trouble: "str | None"))]

@@ -267,6 +267,7 @@ impl Echo {
                 Request::Alarm { .. }
                 | Request::Replay(_)
                 | Request::ReportDifference { .. }
+                | Request::ReportUnswitched { .. }
                 | Request::ReportMemory { .. }
                 | Request::CancelWait { .. }
                 | Request::Follow

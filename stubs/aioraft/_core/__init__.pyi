@@ -514,6 +514,10 @@ class Core:
         Report this node's memory, an `aioraft.MemoryStatus`, in its status and to its peers. `trouble` becomes
         `Status.memory_trouble`.
         """
+    def set_unswitched(self, /, logs: "int") -> None:
+        """
+        Report in `aioraft status` how many logs of this node wait for `aioraft switch`.
+        """
     def snapshot(self, /, timeout: "float | None") -> Future[int]:
         """
         Take a snapshot, or wait for the one that is being taken. The future resolves with its index once it is durable,

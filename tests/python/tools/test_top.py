@@ -56,6 +56,7 @@ def node_answer(
         leader=leader,
         trouble=None,
         difference=None,
+        unswitched_logs=0,
         memory=None,
         memory_trouble=None,
         commit=500,

@@ -38,6 +38,8 @@ pub(super) struct StatusState {
     pub log: LogStats,
     /// Peers whose replicated state differs from this node's, with a description.
     pub differences: BTreeMap<NodeId, String>,
+    /// See [`Request::ReportUnswitched`](crate::port::Request::ReportUnswitched).
+    pub unswitched_logs: u64,
     /// Which voters are short of memory, as the application has reported it.
     pub memory_trouble: Option<String>,
     /// Whether this node was the leader or a candidate at the last update.
