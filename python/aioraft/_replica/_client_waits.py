@@ -68,7 +68,7 @@ class ClientWaits:
         """Wait for news, and return the encoded result of the query."""
         wait: Wait = decoder_of(Wait)(question)
         if wait.kind in ("drop", "switch"):
-            return encoder()(await self._orders.run(wait.kind, decoder_of(str)(wait.query)))
+            return encoder()(await self._orders.plan(wait.kind, *decoder_of(tuple[str])(wait.query)))
         if not isinstance(asked := decode_object_question(wait.query), RunQuery):
             raise ConfigError("the client waits for something that needs a newer aioraft: upgrade the nodes")
         (kind, detail, _), (_, query, arguments, _) = wait, asked

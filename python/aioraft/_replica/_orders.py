@@ -5,12 +5,13 @@ from __future__ import annotations
 import asyncio
 import contextlib
 import zlib
-from typing import Any, Final
+from collections.abc import Iterable
+from typing import Final
 
 from .._codec._values import encoder
 from .._errors import AppliedWithoutResultError, ConfigError, NotCommittedError
 from .._runtime import runtime
-from .._wire._catalog import CATALOG_LEVEL, DECLARE, DROP, Registration
+from .._wire._catalog import CATALOG_LEVEL, DECLARE, DROP, Plan, Registration
 from .._wire._entries import NOTE, OBJECT
 from .._wire._notes import Note
 from ._fields import write_fields
@@ -30,10 +31,17 @@ class Orders:
 
     async def run(self, kind: str, name: str) -> list[str]:
         """Drop the object `name`, or switch all objects. Return the names of those that this has changed."""
-        await self._site.core.read_barrier(self._site.config.read_timeout)
-        return await (self._drop(name) if kind == "drop" else self._switch())
+        names, entries = await self.plan(kind, name)
+        for entry in entries:
+            await self._propose(entry, OBJECT)
+        return names
 
-    async def _drop(self, name: str) -> list[str]:
+    async def plan(self, kind: str, name: str) -> Plan:
+        """Check an order, and change nothing. A client proposes the entries itself, which a read-only one cannot."""
+        await self._site.core.read_barrier(self._site.config.read_timeout)
+        return self._drop(name) if kind == "drop" else await self._switch()
+
+    def _drop(self, name: str) -> Plan:
         members = self._site.members()
         declaring = {node for node, knows in self._known.nodes.items() if name in knows and node in members}
         if declaring := declaring | ({self._site.id} if name in self._catalog.declared else set[int]()):
@@ -41,20 +49,20 @@ class Orders:
                 f"{name!r} was not dropped: {_names(declaring)} would add it again. First deploy a build without it, "
                 "and remove members that are gone for good"
             )
-        if name not in self._catalog.held:
-            return []
-        await self._propose(DROP + encoder()((name,)), OBJECT)
-        return [name]
+        return Plan([name], [DROP + encoder()((name,))]) if name in self._catalog.held else Plan([], [])
 
-    async def _switch(self) -> list[str]:
+    async def _switch(self) -> Plan:
         catalog = self._catalog
         if catalog.is_in_use and not catalog.unswitched:
-            return []
+            return Plan([], [])
+        if down := [node for node, it in self._site.members().items() if not it.connected]:
+            raise _absence_error(down)
         if former := self._site.nodes_below(CATALOG_LEVEL):
             raise NotCommittedError(f"nothing was switched: first upgrade aioraft on {_names(former)}")
         copies = await self._compare()
         own = copies[self._site.id]
-        for name, (stamp, _) in own.items():
+        for name in sorted({name for it in copies.values() for name in it}):
+            stamp, _ = own.get(name, (0, 0))
             if others := [node for node, it in copies.items() if it.get(name, (0, 0))[0] != stamp]:
                 raise NotCommittedError(
                     f"nothing was switched: {name!r} has another type on {_names(others)} than on node "
@@ -67,8 +75,9 @@ class Orders:
                 )
         fields = self._known.initial_fields.fields
         registrations = [Registration(name, [catalog.plain[name]], fields[name], takes_rows=True) for name in own]
-        await self._propose(DECLARE + encoder()((registrations,)), OBJECT)
-        return [*own]
+        if len(entry := DECLARE + encoder()((registrations,))) <= self._site.config.max_entry_bytes:
+            return Plan([*own], [entry])
+        return Plan([*own], [DECLARE + encoder()(([it],)) for it in registrations])
 
     async def _compare(self) -> dict[int, dict[str, tuple[int, int]]]:
         """Return what each member has after one entry. From there on the same build applies the same entries."""
@@ -83,10 +92,7 @@ class Orders:
         finally:
             del self._copies[request]
         if silent := {self._site.id, *self._site.members()} - copies.keys():
-            raise NotCommittedError(
-                f"nothing was switched: the copies cannot be compared without {_names(silent)}. Start all members, "
-                "and remove those that are gone for good"
-            )
+            raise _absence_error(silent)
         return copies
 
     def receive(self, note: Note) -> None:
@@ -109,5 +115,12 @@ class Orders:
             await self._site.core.propose(data, self._site.config.propose_timeout, kind)
 
 
-def _names(nodes: Any) -> str:
+def _absence_error(nodes: Iterable[int]) -> NotCommittedError:
+    return NotCommittedError(
+        f"nothing was switched: the copies cannot be compared without {_names(nodes)}. Start all members, and remove "
+        "those that are gone for good"
+    )
+
+
+def _names(nodes: Iterable[int]) -> str:
     return " and ".join(f"node {node}" for node in sorted(nodes))

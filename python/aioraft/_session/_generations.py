@@ -1,12 +1,13 @@
 """`Generations`: by which number a session names the types of each object (see `_wire._catalog`).
 
-It begins with the object's stamp, which the nodes know if they run the same build. Only after a refusal does it
-introduce its types, and the host answers with the number to use.
+It introduces its types, and the host answers with the number to use. Queries try the object's stamp first, which the
+nodes know if they run the same build. Commands do not: later ones would overtake those that the host declines.
 """
 
 from __future__ import annotations
 
 import asyncio
+import functools
 from collections.abc import Callable, Coroutine
 from typing import Any, Final, TypeAlias
 
@@ -18,6 +19,7 @@ from .._wire._questions import OTHER_GENERATION, Introduce
 from ..objects._declarations import declaration_of, is_plain, value_hint
 from ..objects._replicated import Replicated, Schema
 from ..objects._stored_types import types_of
+from ._queued import Queued
 
 __all__ = ["Generations"]
 
@@ -33,27 +35,38 @@ class Generations:
     ) -> None:
         self._ask, self._on_change = ask, on_change
         self._known: dict[_Key, int] = {}
-        self._confirmed: set[_Key] = set()
-        self.doubted: dict[_Key, Introduce] = {}
+        self._unconfirmed: dict[_Key, Introduce] = {}
+        """The objects whose stamp no host has seen."""
+        self.queued = Queued()
+        self._doubted: dict[_Key, Introduce] = {}
         """The objects that have a stamp, and cannot use it yet."""
         self._review_at = 0.0
         self._reviewing: asyncio.Task[None] | None = None
 
     def of(self, target: Replicated) -> int:
         key = target._name, target._schema()
-        if self.doubted:
-            self.review()
+        if self._doubted:
+            self._review_if_due()
         if key not in self._known:
-            own = _introduction(*key)
+            if (own := _introduction(*key)) is not None:
+                self._unconfirmed[key] = own
             self._known[key] = (
                 types_of(key[1]).generation if own is None else own.declaration.stamp + own.is_untyped * UNCHECKED
             )
         return self._known[key]
 
+    def must_wait(self, target: Replicated) -> bool:
+        """Whether a command has to wait in `queued`, for the introduction of its object or behind other commands."""
+        if self._doubted:
+            self._review_if_due()
+        if self._unconfirmed and (own := self._unconfirmed.get(key := (target._name, target._schema()))) is not None:
+            self.queued.hold_for(key, functools.partial(self._introduce, key, own, _REVIEW_S))
+        return self.queued.is_holding
+
     async def follow(self, target: Replicated, sent: int, error: ConfigError, deadline: Deadline) -> None:
         """Raise `error`, the host's answer to the generation `sent`, unless the call is worth repeating."""
         key, is_other = (target._name, target._schema()), error.args[1:2] == (OTHER_GENERATION,)
-        if (own := _introduction(*key)) is not None and (is_other or key not in self._confirmed):
+        if (own := _introduction(*key)) is not None and (is_other or key in self._unconfirmed):
             await self._introduce(key, own, deadline.seconds())
             if is_other and self._known[key] >= STAMP_MIN:
                 return
@@ -62,14 +75,14 @@ class Generations:
         if self.of(target) == sent:
             raise error
 
-    def review(self) -> None:
+    def _review_if_due(self) -> None:
         if (now := runtime.monotonic()) >= self._review_at:
             self._review_at = now + _REVIEW_S
             self._reviewing = asyncio.create_task(self._review())
             self._reviewing.add_done_callback(lambda it: it.cancelled() or it.exception())  # calls report the outage
 
     async def _review(self) -> None:
-        for key, own in [*self.doubted.items()]:
+        for key, own in [*self._doubted.items()]:
             await self._introduce(key, own, _REVIEW_S)
 
     async def _introduce(self, key: _Key, own: Introduce, seconds: float | None) -> None:
@@ -78,12 +91,12 @@ class Generations:
         except (ConfigError, RemoteError):  # the host runs a former release
             generation = own.declaration.generation
         if generation >= STAMP_MIN:
-            self.doubted.pop(key, None)
+            self._doubted.pop(key, None)
             self._set(key, generation)
-        elif key not in self.doubted:
-            self.doubted[key], self._review_at = own, runtime.monotonic() + _REVIEW_S
+        elif key not in self._doubted:
+            self._doubted[key], self._review_at = own, runtime.monotonic() + _REVIEW_S
             self._set(key, generation)
-        self._confirmed.add(key)
+        self._unconfirmed.pop(key, None)
 
     def _set(self, key: _Key, generation: int) -> None:
         if self._known.get(key) != generation:

@@ -16,6 +16,7 @@ from .._codec._values import encoder
 from .._config import Config
 from .._core import Core
 from .._errors import (
+    AppliedWithoutResultError,
     ApplyError,
     ConfigError,
     NotCommittedError,
@@ -28,6 +29,7 @@ from .._former.errors import from_node, says_no_transactions
 from .._log._remote_wait import RemoteWait
 from .._log._route import NO_FENCE, Call, Compound, Outgoing, Plain, Request, Route, not_sent_error, pause_for_admission
 from .._runtime._pacing import Deadline
+from .._wire._catalog import Plan
 from .._wire._entries import APPLICATION, OBJECT
 from .._wire._headers import split_header
 from .._wire._outcomes import DeclinedError, await_query, digest_of, error_of
@@ -109,12 +111,12 @@ class RemoteRoute(Route):
     def prepare(self, request: Request) -> Outgoing | None:
         if isinstance(request, tuple):
             target, name, args, kwargs = request
-            if self._generations.doubted:
-                self._generations.review()
             method, _ = self._methods.get((id(target), name)) or self._look_up(self.own(target), name)
             arguments = method.signature.encode(args, kwargs)
             if len(arguments) > self.config.max_entry_bytes:
                 self._check_size(self._in_all_versions((method.target, name, args, kwargs), arguments))
+            if self._generations.must_wait(method.target):
+                return None
             if method.may_use_offsets and self._negotiation.doubts_offsets(method, arguments):
                 return None
             return method.head + arguments, OBJECT, None, True, None, 0, method
@@ -132,8 +134,21 @@ class RemoteRoute(Route):
             return await self._admit_record(request, deadline), OBJECT, None, False, NO_FENCE, 0, None
         arguments = None if declined is None else split_header(declined[0])[1]
         call = self.own(request[0]), *request[1:]
+        if declined is None and self._generations.queued.is_holding:
+            signature = self._look_up(*call[:2])[0].signature
+            arguments = signature.encode(*call[2:])  # now, since the caller's values may change meanwhile
+            await self._wait_for_introductions(signature.what, deadline)
+            if not self._negotiation.doubts_offsets(method := self._look_up(*call[:2])[0], arguments):
+                return method.head + arguments, OBJECT, None, True, None, 0, method
         method, arguments = await self._choose(call, arguments, deadline, is_trial=False)
         return method.head + arguments, OBJECT, None, False, None, 0, method
+
+    async def _wait_for_introductions(self, what: str, deadline: Deadline) -> None:
+        try:
+            async with asyncio.timeout(deadline.seconds()):
+                await self._generations.queued.wait()
+        except TimeoutError as error:
+            raise not_sent_error(what, "no node has answered in time") from error
 
     async def _choose(
         self, call: Call, arguments: bytes | None, deadline: Deadline, *, is_trial: bool
@@ -278,13 +293,22 @@ class RemoteRoute(Route):
 
     async def order(self, kind: Literal["drop", "switch"], name: str) -> list[str]:
         core = self.running_core()
-        number, answer = core.wait(encoder()(Wait(kind, None, encoder()(name))))
+        number, answer = core.wait(encoder()(Wait(kind, None, encoder()((name,)))))
         try:
-            names: list[str] = decoder_of(list[str])((await await_query(answer))[1])
+            plan: Plan = decoder_of(Plan)((await await_query(answer))[1])
         except asyncio.CancelledError:
             core.cancel_wait(number)
             raise
-        return names
+        except ConfigError:
+            raise
+        except (ValueError, DeclinedError) as error:  # a former release cannot parse an order
+            raise NotCommittedError(
+                f"a {kind} needs a newer release of aioraft than the connected node runs: upgrade every member"
+            ) from error
+        for entry in plan.entries:
+            with contextlib.suppress(AppliedWithoutResultError):
+                await core.propose(entry, self.config.propose_timeout, OBJECT)
+        return plan.names
 
     def future(self) -> Never:
         """Raise `ConfigError`, since nothing wakes `Waiters` on a client."""
@@ -313,6 +337,9 @@ class RemoteRoute(Route):
 
     async def agree(self, call: Call, deadline: Deadline) -> Method:
         target, command = self.own(call[0]), call[1]
+        newest, _ = self._look_up(target, command)
+        if self._generations.must_wait(target):
+            await self._wait_for_introductions(newest.signature.what, deadline)
         method, _ = await self._choose((target, *call[1:]), None, deadline, is_trial=True)
         if method.declared_version == max(target._schema().commands[command]):
             self._agreed[id(target), command] = method

@@ -27,6 +27,9 @@ _STAMP_FACTOR: Final = 16
 NAME_BYTES_MAX: Final = 220
 """Beside a longer name, the header of an entry has no room for a stamp."""
 
+TAGS_TABLE: Final = "(tagged values)"
+"""An empty table that marks, in a snapshot, an object whose values former releases would misread."""
+
 UNCHECKED: Final = 1
 """Added to a stamp, which is even, by a caller without types. Its host checks its values."""
 
@@ -51,6 +54,13 @@ class Declaration(NamedTuple):
     """The described shape of its values."""
     generation: int
     """The number of their migrations."""
+
+
+class Plan(NamedTuple):
+    """A host's answer to an order: the entries that carry it out, and the objects that they change."""
+
+    names: list[str]
+    entries: list[bytes]
 
 
 class Registration(NamedTuple):

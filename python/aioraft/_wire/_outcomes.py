@@ -60,6 +60,9 @@ _PROCESS_LOCAL_ERRORS: Final = (OSError, MemoryError, RecursionError, BaseExcept
 
 _declared_errors: dict[type, Callable[[BaseException], object]] = {}
 
+NO_OBJECTS: Final = "these nodes have no replicated objects"
+"""Every release answers a wait with these words, so they must stay."""
+
 
 def declare_error(kind: type, describe: Callable[[BaseException], object]) -> None:
     """Send `describe(error)` to clients in the place of the arguments, for this class and its subclasses."""
@@ -148,7 +151,7 @@ def wait(machine: Any, core: Core, token: int, question: bytes | None) -> None:
     if hasattr(machine, "query_object"):
         machine.client_waits.handle(token, question)
     elif question is not None:
-        core.answer_wait(token, of_error(ConfigError("these nodes have no replicated objects")))
+        core.answer_wait(token, of_error(ConfigError(NO_OBJECTS)))
 
 
 # On a client

@@ -89,6 +89,8 @@ class Exported(NamedTuple):
     """Without a shape: whether they are from before the first migration, or after the last. None if not known."""
     drops_fields: bool
     values: list[bytes]
+    descent: Any = None
+    """If their object has had several shapes: those, as `ExportedValues` writes them, and the tag of these values."""
 
 
 class Converted(NamedTuple):
@@ -133,7 +135,7 @@ class Wait(NamedTuple):
     detail: bytes | float | None
     """For "result", the digest of the last one; for "turn", the timeout; for "changes", None."""
     query: bytes
-    """An encoded `RunQuery`. The kinds "drop" and "switch" are orders, with the name of an object, or nothing."""
+    """An encoded `RunQuery`. The kinds "drop" and "switch" are orders, with a name in an array. They get a `Plan`."""
 
 
 # About the node: a byte that begins no MessagePack, and text. A release that lacks one answers with an error.
