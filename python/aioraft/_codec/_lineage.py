@@ -91,6 +91,7 @@ class Lineage:
         self._merging = Merging(self._rivals)
         self.has_names = any(unions)
         """False if all values are of builtin types, without migrations."""
+        self.may_have_tags = self.has_names or len(links) > 1
         self.shape = functools.cache(self._shape)
         self.translation = functools.cache(self._translation)
         self.migrating = functools.cache(self._migrating)
@@ -111,10 +112,10 @@ class Lineage:
     def _translation(self, tag: Tag, reader: int, manner: Manner = Manner.PLAIN) -> Translation:
         return Translation(self.shape(tag), self.shapes[reader], self._rivals, manner)
 
-    def _migrating(self, tag: Tag, reader: int, own: Shape) -> Translation:
+    def _migrating(self, tag: Tag, reader: int, own: Shape, manner: Manner = Manner.PLAIN) -> Translation:
         """`own` is the type of this build that has the number `reader`."""
         declared = dict(zip(self.shapes[reader].walk(), own.walk(), strict=True))
-        return Migrating(self.shape(tag), self.shapes[reader], self._rivals, declared)
+        return Migrating(self.shape(tag), self.shapes[reader], self._rivals, declared, manner)
 
     def over(self, stored: bytes, written: bytes) -> bytes:
         """Return what to store when a value is overwritten. Raises `Misfit`."""

@@ -12,7 +12,7 @@ from ._lowering import unchanged
 from ._migrations import retired
 from ._pairing import Place, Step, is_map, part_of
 from ._shapes import TAG, UNSET_KEY, Shape
-from ._translation import Misfit, Rivals, Translation
+from ._translation import Manner, Misfit, Rivals, Translation
 
 __all__ = ["Migrating"]
 
@@ -20,12 +20,14 @@ __all__ = ["Migrating"]
 class Migrating(Translation):
     """A function gets a value as the last build before it has declared it, with its inner types as they are today."""
 
-    def __init__(self, old: Shape, new: Shape, rivals: Rivals, declared: Mapping[Shape, Shape]) -> None:
+    def __init__(
+        self, old: Shape, new: Shape, rivals: Rivals, declared: Mapping[Shape, Shape], manner: Manner = Manner.PLAIN
+    ) -> None:
         """`declared` has this build's own shape for each part of `new`."""
         self._declared = declared
         self._named = {it.name: it for it in declared if it.name}
         self._checked: set[Callable[[Any], Any]] = set()
-        super().__init__(old, new, rivals)
+        super().__init__(old, new, rivals, manner)
 
     def _between(self, old: Shape, new: Shape) -> Translation:
         return Migrating(old, new, self._rivals, self._declared)

@@ -30,7 +30,7 @@ from ._pairing import (
 from ._shapes import TAG, UNSET_KEY, VALUE_KEY, Shape
 from ._values import decoder, encoder
 
-__all__ = ["WHOLE", "Manner", "Misfit", "NeedsReader", "Rivals", "Translation"]
+__all__ = ["WHOLE", "LosesField", "Manner", "Misfit", "NeedsReader", "Rivals", "Translation"]
 
 WHOLE: Final = "the value"
 """The place of a value that is no field."""
@@ -54,6 +54,10 @@ class NeedsReader(Misfit):
     """Only the reader's code can convert the value."""
 
 
+class LosesField(Misfit):
+    """See `Manner.LOSSLESS`."""
+
+
 class Manner(enum.Flag):
     PLAIN = 0
     CANONICAL = enum.auto()
@@ -62,6 +66,8 @@ class Manner(enum.Flag):
     """A part that does not fit stays as it is."""
     GENEROUS = enum.auto()
     """For a reader of unknown shape: all stored fields stay, and a renamed one also has its first name."""
+    LOSSLESS = enum.auto()
+    """A field that the other shape lacks is refused, unless it has its default."""
 
 
 class Translation:
@@ -102,7 +108,8 @@ class Translation:
         return self._steps[old, new]
 
     def _plan_pair(self, old: Shape, new: Shape, place: Place) -> Step:
-        if new.kind in ("Any", "other") or (not self._manner and fingerprint(old) == fingerprint(new)):
+        keeps_form = self._manner in (Manner.PLAIN, Manner.LOSSLESS)
+        if new.kind in ("Any", "other") or (keeps_form and fingerprint(old) == fingerprint(new)):
             return unchanged
         if old.kind in ("Any", "other"):
             return self._plan_untyped(new, place)
@@ -199,9 +206,13 @@ class Translation:
             fields.append((key, source, step, self._plan_default(old, former.get(key), new, key)))
         used = {*keys, *new.parts, TAG, UNSET_KEY, *old.detail.get("tag", ())[:1]}
         aliases = [(it.key, key) for key, it in new.origins.items() if is_generous and it.key not in new.parts]
+        is_lossless = Manner.LOSSLESS in self._manner and not keeps_rest
 
         def translate(value: Any) -> Any:
             stored, result = fields_in(old, value), dict[str, Any]()
+            for key in stored if is_lossless else ():
+                if key not in used and (key not in old.origins or encoder()(stored[key]) != old.origins[key].default):
+                    raise LosesField(f"this build has no field {old}.{key}", f"{old}.{key}")
             for key, source, step, default in fields:
                 if source in stored:
                     result[key] = stored[source] if step is unchanged else step(stored[source])

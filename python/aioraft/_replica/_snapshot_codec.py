@@ -13,6 +13,7 @@ from .._state_machine import (
     SnapshotData,
     StateMachine,
 )
+from .._wire._catalog import TAGS_TABLE
 from ..objects._originals import Originals
 from ..objects._replicated import Replicated
 from ..objects._stored_types import types_of
@@ -69,8 +70,9 @@ class SnapshotCodec:
             name: {at: it.lineage.links for at, it in of.items()} for name, of in originals.items()
         }
         parts: list[Iterable[bytes]] = [[OBJECTS_MAGIC + encoder()({**position, **self._known_commands.save()})]]
-        if self._catalog.is_in_use:
-            parts.append([encoder()(("catalog",))])  # former releases would misread the values: they refuse this
+        # `aioraft export` of a former release would write tags as values. It refuses an object with an unknown table.
+        tagged = [name for name, it in sorted(self._catalog.held.items()) if it.lineage.may_have_tags]
+        parts.append([encoder()(("rows", name, TAGS_TABLE, (), ())) for name in tagged])
         for name, target in self._targets.items():
             initial = self._initial(name)
             fields = {field: data for field, data in write_fields(target).items() if data != initial[field]}
@@ -79,6 +81,8 @@ class SnapshotCodec:
                 parts.append([encoder()(("object", name, target._alarm, fields))])
             parts += [_table_chunks(name, table, getattr(target, table)) for table in target._schema().tables]
         parts += [_original_chunks(name, table, it) for name, of in originals.items() for table, it in of.items()]
+        if self._catalog.is_in_use:  # after the objects, since that export ends at the first unknown chunk
+            parts.append([encoder()(("catalog",))])  # former releases would misread the values: they refuse this
         parts.append(self._ledger.save())
         if self.count_migrations(None):
             parts.append([encoder()(("migrated",))])  # the first release would misread the values: it refuses this
