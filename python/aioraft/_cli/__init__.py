@@ -9,6 +9,7 @@ has which command. These modules have none:
 | `_connect`, `_others` | the options with which a command reaches a cluster, and its calls; calls to all members |
 | `_files`, `_content`, `_kinds` | for commands that read or write data: files; values as JSON; the ready-made classes |
 | `_locked_command`, `_locked_job` | run the command of `aioraft lock`: on Unix, on Windows |
+| `_export_values`, `_import_types` | the types in an exported file |
 | `_keyboard` | reads the keys of `aioraft top` |
 | `_serve_settings`, `_serve_node` | the settings of `aioraft serve`; its process, imported only to run a node |
 | `_serve_imported` | imports an application's objects for it |

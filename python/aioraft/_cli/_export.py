@@ -93,6 +93,9 @@ class _BackupObjects:
         """
         from aioraft._codec._values import decoder
         from aioraft._replica._snapshots import OBJECTS_MAGIC
+        from aioraft._wire._catalog import TAGS_TABLE
+
+        from ._export_values import ExportedValues
 
         decode = decoder(Any)
         first_chunk = next(chunks, b"")
@@ -110,15 +113,22 @@ class _BackupObjects:
         versions_by_name: dict[str, Any] = {}
         for versions in header["nodes"].values():
             versions_by_name |= versions
-        self.names = set(versions_by_name)
-        for name, versions in versions_by_name.items():
-            self._create_target(name, versions)
+        catalog = header.get("catalog", {})
+        self._held = {name: ExportedValues(*it) for name, it in catalog.get("held", {}).items()}
+        self.names = {*versions_by_name, *self._held} - {*catalog.get("dropped", ())}
+        for name in sorted(self.names):
+            if name in self._held:
+                self.targets[name] = self._held[name].target
+            else:
+                self._create_target(name, versions_by_name[name])
             self._fill(name, header["new"].get(name, {}))
         for chunk in chunks:
             match decode(chunk):
                 case ["object", name, _, fields]:
                     self._fill(name, fields)
                     self._changed_fields[name] = set(fields)
+                case ["rows", _, table, *_] if table == TAGS_TABLE:
+                    pass
                 case ["rows", name, table, keys, values]:
                     self._fill(name, {}, table)
                     if name in self.targets:
@@ -151,11 +161,11 @@ class _BackupObjects:
             return
         schema = target._schema()
         known = {"", *schema.fields, *schema.tables}  # the field "" holds the result of `Replicated.save`
-        if not known >= {*fields, *tables}:
+        if name not in self._held and not known >= {*fields, *tables}:
             del self.targets[name]
             return
         for field, data in fields.items():
-            if field:
+            if field and field in known:
                 setattr(target, field, schema.fields[field](data))
 
     def records(self, name: str) -> Iterator[Record]:
@@ -163,8 +173,11 @@ class _BackupObjects:
         if name not in self.targets:
             return
         target, kind = self.targets[name], type(self.targets[name]).__name__
-        types = exported_types(kind, self._described.get(name))
+        held = self._held.get(name)
+        types = exported_types(kind, self._described.get(name)) if held is None else None
         for record in KINDS[kind].records(Stored(target, self._now, self._changed_fields.get(name, set()))):
+            if held is not None and "value" in record:
+                record["value"], types = held.decode(record["value"])
             # Lines that the first format can express have no number, so that earlier releases import them.
             number = {"format": 2} if record.keys() & {"attempts", "failed", "limits"} else {}
             try:

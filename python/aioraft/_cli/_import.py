@@ -10,7 +10,6 @@ import argparse
 import asyncio
 import contextlib
 import dataclasses
-import itertools
 import json
 import math
 import secrets
@@ -26,7 +25,7 @@ from ._command import CommandError, ExitStatus, Subcommand, require_modules
 from ._connect import add_cluster_arguments, add_group_argument, client_addresses, exit_status_of, tls_from_arguments
 from ._content import Record, from_json, records, to_hashable
 from ._files import LineError, progress
-from ._import_types import Choices, TypedLine, check_types, convert_lines
+from ._import_types import Choices, TypedLine, check_types, convert_lines, share_lineages
 from ._kinds import KINDS, Call, is_whole, ready_made_class
 from ._output import printable
 from ._parser import seconds
@@ -35,7 +34,7 @@ __all__ = ["COMMANDS"]
 
 _FORMAT: Final = 3
 """The newest format of a line. A line without a number has format 1. Format 2 adds a queue's `attempts`, `failed` and
-`limits`. Format 3 adds `types`, in the first line of an object."""
+`limits`. Format 3 adds `types`, in the first line of an object, or in each if they differ."""
 
 _BATCH_LEVELS_MAX: Final = 90
 """A line with more levels than this gets its own command: a batch nests its values one level deeper."""
@@ -170,6 +169,7 @@ def _run_import(arguments: argparse.Namespace) -> ExitStatus:
                     )
     except LineError as error:
         raise CommandError(f"{error}; nothing was imported", ExitStatus.USAGE) from error
+    share_lineages(lines)
     # Types count until the next ones of their object. The first also count backwards: the file may have been sorted.
     types = {line.object: line.types for line in reversed(lines) if line.types is not None}
     for line in lines:
@@ -297,7 +297,10 @@ async def _check_on_nodes(
 
 def _alike(lines: Iterable[_Line]) -> Iterator[list[_Line]]:
     """Divide the lines into short runs of one object and one type."""
-    for _, same in itertools.groupby(lines, lambda line: (line.object, line.types)):
+    by_type: dict[tuple[str, int], list[_Line]] = {}
+    for line in lines:
+        by_type.setdefault((line.object, id(line.types)), []).append(line)
+    for same in by_type.values():
         some, characters = list[_Line](), 0
         for line in same:
             if some and (len(some) >= _BATCH_LINES_MAX or characters + line.characters > _BATCH_CHARACTERS_MAX):

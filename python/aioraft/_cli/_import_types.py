@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import dataclasses
+import json
 from collections.abc import Sequence
 from typing import Any, cast
 
@@ -12,7 +13,7 @@ from ._content import Record
 from ._files import LineError
 from ._kinds import KINDS
 
-__all__ = ["Choices", "TypedLine", "check_types", "convert_lines", "exported_types"]
+__all__ = ["Choices", "TypedLine", "check_types", "convert_lines", "exported_types", "share_lineages"]
 
 
 def exported_types(kind: str, described: bytes | None) -> Record | None:
@@ -55,6 +56,17 @@ class TypedLine:
     decoded: Record
 
 
+def share_lineages(lines: Sequence[TypedLine]) -> None:
+    """Give equal types one instance, with the "shapes" of their "lineage" if any line has those."""
+    shapes = {str(it.types.get("lineage")): it.types["shapes"] for it in lines if it.types and "shapes" in it.types}
+    shared: dict[str, Record] = {}
+    for line in lines:
+        if line.types is not None:
+            line.types.pop("shapes", None)
+            whole = {**line.types, "shapes": shapes.get(str(line.types.get("lineage")))}
+            line.types = shared.setdefault(json.dumps(line.types), whole)
+
+
 async def convert_lines(target: Any, kind: str, lines: Sequence[TypedLine], choices: Choices) -> None:
     """Give lines with the same `types` their values in the nodes' present form. Raises `LineError`."""
     from aioraft._codec._conversion import builtin
@@ -68,7 +80,9 @@ async def convert_lines(target: Any, kind: str, lines: Sequence[TypedLine], choi
             values = [encoder()(line.decoded[key]) for line in lines]
         except (TypeError, ValueError, OverflowError):
             return  # the check of their command names the line
-        exported = Exported(command, position, types and types[key], choices.migrates, choices.drops_fields, values)
+        descent = (types["shapes"], types.get("tag")) if types and key == "value" and types["shapes"] else None
+        shape = types and types[key]
+        exported = Exported(command, position, shape, choices.migrates, choices.drops_fields, values, descent)
         try:
             converted, refusal = await target._home.route.convert_exported(target, exported)
         except ConfigError as error:

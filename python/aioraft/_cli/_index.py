@@ -27,6 +27,7 @@ MODULES: Final = {
     "_keys": ("get", "put", "delete", "watch"),
     "_export": ("export",),
     "_import": ("import",),
+    "_catalog": ("switch", "drop"),
     "_completion": ("completion",),
 }
 """The modules, and the commands of each, in the order of `aioraft --help`."""

@@ -78,7 +78,7 @@ class Answers:
                 method = self.lookup.command(head)
                 return [] if agreement is None or method is None else [*agreement.holders(method).items()]
             case Convert(target, exported):
-                return convert_exported(self.lookup.target(target), exported)
+                return convert_exported(self.lookup.target(target), self.lookup.held(target), exported)
             case AdmitEntries(entries) | TryEntries(entries):
                 is_trial = isinstance(question, TryEntries)
                 return agreement is not None and self.admits_all(entries, agreement, is_trial=is_trial)

@@ -72,6 +72,9 @@ class Lookup:
             raise ConfigError(f"the nodes have no object {name!r}: they have {', '.join(map(repr, targets))}")
         return targets[name]
 
+    def held(self, name: str) -> Held | None:
+        return self._catalog.held.get(name)
+
     # Generations
 
     def generation(self, target: Replicated) -> int:
