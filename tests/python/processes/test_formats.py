@@ -11,6 +11,7 @@ from typing import Any
 import pytest
 
 import aioraft
+import catalog_archive
 import make_archive
 import typed_archive
 from aioraft import _cli, _core
@@ -273,3 +274,59 @@ async def test_a_stored_export_with_shapes_is_migrated(tmp_path: pathlib.Path) -
     async with make_archive.node_with(tmp_path / "data", items=items) as node:
         await asyncio.to_thread(_cli.main, ["import", str(file), "--node", node.address, "--cluster", node.cluster])
         assert await items.items() == {"a": new("bolt", 14)}
+
+
+async def tool(node: aioraft.Node[Any], *arguments: str) -> int:
+    return await asyncio.to_thread(_cli.main, [*arguments, "--node", node.address, "--cluster", node.cluster])
+
+
+@pytest.mark.asyncio
+async def test_typed_values_and_migrations_of_format_5_come_through_the_switch(
+    tmp_path: pathlib.Path, capsys: pytest.CaptureFixture[str]
+) -> None:
+    data_dir, _ = unpacked(make_archive.HERE / "typed-5.tar.gz", tmp_path)
+    for switched in (1, 0):
+        async with make_archive.node_with(data_dir, **(objects := typed_archive.objects())) as node:
+            before = {name: await it.items() for name, it in objects.items()}
+            assert await tool(node, "switch", "--json") == 0
+            assert json.loads(capsys.readouterr().out)["switched"] == switched
+            assert {name: await it.items() for name, it in objects.items()} == before
+            assert before["stock"] == {"bolt": typed_archive.Stock(7), "nut": typed_archive.Stock(8)}
+            for name, (_, value) in typed_archive.VALUES.items():
+                for key in ("in the snapshot", "in the log"):
+                    assert await objects[name].compare_and_set(key, value, value)
+
+
+@pytest.mark.parametrize("way", ["start", "restore"])
+@pytest.mark.asyncio
+async def test_a_stored_catalog_opens_whole(tmp_path: pathlib.Path, way: str) -> None:
+    folder, expected = unpacked(make_archive.HERE / "catalog-6.tar.gz", tmp_path, "all")
+    data_dir = folder / ("restored" if way == "restore" else "data")
+    assert max(it["index"] for it in _core.inspect(str(folder / "data"))["snapshots"]) == expected["snapshot"]
+    if way == "restore":
+        assert _cli.main([way, str(folder / "backup"), str(data_dir)]) == 0
+    async with make_archive.node_with(data_dir, **catalog_archive.objects()) as node:
+        await catalog_archive.check(dict(node.objects))
+        async with aioraft.connect(node.address) as client:
+            assert await List[Any].on(client, "undeclared").items() == [{"count": 6}]
+            for name in ("dropped", "dropped in the log"):
+                with pytest.raises(aioraft.ConfigError, match="no object"):
+                    await Counter.on(client, name).value()
+
+
+@pytest.mark.asyncio
+async def test_a_stored_catalog_is_exported_and_imported(
+    tmp_path: pathlib.Path, capsys: pytest.CaptureFixture[str]
+) -> None:
+    (folder, _), file = unpacked(make_archive.HERE / "catalog-6.tar.gz", tmp_path, "all"), tmp_path / "file"
+    async with make_archive.node_with(folder / "data", **catalog_archive.objects()) as node:
+        assert await tool(node, "export") == 0
+        file.write_text(capsys.readouterr().out)
+        assert await tool(node, "import", str(file)) == 5
+        assert "does not declare 'undeclared'" in capsys.readouterr().err
+    for exported in (file, folder / "export.jsonl"):
+        objects = catalog_archive.objects() | {"undeclared": List[Any]()}
+        async with make_archive.node_with(tmp_path / f"from {exported.name}", **objects) as node:
+            assert await tool(node, "import", str(exported)) == 0
+            await catalog_archive.check(objects)
+            assert await objects["undeclared"].items() == [{"count": 6}]

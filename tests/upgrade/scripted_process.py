@@ -1,0 +1,104 @@
+"""A node or a client of either release. It evaluates each line of its input, and prints the result as JSON.
+
+scripted_process.py BUILD ADDRESSES [ID DATA_DIR ADDRESS]
+"""
+
+# ruff: noqa: T201
+
+import ast
+import asyncio
+import dataclasses
+import datetime
+import inspect
+import json
+import sys
+
+import pydantic
+
+import aioraft
+from aioraft.objects import Counter, Dict, Queue, Set
+
+BUILD = sys.argv[1]
+FIELDS = {
+    "first": {"count": (int, ...)},
+    "paid": {"count": (int, ...), "paid": (bool, False)},
+    "renamed": {"amount": (int, ...), "paid": (bool, False)},
+}
+AT = datetime.datetime.fromisoformat("2027-01-01T00:30:00+09:00")
+Order = pydantic.create_model(
+    "Order", **FIELDS[BUILD], weight=(float, 0), labels=(list[str], ["a"]), at=(datetime.datetime, AT)
+)
+if BUILD == "renamed":
+    aioraft.rename(Order, count="amount")
+
+
+@dataclasses.dataclass
+class Stock:
+    amount: int
+    weight: float = 0
+
+
+@aioraft.migration(Stock, version=2)
+def rename_count(old):
+    return {"amount": old["count"]}
+
+
+objects = {
+    "orders": Dict[Order](),
+    "jobs": Queue[Order](),
+    "stock": Dict[Stock](),
+    "keys": Dict[int](),
+    "hits": Counter(),
+    "tags": Set[str](),
+}
+
+
+async def add_one(transaction, key):
+    orders = transaction.on(objects["orders"])
+    order = await orders.get(key)
+    await orders.put(key, Order(count=order.count + 1))
+
+
+async def add_until(calls, key, stop):
+    """Return how often it has added. No call may fail."""
+    await objects["orders"].put(key, Order(count=0))
+    count = 0
+    while not stop.is_set():
+        await calls.transact(add_one, key)
+        assert await objects["orders"].compare_and_set(key, Order(count=count + 1), Order(count=count + 2))
+        count += 2
+        await asyncio.sleep(0.01)
+    return count
+
+
+async def watch_until(watch, key, count):
+    async for update in watch:
+        if (order := update.items.get(key)) is not None and order.count == count:
+            return count
+    raise AssertionError("the watch has ended")
+
+
+async def main(addresses, number=None, data_dir=None, address=None):
+    members = {int(id): at for id, at in json.loads(addresses).items()}
+    if number is None:
+        calls = aioraft.connect(members.values(), objects=objects)
+    elif int(number) in members:
+        calls = aioraft.Node(id=int(number), members=members, data_dir=data_dir, objects=objects)
+    else:
+        calls = aioraft.Node.join(
+            name="later",
+            seeds=[*members.values()],
+            listen=address,
+            advertise=address,
+            data_dir=data_dir,
+            objects=objects,
+        )
+    async with calls:
+        names = {**globals(), **objects, "calls": calls, "shops": calls.groups("shops", Dict[Order])}
+        while line := await asyncio.to_thread(sys.stdin.readline):
+            result = eval(compile(line, "<test>", "eval", ast.PyCF_ALLOW_TOP_LEVEL_AWAIT), names)
+            print(json.dumps(await result if inspect.iscoroutine(result) else result, default=repr), flush=True)
+
+
+if __name__ == "__main__":
+    asyncio.run(main(*sys.argv[2:]))

@@ -1,0 +1,166 @@
+"""`aioraft switch`, and the former release's nodes, clients and tools before and after it."""
+
+import asyncio
+import json
+import pathlib
+import sys
+from asyncio.subprocess import PIPE
+
+import pytest
+import pytest_asyncio
+
+from processes import DEADLINE_S, reserved_addresses
+from releases import FORMER, IS_OF_FORMAT_2, THIS, environment_of
+
+pytestmark = [pytest.mark.asyncio, pytest.mark.skipif(IS_OF_FORMAT_2, reason="needs FORMER=c65567d6")]
+
+PROGRAM = pathlib.Path(__file__).with_name("scripted_process.py")
+NODES = 1, 2, 3
+REFUSED = 5
+
+
+class Scripted:
+    """Processes by their names. Numbers are nodes, and others are clients."""
+
+    def __init__(self, folder, members):
+        self.folder, self.members, self.running = folder, members, {}
+
+    async def start(self, names, release, build="first"):
+        for name in names:
+            if name in self.running:
+                await self.stop(name)
+            node = [str(name), self.folder / str(name), self.members[name]] if isinstance(name, int) else []
+            command = sys.executable, PROGRAM, build, json.dumps({it: self.members[it] for it in NODES}), *node
+            self.running[name] = await asyncio.create_subprocess_exec(
+                *command, env=environment_of(release), stdin=PIPE, stdout=PIPE
+            )
+        for name in names:
+            await self(name, "await hits.add(0)")
+
+    async def roll(self, release, build="first"):
+        for number in NODES:
+            await self.start([number], release, build)
+
+    async def stop(self, name):
+        self.running[name].stdin.close()
+        assert await asyncio.wait_for(self.running[name].wait(), DEADLINE_S) == 0
+        del self.running[name]
+
+    async def __call__(self, name, expression):
+        self.running[name].stdin.write(f"{expression}\n".encode())
+        answer = await asyncio.wait_for(self.running[name].stdout.readline(), 2 * DEADLINE_S)
+        assert answer, f"{name} has ended at {expression}"
+        return json.loads(answer)
+
+    async def tool(self, *arguments, release=THIS, node=1, status=0):
+        command = sys.executable, "-m", "aioraft", *arguments, "--node", self.members[node]
+        process = await asyncio.create_subprocess_exec(*command, env=environment_of(release), stdout=PIPE, stderr=PIPE)
+        output, errors = await process.communicate()
+        assert process.returncode == status, (output, errors)
+        return (errors if status else output).decode()
+
+
+@pytest_asyncio.fixture
+async def run(tmp_path):
+    with reserved_addresses(4) as members:
+        yield (scripted := Scripted(tmp_path, members))
+        for process in scripted.running.values():
+            if process.returncode is None:
+                process.kill()
+            await process.communicate()
+
+
+async def test_refused_switches_and_new_groups_leave_the_way_back_open(run):
+    await run.start(NODES, FORMER)
+    await run(1, "await orders.put('a', Order(count=1)), await stock.put('a', Stock(2)), await tags.add('a')")
+    exported = await run.tool("export", release=FORMER)
+    assert "upgrade every member" in await run.tool("switch", status=REFUSED)
+    assert "upgrade every member" in await run.tool("drop", "orders", "--yes", status=REFUSED)
+    for number in (1, 2):
+        await run.start([number], THIS)
+    assert "upgrade aioraft on node 3" in await run.tool("switch", status=REFUSED)
+    await run.stop(3)
+    assert "without node 3" in await run.tool("switch", status=REFUSED)
+    await run.start([3], THIS, "paid")
+    assert "another type on node 3" in await run.tool("switch", status=REFUSED)
+    await run.start([3], THIS)
+    assert await run.tool("export", release=FORMER) == exported
+    await run(1, "await (await shops.open('new')).state.put('a', Order(count=3)), await keys.put('a', 4)")
+    assert json.loads(await run.tool("status", "--json"))["unswitched_logs"] == 2
+
+    await run.roll(FORMER)
+    for number in NODES:
+        assert await run(number, "(await (await shops.open('new')).state.get('a')).count") == 3
+        assert await run(number, "(await orders.get('a')).count, await keys.get('a')") == [1, 4]
+
+
+async def test_first_calls_of_a_client_keep_their_order_at_former_nodes(run):
+    await run.start(NODES, FORMER)
+    await run.start(["client"], THIS)
+    calls = "[(asyncio.ensure_future(keys.increment('a')), await asyncio.sleep(n % 2 / 1000))[0] for n in range(200)]"
+    assert await run("client", f"await asyncio.gather(*{calls})") == [*range(1, 201)]
+
+
+async def test_everything_comes_through_a_switch_under_load(run):
+    await run.start([*NODES, "former"], FORMER)
+    await run.start(["this"], THIS)
+    await run(1, "await orders.put('a', Order(count=1), ttl=3600), await stock.put('a', Stock(2))")
+    await run(2, "await tags.update([*'abcdef']), await (await shops.open('a')).state.put('a', Order(count=3))")
+    await run("former", "await jobs.put(Order(count=4)), (job := await jobs.get(lease=3600))")
+    await run.roll(THIS)
+    callers = 2, "former", "this"
+    for name in callers:
+        await run(name, "(watching := asyncio.create_task(watch_until(orders.watch(), 'last', 9)))")
+        await run(name, f"(adding := asyncio.create_task(add_until(calls, '{name}', stop := asyncio.Event())))")
+
+    assert "aioraft switch" in await run.tool("status")
+    assert "2 logs switched" in await run.tool("switch")
+    assert "switch" not in await run.tool("status")
+
+    await run(1, "await orders.put('last', Order(count=9))")
+    for name in callers:
+        assert await run(name, "stop.set() or await adding") == await run(3, f"(await orders.get('{name}')).count")
+        assert await run(name, "await watching") == 9
+        assert await run(name, "(await orders.get('a'), await stock.get('a')) == (Order(count=1), Stock(2))")
+    assert await run("former", "await jobs.take(), await jobs.done(job.lease)") == [None, True]
+    assert 3000 < json.loads((await run.tool("export", "orders")).splitlines()[0])["ttl"] < 3600
+
+    await run.start([4], THIS, "renamed")
+    assert await run(4, "(await orders.get('a')).amount") == 1
+    assert await run(4, "(await (await shops.open('a')).state.get('a')).amount") == 3
+    await run.stop(4)
+    await check_former_client(run)
+
+
+async def test_former_clients_and_tools_use_a_new_cluster(run):
+    await run.start(NODES, THIS)
+    await run.start(["former"], FORMER)
+    assert "switch" not in await run.tool("status")
+    await check_former_client(run)
+    await run.tool("put", "a", "1", "--json", "--object", "keys", release=FORMER)
+    assert json.loads(await run.tool("export", "keys", release=FORMER))["value"] == 1
+    assert "cannot be exported" in await run.tool("export", "orders", release=FORMER, status=REFUSED)
+
+    await run.stop(3)
+    with pytest.raises(AssertionError, match="3 has ended"):
+        await run.start([3], FORMER)
+    await run.running.pop(3).communicate()
+    await run.start([3], THIS)
+    assert await run(3, "await keys.get('a')") == 1
+
+
+async def check_former_client(run):
+    for build, field in (("paid", "count"), ("renamed", "amount")):
+        await run.roll(THIS, build)
+        await run(1, f"await orders.put('b', order := Order({field}=1, paid=True)), await jobs.put(order)")
+        assert await run("former", "await watch_until(watch := orders.watch(), 'b', 1)")
+        assert await run("former", "await orders.compare_and_set('b', await orders.get('b'), Order(count=2))")
+        assert not await run("former", "await orders.compare_and_set('b', Order(count=1), Order(count=7))")
+        await run("former", "await orders.put('b', Order(count=3)), await calls.transact(add_one, 'b')")
+        assert await run("former", "await watch_until(watch, 'b', 4)")
+        assert await run(2, f"await orders.get('b') == Order({field}=4, paid=True)")
+        assert await run("former", "(job := await jobs.get()).item.count, await jobs.done(job.lease)") == [1, True]
+        await run("former", "await jobs.put(Order(count=5)), await stock.put('b', Stock(6))")
+        assert await run(3, f"(job := await jobs.get()).item.{field}, await jobs.done(job.lease)") == [5, True]
+        await run("former", f"await (await shops.open('{build}')).state.put('a', Order(count=8))")
+        assert await run(3, f"(await (await shops.open('{build}')).state.get('a')).{field}") == 8
