@@ -78,6 +78,7 @@ async def test_refused_switches_and_new_groups_leave_the_way_back_open(run):
     assert "upgrade every member" in await run.tool("drop", "orders", "--yes", status=REFUSED)
     for number in (1, 2):
         await run.start([number], THIS)
+    await run.tool("transfer", "1")  # clients go to the leader
     assert "upgrade aioraft on node 3" in await run.tool("switch", status=REFUSED)
     await run.stop(3)
     assert "without node 3" in await run.tool("switch", status=REFUSED)

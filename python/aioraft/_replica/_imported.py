@@ -29,8 +29,8 @@ def convert_exported(target: Replicated, held: Held | None, exported: Exported) 
             return Converted(exported.values)
         return Converted(
             [],
-            f"this node's build does not declare {target._name!r}, so it lacks the types to check the values: give "
-            "--node of a node that declares it",
+            f"this node's build does not declare {target._name!r}, so it lacks the types to check the values: deploy "
+            "a build that declares it, or leave out its lines",
         )
     own = declaration_of(target._schema())
     if own is None or exported.shape is None or (own.kind in ("Map", "Set") and exported.position == 0):

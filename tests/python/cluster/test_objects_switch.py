@@ -121,8 +121,7 @@ async def test_a_client_names_its_shape_after_the_switch(founded_before, monkeyp
 
 
 @pytest.mark.parametrize(("first", "later"), [(Item, Paid), (Item, Renamed), (Paid, Paid), (Renamed, Renamed)])
-@pytest.mark.parametrize("host", [1, 2])
-async def test_a_former_client_erases_no_field(former_clients, first, later, host):
+async def test_a_former_client_erases_no_field(former_clients, first, later):
     async def add_one(transaction):
         await transaction.on(old).put("a", Item("bolt", (await transaction.on(old).get("a")).count + 1))
 
@@ -132,7 +131,7 @@ async def test_a_former_client_erases_no_field(former_clients, first, later, hos
         new = (await cluster.add()).objects
         await new["items"].put("a", later("bolt", 7, paid=True))
         await new["jobs"].put(later("bolt", 7, paid=True))
-        async with cluster.connect(cluster.nodes[host - 1].address) as client:
+        async with cluster.connect() as client:
             old = Dict[Item].on(client, "items")
             assert await old.get("a") == (await Queue[Item].on(client, "jobs").get()).item == BOLT
             assert (await anext(old.watch())).items == {"a": BOLT}
@@ -140,7 +139,7 @@ async def test_a_former_client_erases_no_field(former_clients, first, later, hos
             assert not await old.compare_and_set("a", BOLT, BOLT)
             await old.put("a", Item("bolt", 9))
             await client.transact(add_one)
-        async with cluster.connect(cluster.nodes[host - 1].address) as client:
+        async with cluster.connect() as client:
             untyped = Dict[Any].on(client, "items")
             await untyped.put("a", await untyped.get("a") | {"name": "nut"})
             for wrong in ({"name": 1}, {"name": "nut", "count": 1, "amount": 2}):
