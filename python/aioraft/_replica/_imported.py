@@ -10,7 +10,7 @@ from .._codec._conversion import Conversion, TypeChanged, builtin, first_version
 from .._codec._descent import shape_in
 from .._codec._lineage import Lineage, Link, Tag, lineage_of, unpack_lineage
 from .._codec._losses import losses
-from .._codec._shapes import load, shape_of
+from .._codec._shapes import Traits, load, shape_of
 from .._codec._translation import LosesField, Manner
 from .._codec._values import checked_decoder, encoder, writer
 from .._wire._catalog import Declaration
@@ -64,7 +64,7 @@ def _source_of(exported: Exported, own: Declaration, held: Held | None) -> _Sour
             if builtin(link.described)[0] == exported.shape:
                 return _Source(held.lineage, held.current, (number,))
     if any("renames" in it.traits for it in shape_in(own.values).walk()):
-        return _Source(lineage_of((Link(0, encoder()((exported.shape, {})), 0, 0),)), 0, (0,))
+        return _Source(lineage_of((Link(0, encoder()((exported.shape, dict[int, Traits]())), 0, 0),)), 0, (0,))
     return None
 
 

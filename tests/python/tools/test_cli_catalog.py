@@ -167,7 +167,8 @@ async def test_repair_and_recover_carry_shapes_and_undeclared_objects(typed, tmp
         await typed("repair", "--from", "2", "--node", cluster.nodes[1].address)
         assert (await old["hits"].value(), await old["items"].get("a")) == (1, First(2))
         assert await new["items"].get("a") == Renamed(2, paid=True)
-    assert _cli.main(["recover", "--yes", str(data := tmp_path / "node-2")]) == Status.OK
+    data = tmp_path / "node-2"
+    assert _cli.main(["recover", "--yes", str(data)]) == Status.OK
     items, hits, members = Dict[Paid](), Counter(), {2: "127.0.0.1:0"}
     objects = {"items": items, "hits": hits}
     async with aioraft.Node(id=2, members=members, cluster="aioraft.testing", data_dir=data, objects=objects):

@@ -113,7 +113,7 @@ asyncio.run(main())
     assert subprocess.run([sys.executable, "-c", program], timeout=60).returncode == -9
     report = looked(tmp_path / "data")
     assert (set(by_name(report)), report["damage"]) == ({"carts/a", "carts/b", "carts/c"}, [])
-    assert looked(tmp_path / "data", "--group", "carts/c")["log"]["entries"]["application"] == 1
+    assert looked(tmp_path / "data", "--group", "carts/c")["log"]["entries"]["application"] == 2  # one declares it
 
 
 async def test_a_damaged_directory_shows_the_group_names_that_are_readable(
