@@ -7,14 +7,19 @@ from itertools import chain
 from typing import Any, Final, cast
 
 from .._codec._conversion import TypeChanged
+from .._codec._lineage import prefix_of
 from .._codec._values import decoder, encoder
 from .._errors import ConfigError, safe_repr
 from .._memory import is_half_used
 from .._runtime import runtime
+from ..objects._declarations import is_plain
+from ..objects._kept import KeptValues
 from ..objects._replicated import Replicated
 from ..objects._stored_types import Upgrade, types_of, upgrade_of
 from ..objects._table import Table
+from ._catalog import Catalog
 from ._fields import Fields, InitialFields, encode_migrated
+from ._held import Held
 from ._ledger import SavedLedger
 from ._logged_types import later_builds
 from ._snapshots import _CHUNK, OBJECTS_MAGIC, _is
@@ -30,12 +35,13 @@ _ROWS_AT_ONCE: Final = 100
 class StagedSnapshot:
     """Call `read`, then `install` without a turn of the event loop in between, and always `close`."""
 
-    def __init__(self, targets: Mapping[str, Replicated], node: int) -> None:
-        self._targets = targets
+    def __init__(self, catalog: Catalog, node: int) -> None:
+        self._catalog = catalog
+        self._targets = catalog.targets
+        self.held: dict[str, Held] = {}
+        """The objects in the snapshot's catalog."""
         self._node = node
-        self._tables: list[Table[Any, Any]] = [
-            getattr(target, table) for target in targets.values() for table in target._schema().tables
-        ]
+        self._tables = _tables_of(catalog.targets)
         self._readers: dict[int, _ObjectReader] = {}
         """By `id(object)`, since an object can have several names."""
         self.ledger = SavedLedger()
@@ -81,14 +87,25 @@ class StagedSnapshot:
             self.head = decoder(Any)(beginning[len(OBJECTS_MAGIC) :])
         else:
             self.machine = chain([beginning], data)
+        self.held = self._catalog.stage(catalog := (self.head or {}).get("catalog", {}))
+        self._targets = self._catalog.targets_with(self.held)
+        self._tables += _tables_of(self._targets)
         described, builds = ((self.head or {}).get("types", {}).get(part, {}) for part in ("own", "nodes"))
         # An object can have several names, and the snapshot may know only some of them.
         names = {id(target): name for name, target in self._targets.items()}
         names |= {id(self._targets[name]): name for name in described if name in self._targets}
         for key, name in names.items():
             target = self._targets[name]
-            reader = self._readers[key] = _ObjectReader(name, target, upgrade_of(described.get(name), target._schema()))
+            if name in self.held:  # its values stay as they are
+                as_it_is = upgrade_of(types_of(target._schema()).described, target._schema())
+                self._readers[key] = _ObjectReader(name, target, as_it_is, self.held[name].tables)
+                continue
+            reader = self._readers[key] = _ObjectReader(
+                name, target, upgrade_of(described.get(name), target._schema()), {}
+            )
             later = later_builds(dict(builds.get(name, ())), self._node, types_of(target._schema()).described)
+            reader.links = (self.head or {}).get("originals", {}).get(name, {})
+            reader.keeps_originals = "held" in catalog or not is_plain(target._schema())
             reader.may_drop = described.get(name) not in later
         if self.head is not None:
             yield from self._read_objects(data)
@@ -107,12 +124,17 @@ class StagedSnapshot:
                         some = slice(start, start + _ROWS_AT_ONCE)
                         self._reader(name).read_rows(name, table, keys[some], values[some])
                         yield
+                case ["transactions", "history", "/originals", [name, table, keys, values]]:
+                    for start in range(0, len(keys), _ROWS_AT_ONCE):
+                        some = slice(start, start + _ROWS_AT_ONCE)
+                        self._reader(name).read_originals(table, keys[some], values[some])
+                        yield
                 case ["transactions", *part]:
                     self.ledger.read(*part)
                     yield
                 case ["unlimited keys"]:
                     self.ledger.receipts.is_limited = False
-                case ["migrated"]:
+                case ["migrated" | "catalog"]:
                     pass
                 case ["machine", is_single_value]:
                     self.machine, self.is_single_value = chunks, is_single_value
@@ -130,15 +152,23 @@ class StagedSnapshot:
         return self._readers[id(self._targets[name])]
 
 
+def _tables_of(targets: Mapping[str, Replicated]) -> list[Table[Any, Any]]:
+    return [getattr(target, table) for target in targets.values() for table in target._schema().tables]
+
+
 class _ObjectReader:
     """Restores one object, and converts what another build has written."""
 
-    def __init__(self, name: str, target: Replicated, upgrade: Upgrade) -> None:
+    def __init__(self, name: str, target: Replicated, upgrade: Upgrade, kept: Mapping[str, KeptValues]) -> None:
         self.alarm: float | None = None
         self.may_drop = True
         """Whether a field that this build lacks counts as removed."""
+        self.keeps_originals = False
+        """False for the ready-made objects of a former release, whose dropped fields never return."""
+        self.links: Mapping[str, Any] = {}
+        """The shapes of the `Originals` of each table."""
         self._name = name
-        self._tables = {table: getattr(target, table)._stage() for table in target._schema().tables}
+        self._tables = {table: getattr(target, table)._stage(kept.get(table)) for table in target._schema().tables}
         self._target = target
         self._upgrade = upgrade
         self._fields: Fields = {}
@@ -167,11 +197,22 @@ class _ObjectReader:
             return
         self._check_known(name, table, self._target._schema().tables)
         self._upgrade.check_whole(table, () if self.may_drop else values)
-        self._tables[table]._restore(
-            *self._upgrade.rows(table, keys, values),
+        staged, (keys, converted) = self._tables[table], self._upgrade.rows(table, keys, values)
+        staged._restore(
+            keys,
+            converted,
             has_new_type=not self._upgrade.keeps_rows(table),
             is_former=self._upgrade.is_of_former_release,
         )
+        if self.keeps_originals and (shape := self._upgrade.richer_rows(table)) is not None:
+            prefix = prefix_of((staged._with_originals(self.links.get(table, ())).number_of(shape),))
+            staged._restore_originals(keys, [prefix + it for it in values], renews_rows=False)
+
+    def read_originals(self, table: str, keys: list[Any], values: list[bytes]) -> None:
+        if table in self._tables and not self._upgrade.migrates_object:
+            self._tables[table]._with_originals(self.links[table])
+            keys, _ = self._upgrade.rows(table, keys, [])
+            self._tables[table]._restore_originals(keys, values, renews_rows=not self._upgrade.keeps_rows(table))
 
     def prepare_load(self) -> Iterator[None]:
         return self._target._prepare_load(self._tables, has_new_types=not self._upgrade.is_same)

@@ -9,28 +9,40 @@ from __future__ import annotations
 import asyncio
 import contextlib
 import functools
-from collections.abc import Awaitable, Callable, Collection, Mapping, Sequence
-from typing import Any, Final, Never
+from collections.abc import Awaitable, Callable, Collection, Coroutine, Mapping, Sequence
+from typing import Any, Final, Literal, Never
 
+from .._codec._values import encoder
 from .._config import Config
 from .._core import Core
-from .._errors import ApplyError, ConfigError, NotCommittedError, ProposalTooLargeError, ReadTimeoutError, RemoteError
+from .._errors import (
+    AppliedWithoutResultError,
+    ApplyError,
+    ConfigError,
+    NotCommittedError,
+    ProposalTooLargeError,
+    ReadTimeoutError,
+    RemoteError,
+    UnreadableValueError,
+)
 from .._former.errors import from_node, says_no_transactions
 from .._log._remote_wait import RemoteWait
 from .._log._route import NO_FENCE, Call, Compound, Outgoing, Plain, Request, Route, not_sent_error, pause_for_admission
 from .._runtime._pacing import Deadline
+from .._wire._catalog import Plan
 from .._wire._entries import APPLICATION, OBJECT
 from .._wire._headers import split_header
 from .._wire._outcomes import DeclinedError, await_query, digest_of, error_of
 from .._wire._questions import (
-    OTHER_GENERATION,
     AdmitRecord,
     Convert,
     Converted,
     Exported,
+    Introduce,
     NodeQuestion,
     ObjectQuestion,
     ReadTogether,
+    Wait,
     WasApplied,
     encode_query,
     encode_question,
@@ -50,9 +62,9 @@ from .._wire._transactions import (
 )
 from ..objects._methods import Method
 from ..objects._raised import revive
-from ..objects._replicated import Replicated, Signature
-from ..objects._stored_types import types_of
+from ..objects._replicated import Replicated
 from ._asking import Poll
+from ._generations import Generations
 from ._key_lifetime import KeyLifetime
 from ._negotiation import Negotiation
 
@@ -69,8 +81,7 @@ class RemoteRoute(Route):
         self.targets: dict[str, Replicated] = {}
         self._methods: dict[tuple[int, str], tuple[Method, list[Method]]] = {}
         """The results of `_look_up`, by `id(object)` and the name of the command."""
-        self._generations: dict[str, int] = {}
-        """The generations of the nodes' objects, for the objects of this client that take values of any type."""
+        self._generations = Generations(self._introduce, self._forget_methods)
         self._agreed: dict[tuple[int, str], Method] = {}
         """The commands whose newest version was admitted before, by `id(object)` and their names."""
 
@@ -104,6 +115,8 @@ class RemoteRoute(Route):
             arguments = method.signature.encode(args, kwargs)
             if len(arguments) > self.config.max_entry_bytes:
                 self._check_size(self._in_all_versions((method.target, name, args, kwargs), arguments))
+            if self._generations.must_wait(method.target):
+                return None
             if method.may_use_offsets and self._negotiation.doubts_offsets(method, arguments):
                 return None
             return method.head + arguments, OBJECT, None, True, None, 0, method
@@ -121,8 +134,21 @@ class RemoteRoute(Route):
             return await self._admit_record(request, deadline), OBJECT, None, False, NO_FENCE, 0, None
         arguments = None if declined is None else split_header(declined[0])[1]
         call = self.own(request[0]), *request[1:]
+        if declined is None and self._generations.queued.is_holding:
+            signature = self._look_up(*call[:2])[0].signature
+            arguments = signature.encode(*call[2:])  # now, since the caller's values may change meanwhile
+            await self._wait_for_introductions(signature.what, deadline)
+            if not self._negotiation.doubts_offsets(method := self._look_up(*call[:2])[0], arguments):
+                return method.head + arguments, OBJECT, None, True, None, 0, method
         method, arguments = await self._choose(call, arguments, deadline, is_trial=False)
         return method.head + arguments, OBJECT, None, False, None, 0, method
+
+    async def _wait_for_introductions(self, what: str, deadline: Deadline) -> None:
+        try:
+            async with asyncio.timeout(deadline.seconds()):
+                await self._generations.queued.wait()
+        except TimeoutError as error:
+            raise not_sent_error(what, "no node has answered in time") from error
 
     async def _choose(
         self, call: Call, arguments: bytes | None, deadline: Deadline, *, is_trial: bool
@@ -133,7 +159,10 @@ class RemoteRoute(Route):
             try:
                 method = await self._negotiation.choose(calls, deadline, is_trial=is_trial)
             except ConfigError as error:
-                self.follow_generation(call[0], next(iter(calls)).generation, error)
+                try:
+                    await self.follow_generation(call[0], next(iter(calls)).generation, error, deadline)
+                except ReadTimeoutError as late:
+                    raise not_sent_error(next(iter(calls)).signature.what, str(late)) from late
                 arguments = None
             else:
                 return method, calls[method]
@@ -187,7 +216,8 @@ class RemoteRoute(Route):
             try:
                 return version.signature.read(result[1])
             except ValueError as error:
-                raise ApplyError(f"{_result_type_message(version.signature)}, and was applied", result[0]) from error
+                message = f"{version.signature.what} returned a type that this client's class does not declare"
+                raise ApplyError(f"{message}, and was applied", result[0]) from error
         if isinstance(request, Compound):
             return decoder_of(Decision | bool if isinstance(request.content, Commit) else Receipt | str)(result[1])
         return result
@@ -219,10 +249,10 @@ class RemoteRoute(Route):
             except RemoteError as error:
                 raise revive(error, signature.raises) from None
             except ConfigError as error:
-                self.follow_generation(target, generation, error)
+                await self.follow_generation(target, generation, error, Deadline(seconds, began))
                 left = Deadline(seconds, began).seconds()
             else:
-                return _read(signature, encoded)
+                return signature.read_answer(encoded)
 
     async def run_query(
         self, target: Replicated, name: str, arguments: bytes, send: Callable[[bytes], Awaitable[tuple[int, bytes]]]
@@ -236,9 +266,9 @@ class RemoteRoute(Route):
             except RemoteError as error:
                 raise revive(error, signature.raises) from None
             except ConfigError as error:
-                self.follow_generation(target, generation, error)
+                await self.follow_generation(target, generation, error, Deadline(None))
             else:
-                return index, _read(signature, encoded)
+                return index, signature.read_answer(encoded)
 
     async def query_machine(self, question: bytes, stale: bool, seconds: float | None) -> Any:
         return await await_query(self.running_core().query(question, APPLICATION, stale, seconds))
@@ -248,18 +278,37 @@ class RemoteRoute(Route):
             self.started_core, functools.partial(self.run_query, target), lambda: Poll(self.started_core()).next
         )
 
-    async def next_result(
-        self, target: Replicated, query: str, arguments: bytes, seen: bytes | None
-    ) -> tuple[bytes, Any]:
+    async def next_result(self, target: Replicated, query: str, arguments: bytes, seen: bytes | None) -> bytes:
         wait = self.wait(target)
-        while True:
-            try:
-                result = await wait.ask("result", seen, query, arguments)
-            except DeclinedError:
-                _, result = await wait.poll(query, arguments)
-                if not (result if seen is None else digest_of(wait.answer) != seen):
-                    continue
-            return wait.answer, result
+        with contextlib.suppress(UnreadableValueError):  # the caller decodes it again
+            while True:
+                try:
+                    await wait.ask("result", seen, query, arguments)
+                except DeclinedError:
+                    _, result = await wait.poll(query, arguments)
+                    if not (result if seen is None else digest_of(wait.answer) != seen):
+                        continue
+                break
+        return wait.answer
+
+    async def order(self, kind: Literal["drop", "switch"], name: str) -> list[str]:
+        core = self.running_core()
+        number, answer = core.wait(encoder()(Wait(kind, None, encoder()((name,)))))
+        try:
+            plan: Plan = decoder_of(Plan)((await await_query(answer))[1])
+        except asyncio.CancelledError:
+            core.cancel_wait(number)
+            raise
+        except ConfigError:
+            raise
+        except (ValueError, DeclinedError) as error:  # a former release cannot parse an order
+            raise NotCommittedError(
+                f"a {kind} needs a newer release of aioraft than the connected node runs: upgrade every member"
+            ) from error
+        for entry in plan.entries:
+            with contextlib.suppress(AppliedWithoutResultError):
+                await core.propose(entry, self.config.propose_timeout, OBJECT)
+        return plan.names
 
     def future(self) -> Never:
         """Raise `ConfigError`, since nothing wakes `Waiters` on a client."""
@@ -271,17 +320,15 @@ class RemoteRoute(Route):
         self.started_core()
 
     def generation(self, target: Replicated) -> int:
-        types = types_of(target._schema())
-        return self._generations.get(target._name, 0) if types.is_untyped else types.generation
+        return self._generations.of(target)
 
-    def follow_generation(self, target: Replicated, sent: int, error: ConfigError) -> None:
-        """Take the node's generation from its refusal, if the object has no types that could differ from the node's.
-        Otherwise raise `error`.
-        """
-        is_untyped = types_of(target._schema()).is_untyped
-        if error.args[1:2] != (OTHER_GENERATION,) or error.args[2] == sent or not is_untyped:
-            raise error
-        self._generations[target._name] = error.args[2]
+    async def follow_generation(self, target: Replicated, sent: int, error: ConfigError, deadline: Deadline) -> None:
+        await self._generations.follow(target, sent, error, deadline)
+
+    def _introduce(self, question: Introduce, seconds: float | None) -> Coroutine[Any, Any, int]:
+        return self.ask(question, int, seconds, stale=True)
+
+    def _forget_methods(self) -> None:
         self._methods.clear()
         self._agreed.clear()
 
@@ -290,6 +337,9 @@ class RemoteRoute(Route):
 
     async def agree(self, call: Call, deadline: Deadline) -> Method:
         target, command = self.own(call[0]), call[1]
+        newest, _ = self._look_up(target, command)
+        if self._generations.must_wait(target):
+            await self._wait_for_introductions(newest.signature.what, deadline)
         method, _ = await self._choose((target, *call[1:]), None, deadline, is_trial=True)
         if method.declared_version == max(target._schema().commands[command]):
             self._agreed[id(target), command] = method
@@ -322,14 +372,3 @@ class RemoteRoute(Route):
             Convert(target._name, exported), Converted, self.config.read_timeout, stale=True
         )
         return converted
-
-
-def _read(signature: Signature, encoded: bytes) -> Any:
-    try:
-        return signature.read(encoded)
-    except ValueError as error:
-        raise TypeError(f"{_result_type_message(signature)}: {error}") from None
-
-
-def _result_type_message(signature: Signature) -> str:
-    return f"{signature.what} returned a type that this client's class does not declare"

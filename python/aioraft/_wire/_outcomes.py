@@ -60,6 +60,9 @@ _PROCESS_LOCAL_ERRORS: Final = (OSError, MemoryError, RecursionError, BaseExcept
 
 _declared_errors: dict[type, Callable[[BaseException], object]] = {}
 
+NO_OBJECTS: Final = "these nodes have no replicated objects"
+"""Every release answers a wait with these words, so they must stay."""
+
 
 def declare_error(kind: type, describe: Callable[[BaseException], object]) -> None:
     """Send `describe(error)` to clients in the place of the arguments, for this class and its subclasses."""
@@ -69,11 +72,15 @@ def declare_error(kind: type, describe: Callable[[BaseException], object]) -> No
 class Encoded:
     """A result that cannot be encoded without its declared type. A client gets `data`, a caller on the node `value`."""
 
-    __slots__ = ("data", "value")
+    __slots__ = ("_read", "data", "returned")
 
-    def __init__(self, value: object, data: bytes) -> None:
-        self.value = value
-        self.data = data
+    def __init__(self, value: object, data: bytes, read: Callable[[bytes], object] | None = None) -> None:
+        """With `read`, only the node that was called makes the value, from `data`."""
+        self.returned, self.data, self._read = value, data, read
+
+    @property
+    def value(self) -> object:
+        return self.returned if self._read is None else self._read(self.data)
 
     def __repr__(self) -> str:
         return repr(self.value)
@@ -144,7 +151,7 @@ def wait(machine: Any, core: Core, token: int, question: bytes | None) -> None:
     if hasattr(machine, "query_object"):
         machine.client_waits.handle(token, question)
     elif question is not None:
-        core.answer_wait(token, of_error(ConfigError("these nodes have no replicated objects")))
+        core.answer_wait(token, of_error(ConfigError(NO_OBJECTS)))
 
 
 # On a client

@@ -10,10 +10,11 @@ from .._codec._composite import native_decoder
 from .._codec._hints import msgspec
 from .._codec._values import encoder
 from .._errors import ConfigError, safe_repr
+from ._catalog import Declaration
 from ._transactions import Ask, Read
 
 OTHER_GENERATION: Final = "generation"
-"""The second argument of the `ConfigError` for a client whose types have another generation (see `_stored_types`). The
+"""The second argument of the `ConfigError` for a client whose types have another generation (see `_catalog`). The
 third is the node's generation."""
 
 
@@ -39,6 +40,14 @@ class AdmitCall(NamedTuple):
     """Each version with its arguments, newest first."""
 
 
+class TryCall(NamedTuple):
+    """As `AdmitCall`, but the node reserves no memory. Only nodes that know stamps know this."""
+
+    target: str
+    command: str
+    calls: list[tuple[int, bytes]]
+
+
 Admitted: TypeAlias = tuple[int, list[int]]
 """The version in which a client may send a command; or 0, and the voters that do not know the command yet."""
 
@@ -61,6 +70,14 @@ class ListBuilds(NamedTuple):
     head: bytes
 
 
+class Introduce(NamedTuple):
+    """Answered by the generation that a client with this declaration is to name (see `_catalog`)."""
+
+    target: str
+    declaration: Declaration
+    is_untyped: bool
+
+
 class Exported(NamedTuple):
     """Values of one type, which are to become the argument at `position` of `command`."""
 
@@ -72,6 +89,8 @@ class Exported(NamedTuple):
     """Without a shape: whether they are from before the first migration, or after the last. None if not known."""
     drops_fields: bool
     values: list[bytes]
+    descent: Any = None
+    """If their object has had several shapes: those, as `ExportedValues` writes them, and the tag of these values."""
 
 
 class Converted(NamedTuple):
@@ -116,7 +135,7 @@ class Wait(NamedTuple):
     detail: bytes | float | None
     """For "result", the digest of the last one; for "turn", the timeout; for "changes", None."""
     query: bytes
-    """An encoded `RunQuery`."""
+    """An encoded `RunQuery`. The kinds "drop" and "switch" are orders, with a name in an array. They get a `Plan`."""
 
 
 # About the node: a byte that begins no MessagePack, and text. A release that lacks one answers with an error.
@@ -142,16 +161,28 @@ class LifetimeOfKeys(NamedTuple):
 
 
 ObjectQuestion: TypeAlias = (
-    RunQuery | AdmitCall | AdmitEntries | TryEntries | ListBuilds | Convert | AdmitRecord | ReadTogether | WasApplied
+    RunQuery
+    | Introduce
+    | AdmitCall
+    | TryCall
+    | AdmitEntries
+    | TryEntries
+    | ListBuilds
+    | Convert
+    | AdmitRecord
+    | ReadTogether
+    | WasApplied
 )
 NodeQuestion: TypeAlias = WhyStopped | HasGroup | HasCopies | LifetimeOfKeys
 
 _TAGS: Final[dict[type, tuple[str, ...]]] = {
     RunQuery: ("query",),
     AdmitCall: ("command",),
+    TryCall: ("command trial",),
     AdmitEntries: ("entries",),
     TryEntries: ("trial",),
     ListBuilds: ("builds",),
+    Introduce: ("introduce",),
     Convert: ("convert",),
     AdmitRecord: ("transaction", "admit"),
     ReadTogether: ("transaction", "read"),

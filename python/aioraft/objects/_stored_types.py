@@ -14,12 +14,12 @@ from .._codec._migrations import migrations_of
 from .._codec._shapes import Shape, dump, load, shape_of
 from .._codec._traits import add_traits, traits_in
 from .._codec._values import decoder, encoder
+from ._originals import drops_fields
 
 if TYPE_CHECKING:
     from ._replicated import Schema
 
 __all__ = [
-    "GENERATION",
     "Described",
     "ObjectTypes",
     "Upgrade",
@@ -30,11 +30,6 @@ __all__ = [
     "types_of",
     "upgrade_of",
 ]
-
-GENERATION: Final = 2**48
-"""An object's *generation* is the number of migrations of all its types. An entry names the version of its command
-plus this number for each. So the entry says which migrations its arguments need, and a node that lacks a migration
-does not know the command."""
 
 Described: TypeAlias = bytes | None
 """The encoded `ObjectTypes` of some build. None if its release of aioraft stores no types."""
@@ -52,7 +47,7 @@ class ObjectTypes:
         self.state = {name: shape_of(hint) for name, hint in schema.hints.items()}
         """The fields, and the values of the tables."""
         self.keys = {name: shape_of(hint) for name, hint in schema.keys.items()}
-        signatures = {f"{name}/{at}": it for name, versions in schema.commands.items() for at, it in versions.items()}
+        signatures = {f"{name}/{at}": it for name, versions in schema.listed.items() for at, it in versions.items()}
         self.arguments = {name: shape_of(signature.arguments) for name, signature in signatures.items()}
         results = [shape_of(it.hint) for it in (*signatures.values(), *schema.queries.values())]
         questions = [shape_of(it.arguments) for it in schema.queries.values()]
@@ -178,6 +173,13 @@ class Upgrade:
     def keeps_rows(self, table: str) -> bool:
         """Whether that build is known to have this table, with the same type of values."""
         return table in self._keys and repr(dump(self._state[table], {})) == repr(dump(self._own.state[table], {}))
+
+    def richer_rows(self, table: str) -> Shape | None:
+        """Return the shape of that build's rows in a table, if they have fields that this build lacks."""
+        is_comparable = table in self._keys and not (self.is_same or self.migrates_object)
+        return (
+            self._state[table] if is_comparable and drops_fields(self._state[table], self._own.state[table]) else None
+        )
 
     def builtin(self, name: str, data: bytes) -> Any:
         """Return a field, or a value of a table, as the migration of the object's class gets it."""

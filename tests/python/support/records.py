@@ -4,9 +4,10 @@ from __future__ import annotations
 
 import dataclasses
 from collections.abc import Callable
-from typing import Any
+from typing import Any, TypeVar
 
 import aioraft
+from aioraft.objects import Dict
 
 
 def record(name: str = "Item", /, **fields: Any) -> Any:
@@ -19,9 +20,25 @@ def record(name: str = "Item", /, **fields: Any) -> Any:
     return dataclasses.make_dataclass(name, declared, frozen=True)
 
 
+V = TypeVar("V")
+
+
+class OwnDict(Dict[V]):
+    """Its command makes every replica decode its values."""
+
+    @aioraft.command
+    def touch(self, key: str) -> None:
+        self._items[key] = self._items[key]
+
+
 def migrated(kind: Any, *functions: Callable[[Any], Any]) -> Any:
     for version, function in enumerate(functions, 2):
         aioraft.migration(kind, version=version)(function)
+    return kind
+
+
+def renamed(kind: Any, **fields: str) -> Any:
+    aioraft.rename(kind, **fields)
     return kind
 
 
