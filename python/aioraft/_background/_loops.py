@@ -133,6 +133,8 @@ class Loops:
         """The names of the application's `tasks=` that have ended before their node."""
         self.addresses: list[str] = []
         """Those that a client was given. `aioraft.testing` finds the clients of a cluster by them."""
+        self.on_claim: Callable[[int, Any], None] = lambda group, claims: None
+        """Called when the cluster has accepted a claim. Set by a `Worker`."""
         self.test_time: Any = None  # a node's `ClusterTime`, set by aioraft.testing
 
     async def run(

@@ -7,6 +7,7 @@ has which command. These modules have none:
 |---|---|
 | `_command`, `_parser`, `_output` | what a command is and how it ends; parsing of arguments; tables and notices |
 | `_connect`, `_others` | the options with which a command reaches a cluster, and its calls; calls to all members |
+| `_nearby` | finds the node of the application in the current folder |
 | `_files`, `_content`, `_kinds` | for commands that read or write data: files; values as JSON; the ready-made classes |
 | `_locked_command`, `_locked_job` | run the command of `aioraft lock`: on Unix, on Windows |
 | `_keyboard` | reads the keys of `aioraft top` |

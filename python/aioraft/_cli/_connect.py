@@ -15,7 +15,7 @@ from aioraft._errors import ConfigError, NodeClosedError, Outcome, RaftError
 from aioraft._wire._admin import AdminError
 
 from ._command import CommandError, ExitStatus
-from ._parser import check_argument, node_address, seconds
+from ._parser import Parser, check_argument, node_address, seconds
 
 if TYPE_CHECKING:
     from aioraft._cluster._client import Client
@@ -74,6 +74,12 @@ class _Extend(argparse.Action):
 def add_cluster_arguments(parser: argparse.ArgumentParser, *, role: str, addresses: Callable[[str], list[str]]) -> None:
     """Add the options for the nodes, the cluster and TLS. `role` is the role that the TLS certificate must name."""
     nodes = os.environ.get("AIORAFT_NODE") or None
+    cluster = "default"
+    if nodes is None and isinstance(parser, Parser) and not parser.is_given("--node"):
+        from ._nearby import nearby_node  # most calls name their node
+
+        if (nearby := nearby_node()) is not None:
+            nodes, cluster = nearby.address if role == "admin" else f"unix:{nearby.socket}", nearby.cluster
     parser.add_argument(
         "--node",
         metavar="HOST:PORT",
@@ -83,13 +89,13 @@ def add_cluster_arguments(parser: argparse.ArgumentParser, *, role: str, address
         required=nodes is None,
         default=nodes,
         help="where a node listens; separate several by commas or repeat --node: they are tried in turn (default: "
-        "AIORAFT_NODE of the environment)",
+        "AIORAFT_NODE of the environment, or the node that Node.from_env runs for the application in this folder)",
     )
     parser.add_argument(
         "--cluster",
         metavar="NAME",
         type=_parse_cluster,
-        default=os.environ.get("AIORAFT_CLUSTER") or "default",
+        default=os.environ.get("AIORAFT_CLUSTER") or cluster,
         help="the cluster's name (default: AIORAFT_CLUSTER, or 'default')",
     )
     for option, what in (

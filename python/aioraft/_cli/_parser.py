@@ -98,6 +98,12 @@ class Parser(argparse.ArgumentParser):
         # Newer versions of Python pass more settings to subparsers, such as `color` since 3.14.
         super().__init__(**settings, formatter_class=_HelpFormatter, allow_abbrev=False)
 
+    def is_given(self, option: str) -> bool:
+        return any(word.partition("=")[0] == option for word in self._own_arguments())
+
+    def _own_arguments(self) -> Sequence[str]:
+        return self.typed[: self.typed.index("--")] if "--" in self.typed else self.typed
+
     def _get_value(self, action: argparse.Action, arg_string: str) -> Any:
         """Convert one argument. Every argument passes through here, including defaults from the environment."""
         if action.nargs != argparse.PARSER:  # the command's own parser gets these later
@@ -109,8 +115,7 @@ class Parser(argparse.ArgumentParser):
 
     def error(self, message: str) -> NoReturn:
         """Print the error and the usage, and exit with status 2."""
-        typed = list(self.typed)
-        own_arguments = typed[: typed.index("--")] if "--" in typed else typed
+        own_arguments = self._own_arguments()
         if any(contains_pem(word) for word in own_arguments):
             message = "the text of a key or certificate is among the arguments: give the path of its file"
         else:

@@ -100,6 +100,13 @@ class Calls(CoordinationCalls, abc.ABC, Generic[R]):
         """Return the node that a `Worker` runs in this process; otherwise this object."""
         return self
 
+    def _serve(self) -> None:
+        """Note that a web application has this. It makes a `Worker` fit to run the node."""
+
+    def _why_down(self) -> str | None:
+        """Return why the node of a `Worker` has failed, until it runs again."""
+        return None
+
     async def __aenter__(self) -> Self:
         await self.start()
         return self

@@ -251,9 +251,9 @@ class ChangesMembers(abc.ABC):
         through a joint configuration, in which majorities of both the old and the new voters must agree. See
         `ChangesMembers` for the rest.
         """
-        core, seconds = self._core, self._timeout_seconds(timeout)
+        seconds = self._timeout_seconds(timeout)
         requested = list(changes)
-        index, ids = await core.change_members([encode(change) for change in requested], seconds, force)
+        index, ids = await self._change([encode(change) for change in requested], seconds, force)
         removed_ids = {change.id for change in requested if isinstance(change, Remove)}
         # Removed members are left out explicitly: if this node was removed, it may have learnt that from the others
         # without applying the change.
@@ -311,10 +311,17 @@ class ChangesMembers(abc.ABC):
 
     async def _read_current_members(self, deadline: Deadline) -> dict[int, MemberInfo]:
         try:
-            await self._core.read_barrier(deadline.seconds())
+            await self._catch_up(deadline.seconds())
         except ReadTimeoutError as error:
             raise MembershipTimeoutError(f"nothing has changed: {error}", False) from error
         return self.members()
+
+    async def _change(self, changes: list[EncodedChange], seconds: float | None, force: bool) -> tuple[int, list[int]]:
+        return await self._core.change_members(changes, seconds, force)
+
+    async def _catch_up(self, seconds: float | None) -> None:
+        """Wait until `members` has all committed changes."""
+        await self._core.read_barrier(seconds)
 
     def _timeout_seconds(self, timeout: Timeout) -> float | None:
         return resolve_timeout(timeout, self._config.membership_timeout)

@@ -42,6 +42,7 @@ from .._state_machine import (
     read_durable_applied,
 )
 from .._wire._metrics import Metrics
+from .._wire._questions import NodeQuestion, Operate
 from .._wire._status import GroupInfo, GroupOrder
 from ._calls import ReplicaCalls
 from ._changes import ChangesMembers, check_metadata
@@ -62,7 +63,7 @@ from ._start import (
 )
 
 if TYPE_CHECKING:
-    from ._workers import Worker
+    from ._workers import Defaults, Worker
 
 __all__ = ["Node"]
 
@@ -243,6 +244,7 @@ class Node(ReplicaCalls[R], ChangesMembers):
         self._event_loop: asyncio.AbstractEventLoop | None = None  # for aioraft.testing
         self._is_memory_meant = False  # set by aioraft.testing
         self._faults: Faults | None = None  # set by aioraft.testing
+        self._operate: Callable[[Operate], object] = lambda _: None  # set by a `Worker`
         self._blueprint = Blueprint(objects or {}) if state_machine is None else None
         if objects is None and state_machine is not None:
             self._state_machine: StateMachine[R] = state_machine
@@ -291,6 +293,7 @@ class Node(ReplicaCalls[R], ChangesMembers):
         *,
         objects: Mapping[str, Any] | None = None,
         state_machine: Callable[[], StateMachine[Any]] | None = None,
+        **defaults: Unpack[Defaults],
     ) -> Worker:
         """Return this process's access to the machine's node, which environment variables describe (docs/workers.md).
 
@@ -304,12 +307,17 @@ class Node(ReplicaCalls[R], ChangesMembers):
 
         - `objects`: as for `Node`. The node gets its own instances, made with the same arguments.
         - `state_machine`: a class, or a function that returns a new state machine.
+        - `defaults`: other arguments of `Node`, such as `data_dir` and `config`. Variables override them, those of
+          `config` field by field.
+
+        Several calls in one process share the node, which gets the objects of all. A call without `defaults`, as in a
+        library, has those of the others.
 
         Nothing is opened before `start`. Raises `ConfigError`, also for a misspelt variable.
         """
-        from ._workers import Worker  # it makes nodes itself
+        from ._workers import Declaration, Worker  # it makes nodes itself
 
-        return Worker(objects=objects, state_machine=state_machine)
+        return Worker(Declaration(objects, state_machine, defaults), objects)
 
     # Start and end
 
@@ -512,7 +520,7 @@ class Node(ReplicaCalls[R], ChangesMembers):
             )
 
         replica = Replica(self._state_machine, self._display_name, self._config, log=self._log)
-        core = replica.open(NodeParts(self._id, self._checks, self._groups.answer), make_core)
+        core = replica.open(NodeParts(self._id, self._checks, self._answer), make_core)
         self._log.replace(replica)
         self._event_loop = asyncio.get_running_loop()
         try:
@@ -527,6 +535,9 @@ class Node(ReplicaCalls[R], ChangesMembers):
             await wait_uninterrupted(core.close(0))
             replica.core = None
             raise
+
+    def _answer(self, question: NodeQuestion) -> object:
+        return self._operate(question) if isinstance(question, Operate) else self._groups.answer(question)
 
     def _close_core(self, seconds: float) -> asyncio.Future[None] | None:
         began = runtime.monotonic()

@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import dataclasses
 import difflib
+import os
 import re
 import tomllib
 from collections.abc import Mapping
@@ -21,6 +22,8 @@ __all__ = [
     "make_config",
     "node_arguments",
     "parse_environment",
+    "split_list",
+    "unquote",
 ]
 
 VARIABLE_PREFIX: Final = "AIORAFT_SERVE_"
@@ -78,19 +81,59 @@ def parse_environment(environment: Mapping[str, str]) -> dict[str, dict[str, Any
                 f"did you mean {near[0]}?" if near else f"it must be {VARIABLE_PREFIX}, a section and a key of the file"
             )
             raise ConfigError(f"the environment has {variable}: {hint}")
-        sections.setdefault(section, {})[key] = _read_variable(section, key, text)
+        sections.setdefault(section, {})[key] = _read_variable(variable, section, key, text)
     return sections
 
 
-def _read_variable(section: str, key: str, text: str) -> Any:
+def unquote(text: str) -> str:
+    """Remove the quotes that some readers of files keep, such as `docker run --env-file`."""
+    text = text.strip()
+    is_quoted = len(text) > 1 and text[0] == text[-1] and text[0] in "'\"" and text[0] not in text[1:-1]
+    return text[1:-1].strip() if is_quoted else text
+
+
+def split_list(variable: str, text: str) -> list[str]:
+    if parts := [part for it in unquote(text).split(",") if (part := unquote(it))]:
+        return parts
+    raise _empty_error(variable)
+
+
+def _empty_error(variable: str) -> ConfigError:
+    """An empty variable is often a substitution that has failed, so no default takes its place."""
+    return ConfigError(f"the environment has an empty {variable}: give it a value, or unset it")
+
+
+def _read_members(variable: str, text: str) -> dict[str, str]:
+    members: dict[str, str] = {}
+    for number, _, address in (it.partition("=") for it in split_list(variable, text)):
+        if (key := unquote(number).lstrip("0") or "0") in members:
+            raise ConfigError(f"{variable} has the id {safe_repr(key)} twice: each member needs its own")
+        members[key] = unquote(address)
+    return members
+
+
+def _read_data_dir(variable: str, typed: str) -> str:
+    if os.path.isdir(typed):  # the former release took the text as it is, so the data may be there
+        return typed
+    path = unquote(typed)
+    if path[0] in "'\"$" or path[-1] in "'\"":
+        raise ConfigError(f"{variable} = {safe_repr(typed)}: no shell has read this, so write the plain path")
+    return path
+
+
+def _read_variable(variable: str, section: str, key: str, typed: str) -> Any:
     """Parse the value of a variable, in which strings need no quotes."""
     if key == "token":
-        return text
-    text = text.strip()
+        return typed
+    text = unquote(typed)
+    if not text and section in ("node", "tls", "config"):
+        raise _empty_error(variable)
     if key == "seeds":
-        return [part.strip() for part in text.split(",")]
+        return split_list(variable, text)
     if key == "members":
-        return {number.strip(): address.strip() for number, _, address in (it.partition("=") for it in text.split(","))}
+        return _read_members(variable, text)
+    if (section, key) == ("node", "data_dir"):
+        return _read_data_dir(variable, typed.strip())
     if section == "config" or key in ("id", "bootstrap_expect", "insecure", "voters", "priority", "forget_after"):
         is_flag = text.lower() in ("true", "false")
         try:
@@ -121,10 +164,16 @@ def node_arguments(node: dict[str, Any]) -> dict[str, Any]:
     return node
 
 
-def make_config(config: dict[str, Any], tls: dict[str, Any]) -> Config:
+def make_config(config: dict[str, Any], tls: dict[str, Any], base: Config | None = None) -> Config:
+    """`base` has the fields that are not given."""
+    base = base or Config()
+    if base.tls is not None:
+        tls = {name: getattr(base.tls, name) for name in SECTIONS["tls"]} | tls
+    elif tls:
+        config = {"insecure": False} | config
     if tls and "ca" not in tls:
         raise ConfigError("[tls] has no ca: name the file with the certificates of the CA")
     given: dict[str, Any] = {
         key: None if value is False and key in _OPTIONAL_CONFIG_KEYS else value for key, value in config.items()
     }
-    return Config(**given, tls=TLS(**tls) if tls else None)
+    return dataclasses.replace(base, **given, tls=TLS(**tls) if tls else None)

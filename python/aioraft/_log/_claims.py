@@ -336,6 +336,8 @@ class Claims:
         self.table = table
         self.log = log
         """The `LogId` of the log that has these claims."""
+        self.on_claim: Callable[[Claims], None] = lambda _: None
+        """Called when the cluster has accepted a claim, before any work under it."""
         self._leftovers = leftovers
         self._totals = totals or LockCounts()
         self._core = core
@@ -370,6 +372,10 @@ class Claims:
     @property
     def core(self) -> Core:
         return self._core
+
+    @property
+    def has_claims(self) -> bool:
+        return bool(self._claims)
 
     async def acquire(
         self,
@@ -588,6 +594,7 @@ class Claims:
             self._claims[claim.number] = claim
             self._totals.claims += 1
             self._empty.clear()
+            self.on_claim(self)
             self._add_to_lease(claim)
             if claim.lease is not None and runtime.steady() > claim.requested_at + claim.lease.length_s:
                 # This answer took longer than a lease. The lease may count from a later renewal, whose answer came

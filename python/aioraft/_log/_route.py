@@ -9,6 +9,7 @@ import abc
 import asyncio
 import copy
 import dataclasses
+import functools
 import math
 from collections.abc import Callable, Collection, Mapping, Sequence
 from typing import Any, Final, TypeAlias
@@ -166,6 +167,7 @@ class Route(abc.ABC):
             self.held = Claims(
                 core, _core.Claims(core), timeout, self.session_ttl, leftovers, self.lock_totals, self.log_id
             )
+            self.held.on_claim = functools.partial(self.log_id.home.on_claim, self.log_id.group)
         return self.held
 
     def _leftovers(self) -> Leftovers | None:

@@ -13,15 +13,16 @@ import time
 from collections.abc import Callable, Mapping
 from typing import Any, Final, TypeVar
 
-from .._system import files
+from .._system import files, serving
 from . import _clock
 from ._frozen import running_loop, unfrozen
 
-__all__ = ["Runtime", "runtime"]
+__all__ = ["Runtime", "close_inherited_files", "runtime"]
 
 T = TypeVar("T")
 
-_open_files: Final[set[int]] = set()
+_open_files: Final[dict[int, int]] = {}
+"""The files of `open_file`, each with the process that has opened it."""
 
 
 class Runtime(threading.local):
@@ -49,6 +50,21 @@ class Runtime(threading.local):
     def pid(self) -> int:
         return os.getpid()
 
+    def program(self) -> object:
+        """Return what tells simulated processes apart, which share their modules. A forked child has its parent's."""
+        return None
+
+    def parents(self) -> list[int]:
+        return serving.parents()
+
+    def serves(self) -> bool:
+        """Whether this process accepts connections, and is no shell: the kernel of a notebook listens too."""
+        return not hasattr(sys, "ps1") and serving.listens()
+
+    def exit(self, status: int) -> None:
+        """End this process at once, from any thread."""
+        os._exit(status)
+
     def host(self) -> str:
         return self._host
 
@@ -57,7 +73,8 @@ class Runtime(threading.local):
 
     def open_file(self, path: str, flags: int, mode: int) -> int:
         """Open a file whose lock ends with this process."""
-        _open_files.add(file := os.open(path, flags, mode))
+        file = os.open(path, flags, mode)
+        _open_files[file] = os.getpid()
         return file
 
     def unlock_file(self, file: int) -> None:
@@ -65,7 +82,7 @@ class Runtime(threading.local):
             files.unlock(file)
 
     def close_file(self, file: int) -> None:
-        _open_files.discard(file)
+        _open_files.pop(file, None)
         os.close(file)
 
     async def to_thread(self, function: Callable[..., T], *args: object) -> T:
@@ -93,12 +110,13 @@ class Runtime(threading.local):
 runtime: Final = Runtime()
 
 
-def _close_in_child() -> None:
+def close_inherited_files() -> None:
     """A forked child's copy of a file would keep the lock after its parent was killed."""
-    while _open_files:
-        with contextlib.suppress(OSError):
-            os.close(_open_files.pop())
+    for file, opener in _open_files.copy().items():
+        if opener != os.getpid() and _open_files.pop(file, None) is not None:
+            with contextlib.suppress(OSError):
+                os.close(file)
 
 
 if sys.platform != "win32":
-    os.register_at_fork(after_in_child=_close_in_child)
+    os.register_at_fork(after_in_child=close_inherited_files)

@@ -94,7 +94,8 @@ class Admin:
             case "":
                 return answer_page(request.mount, member_origins(self._node) | self._origins)
             case "healthz":
-                return text_answer(200, "alive")
+                why = self._given._why_down()
+                return text_answer(200, "alive") if why is None else text_answer(503, f"the node is down: {why}")
             case "readyz":
                 return await self._readiness()
             case "status":
@@ -118,7 +119,7 @@ class Admin:
     async def _readiness(self) -> Answer:
         if Recorder.of(self._given).is_leaving:
             return text_answer(503, "this process is about to end")
-        reason = await why_not_ready(self._node)
+        reason = self._given._why_down() or await why_not_ready(self._node)
         reason = reason or self._given._loops.why_not_ready()
         return text_answer(200, "ready") if reason is None else text_answer(503, reason)
 

@@ -17,6 +17,7 @@ import sys
 from collections.abc import AsyncGenerator, AsyncIterator, Awaitable, Callable
 from typing import Any, Final
 
+from .._system.serving import RELAY_SUFFIX
 from ._commands import BODY_MAX
 from ._messages import SLOW_READER_S, Answer, Request, text_answer
 
@@ -29,7 +30,7 @@ _log: Final = logging.getLogger("aioraft.web")
 
 
 def _path(client_socket: str) -> str:
-    return f"{client_socket.removesuffix('.sock')}.web"
+    return f"{client_socket.removesuffix('.sock')}{RELAY_SUFFIX}"
 
 
 @contextlib.asynccontextmanager

@@ -140,6 +140,7 @@ async def running(node: Calls[Any]) -> AsyncGenerator[None]:
     if node in _have_run and node._closing:  # tests start an application again and again
         node._renew()
         Recorder.forget(node)
+    node._serve()
     async with contextlib.AsyncExitStack() as stack:
         await _start_node(node, stack)
         _have_run.add(node)

@@ -141,10 +141,16 @@ class LifetimeOfKeys(NamedTuple):
     """Answered by the node's `Config.key_lifetime`; in a group of a former release, by None."""
 
 
+class Operate(NamedTuple):
+    """A worker's call of a method of its node: see `_workers/_operations.py`."""
+
+    call: str
+
+
 ObjectQuestion: TypeAlias = (
     RunQuery | AdmitCall | AdmitEntries | TryEntries | ListBuilds | Convert | AdmitRecord | ReadTogether | WasApplied
 )
-NodeQuestion: TypeAlias = WhyStopped | HasGroup | HasCopies | LifetimeOfKeys
+NodeQuestion: TypeAlias = WhyStopped | HasGroup | HasCopies | LifetimeOfKeys | Operate
 
 _TAGS: Final[dict[type, tuple[str, ...]]] = {
     RunQuery: ("query",),
@@ -173,6 +179,8 @@ def encode_question(question: ObjectQuestion | NodeQuestion) -> bytes:
             return ABOUT_NODE + b"!"
         case LifetimeOfKeys():
             return ABOUT_NODE + b"k"
+        case Operate(call):
+            return ABOUT_NODE + b"o" + call.encode()
         case _:
             return encoder()((*_TAGS[type(question)], *question))
 
@@ -205,6 +213,8 @@ def _decoders() -> list[tuple[bytes, int, Callable[[bytes], ObjectQuestion]]]:
 def decode_node_question(data: bytes) -> NodeQuestion:
     """Raises ValueError for an unknown one."""
     text = data.removeprefix(ABOUT_NODE).decode()
+    if text.startswith("o"):
+        return Operate(text[1:])
     if text.startswith("?"):
         kind, _, name = text[1:].partition("/")
         return HasGroup(kind, name)

@@ -10,7 +10,9 @@ import asyncio
 import contextlib
 import functools
 import inspect
+import os
 import typing
+import weakref
 from collections.abc import Callable, Iterable, Iterator, Mapping, Sequence
 from types import TracebackType
 from typing import (
@@ -39,7 +41,6 @@ from .._errors import ConfigError, NodeClosedError, RaftError, safe_repr
 from .._log import _commits, _leadership
 from .._log._claims import DEFAULT_TTL, Claim
 from .._log._fences import Holding
-from .._replica._blueprint import Blueprint
 from .._state_machine import StateMachine
 from .._transactions._run import Keyed
 from .._wire._entries import Data
@@ -48,6 +49,8 @@ from ..objects._blocking import Blocking
 from ..objects._replicated import Replicated, find_on
 from ._background_start import start_soon
 from ._handlers import run_loop
+from ._process import process_state
+from ._servers import before_unsafe_fork, close_at_sigterm, close_with_server, in_each_worker, is_master
 from ._transaction import Transaction, transact
 from ._wrapping import (
     WAIT_S,
@@ -444,27 +447,56 @@ def connect(
     return Client(addresses, session_ttl=session_ttl, cluster=cluster, config=config, timeout=timeout)
 
 
-class Worker(Client):
+class _Operations:
+    """What `Node` and `Worker` have, and groups do not."""
+
+    list_groups = blocking(_Node.list_groups)
+    add_learner = blocking(ChangesMembers.add_learner)
+    promote = blocking(ChangesMembers.promote)
+    demote = blocking(ChangesMembers.demote)
+    remove = blocking(ChangesMembers.remove)
+    update_member = blocking(ChangesMembers.update_member)
+    replace = blocking(ChangesMembers.replace)
+    change_members = blocking(ChangesMembers.change_members)
+
+
+class Worker(Client, _Operations):
     """As `aioraft.Worker`, for any number of threads. Made by `Node.from_env`."""
 
-    def __init__(
-        self,
-        *,
-        objects: Mapping[str, Any] | None = None,
-        state_machine: Callable[[], StateMachine[Any]] | None = None,
-    ) -> None:
-        """See `Node.from_env`."""
-        blueprint = None if objects is None else Blueprint(objects)
-        kinds: dict[str, tuple[Callable[[], Any], int | None]] = {}
+    def __init__(self, declaration: _workers.Declaration) -> None:
+        """Private: use `Node.from_env`."""
+        blueprint, start = declaration.blueprint, weakref.WeakMethod(self.start)
+        has_peers = declaration.environment().has_peers
 
         def make() -> _workers.Worker:
-            worker = _node.Node.from_env(objects=blueprint.make() if blueprint else None, state_machine=state_machine)
-            worker._kinds = kinds  # a forked child's node needs all kinds, also those that the child has not used
-            return worker
+            declaration.is_closed = False  # after a start that has failed, the next call tries again
+            return _workers.Worker(declaration, None if blueprint is None else blueprint.make())
+
+        def begin_worker() -> None:
+            process_state()  # closes the files of the master
+            declaration.master_pid = None  # uWSGI's first process can become a worker itself
+            if has_peers or declaration.data_dir is not None:  # the master may have started the node
+                start_soon(start)
 
         super(Client, self).__init__(PerProcess(make, connects=True))
-        if self._target(self._per_process.runner())._environment.has_peers:
-            start_soon(self.start)
+        close_with_server()
+        if has_peers:
+            close_at_sigterm()
+        if is_master():
+            declaration.master_pid = os.getpid()
+            in_each_worker(begin_worker)
+            self._per_process.runner().thread.on_start = lambda: before_unsafe_fork(self._per_process.disconnect)
+        elif has_peers:
+            start_soon(start)
+
+    members = non_blocking(_workers.Worker.members)
+    snapshot = blocking(_workers.Worker.snapshot)
+    transfer_leader = blocking(_workers.Worker.transfer_leader)
+
+    @property
+    def address(self) -> str:
+        """As `aioraft.Worker.address`."""
+        return str(self._run(lambda worker: worker.address))
 
     def close(self, *, leave: bool = False) -> None:
         """Close the worker, as `aioraft.Worker.aclose` does."""
@@ -569,7 +601,7 @@ class ClientGroups(Proxy, Generic[G], of=_groups.ClientGroups):
     remove = blocking(_ClientGroups.remove)
 
 
-class Node(_ReplicaCalls[R]):
+class Node(_ReplicaCalls[R], _Operations):
     """As `aioraft.Node`, with an event loop on a thread of its own, which also calls the state machine.
 
     ```python
@@ -593,6 +625,7 @@ class Node(_ReplicaCalls[R]):
         node: _node.Node[Any] = _node.Node(**settings)
         super().__init__(PerProcess(lambda: node, connects=False))
         self._wrapped_node = node
+        close_with_server()
 
     @overload
     @classmethod
@@ -618,13 +651,14 @@ class Node(_ReplicaCalls[R]):
         *,
         objects: Mapping[str, Any] | None = None,
         state_machine: Callable[[], StateMachine[Any]] | None = None,
+        **defaults: Unpack[_workers.Defaults],
     ) -> Worker:
         """Return this process's access to the machine's node: see `aioraft.Node.from_env`. Call it at import time.
 
         It starts at its first call, and again in each forked child. If the variables list seeds or members, it also
         starts by itself, after a second. Use the objects through `Worker.object`.
         """
-        return Worker(objects=objects, state_machine=state_machine)
+        return Worker(_workers.Declaration(objects, state_machine, defaults))
 
     id = value(_node.Node, lambda node: node.id)
     address = value(_node.Node, lambda node: node.address)
@@ -648,16 +682,6 @@ class Node(_ReplicaCalls[R]):
         """
         factory = without_blocking(make)
         return cast(Groups[Any], self._run(lambda node: node.groups(kind, factory, replicas=replicas)))
-
-    list_groups = blocking(_node.Node[Any].list_groups)
-
-    add_learner = blocking(ChangesMembers.add_learner)
-    promote = blocking(ChangesMembers.promote)
-    demote = blocking(ChangesMembers.demote)
-    remove = blocking(ChangesMembers.remove)
-    update_member = blocking(ChangesMembers.update_member)
-    replace = blocking(ChangesMembers.replace)
-    change_members = blocking(ChangesMembers.change_members)
 
 
 class Counter(Blocking, objects.Counter):

@@ -11,8 +11,16 @@ from typing import Final, Generic, Protocol, TypeVar
 
 from .._core import notice_fork
 from .._errors import ConfigError
+from .._runtime._process import close_inherited_files
 
-__all__ = ["KeyedCache", "check_threads", "is_process_ending", "process_state", "register_multiprocessing_exit"]
+__all__ = [
+    "KeyedCache",
+    "check_threads",
+    "close_all_loops",
+    "is_process_ending",
+    "process_state",
+    "register_multiprocessing_exit",
+]
 
 T = TypeVar("T")
 
@@ -24,7 +32,7 @@ class _Thread(Protocol):
     """What the exit needs of a `LoopThread`."""
 
     def close_soon(self) -> object: ...
-    def close(self) -> None: ...
+    def close(self, timeout: float | None) -> None: ...
 
 
 class _ProcessState:
@@ -46,6 +54,7 @@ def process_state() -> _ProcessState:
     state = _states.get(pid)
     if state is None:
         notice_fork()
+        close_inherited_files()
         state = _states.setdefault(pid, _ProcessState())  # two threads may get here at once
     return state
 
@@ -59,18 +68,22 @@ def is_process_ending() -> bool:
     return process_state().is_ending
 
 
-def _close_all_loops() -> None:
+def _close_at_exit() -> None:
     """Close all loops at exit. The interpreter does not wait for their threads, which are daemons."""
     process_state().is_ending = True
+    close_all_loops(None)
+
+
+def close_all_loops(timeout: float | None) -> None:
     threads = list(process_state().open_threads)
     for thread in threads:  # all at the same time
         thread.close_soon()
     for thread in threads:
-        thread.close()
+        thread.close(timeout)
 
 
 def register_multiprocessing_exit() -> None:
-    """Call `_close_all_loops` at the end of a child of multiprocessing, which runs no `atexit` handlers."""
+    """Call `_close_at_exit` at the end of a child of multiprocessing, which runs no `atexit` handlers."""
     process = sys.modules.get("multiprocessing.process")
     if process is not None and process.parent_process() is not None:
         from multiprocessing.util import Finalize
@@ -84,12 +97,12 @@ def _join_threads_and_close() -> None:
     for thread in threading.enumerate():
         if not thread.daemon and thread is not threading.current_thread():
             thread.join()  # as Python does before it runs `atexit` handlers
-    _close_all_loops()
+    _close_at_exit()
 
 
 if sys.platform != "win32":
     os.register_at_fork(after_in_child=_reset_after_fork)
-atexit.register(_close_all_loops)
+atexit.register(_close_at_exit)
 
 
 class KeyedCache(Generic[T]):
@@ -111,6 +124,9 @@ class KeyedCache(Generic[T]):
     def of_process(self, make: Callable[[], T]) -> T:
         """Return the object of this process; a forked child has another one than its parent."""
         return self.of(process_state(), make)
+
+    def clear(self) -> None:
+        self._cached = None
 
     def get_for_process(self) -> T | None:
         """Return the object of this process if there is one."""

@@ -152,6 +152,12 @@ class PerProcess:
     def runner(self) -> Runner:
         return self._runners.of_process(self._make)
 
+    def disconnect(self) -> None:
+        """Close the client and end its thread. The next call makes another one."""
+        self.runner().thread.close()
+        self._runners.clear()
+        self.runner()
+
     def __del__(self) -> None:
         """Close the client or node, because nothing can use it any more."""
         runner = self._runners.get_for_process()
@@ -465,6 +471,8 @@ class LoopThread:
     def __init__(self, aclose: Callable[[], Coroutine[Any, Any, None]]) -> None:
         """`aclose` closes the client or node that runs on the loop."""
         self._aclose = aclose
+        self.on_start: Callable[[], None] = lambda: None
+        """Called on the thread whose call starts the loop."""
         self._loop: asyncio.AbstractEventLoop | None = None
         self._thread: threading.Thread | None = None
         self._closing_thread: int | None = None
@@ -534,7 +542,7 @@ class LoopThread:
             with contextlib.suppress(RuntimeError):  # the loop is closed
                 self._loop.call_soon_threadsafe(function, *args)
 
-    def close(self) -> None:
+    def close(self, timeout: float | None = None) -> None:
         """Close the client or node, then the loop, and wait until its thread ends. May be called again.
 
         Ctrl-C interrupts the wait, not the closing.
@@ -542,7 +550,7 @@ class LoopThread:
         self._closing_thread = self._closing_thread or threading.get_ident()
         self.close_soon()
         if self._thread is not None:
-            self._thread.join()
+            self._thread.join(timeout)
 
     @contextlib.contextmanager
     def waiting_for(self, thread_id: int, tasks: Collection[object]) -> Generator[None]:
@@ -563,12 +571,13 @@ class LoopThread:
     def _start(self) -> None:
         """Start a loop and wait until it runs. After Ctrl-C, the next call uses this loop or starts another one."""
         check_threads()  # they may have been patched since the client was made
+        self.on_start()
         started = threading.Event()
         # The default loop of Windows cannot watch a `CallQueue`.
         loop = asyncio.SelectorEventLoop() if sys.platform == "win32" else asyncio.new_event_loop()
         thread_args = self._run, loop, started
         context = contextvars.Context()  # free-threaded CPython would pass on the first caller's, such as its request
-        # A daemon, so that it still runs when `_close_all_loops` is called.
+        # A daemon, so that it still runs when `_close_at_exit` is called.
         threading.Thread(target=context.run, args=thread_args, name="aioraft-sync", daemon=True).start()
         started.wait()
         if self._loop is None:

@@ -134,7 +134,7 @@ class ClusterTime:
         return sorted(found)
 
     def _copies(self, group: int) -> list[Replica]:
-        copies = (node._groups._copy_of(group) if group else node._copy("advance") for node in self._live_nodes())
+        copies = (node._groups.copy_of(group) if group else node._copy("advance") for node in self._live_nodes())
         return [
             copy for copy in copies if copy is not None and copy.budget is not None and copy.site.core.stopped is None
         ]

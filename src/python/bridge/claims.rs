@@ -11,7 +11,7 @@ use super::calls::Call;
 use super::core::Core;
 use super::errors::LockLostError;
 use super::settings::duration;
-use crate::engine::clients::SessionAction;
+use crate::engine::clients::{SessionAction, CLIENT_BIT};
 use crate::engine::command::{Command, CommandKind};
 use crate::hints::{FutureOf, Nothing};
 use crate::port::{
@@ -119,6 +119,14 @@ impl Claims {
     fn keep_session(&self, py: Python<'_>) -> PyResult<()> {
         self.core.get().port_for_call(py)?.inbox.request(Request::KeepSession);
         Ok(())
+    }
+
+    /// On a node: end the session of a client whose process has exited, and free its locks (rule L4).
+    #[pyo3(signature = (client: "int"))]
+    fn close_session<'py>(&self, py: Python<'py>, client: u64) -> PyResult<FutureOf<'py, u64>> {
+        // Without the bit, the id would be that of a node.
+        let action = SessionAction::Close { client: client | CLIENT_BIT };
+        self.core.get().propose_coordination(py, Command::of(CommandKind::Client, &action.encode()), 0)
     }
 
     /// Wait until the fencing tokens of the holders of `name`, as this node knows them, differ from `seen`. With None,

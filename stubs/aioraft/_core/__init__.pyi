@@ -243,6 +243,10 @@ class Claims:
         empty or longer than 1,024 bytes, or `permits` or `ttl` is 0. `note` says who holds the lock and why; it has at
         most 1,024 bytes.
         """
+    def close_session(self, /, client: "int") -> Future[int]:
+        """
+        On a node: end the session of a client whose process has exited, and free its locks (rule L4).
+        """
     def finish(self, /) -> None:
         """
         Call this once the node has ended, and all work under its locks too. Until then, or until this process exits, a

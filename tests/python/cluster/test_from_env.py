@@ -41,6 +41,12 @@ def _in_empty_folder(tmp_path: pathlib.Path, monkeypatch: pytest.MonkeyPatch) ->
         ({"SERVE_NODE_SEEDS": "a:1", "SERVE_NODE_NAME": "a"}, "NODE_DATA_DIR"),
         ({"SERVE_CONFIG_READ_TIMEOUT": "soon"}, "read_timeout"),
         ({"SERVE_TLS_CA": "ca.pem"}, "cert"),
+        ({"SERVE_NODE_DATA_DIR": '""'}, "empty.*DATA_DIR"),
+        ({"SERVE_NODE_SEEDS": " , "}, "empty.*SEEDS"),
+        ({"CONNECT": ""}, "empty.*CONNECT"),
+        ({"SERVE_NODE_DATA_DIR": "$HOME/data"}, "DATA_DIR.*plain path"),
+        ({"SERVE_NODE_DATA_DIR": '"/data" # the volume'}, "DATA_DIR.*plain path"),
+        ({"SERVE_NODE_MEMBERS": "1=a:1,2=b:1,02=c:1"}, "MEMBERS.*twice"),
     ],
 )
 def test_a_wrong_variable_is_named(variables: dict[str, str], named: str, monkeypatch: pytest.MonkeyPatch) -> None:
@@ -85,17 +91,6 @@ async def test_a_start_raises_the_error_of_its_node(monkeypatch: pytest.MonkeyPa
     monkeypatch.setenv("AIORAFT_SERVE_NODE_CLUSTER", "another")
     with pytest.raises(aioraft.ConfigError, match="another"):
         await worker.start()
-
-
-@pytest.mark.asyncio
-async def test_a_worker_closes_while_a_timeout_of_its_keeper_expires() -> None:
-    async with aioraft.Node.from_env() as worker:
-        keeper = worker._keeper
-        assert keeper is not None
-        while not keeper.task.cancelling():
-            await asyncio.sleep(0)
-        await keeper.aclose()
-        assert worker._node is None
 
 
 @pytest.mark.asyncio

@@ -24,7 +24,7 @@ from ..._replica._replica import Placement, Replica
 from ..._runtime._pacing import JobQueue, paced_calls
 from ..._state_machine import StateMachine
 from ..._wire._metrics import GroupMetrics
-from ..._wire._questions import HasCopies, HasGroup, LifetimeOfKeys, NodeQuestion, WhyStopped
+from ..._wire._questions import HasCopies, HasGroup, LifetimeOfKeys, WhyStopped
 from ..._wire._status import ORDERS, GroupInfo, GroupOrder, group_info_from_core
 from ...objects._replicated import Replicated
 from .._calls import Calls
@@ -308,6 +308,9 @@ class NodeGroups:
         self._make_states([groups._add_copy(group_id, name) for group_id, name, has_copy in known if has_copy])
         return groups
 
+    def has_kind(self, kind: str) -> bool:
+        return kind in self._kinds
+
     def inherit(self, former: NodeGroups) -> None:
         """Take over the `Groups` of a closed node, which the application still has, without their copies."""
         self._kinds = dict(former._kinds)
@@ -341,7 +344,7 @@ class NodeGroups:
         copy.attach()
         return copy
 
-    def answer(self, question: NodeQuestion) -> object:
+    def answer(self, question: WhyStopped | HasGroup | HasCopies | LifetimeOfKeys) -> object:
         match question:
             case WhyStopped(group):
                 return self.why_stopped(group)
@@ -373,7 +376,7 @@ class NodeGroups:
 
     def why_stopped(self, group_id: int) -> str | None:
         """Return why this node's copy of a group has stopped, if it has."""
-        group = self._copy_of(group_id) if 0 <= group_id < 2**64 else None  # a client has sent the id
+        group = self.copy_of(group_id) if 0 <= group_id < 2**64 else None  # a client has sent the id
         error = None if group is None else group.site.core.stopped
         return None if error is None else f"on node {self.first.node.id}, {error}"
 
@@ -423,14 +426,14 @@ class NodeGroups:
 
     def _on_rebuilt(self, group_id: int) -> None:
         """Called by the core when a failed copy has got the state of a healthy one (rule G9)."""
-        copy, found = self._copy_of(group_id), self.routes.name_of(group_id)
+        copy, found = self.copy_of(group_id), self.routes.name_of(group_id)
         if copy is not None and found is not None and copy.can_be_rebuilt:
             _log.warning("this node's failed copy of %s continues with the state of a healthy one", copy.name)
             groups, name = self._kinds[found[0]], found[1]
             groups._forget(name)
             self._make_states([groups._add_copy(group_id, name)])
 
-    def _copy_of(self, group_id: int) -> Replica | None:
+    def copy_of(self, group_id: int) -> Replica | None:
         found = self.routes.name_of(group_id)
         return self._kinds[found[0]]._open.get(found[1]) if found is not None and found[0] in self._kinds else None
 

@@ -1,10 +1,20 @@
 """What `Node.from_env` returns: one node for all processes that run an application on a machine.
 
 Every process is a `Worker`, which is a client, also in the process that runs the node. So no call, lock or watch ever
-changes its path, and a takeover is to each of them what the restart of a node is to any client. `_keeper` decides which
-process runs the node. `_environment` reads the settings.
+changes its path, and a takeover is to each of them what the restart of a node is to any client.
+
+| module | what |
+|---|---|
+| `_environment`, `_socket` | the settings; where the workers reach the node |
+| `_declaration`, `_digest` | what the calls of `from_env` in a process give the node; whether two have the same code |
+| `_directory`, `_held_file` | which processes may run the node at all; files that show that their process lives |
+| `_choice`, `_seat` | the rule that says which of them runs it; how they agree on that through files |
+| `_keeper`, `_hosting` | waits for the turn of this process, and tries again after failures; one run of the node |
+| `_operations`, `_session_marks` | a worker's calls of `Node`'s own methods; frees the locks of killed workers |
 """
 
+from ._declaration import Declaration
+from ._environment import Defaults
 from ._worker import Worker
 
-__all__ = ["Worker"]
+__all__ = ["Declaration", "Defaults", "Worker"]

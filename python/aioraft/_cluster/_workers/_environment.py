@@ -4,25 +4,28 @@ from __future__ import annotations
 
 import dataclasses
 import difflib
-from collections.abc import Mapping
+import os
+from collections.abc import Mapping, Sequence
 from typing import Any, Final
 
 from ..._config import Config, check_data_dir
-from ..._errors import ConfigError
+from ..._errors import ConfigError, safe_repr
 from ..._runtime import runtime
+from .._notice import DEFAULT_DIR
+from .._policy import PolicySettings
 from .._settings import (
     SECTIONS,
     VARIABLE_PREFIX,
     fill_placeholders,
-    lists_members_or_seeds,
     make_config,
     node_arguments,
     parse_environment,
+    split_list,
 )
 from .._start import founder_count
 from ._socket import socket_path
 
-__all__ = ["CONNECT", "Environment", "own_variables", "read_environment"]
+__all__ = ["CONNECT", "Defaults", "Environment", "own_variables", "read_environment"]
 
 CONNECT: Final = "AIORAFT_CONNECT"
 """The variable with the addresses of nodes that run apart from the application."""
@@ -32,60 +35,104 @@ _OF_COMMAND_LINE: Final = ("NODE", "CLUSTER", "TLS_CA", "TLS_CERT", "TLS_KEY", "
 """Variables of the command `aioraft`, without the prefix. They resemble settings, but are no mistakes."""
 
 
+class Defaults(PolicySettings, total=False):
+    """The arguments of `Node` that `from_env` takes."""
+
+    id: int
+    members: Mapping[int, str]
+    name: str
+    seeds: Sequence[str]
+    bootstrap_expect: int
+    data_dir: str | os.PathLike[str]
+    listen: str
+    advertise: str
+    client_socket: str | os.PathLike[str]
+    metadata: Mapping[str, str]
+    cluster: str
+    config: Config
+
+
 @dataclasses.dataclass(frozen=True, slots=True, kw_only=True)
 class Environment:
     variables: Mapping[str, str] = dataclasses.field(repr=False)
+    defaults: Defaults
     node: dict[str, Any] | None
     """The arguments of `Node`, except its state. None if the nodes run apart."""
     has_peers: bool
     """Whether the nodes of other machines rely on this machine's."""
+    names_directory: bool
+    """Whether a variable has the whole path of the data directory."""
     addresses: list[str]
     cluster: str
     config: Config
+
+    @property
+    def data_dir(self) -> str | None:
+        return None if self.node is None else str(self.node["data_dir"])
 
 
 def own_variables() -> dict[str, str]:
     return {name: text for name, text in runtime.environment().items() if name.startswith(_PREFIX)}
 
 
-def read_environment() -> Environment:
+def read_environment(defaults: Defaults) -> Environment:
     """Raises `ConfigError`."""
-    variables, of_node = own_variables(), f"{VARIABLE_PREFIX}NODE_"
+    variables = own_variables()
     _refuse_near_misses(variables)
-    is_apart = CONNECT in variables
-    has_peers = lists_members_or_seeds(variables) and not is_apart
-    identifying = [it for it in (f"{of_node}ID", f"{of_node}NAME") if it in variables]
-    defaults: dict[str, str] = {}
-    if has_peers:
-        if not identifying:
-            raise ConfigError(f"the environment does not say which node this is: set {of_node}NAME or {of_node}ID")
-        if f"{of_node}DATA_DIR" not in variables:
-            raise ConfigError(f"the environment has no {of_node}DATA_DIR: name a directory for this node only")
-    elif identifying and not is_apart:  # each machine would found a cluster of its own
-        raise ConfigError(f"the environment has {identifying[0]}: set {of_node}SEEDS or {of_node}MEMBERS as well")
-    else:
-        address = variables.get(f"{of_node}ADVERTISE") or variables.get(f"{of_node}LISTEN", "127.0.0.1:0")
-        defaults = {"ID": "1", "MEMBERS": f"1={address}", "DATA_DIR": "aioraft-data/app"}
-    given = parse_environment({of_node + key: text for key, text in defaults.items()} | variables)
-    placeholders = {key: given["node"].get(key) for key in ("id", "name")}
+    given, is_apart = parse_environment(variables), CONNECT in variables
+    of_variables = node_arguments(given.get("node", {}))
+    node = _applicable(defaults, of_variables) | of_variables
+    has_peers = ("members" in node or "seeds" in node) and not is_apart
+    if not is_apart:
+        _check_identity(node, has_peers=has_peers)
+    if not has_peers:
+        address = node.get("advertise") or node.get("listen", "127.0.0.1:0")
+        node = {"id": 1, "members": {1: address}, "data_dir": DEFAULT_DIR} | node
+    given["node"], placeholders = node, {key: node.get(key) for key in ("id", "name")}
     sections = {section: fill_placeholders(given.get(section, {}), placeholders) for section in SECTIONS}
-    node = node_arguments(sections["node"])
-    node["config"] = make_config(sections["config"], sections["tls"])
+    node = sections["node"]
+    node["config"] = make_config(sections["config"], sections["tls"], node.get("config"))
     node["data_dir"] = check_data_dir(node["data_dir"])
-    node.setdefault("client_socket", socket_path(str(node["data_dir"])))
+    node["client_socket"] = os.fspath(node.get("client_socket") or socket_path(str(node["data_dir"])))
     if "seeds" in node:
         node["bootstrap_expect"] = founder_count(node["seeds"], node.get("bootstrap_expect"))
     if "url" in sections["http"]:
-        node["metadata"] = {"http": sections["http"]["url"]}
-    addresses = variables[CONNECT].split(",") if is_apart else [f"unix:{node['client_socket']}"]
+        node["metadata"] = {**node.get("metadata", {}), "http": sections["http"]["url"]}
     return Environment(
         variables=variables,
+        defaults=defaults,
         node=None if is_apart else node,
         has_peers=has_peers,
-        addresses=[it.strip() for it in addresses],
+        names_directory=os.path.isabs(of_variables.get("data_dir", "")),
+        addresses=split_list(CONNECT, variables[CONNECT]) if is_apart else [f"unix:{node['client_socket']}"],
         cluster=node.get("cluster", "default"),
         config=node["config"],
     )
+
+
+def _applicable(defaults: Mapping[str, Any], of_variables: Mapping[str, Any]) -> dict[str, Any]:
+    """Check the defaults. Leave out those that place the node in another way than the variables do."""
+    for key in defaults:
+        if key not in Defaults.__optional_keys__:
+            raise TypeError(f"from_env() got an unexpected keyword argument {key!r}")
+    if defaults.get("data_dir", "") is None:
+        raise ConfigError("data_dir = None: workers share their node through a directory, so name one")
+    if not isinstance(defaults.get("config"), Config | None):
+        raise ConfigError(f"config = {safe_repr(defaults['config'])}: it must be an aioraft.Config")
+    replaced = {"seeds": ("id", "members"), "members": ("name", "seeds", "bootstrap_expect")}
+    dropped = {key for it in of_variables for key in replaced.get(it, ())}
+    return {key: value for key, value in defaults.items() if value is not None and key not in dropped}
+
+
+def _check_identity(node: Mapping[str, Any], *, has_peers: bool) -> None:
+    of_node = f"{VARIABLE_PREFIX}NODE_"
+    identifying = [f"{of_node}{it.upper()}" for it in ("id", "name") if it in node]
+    if has_peers and not identifying:
+        raise ConfigError(f"the environment does not say which node this is: set {of_node}NAME or {of_node}ID")
+    if has_peers and "data_dir" not in node:
+        raise ConfigError(f"the environment has no {of_node}DATA_DIR: name a directory for this node only")
+    if identifying and not has_peers:  # each machine would found a cluster of its own
+        raise ConfigError(f"{identifying[0]} or its default is set: set {of_node}SEEDS or {of_node}MEMBERS as well")
 
 
 def _refuse_near_misses(variables: Mapping[str, str]) -> None:

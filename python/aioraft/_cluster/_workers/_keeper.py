@@ -1,8 +1,4 @@
-"""`Keeper` runs a machine's node in this process whenever no other process does.
-
-The processes compete for the lock of a file, which the system frees however its holder ends. The safety of the data
-does not rest on it: a node also locks its data directory.
-"""
+"""`Keeper` runs a machine's node in this process whenever it is its turn, and starts it again after a failure."""
 
 from __future__ import annotations
 
@@ -10,57 +6,79 @@ import asyncio
 import contextlib
 import functools
 import logging
-import os
-import pathlib
-import sys
-from collections.abc import Callable, Generator
+import math
+from collections.abc import Callable
 from typing import Any, Final, TypeAlias
 
-from ..._errors import ConfigError, RemovedError
+from ..._errors import ConfigError, FatalError, RemovedError
 from ..._runtime import runtime
-from ..._runtime._pacing import wait_uninterrupted
-from ..._system import files
+from ..._system.serving import listener_of
 from .._node import Node
+from ._choice import Card, chosen
+from ._declaration import Build
+from ._directory import prepare_directory
+from ._environment import Environment
+from ._hosting import Hosting
+from ._seat import Seat
 from ._socket import prepare_socket
 
 __all__ = ["Beside", "Keeper"]
 
 Beside: TypeAlias = contextlib.AbstractAsyncContextManager[object]
 
-_FILE_NAME: Final = "WORKERS"
 _POLL_S: Final = 0.05
-"""The pause between two attempts to take the lock. A thread that waited for it could not be cancelled."""
-_RETRY_S: Final = 1.0
-_RELOADED: Final = ("WERKZEUG_RUN_MAIN", "RUN_MAIN")
-"""The reloaders of Flask and Django set one of these to "true" for the child that runs the current code."""
+"""The pause between two looks at the lock. A thread that waited for it could not be cancelled."""
+_REVIEW_S: Final = 1.0
+"""The pause between two looks at the other workers, while the node runs."""
+_VACANT_S: Final = 1.0
+"""How long the node is left to the chosen workers, which may hang. Then any worker takes it."""
+_RETRY_MAX_S: Final = 15.0
+_STABLE_S: Final = 60.0
+"""After a run of this length, the pauses between attempts begin anew."""
+_EXIT_S: Final = 2.0
+"""How long the application has to close its worker after a failure of the disk."""
 
 _log: Final = logging.getLogger("aioraft.node")
 
 
 class Keeper:
     def __init__(
-        self, data_dir: str, client_socket: str, make: Callable[[], Node[Any]], beside: Callable[[str], Beside]
+        self, build: Build, environment: Environment, settings: dict[str, Any], beside: Callable[[str], Beside]
     ) -> None:
         """Begin in the running loop. `beside(client_socket)` is entered with the node. Raises `ConfigError`."""
+        self._build, self._settings, self._has_peers = build, settings, environment.has_peers
+        data_dir, pid, parents = settings["data_dir"], runtime.pid(), runtime.parents()
+        card = Card(pid=pid, parents=parents, loaded_at=build.loaded_at, code=build.code, serves=self._serves())
         try:
-            _create_durably(pathlib.Path(data_dir))
-            prepare_socket(client_socket)
-            self._file = runtime.open_file(os.path.join(data_dir, _FILE_NAME), os.O_RDWR | os.O_CREAT, 0o600)
+            prepare_directory(data_dir, environment)
+            prepare_socket(settings["client_socket"])
+            self._seat = Seat(data_dir, card)
         except OSError as error:
             raise ConfigError(f"data_dir = {data_dir!r} cannot be used ({error}): name a writable directory") from error
-        self._make = make
-        self._beside = functools.partial(beside, client_socket)
+        self._beside = functools.partial(beside, settings["client_socket"])
+        self._loop = asyncio.get_running_loop()
+        self._hosting: Hosting | None = None
         self._is_closing = False
-        self._can_join_anew = False
-        self.node: Node[Any] | None = None
-        """The node, from before its start until its end."""
-        self.has_started = False
-        """Whether `node` has started."""
-        self.settled: asyncio.Future[None] = asyncio.get_running_loop().create_future()
-        """Done once the node has started here, or another process was found to have it."""
+        self._pause_s = 0.0
+        self._failed_at = self._described_at = -math.inf
+        self.trouble: str | None = None
+        """Why the node has failed here, until it runs again in any process."""
+        self.failure: asyncio.Future[Exception] = self._loop.create_future()
+        """Gets the next error that the application should know of. Replaced when the node runs again."""
+        self.settled: asyncio.Future[None] = self._loop.create_future()
+        """Done once the node runs where it should, or has failed here."""
         self.task = asyncio.create_task(self._keep())
-        """Fails if this process cannot run the node any more."""
         self.task.add_done_callback(self._on_end)
+
+    @property
+    def node(self) -> Node[Any] | None:
+        """The node, from the end of its start until it closes."""
+        hosting = self._hosting
+        return hosting.node if hosting is not None and self._seat.card.has_started else None
+
+    def offer_kinds(self) -> None:
+        if self._hosting is not None:
+            self._hosting.offer_kinds()
 
     async def aclose(self) -> None:
         """Close the node if it runs here, so that another process takes over."""
@@ -70,90 +88,110 @@ class Keeper:
         await asyncio.wait([self.task])
 
     async def _keep(self) -> None:
-        while not self._is_closing:
-            while not self._try_lock():
-                # A reloader's parent imports the application too, and never again: it must not keep the node.
-                if any(runtime.environment().get(it) == "true" for it in _RELOADED):
-                    os.write(self._rewound(), b"".join(map(_request_to, _parents())))
-                self._settle()
-                await asyncio.sleep(_POLL_S)
+        while await self._wait_for_turn():
+            began = self._loop.time()
             try:
-                with self._holding_lock():
-                    async with self._beside():
-                        return await self._run_node()
-            except ConfigError as error:  # for example, a killed process has lost the lock, but not yet its port
-                if not self.settled.done():
-                    raise
-                _log.warning("process %d cannot take the node over, and tries again: %s", runtime.pid(), error)
-            except RemovedError:
-                if not self._can_join_anew:
-                    raise
-            await asyncio.sleep(_RETRY_S)
+                self._hosting = Hosting(self._build, self._seat, self._settings, has_peers=self._has_peers)
+                async with self._beside():
+                    await self._hosting.run(self._on_running, self._describe)
+            except Exception as error:
+                self._on_failure(error, self._loop.time() - began)
+                if isinstance(error, FatalError) and error.needs_new_process:
+                    await self._end_process()
+                    return
+            self._hosting = None
+            self._seat.leave()
+            await asyncio.sleep(2 * _POLL_S)  # the worker that has asked comes first
 
-    def _rewound(self) -> int:
-        os.lseek(self._file, 0, os.SEEK_SET)
-        return self._file
+    async def _wait_for_turn(self) -> bool:
+        """Take the seat. Return False if this process takes no part any more."""
+        taken_at, reviewed_at = self._loop.time(), -math.inf
+        while True:
+            now, is_free = self._loop.time(), self._seat.is_free()
+            if not is_free:
+                taken_at = now
+            if is_free or not self.settled.done() or now >= reviewed_at + _REVIEW_S:
+                reviewed_at = now
+                self._build.refresh()
+                has_failed = now < self._failed_at + self._pause_s
+                self._seat.publish(code=self._build.code, loaded_at=self._build.loaded_at, has_failed=has_failed)
+                self._describe()
+                own, others = self._seat.card, self._seat.others()
+                if self._is_master and any(own.pid in it.parents for it in others):
+                    return False  # it forks again and again, which a process with a node should not
+                fit = chosen([own, *others])
+                is_overdue = now >= taken_at + _VACANT_S and (not has_failed or now >= self._failed_at + _RETRY_MAX_S)
+                if not is_free:
+                    self._review(next((it for it in others if it.has_node), None), fit)
+                elif (own in fit or is_overdue) and self._seat.take():
+                    return True
+            await asyncio.sleep(_POLL_S)
 
-    def _try_lock(self) -> bool:
-        try:
-            runtime.lock_file(self._file)
-        except BlockingIOError:
-            return False
-        return True
-
-    @contextlib.contextmanager
-    def _holding_lock(self) -> Generator[None]:
-        try:
-            os.ftruncate(self._file, 0)  # an old request may name an earlier process with this id
-            yield
-        finally:
-            runtime.unlock_file(self._file)
-
-    async def _run_node(self) -> None:
-        node = self.node = self._make()
-        self._can_join_anew = node._can_join_anew
-        try:
-            await node.start()
-            self.has_started = True
-            _log.info("process %d runs node %d for the workers of this machine", runtime.pid(), node.id)
+    def _review(self, holder: Card | None, fit: list[Card]) -> None:
+        """Ask for the node if it runs in the wrong process."""
+        own = self._seat.card
+        if holder is not None:
+            if own in fit and holder not in fit:
+                self._seat.ask_for(holder.pid)
+            elif holder.has_started:
+                self._on_running()
+        elif not own.serves:
             self._settle()
-            request = _request_to(runtime.pid())
-            while request not in os.read(self._rewound(), 3 * len(request)):
-                with contextlib.suppress(TimeoutError):
-                    async with asyncio.timeout(5 * _POLL_S):
-                        return await node.wait_stopped()
-        finally:
-            self.node, self.has_started = None, False
-            await wait_uninterrupted(asyncio.ensure_future(node.aclose()))
+        # Workers of the former release have no cards. Those that come later than this one are a rollback.
+        elif not self.settled.done() and (pid := listener_of(self._settings["client_socket"])) is not None:
+            self._seat.ask_for(pid)
+
+    @property
+    def _is_master(self) -> bool:
+        return self._build.own.master_pid == runtime.pid()
+
+    def _serves(self) -> bool:
+        return not self._is_master and (self._build.has_main or runtime.serves())
+
+    def _describe(self) -> None:
+        """A server may begin to listen only after it has started the application."""
+        card, now = self._seat.card, self._loop.time()
+        if now >= self._described_at + _REVIEW_S and card.has_node == card.has_started:  # else a socket is the node's
+            self._described_at = now
+            self._seat.publish(serves=card.serves or self._serves(), is_main=self._build.own.is_main)
+
+    def _on_running(self) -> None:
+        self.trouble = None
+        if self.node is not None:
+            self._failed_at = -math.inf
+            self._seat.publish(has_failed=False)
+        if self.failure.done():
+            self.failure = self._loop.create_future()
+        self._settle()
+
+    def _on_failure(self, error: Exception, ran_s: float) -> None:
+        """The pause has no limit, because each attempt takes the node from a process in which it may work."""
+        self._pause_s = max(0.5, 0 if ran_s > _STABLE_S else 2 * self._pause_s)
+        self._failed_at, self.trouble = self._loop.time(), str(error)
+        self._seat.publish(has_failed=True)
+        _log.error("the node has failed in process %d: %s", runtime.pid(), error)
+        if isinstance(error, RemovedError) and self._hosting is not None and self._hosting.node._can_join_anew:
+            return
+        if self.settled.done():
+            is_passing = isinstance(error, ConfigError)  # a killed process has lost the lock, but not yet its port
+        elif is_passing := not self._seat.card.serves and bool(chosen(self._seat.others())):
+            self._pause_s = math.inf  # a script need not have all the code: it can use the node of another process
+        if not is_passing and not self.failure.done():
+            self.failure.set_result(error)
+            self._settle()
+
+    async def _end_process(self) -> None:
+        """A log whose write has failed stays locked until its process ends, so no worker could start the node."""
+        await asyncio.sleep(_EXIT_S)
+        if not self._build.own.is_closed:
+            _log.critical("this process exits, so that the node can start again in another one")
+            runtime.exit(1)
 
     def _settle(self) -> None:
         if not self.settled.done():
             self.settled.set_result(None)
 
-    def _on_end(self, task: asyncio.Task[None]) -> None:
-        runtime.close_file(self._file)
-        if not task.cancelled() and task.exception() is not None:
-            _log.error("process %d cannot run the node, and leaves it to others: %s", runtime.pid(), task.exception())
+    def _on_end(self, _: asyncio.Task[None]) -> None:
+        self._hosting = None
+        self._seat.close()
         self._settle()
-
-
-def _request_to(pid: int) -> bytes:
-    """Return the content of the file that makes this process give the node up."""
-    return b"%20d" % pid
-
-
-def _parents() -> list[int]:
-    """Return the processes that may have started this one."""
-    if sys.platform == "win32":  # launchers can stand in between: a virtual environment's, and a script's
-        from ..._system.windows import parent_of
-
-        return [parent := parent_of(runtime.pid()), second := parent_of(parent), parent_of(second)]
-    return [os.getppid()]
-
-
-def _create_durably(folder: pathlib.Path, mode: int = 0o700) -> None:
-    if not folder.is_dir():
-        if folder.parent != folder:  # on Windows, a drive can be missing
-            _create_durably(folder.parent, 0o777)
-        folder.mkdir(mode, exist_ok=True)
-        files.sync_directory(folder.parent)

@@ -1,4 +1,4 @@
-"""`Worker`: a client of its machine's node, which it runs itself if no other process does."""
+"""`Worker`: a client of its machine's node, which it runs itself when it is its turn."""
 
 from __future__ import annotations
 
@@ -7,19 +7,31 @@ import contextlib
 from collections.abc import Callable, Mapping
 from typing import Any, Final, TypeVar
 
-from ..._config import check_cluster, check_timeout
-from ..._errors import ConfigError, RaftError, safe_repr
-from ..._replica._blueprint import Blueprint
+from ..._config import DEFAULT_TIMEOUT, Timeout, check_cluster, check_id, check_timeout, resolve_timeout
+from ..._errors import (
+    ConfigError,
+    MembershipTimeoutError,
+    NodeClosedError,
+    RaftError,
+    ReadTimeoutError,
+    SnapshotTimeoutError,
+    TransferTimeoutError,
+)
 from ..._runtime._pacing import Deadline, paced_calls
-from ..._state_machine import StateMachine
+from ..._wire._members import MemberInfo
+from ..._wire._status import GroupInfo, GroupOrder
 from .._calls import Calls
+from .._changes import ChangesMembers, EncodedChange
 from .._client import Client, _check_addresses
 from .._groups import ClientGroups
 from .._groups._arrival import host_has_copies, wait_for_copies
-from .._groups._of_node import check_kind
 from .._node import Node
-from ._environment import own_variables, read_environment
+from .._notice import Notice
+from ._declaration import Build, Declaration
+from ._directory import why_unfit
 from ._keeper import Beside, Keeper
+from ._operations import operate
+from ._session_marks import SessionMarks
 
 __all__ = ["Worker"]
 
@@ -30,97 +42,96 @@ _START_S: Final = 5.0
 
 
 @paced_calls
-class Worker(Client):
+class Worker(Client, ChangesMembers):
     """One of the processes that run an application on a machine, or the only one. Made by `Node.from_env`.
 
     It is a `Client` of the machine's node, which runs in the event loop of one of these processes. When that process
     ends, another one starts the node, and the calls, locks and watches of the remaining processes continue.
+
+    `members`, `snapshot`, `transfer_leader`, `list_groups` and the changes of members go to the machine's node, from
+    any process. With AIORAFT_CONNECT there is none, and they raise `ConfigError`.
     """
 
-    def __init__(
-        self,
-        *,
-        objects: Mapping[str, Any] | None = None,
-        state_machine: Callable[[], StateMachine[Any]] | None = None,
-    ) -> None:
+    def __init__(self, declaration: Declaration, objects: Mapping[str, Any] | None) -> None:
         """Private: use `Node.from_env`."""
-        if state_machine is not None and not callable(state_machine):
-            raise ConfigError(
-                f"state_machine = {safe_repr(state_machine)}: each start of the node needs a new one: give its class, "
-                "or a function that makes it"
-            )
-        found = self._environment = read_environment()
-        self._blueprint = None if objects is None else Blueprint(objects)
-        self._make_machine = state_machine
-        self._kinds: dict[str, tuple[Callable[[], Any], int | None]] = {}
+        self._declaration = declaration
+        found = self._environment = declaration.environment()
         self._keeper: Keeper | None = None
+        self._marks: SessionMarks | None = None
         self._beside_node: Callable[[str], Beside] = contextlib.nullcontext  # set by the admin application
-        if found.node is not None:
-            Node(**found.node)  # checks the settings in every process, not only at a takeover
         super().__init__(found.addresses, objects=objects, cluster=found.cluster, config=found.config)
 
     async def start(self) -> None:
-        """Start the machine's node unless another process runs it, and connect. `async with` does this.
+        """Start the machine's node if this process should run it, and connect. `async with` does this.
 
         Returns when it is connected, or after five seconds: calls then wait for the cluster, until their deadlines. A
         closed worker can be started again, in any event loop. Each start uses the variables that are set at that time.
 
-        Raises what `Node.start` raises. If it fails or is cancelled, it leaves nothing open.
+        Raises what `Node.start` raises, and `ConfigError` if no node runs and this process must not run it
+        (docs/workers.md). If it fails or is cancelled, it leaves nothing open.
         """
         if not self._closing and (self._running is not None or self._keeper is not None):
             raise RaftError(f"{self._display_name} has been started already: start it once, or use `async with` alone")
-        if own_variables() != self._environment.variables:
-            found = read_environment()
-            self._addresses, self._cluster = _check_addresses(found.addresses), check_cluster(found.cluster)
+        found, declaration, deadline = self._declaration.environment(), self._declaration, Deadline(_START_S)
+        data_dir, addresses, cluster = found.data_dir, found.addresses, found.cluster
+        unfit = None if data_dir is None else why_unfit(data_dir, found, is_main=declaration.is_main)
+        if unfit and data_dir and (notice := Notice.read(data_dir)):
+            addresses, cluster = [f"unix:{notice.socket}"], notice.cluster
+        if self._closing or (found, addresses, cluster) != (self._environment, self._addresses, self._cluster):
+            self._addresses, self._cluster = _check_addresses(addresses), check_cluster(cluster)
             self._environment, self._config, self._closing = found, found.config, True
-        if self._closing:
             self._renew()
-        settings, deadline = self._environment.node, Deadline(_START_S)
+        declaration.data_dir, declaration.is_closed = data_dir, False
         try:
-            if settings is not None:
-                self._keeper = Keeper(
-                    settings["data_dir"], settings["client_socket"], lambda: self._make(settings), self._beside_node
-                )
-                await asyncio.wait([self._keeper.settled], timeout=deadline.seconds())
-                if self._closing:
-                    raise self._session.not_running_error()
-                if self._keeper.task.done():
-                    self._keeper.task.result()
+            if found.node is not None and not unfit:
+                await self._take_part(found.node, deadline)
             connected = self._start_for_stale_queries()
             self._address = ", ".join(self._addresses)
             await asyncio.wait([connected], timeout=deadline.seconds())
             if connected.done():
                 connected.result()
+            elif unfit:
+                raise ConfigError(f"no node answers in {data_dir}, and this process must not run it, because {unfit}")
         except BaseException:
             await self.aclose()
             raise
 
+    async def _take_part(self, settings: dict[str, Any], deadline: Deadline) -> None:
+        """Connect only after this, so that no call reaches a node with outdated code."""
+        keeper = self._keeper = Keeper(Build(self._declaration), self._environment, settings, self._beside_node)
+        if self._config.release_locks_on_exit:
+            self._marks = SessionMarks(settings["data_dir"])
+            self._loops.on_claim = self._marks.add
+        await asyncio.wait([keeper.settled], timeout=deadline.seconds())
+        if self._closing:
+            raise self._session.not_running_error()
+        if keeper.failure.done():
+            raise keeper.failure.result()
+
     def _renew(self) -> None:
         super()._renew()
-        self._keeper = None
+        self._keeper = self._marks = None
 
-    def _make(self, settings: dict[str, Any]) -> Node[Any]:
-        machine: Any = None if self._make_machine is None else self._make_machine()
-        node: Node[Any] = Node(
-            **settings,
-            objects=None if self._blueprint is None else self._blueprint.make(),
-            state_machine=machine,
-        )
-        for kind, (make, replicas) in list(self._kinds.items()):
-            node._groups.of_kind(kind, make, replicas)
-        return node
+    def _serve(self) -> None:
+        self._declaration.is_main = True
+
+    def _why_down(self) -> str | None:
+        return None if self._keeper is None else self._keeper.trouble
 
     async def aclose(self, *, leave: bool = False) -> None:
         """Close as a `Client` does. Then close the node if it runs here, so that another process takes over.
 
         `leave` is as for `Node.aclose`, and counts only in the process that runs the node: give it to the last one.
         """
-        keeper = self._keeper
+        keeper, marks = self._keeper, self._marks
+        self._declaration.is_closed = True
         self._leave_if(leave)
         try:
             await super().aclose()  # first, because it needs a node to release its locks
         finally:
             if keeper is not None and keeper.task.get_loop() is asyncio.get_running_loop():
+                if marks is not None:
+                    marks.close()
                 await keeper.aclose()
 
     def _leave_if(self, leave: bool) -> None:
@@ -131,44 +142,102 @@ class Worker(Client):
         """As `Node.ready`, for the machine's node."""
         deadline = Deadline(check_timeout(timeout))
         await super().ready(timeout=timeout)
-        if self._kinds and self._environment.node is not None:
+        if self._declaration.kinds and self._environment.node is not None:
             await wait_for_copies("the node", lambda: host_has_copies(self._session, deadline.seconds()), deadline)
 
     async def wait_stopped(self) -> None:
-        """Wait until this worker is closed. Raises `FatalError` if the node stops by itself in this process."""
+        """Wait until this worker is closed. Raises `FatalError` if the node stops by itself in this process.
+
+        The workers then try to start it again. After a failure of the disk that needs another process, so this one
+        exits with status 1, unless it closes the worker within two seconds.
+        """
         keeper, closed = self._keeper, asyncio.ensure_future(super().wait_stopped())
         try:
             if keeper is not None:
-                await asyncio.wait([closed, keeper.task], return_when=asyncio.FIRST_COMPLETED)
-                if keeper.task.done() and not keeper.task.cancelled():
-                    keeper.task.result()
+                failure = keeper.failure
+                ends: list[asyncio.Future[Any]] = [closed, failure]
+                await asyncio.wait(ends, return_when=asyncio.FIRST_COMPLETED)
+                if failure.done():
+                    raise failure.result()
             await closed
         finally:
             closed.cancel()
 
     def groups(self, kind: str, make: Callable[[], S], *, replicas: int | None = None) -> ClientGroups[S]:
         """Return the groups of this kind, as with `Node.groups`. Call it in every process, best at import time."""
-        self._declare(kind, make, replicas)
+        self._declaration.add_kind(kind, make, replicas)
+        if (keeper := self._keeper) is not None and not keeper.task.done():
+            keeper.task.get_loop().call_soon_threadsafe(keeper.offer_kinds)  # `aioraft.sync` is on another thread
         return super().groups(kind, make)
 
-    def _declare(self, kind: str, make: Callable[[], Any], replicas: int | None) -> None:
-        """Give the node this kind of groups. `aioraft.sync` calls this from other threads."""
-        check_kind(kind, make, replicas)
-        if self._kinds.setdefault(kind, (make, replicas)) != (make, replicas):
-            raise ConfigError(f"groups({kind!r}) was called before with other arguments: reuse what that call returned")
-        keeper = self._keeper
+    # Methods of the machine's node
 
-        def offer() -> None:
-            if keeper is not None and keeper.node is not None and kind not in keeper.node._groups._kinds:
-                keeper.node._groups.of_kind(kind, make, replicas)
+    @property
+    def address(self) -> str:
+        """The address on which the machine's node listens, "host:port"."""
+        return self._notice().listen
 
-        if keeper is not None and not keeper.task.done():
-            keeper.task.get_loop().call_soon_threadsafe(offer)
+    def members(self) -> dict[int, MemberInfo]:
+        """Return the members of the cluster by their ids, as the machine's node knew them a moment ago. Never waits.
+
+        The result has all changes that the workers of this machine have completed.
+        """
+        if (node := self._node) is not None:
+            return node.members()
+        return {id: MemberInfo(**fields) for id, fields in self._notice().members}
+
+    async def snapshot(self, *, timeout: float | None = None) -> int:
+        """As `Node.snapshot`, for the machine's node."""
+        try:
+            return await self._operate(int, check_timeout(timeout), "snapshot")
+        except ReadTimeoutError as error:
+            raise SnapshotTimeoutError(str(error)) from error
+
+    async def transfer_leader(self, to: int | None = None, *, timeout: Timeout = DEFAULT_TIMEOUT) -> int:
+        """As `Node.transfer_leader`, for the machine's node."""
+        seconds = resolve_timeout(timeout, self._config.propose_timeout)
+        try:
+            return await self._operate(int, seconds, "transfer_leader", None if to is None else check_id("to", to))
+        except ReadTimeoutError as error:
+            raise TransferTimeoutError(str(error)) from error
+
+    async def list_groups(
+        self, kind: str | None = None, *, search: str = "", order: GroupOrder = "name", limit: int = 1000
+    ) -> list[GroupInfo]:
+        """As `Node.list_groups`, for the machine's node. Raises `ReadTimeoutError` if that does not answer."""
+        options = {"search": search, "order": order, "limit": limit}
+        return await self._operate(list[GroupInfo], self._config.read_timeout, "list_groups", kind, options)
+
+    async def _change(self, changes: list[EncodedChange], seconds: float | None, force: bool) -> tuple[int, list[int]]:
+        try:
+            return await self._operate(tuple[int, list[int]], seconds, "change_members", changes, force)
+        except ReadTimeoutError as error:
+            raise MembershipTimeoutError(str(error), None) from error
+        except NodeClosedError as error:
+            raise NodeClosedError(str(error), None) from error
+
+    async def _catch_up(self, seconds: float | None) -> None:
+        await self._operate(int, seconds, "read_barrier")
+
+    async def _operate(self, hint: type[S], seconds: float | None, method: str, *args: object) -> S:
+        result: S = await operate(self._session, self._data_dir(), hint, seconds, method, *args)
+        return result
+
+    def _data_dir(self) -> str:
+        if (data_dir := self._environment.data_dir) is None:
+            raise ConfigError("with AIORAFT_CONNECT this machine has no node: use the command `aioraft` for this")
+        return data_dir
+
+    def _notice(self) -> Notice:
+        self._session.started_core()
+        if (notice := Notice.read(self._data_dir())) is None:
+            raise NodeClosedError("the node of this machine has not started yet: wait for ready()")
+        return notice
 
     @property
     def _node(self) -> Node[Any] | None:
         """The machine's node while it runs in this process, otherwise None."""
-        return self._keeper.node if self._keeper is not None and self._keeper.has_started else None
+        return None if self._keeper is None else self._keeper.node
 
     def _node_or_self(self) -> Calls[Any]:
         return self._node or self

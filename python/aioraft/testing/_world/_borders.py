@@ -92,6 +92,18 @@ class _SimulatedRuntime:
     def pid(self) -> int:
         return self._scheduler.current.pid
 
+    def program(self) -> object:
+        return self._scheduler.current
+
+    def parents(self) -> list[int]:
+        return []
+
+    def serves(self) -> bool:
+        return False
+
+    def exit(self, _: int) -> None:
+        self._process().kill()
+
     def host(self) -> str:
         return f"machine-{self._scheduler.current.machine}"
 

@@ -1,0 +1,123 @@
+"""A digest of the application's code that a replicated object can reach, as this process has loaded it.
+
+Files would not do: a deployment replaces them under running processes. The digest follows the names that functions use,
+so it has helpers and constants too, but not what a function imports when it is called. It only decides whether the node
+leaves a process that goes on running.
+"""
+
+from __future__ import annotations
+
+import collections
+import contextlib
+import datetime
+import decimal
+import enum
+import functools
+import hashlib
+import sys
+import types
+import typing
+from collections.abc import Iterable, Iterator
+from typing import Any, Final
+
+__all__ = ["digest_of"]
+
+_VALUES_MAX: Final = 20_000
+_PLAIN: Final[tuple[type, ...]] = (type(None), bool, int, float, str, bytes, decimal.Decimal, datetime.timedelta)
+_METHODS: Final[tuple[type, ...]] = (types.FunctionType, staticmethod, classmethod, property)
+
+
+def digest_of(make: object, *arguments: object) -> str:
+    """`make` is a class, or another function. Installed packages count only by their names, except its own."""
+    package = str(getattr(make, "__module__", "")).partition(".")[0]
+    digest, queue = hashlib.blake2b(digest_size=8), collections.deque([make, *arguments])
+    seen: dict[int, object] = {}
+    for _ in range(_VALUES_MAX):
+        if not queue:
+            break
+        value = queue.popleft()
+        with contextlib.suppress(Exception):  # the application's values may raise anything
+            if type(value) in _PLAIN:
+                digest.update(f"{value!a},".encode())
+            elif type(value) in (tuple, frozenset) or id(value) not in seen:  # equal constants may be one object
+                seen[id(value)] = value
+                queue.extend(_parts(value, package))
+    return digest.hexdigest()
+
+
+def _parts(value: Any, package: str) -> Iterable[object]:
+    """Goes by `type`, because `isinstance` would make a lazy proxy load its target."""
+    kind = typing.cast("type[object]", type(value))
+    if issubclass(kind, (tuple, list)):
+        return [len(value), *value]
+    if kind in (set, frozenset):
+        return sorted(ascii(it) for it in value if issubclass(type(it), (*_PLAIN, enum.Enum)))
+    if kind is dict:
+        return list(value.items())
+    if kind is types.CodeType:
+        return value.co_code, value.co_names, value.co_consts
+    if kind is types.FunctionType:
+        return _of_function(value, package)
+    if issubclass(kind, type):
+        return _of_class(value, package)
+    if kind in (staticmethod, classmethod, types.MethodType):
+        return [value.__func__]
+    if kind is property:
+        return [value.fget]
+    if kind is functools.partial:
+        return value.func, value.args, value.keywords
+    if issubclass(kind, enum.Enum):
+        return value.name, value.value
+    if kind.__module__ in ("typing", "types"):
+        return typing.get_origin(value), typing.get_args(value)
+    if kind.__module__ == "functools":  # a cached function
+        return [value.__wrapped__]
+    return _of_instance(value, kind, package)
+
+
+def _of_function(function: types.FunctionType, package: str) -> Iterator[object]:
+    yield function.__name__
+    yield vars(function).get("__wrapped__")
+    if _is_followed(function.__globals__.get("__name__", ""), package):
+        yield from (function.__code__, function.__defaults__, function.__kwdefaults__)
+        names = dict.fromkeys(_names(function.__code__))
+        spaces = [function.__globals__]
+        for space in spaces:
+            for value in (space[it] for it in names if it in space):
+                if type(value) is not types.ModuleType:
+                    yield value
+                elif _is_followed(value.__name__, package) and all(it is not vars(value) for it in spaces):
+                    spaces.append(vars(value))
+        yield from (cell.cell_contents for cell in function.__closure__ or ())
+        yield typing.get_type_hints(function)
+
+
+def _names(code: types.CodeType) -> Iterator[str]:
+    yield from code.co_names
+    for constant in code.co_consts:
+        if isinstance(constant, types.CodeType):
+            yield from _names(constant)
+
+
+def _of_class(kind: type, package: str) -> Iterator[object]:
+    yield kind.__qualname__
+    if _is_followed(kind.__module__, package):
+        yield kind.__bases__
+        for name, value in sorted(vars(kind).items()):
+            # Other private attributes may be the caches of libraries, which differ between processes.
+            if type(value) in _METHODS or not name.startswith("_") or name.isupper():
+                yield name, value
+        yield typing.get_type_hints(kind)
+
+
+def _of_instance(value: object, kind: type, package: str) -> Iterator[object]:
+    yield kind
+    if _is_followed(kind.__module__, package):
+        yield object.__getattribute__(value, "__dict__")
+
+
+def _is_followed(module: str, package: str) -> bool:
+    top = module.partition(".")[0]
+    if top == "aioraft" or top in sys.stdlib_module_names:
+        return False
+    return top == package or "-packages" not in str(getattr(sys.modules.get(module), "__file__", ""))

@@ -1,0 +1,101 @@
+"""`Hosting`: one run of the machine's node in this process, with what it does for the other workers."""
+
+from __future__ import annotations
+
+import asyncio
+import contextlib
+import dataclasses
+import logging
+from collections.abc import Callable
+from typing import Any, Final
+
+from ..._config import parse_address, parse_ip
+from ..._errors import NodeClosedError
+from ..._runtime import runtime
+from ..._runtime._pacing import wait_uninterrupted
+from ..._wire._members import members_from_status
+from .._notice import Notice
+from ._declaration import Build
+from ._operations import Operations
+from ._seat import Seat
+from ._session_marks import end_sessions_of_killed
+
+__all__ = ["Hosting"]
+
+_POLL_S: Final = 0.2
+
+_log: Final = logging.getLogger("aioraft.node")
+
+
+class Hosting:
+    def __init__(self, build: Build, seat: Seat, settings: dict[str, Any], *, has_peers: bool) -> None:
+        self._build, self._seat, self._settings, self._has_peers = build, seat, settings, has_peers
+        self._published: Notice | None = None
+        self.node = build.make(settings)
+        self._operations = Operations(self.node, self._publish)
+        self.node._operate = self._operations.answer
+        self.offer_kinds()
+
+    def offer_kinds(self) -> None:
+        self._build.refresh()
+        self._seat.publish(code=self._build.offer_kinds(self.node) | self._seat.card.code)
+
+    async def run(self, on_start: Callable[[], None], on_poll: Callable[[], None]) -> None:
+        """Return when another worker has asked for the node, and it is closed. Raises the errors of the node."""
+        running = asyncio.create_task(self._run_node(on_start))
+        try:
+            while not (await asyncio.wait([running], timeout=_POLL_S))[0]:
+                if self._seat.is_asked_for():
+                    _log.info("process %d passes the node on to another worker", runtime.pid())
+                    self.node._leaves = False  # the member stays
+                    return
+                self.offer_kinds()
+                self._publish()
+                on_poll()
+            running.result()
+        finally:
+            running.cancel()
+            await wait_uninterrupted(asyncio.ensure_future(self._close(running)))
+
+    async def _close(self, running: asyncio.Task[None]) -> None:
+        self._seat.publish(has_started=False)
+        await wait_uninterrupted(running)
+        await self.node.aclose()
+
+    async def _run_node(self, on_start: Callable[[], None]) -> None:
+        await self.node.start()
+        _log.info("process %d runs node %d for the workers of this machine", runtime.pid(), self.node.id)
+        self._publish()
+        self._seat.publish(has_started=True)
+        on_start()
+        ending = asyncio.create_task(end_sessions_of_killed(self.node, self._settings["data_dir"]))
+        try:
+            await self.node.wait_stopped()
+        finally:
+            ending.cancel()
+
+    def _publish(self) -> None:
+        """Also during the start: `aioraft status` says why a node waits."""
+        with contextlib.suppress(NodeClosedError, OSError):  # the next poll tries again
+            listen, status = self.node.address, self.node.status()
+            notice = Notice(
+                card=self._seat.name,
+                cluster=self.node.cluster,
+                has_peers=self._has_peers,
+                identity=status.identity,
+                socket=self._settings["client_socket"],
+                listen=listen,
+                address=status.address if self.node.config.tls else _dialled(listen),  # as in its certificate
+                members=[(id, dataclasses.asdict(it)) for id, it in members_from_status(status).items()],
+                secret=self._operations.secret,
+            )
+            if notice != self._published:
+                notice.write(self._settings["data_dir"])
+                self._published = notice
+
+
+def _dialled(listen: str) -> str:
+    host, port = parse_address("listen", listen)
+    if (ip := parse_ip(host)) is None or not ip.is_unspecified:
+        return listen
+    return f"127.0.0.1:{port}" if ip.version == 4 else f"[::1]:{port}"

@@ -1,0 +1,75 @@
+"""Whether this process accepts connections, and how it is related to others."""
+
+from __future__ import annotations
+
+import contextlib
+import os
+import socket
+import stat
+import struct
+import sys
+
+__all__ = ["RELAY_SUFFIX", "listener_of", "listens", "parents"]
+
+RELAY_SUFFIX = ".web"
+"""Ends the path of the socket on which workers pass requests for the admin application to each other."""
+
+if sys.platform == "win32":
+    from .windows import parent_of
+
+    def listens() -> bool:
+        """Return True: Windows does not list the sockets of a process."""
+        return True
+
+    def parents() -> list[int]:
+        """Launchers can stand in between: a virtual environment's, and a script's."""
+        return [parent := parent_of(os.getpid()), second := parent_of(parent), parent_of(second)]
+
+else:
+    _MARKED_S = 10**9
+    """A node's own sockets have a longer write timeout than this (src/io/system/inherited.rs)."""
+    _KEEP_MODE: int = getattr(socket, "SOCK_NONBLOCK", 0)
+    """Without this flag, Python applies its default timeout to the socket that it wraps."""
+
+    def listens() -> bool:
+        """Whether this process has a listening socket, other than those of aioraft."""
+        if not _KEEP_MODE and socket.getdefaulttimeout() is not None:
+            return False
+        try:
+            descriptors = os.listdir("/proc/self/fd" if sys.platform == "linux" else "/dev/fd")
+        except OSError:
+            return False
+        return any(_is_listener(int(it)) for it in descriptors)
+
+    def _is_listener(descriptor: int) -> bool:
+        with contextlib.suppress(OSError), contextlib.ExitStack() as stack:
+            if stat.S_ISSOCK(os.fstat(descriptor).st_mode):
+                found = socket.socket(type=socket.SOCK_STREAM | _KEEP_MODE, fileno=descriptor)
+                stack.callback(found.detach)
+                (timeout_s,) = struct.unpack_from("l", found.getsockopt(socket.SOL_SOCKET, socket.SO_SNDTIMEO, 16))
+                is_own = timeout_s > _MARKED_S or str(found.getsockname()).endswith(RELAY_SUFFIX)
+                return not is_own and _accepts(found)
+        return False
+
+    def _accepts(found: socket.socket) -> bool:
+        with contextlib.suppress(OSError):  # macOS lacks this option: there, it is a stream without a peer
+            return bool(found.getsockopt(socket.SOL_SOCKET, socket.SO_ACCEPTCONN))
+        try:
+            found.getpeername()
+        except OSError:
+            return found.getsockopt(socket.SOL_SOCKET, socket.SO_TYPE) == socket.SOCK_STREAM
+        return False
+
+    def parents() -> list[int]:
+        """Return the processes that may have started this one."""
+        return [os.getppid()]
+
+
+def listener_of(path: str) -> int | None:
+    """Return the id of the process that listens on a Unix socket, if the system tells it."""
+    if sys.platform == "linux":
+        with contextlib.suppress(OSError), socket.socket(socket.AF_UNIX) as probe:
+            probe.setblocking(False)
+            probe.connect(path)
+            return probe.getsockopt(socket.SOL_SOCKET, socket.SO_PEERCRED) or None
+    return None

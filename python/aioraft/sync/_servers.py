@@ -1,0 +1,122 @@
+"""What `aioraft.sync` must know of servers: WSGI has no events for the start and the end of an application."""
+
+from __future__ import annotations
+
+import contextlib
+import functools
+import importlib
+import os
+import signal
+import sys
+import threading
+import traceback
+from collections.abc import Callable
+from types import FrameType
+from typing import Any, Final
+
+from ._process import close_all_loops
+
+__all__ = ["before_unsafe_fork", "close_at_sigterm", "close_with_server", "in_each_worker", "is_master"]
+
+_CLOSE_S: Final = 30.0
+"""A signal may interrupt the holder of a lock that the closing needs, such as that of a log."""
+
+_raise_signal: Final = signal.raise_signal
+
+
+def _uwsgi() -> Any:
+    """Return the module that uWSGI gives its applications, or None. uWSGI forks and exits without Python's hooks."""
+    found = sys.modules.get("uwsgi")
+    return found if hasattr(found, "worker_id") else None
+
+
+def is_master() -> bool:
+    """Whether this process is loading the application in order to fork its workers."""
+    if (uwsgi := _uwsgi()) is not None:
+        return bool(uwsgi.worker_id() == 0 and uwsgi.masterpid() in (0, os.getpid()))
+    callers = {frame.f_globals.get("__name__") for frame, _ in traceback.walk_stack(None)}
+    return "gunicorn.arbiter" in callers and "gunicorn.workers.base" not in callers
+
+
+def in_each_worker(function: Callable[[], None]) -> None:
+    """In a master: call `function` at the start of each worker."""
+    master = os.getpid()
+    if _uwsgi() is not None:
+        try:
+            importlib.import_module("uwsgidecorators").postfork(function)  # its import would replace our hook
+        except Exception:  # it is not installed, or there is no master
+            _add_uwsgi_hook("post_fork_hook", function)
+    elif sys.platform != "win32":
+        os.register_at_fork(after_in_child=lambda: function() if os.getppid() == master else None)
+
+
+def before_unsafe_fork(function: Callable[[], None]) -> None:
+    """In uWSGI's master: call `function` when the application is loaded, so that it can end its threads.
+
+    uWSGI forks while another thread may hold the GIL, and its workers wait at their exit for threads that they do not
+    have. It has no hook before the fork, so this watches for the return from the outermost frame of Python.
+    """
+    uwsgi, former = _uwsgi(), sys.getprofile()
+
+    def watch(frame: FrameType, event: str, argument: object) -> None:
+        if event == "return" and frame.f_back is None:
+            sys.setprofile(former if callable(former) else None)
+            function()
+            if callable(former):
+                former(frame, event, argument)
+
+    if uwsgi is not None and is_master() and (uwsgi.masterpid() or uwsgi.numproc > 1):
+        sys.setprofile(watch)
+
+
+def _add_uwsgi_hook(name: str, function: Callable[[], None]) -> None:
+    former = getattr(_uwsgi(), name, lambda: None)
+
+    def hook() -> None:
+        try:
+            former()
+        finally:
+            function()
+
+    setattr(_uwsgi(), name, hook)
+
+
+@functools.cache
+def close_with_server() -> None:
+    """Close all nodes and clients also if a server ends this process without `atexit`.
+
+    After its graceful shutdown, uvicorn removes all handlers of SIGTERM, and raises that signal again. It runs no code
+    of the application in between, so only `signal.raise_signal` itself can tell.
+    """
+    if _uwsgi() is not None:
+        _add_uwsgi_hook("atexit", _close)
+        return
+
+    @functools.wraps(_raise_signal)
+    def raise_signal(number: int, /) -> None:
+        if number == signal.SIGTERM and signal.getsignal(number) is signal.SIG_DFL:
+            _close()
+        _raise_signal(number)
+
+    signal.raise_signal = raise_signal
+
+
+def close_at_sigterm() -> None:
+    """Close all nodes and clients before SIGTERM ends this process, unless something else handles that signal."""
+    is_main = threading.current_thread() is threading.main_thread()
+    if is_main and _uwsgi() is None and signal.getsignal(signal.SIGTERM) is signal.SIG_DFL:
+        with contextlib.suppress(ValueError):  # this is not the main interpreter
+            signal.signal(signal.SIGTERM, _on_sigterm)
+
+
+def _on_sigterm(number: int, _: object) -> None:
+    if signal.getsignal(number) is _on_sigterm:  # else a later handler calls the one that it has replaced
+        signal.signal(number, signal.SIG_DFL)
+        _close()
+        _raise_signal(number)
+        os._exit(128 + number)  # process 1 of a container ignores the signal
+
+
+def _close() -> None:
+    """Other threads may still work under locks. Unlike at `atexit`, those stay held until the process has ended."""
+    close_all_loops(_CLOSE_S)

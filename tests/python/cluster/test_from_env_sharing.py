@@ -1,0 +1,209 @@
+# mypy: ignore-errors
+"""`Node.from_env`: defaults, libraries, the methods of a node, failures, and processes that must not run the node."""
+
+import asyncio
+import json
+import os
+import pathlib
+import signal
+import subprocess
+import sys
+
+import pytest
+from aiohttp import test_utils
+
+import aioraft
+import aioraft.aiohttp
+import aioraft.sync
+from aioraft._cli import main
+from aioraft._cluster._workers import _keeper, _worker
+from aioraft._runtime import runtime
+from aioraft._wire._questions import Operate
+from aioraft.objects import Counter, Dict
+from machines import Kept
+from processes import DEADLINE_S, reserved_addresses
+from waiting import until
+
+from_env = aioraft.Node.from_env
+
+
+@pytest.fixture(autouse=True)
+def _in_empty_folder(tmp_path, monkeypatch):
+    monkeypatch.chdir(tmp_path)
+
+
+class Tally(aioraft.Replicated):
+    total: int = 0
+
+    @aioraft.command
+    def add(self) -> int:
+        self.total += 1
+        return self.total
+
+
+@pytest.mark.asyncio
+async def test_variables_override_defaults_and_a_new_store_is_announced(tmp_path, monkeypatch, caplog):
+    worker = from_env(data_dir="mine", config=aioraft.Config(read_timeout=17, propose_timeout=18))
+    for _ in range(2):
+        async with worker:
+            assert caplog.text.count(f"empty store in {tmp_path / 'mine'}") == 1
+    monkeypatch.setenv("AIORAFT_SERVE_NODE_DATA_DIR", f'"{tmp_path}/volume"')
+    monkeypatch.setenv("AIORAFT_SERVE_CONFIG_READ_TIMEOUT", "'19'")
+    async with worker:
+        assert (worker.config.read_timeout, worker.config.propose_timeout) == (19, 18)
+    assert sorted(os.listdir()) == ["mine", "volume"]
+    assert caplog.text.count("empty store") == 1
+    with pytest.raises(TypeError, match="datadir"):
+        from_env(datadir="mine")
+
+
+@pytest.mark.asyncio
+async def test_a_library_brings_its_own_objects():
+    orders, hits = Tally(), Tally()
+    async with from_env(objects={"orders": orders}, data_dir="data") as application, application.lock("one") as grant:
+        assert await orders.add() == 1
+        async with from_env(objects={"hits": hits}) as library:
+            assert (await hits.add(), await orders.add()) == (1, 2)
+            with pytest.raises(aioraft.ConfigError, match="rename"):
+                await from_env(objects={"hits": Dict[int]()}).start()
+        assert await orders.add(holding=grant) == 3
+    async with application, library:
+        assert (await hits.add(), await orders.add()) == (2, 4)
+    assert os.listdir() == ["data"]
+
+
+def test_blocking_workers_share_the_node_in_any_order():
+    for total, order in enumerate(("ab", "ba"), 1):
+        workers = {it: aioraft.sync.Node.from_env(objects={it: Tally()}) for it in "ab"}
+        with workers[order[0]], workers[order[1]] as last:
+            assert [workers[it].object(Tally, it).add() for it in order] == [total, total]
+            assert last.snapshot() > 0
+            assert last.update_member(1, metadata={"order": order}).members[1].metadata == {"order": order}
+
+
+@pytest.mark.asyncio
+async def test_any_worker_operates_the_node():
+    with reserved_addresses(2) as at:
+        host, worker = from_env(listen=at[1]), from_env()
+        other = aioraft.Node(id=2, members=at, data_dir="other")
+        rooms, _ = worker.groups("rooms", Counter), other.groups("rooms", Counter)
+        async with host, worker, other:
+            assert (worker._node, worker.address, list(worker.members())) == (None, at[1], [1])
+            assert (await anext(worker.leadership())).leader == 1
+            assert await worker.snapshot() > 0
+            with pytest.raises(aioraft.MembershipError) as refused:
+                await worker.promote(7)
+            assert refused.value.outcome is aioraft.Outcome.NOT_COMMITTED
+            await worker.add_learner(2, at[2])
+            assert (await worker.promote(2)).members[2].votes
+            with pytest.raises(aioraft.MembershipError, match="neither"):
+                await worker.replace(8, 9, "127.0.0.1:1")
+            await rooms.open("lobby")
+            assert [it.name for it in await worker.list_groups("rooms")] == ["lobby"]
+            with pytest.raises(aioraft.TransferError):
+                await worker.transfer_leader(7)
+
+
+@pytest.mark.asyncio
+async def test_other_clients_cannot_operate_the_node():
+    async with from_env() as worker, aioraft.connect(worker.address) as client:
+        call = ["a guess", 1, "change_members", 10, [["update", 1, "", {"by": "a client"}]], False]
+        await client._session.ask(Operate(json.dumps(call)), None, DEADLINE_S, stale=True)
+        assert (await worker.add_learner(2, "127.0.0.1:1")).members[1].metadata == {}
+
+
+@pytest.mark.parametrize("data_dir", ["aioraft-data/app", "data", *["far/away/data"] * (sys.platform == "linux")])
+def test_commands_find_the_node_of_their_folder(data_dir, capsys):
+    with aioraft.sync.Node.from_env(objects={"keys": Dict[int]()}, data_dir=data_dir, cluster="shop") as worker:
+        worker.object(Dict[int], "keys").put("bolt", 5)
+        assert main(["status"]) == main(["export"]) == 0
+        assert "bolt" in capsys.readouterr().out
+        with aioraft.sync.Node.from_env(data_dir="second"), pytest.raises(SystemExit):
+            main(["status"])
+    with pytest.raises(SystemExit):
+        main(["status"])
+
+
+@pytest.mark.asyncio
+async def test_a_failed_node_comes_back_and_healthz_says_so():
+    class Fragile(Kept):
+        def apply(self, entry):
+            if os.path.exists("broken"):
+                raise OSError("no database")
+            return "applied"
+
+    worker = from_env(state_machine=Fragile)
+    async with worker, test_utils.TestClient(test_utils.TestServer(aioraft.aiohttp.admin(worker))) as http:
+        os.mkdir("broken")
+        call = asyncio.ensure_future(worker.propose(b"1", timeout=None))
+        with pytest.raises(aioraft.FatalError):
+            await worker.wait_stopped()
+        async with asyncio.timeout(DEADLINE_S):
+            while (answer := await http.get("/healthz")).status != 503:  # it is in one of its attempts
+                pass
+        assert "no database" in await answer.text()
+        os.rmdir("broken")
+        await asyncio.gather(call, return_exceptions=True)
+        assert await worker.propose(b"2", timeout=DEADLINE_S) == "applied"
+        await until(lambda: worker._node is not None, "the start")
+        assert (await http.get("/healthz")).status == 200
+
+
+@pytest.mark.asyncio
+async def test_a_process_whose_disk_has_failed_ends(monkeypatch):
+    async def fail(_):
+        await failed.wait()
+        raise aioraft.FatalError("the disk is full", needs_new_process=True)
+
+    failed, statuses = asyncio.Event(), []
+    monkeypatch.setattr(aioraft.Node, "wait_stopped", fail)
+    monkeypatch.setattr(_keeper, "_EXIT_S", 0)
+    monkeypatch.setitem(vars(runtime), "exit", statuses.append)
+    async with from_env(config=aioraft.Config(close_timeout=0)):
+        failed.set()
+        await until(lambda: statuses == [1], "the exit")
+
+
+async def check_only_a_guest(host, guest, reason, monkeypatch):
+    async with guest:
+        await guest.read_barrier()
+        assert guest._keeper is None
+    await host.aclose()
+    monkeypatch.setattr(_worker, "_START_S", 0)
+    with pytest.raises(aioraft.ConfigError, match=reason):
+        await guest.start()
+
+
+@pytest.mark.asyncio
+async def test_a_script_without_the_members_settings_only_connects(monkeypatch):
+    with reserved_addresses(2) as at:
+        async with from_env(id=1, members={1: at[1]}, data_dir="data", cluster="shop") as host:
+            await host.add_learner(2, at[2])
+            await check_only_a_guest(host, from_env(data_dir="data"), "SEEDS", monkeypatch)
+
+
+@pytest.mark.skipif(sys.platform == "win32" or os.geteuid() != 0, reason="needs root")
+@pytest.mark.asyncio
+async def test_root_only_connects_to_the_node_of_another_user(monkeypatch):
+    async with from_env(data_dir="data") as host:
+        os.chown("data/LOCK", 65534, 65534)
+        await check_only_a_guest(host, from_env(data_dir="data"), "65534", monkeypatch)
+
+
+MEMBER = """
+import os, signal, socket, sys, aioraft.sync
+from aioraft._runtime import runtime
+node = aioraft.sync.Node.from_env(id=1, members={1: "127.0.0.1:0"}, data_dir="data")
+node.ready(timeout=None)
+assert not runtime.serves()
+with socket.create_server(("127.0.0.1", 0)) as listener:
+    socket.setdefaulttimeout(5 if sys.platform == "linux" else None)
+    assert runtime.serves() and os.get_blocking(listener.fileno())
+"""
+
+
+@pytest.mark.parametrize("handler", ["signal.getsignal(signal.SIGTERM)", "signal.SIG_DFL"], ids=["ours", "as uvicorn"])
+def test_sigterm_closes_the_node(handler):
+    program = f"{MEMBER}signal.signal(signal.SIGTERM, {handler})\nsignal.raise_signal(signal.SIGTERM)"
+    assert subprocess.run([sys.executable, "-c", program], timeout=DEADLINE_S).returncode == -signal.SIGTERM
+    assert [it.name for it in pathlib.Path("data/processes").iterdir()] == ["node.json"]

@@ -1,0 +1,89 @@
+# mypy: ignore-errors
+"""The workers of one machine, in virtual time: the locks of killed ones, and workers that hang or cannot start."""
+
+import asyncio
+import contextlib
+import pathlib
+
+import pytest
+
+import aioraft
+from aioraft._cluster._workers import _session_marks
+from aioraft.objects import Counter
+from aioraft.testing import World
+
+
+def host_of(machine):
+    return next(it for it in machine.processes if it.node is not None)
+
+
+@pytest.mark.parametrize("case", ["killed", "work outlives it", "marks of another log"])
+def test_l4_only_the_locks_of_a_killed_worker_are_freed(case, monkeypatch):
+    monkeypatch.setattr(_session_marks, "_SPARE_MARKS", 1)
+    logs = {}
+
+    async def main(process):
+        config = aioraft.Config(release_locks_on_exit=case != "work outlives it")
+        async with aioraft.Node.from_env(config=config) as worker, contextlib.AsyncExitStack() as stack:
+            logs[process] = [worker, await worker.groups("rooms", Counter).open("lobby")]
+            for log in logs[process]:
+                await stack.enter_async_context(log.lock(str(process.pid), ttl=50))
+            await worker.wait_stopped()
+
+    async def script():
+        (machine,) = world.machines
+        await asyncio.sleep(5)
+        (killed := host_of(machine)).kill()
+        blocked, other = machine.processes
+        blocked.block(10)
+        if case == "marks of another log":
+            (marks,) = pathlib.Path(machine.data_dir).glob(f"*/{killed.pid}-*.sessions")
+            marks.write_text(marks.read_text().replace("<", "<0"))
+        await asyncio.sleep(5)
+        for log in logs[other]:
+            held = {int(it.name) for it in await other.call(log.locks)}
+            assert held == {blocked.pid, other.pid} | (set() if case == "killed" else {killed.pid})
+
+    (world := World(1, processes=1, workers=3, main=main)).play(script)
+
+
+def test_a_server_that_hangs_does_not_keep_the_node_from_a_script():
+    async def main(process):
+        worker = aioraft.Node.from_env()
+        if process.pid > 1:
+            worker._serve()
+        async with worker:
+            await worker.wait_stopped()
+
+    async def script():
+        (machine,) = world.machines
+        await asyncio.sleep(5)
+        host_of(machine).kill()
+        job, server = machine.processes
+        server.block(20)
+        await asyncio.sleep(3)
+        node = job.node
+        await asyncio.sleep(15)
+        assert job.node is node is not None
+        await asyncio.sleep(5)
+        assert host_of(machine) is server
+
+    (world := World(1, processes=1, workers=3, main=main)).play(script)
+
+
+def test_a_script_that_cannot_run_the_node_gives_it_back_and_uses_it():
+    attempts, totals = [], []
+
+    def broken():
+        attempts.append(1)
+        raise aioraft.ConfigError("it lacks a file")
+
+    async def main(process):
+        await asyncio.sleep(5 * process.pid)
+        hits = Counter()
+        async with aioraft.Node.from_env(objects={"hits": hits}, state_machine=broken if totals else None) as worker:
+            totals.append(await hits.add())
+            await worker.wait_stopped()
+
+    World(1, processes=1, workers=2, main=main).play(lambda: asyncio.sleep(40))
+    assert (attempts, totals) == ([1], [1, 2])
