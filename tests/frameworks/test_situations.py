@@ -192,5 +192,7 @@ def test_a_script_has_the_node_only_while_no_server_runs(machine):
 def test_a_failed_disk(machine):
     machine.serve()
     host = machine.charge()["host"]
-    resource.prlimit(host, resource.RLIMIT_FSIZE, (1, 1))
-    assert machine.is_worker(machine.charge(lambda it: it["host"] != host, may_fail=True)["host"])
+    limited = host, machine.charge(lambda it: it["pid"] != host)["pid"]  # in the second one, the start fails
+    for pid in limited:
+        resource.prlimit(pid, resource.RLIMIT_FSIZE, (1, 1))
+    assert machine.is_worker(machine.charge(lambda it: it["host"] not in limited, may_fail=True)["host"])

@@ -58,7 +58,7 @@ def before_unsafe_fork(function: Callable[[], None]) -> None:
     """
     uwsgi, former = _uwsgi(), sys.getprofile()
 
-    def watch(frame: FrameType, event: str, argument: object) -> None:
+    def watch(frame: FrameType, event: Any, argument: object) -> None:
         if event == "return" and frame.f_back is None:
             sys.setprofile(former if callable(former) else None)
             function()

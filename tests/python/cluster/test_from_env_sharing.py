@@ -161,7 +161,7 @@ async def test_a_process_whose_disk_has_failed_ends(monkeypatch):
     monkeypatch.setitem(vars(runtime), "exit", statuses.append)
     async with from_env(config=aioraft.Config(close_timeout=0)):
         failed.set()
-        await until(lambda: statuses == [1], "the exit")
+        await until(lambda: 1 in statuses, "the exit")
 
 
 async def check_only_a_guest(host, guest, reason, monkeypatch):

@@ -17,8 +17,9 @@ from ..._system import files
 from .._notice import FOLDER, LOCK_FILE, Notice
 from .._settings import VARIABLE_PREFIX
 from ._environment import Environment
+from ._held_file import try_lock
 
-__all__ = ["prepare_directory", "why_unfit"]
+__all__ = ["is_log_locked", "prepare_directory", "why_unfit"]
 
 _log: Final = logging.getLogger("aioraft.node")
 
@@ -42,6 +43,12 @@ def _create_durably(folder: pathlib.Path, mode: int = 0o700) -> bool:
     folder.mkdir(mode, exist_ok=True)
     files.sync_directory(folder.parent)
     return True
+
+
+def is_log_locked(data_dir: str) -> bool:
+    with contextlib.suppress(OSError), open(os.path.join(data_dir, "LOCK"), "r+b") as file:
+        return not try_lock(file.fileno())
+    return False
 
 
 def why_unfit(data_dir: str, environment: Environment, *, is_main: bool) -> str | None:

@@ -16,7 +16,7 @@ from ..._system.serving import listener_of
 from .._node import Node
 from ._choice import Card, chosen
 from ._declaration import Build
-from ._directory import prepare_directory
+from ._directory import is_log_locked, prepare_directory
 from ._environment import Environment
 from ._hosting import Hosting
 from ._seat import Seat
@@ -96,9 +96,9 @@ class Keeper:
                     await self._hosting.run(self._on_running, self._describe)
             except Exception as error:
                 self._on_failure(error, self._loop.time() - began)
-                if isinstance(error, FatalError) and error.needs_new_process:
-                    await self._end_process()
-                    return
+                if isinstance(error, FatalError) and self._blocks_log(error):
+                    await self._end_process(error)
+                self._report(error)
             self._hosting = None
             self._seat.leave()
             await asyncio.sleep(2 * _POLL_S)  # the worker that has asked comes first
@@ -170,6 +170,9 @@ class Keeper:
         self._failed_at, self.trouble = self._loop.time(), str(error)
         self._seat.publish(has_failed=True)
         _log.error("the node has failed in process %d: %s", runtime.pid(), error)
+
+    def _report(self, error: Exception) -> None:
+        """Let `start` or `wait_stopped` raise the error, unless it is likely to pass."""
         if isinstance(error, RemovedError) and self._hosting is not None and self._hosting.node._can_join_anew:
             return
         if self.settled.done():
@@ -180,10 +183,15 @@ class Keeper:
             self.failure.set_result(error)
             self._settle()
 
-    async def _end_process(self) -> None:
-        """A log whose write has failed stays locked until its process ends, so no worker could start the node."""
+    def _blocks_log(self, error: FatalError) -> bool:
+        """A log whose write has failed, even during the start, stays locked until its process ends."""
+        return error.needs_new_process or is_log_locked(self._settings["data_dir"])
+
+    async def _end_process(self, error: FatalError) -> None:
+        if error.needs_new_process and self.settled.done():  # after a failed `start`, a server may live on
+            self._report(error)
         await asyncio.sleep(_EXIT_S)
-        if not self._build.own.is_closed:
+        if self._blocks_log(error) and not self._build.own.is_closed:
             _log.critical("this process exits, so that the node can start again in another one")
             runtime.exit(1)
 

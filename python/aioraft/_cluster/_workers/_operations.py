@@ -7,10 +7,9 @@ again, which all of them allow.
 from __future__ import annotations
 
 import asyncio
-import functools
 import hmac
 import json
-from collections.abc import Awaitable, Callable
+from collections.abc import Callable
 from typing import Any, Final
 
 from ... import _errors
@@ -30,14 +29,6 @@ _ANSWER_S: Final = 1.0
 """How long after its deadline a worker waits for the node's own error, which says more."""
 _KEPT_S: Final = 60.0
 
-_METHODS: Final[dict[str, Callable[..., Awaitable[object]]]] = {
-    "snapshot": lambda node, seconds: node.snapshot(timeout=seconds),
-    "transfer_leader": lambda node, seconds, to: node.transfer_leader(to, timeout=seconds),
-    "list_groups": lambda node, _, kind, options: node.list_groups(kind, **options),
-    "read_barrier": lambda node, seconds: node.read_barrier(timeout=seconds),
-    "change_members": lambda node, seconds, changes, force: node._change([*map(tuple, changes)], seconds, force),
-}
-
 
 class Operations:
     """The node's side."""
@@ -54,20 +45,38 @@ class Operations:
         if not hmac.compare_digest(secret, self.secret):
             return None  # it may be that of the node's former run
         if (task := self._tasks.get(number)) is None:
-            call = functools.partial(_METHODS[method], self._node, *arguments)
-            task = self._tasks[number] = asyncio.create_task(self._run(call))
-            task.get_loop().call_later(_KEPT_S, task.add_done_callback, lambda _: self._tasks.pop(number))
+            task = self._tasks[number] = asyncio.create_task(self._run(method, *arguments))
+            task.add_done_callback(lambda done: done.get_loop().call_later(_KEPT_S, self._tasks.pop, number))
         return task.result() if task.done() and not task.cancelled() else None
 
-    async def _run(self, call: Callable[[], Awaitable[object]]) -> object:
+    async def _run(self, method: str, seconds: float | None, *args: Any) -> object:
         try:
-            result = await call()
+            result = await self._call(method, seconds, *args)
         except (NodeClosedError, FatalError):
             return None  # the next run of the node does it
         except RaftError as error:
             return type(error).__name__, error.args
         self._publish()
         return "", result
+
+    async def _call(self, method: str, seconds: float | None, *args: Any) -> object:
+        match method:
+            case "snapshot":
+                return await self._node.snapshot(timeout=seconds)
+            case "transfer_leader":
+                return await self._node.transfer_leader(args[0], timeout=seconds)
+            case "list_groups":
+                return await self._node.list_groups(args[0], **args[1])
+            case "read_barrier":
+                return await self._node.read_barrier(timeout=seconds)
+            case "change_members":
+                return await self._node._change([tuple(it) for it in args[0]], seconds, args[1])
+            case _:
+                raise _unknown_error(method)
+
+
+def _unknown_error(method: str) -> ConfigError:
+    return ConfigError(f"{method} needs a newer aioraft in the process that runs the node: restart it")
 
 
 async def operate(session: Session, data_dir: str, hint: Any, seconds: float | None, method: str, *args: object) -> Any:
@@ -80,7 +89,7 @@ async def operate(session: Session, data_dir: str, hint: Any, seconds: float | N
         try:
             answer = await session.ask(question, Any, patience.seconds(), stale=True)
         except ValueError:  # its text has the secret
-            raise ConfigError(f"{method} needs a newer aioraft in the process that runs the node: restart it") from None
+            raise _unknown_error(method) from None
         if answer is not None:
             error, result = answer
             if error:
