@@ -3,6 +3,7 @@
 
 import logging
 import os
+import time
 
 from django.conf import settings
 from django.core.asgi import get_asgi_application
@@ -14,6 +15,7 @@ import aioraft
 import aioraft.sync
 
 PRICE = 100
+LOADED_AT = time.time()
 
 
 class Till(aioraft.Replicated):
@@ -38,7 +40,8 @@ if "CALLS_AT_IMPORT" in os.environ:
 
 def charge(_request):
     sales, charged = till.charge()
-    return JsonResponse({"sales": sales, "charged": charged, "shown": PRICE, "host": till.host(), "pid": os.getpid()})
+    own = {"shown": PRICE, "pid": os.getpid(), "loaded_at": LOADED_AT}
+    return JsonResponse({"sales": sales, "charged": charged, "host": till.host(), **own})
 
 
 settings.configure(ALLOWED_HOSTS=["*"], ROOT_URLCONF=__name__, MIDDLEWARE=["aioraft.django.answer_errors"])

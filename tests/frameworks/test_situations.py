@@ -22,7 +22,7 @@ SITE = pathlib.Path(__file__).with_name("shop_site.py").read_text()
 UWSGI = f"uwsgi --http-socket 127.0.0.1:PORT -w shop:wsgi --master -p 2 --enable-threads --die-on-term -H {sys.prefix}"
 SERVERS = {
     "gunicorn": "python -m gunicorn shop:wsgi -b 127.0.0.1:PORT -w 2",
-    "uvicorn": "python -m uvicorn shop:asgi --port PORT --workers 2 --timeout-worker-healthcheck 15",
+    "uvicorn": "python -m uvicorn shop:asgi --port PORT --workers 2",
     "uwsgi": UWSGI,
 }
 PRELOADING = {"gunicorn": "--preload", "uvicorn": "", "uwsgi": ""}
@@ -141,10 +141,10 @@ def test_reload_and_rollback_beside_a_job_process(machine):
     machine.charge()
     script = machine.script()
     for price in (80, 100):
-        former = machine.charge()["pid"]
+        now = time.time()
         machine.release(price)
         machine.server.send_signal(signal.SIGHUP)
-        answer = machine.charge(lambda it, price=price, former=former: it["shown"] == price and it["pid"] != former)
+        answer = machine.charge(lambda it, price=price, now=now: it["shown"] == price and it["loaded_at"] > now)
         assert answer["charged"] == price
         machine.charge(lambda it: it["host"] != script.pid)
 
