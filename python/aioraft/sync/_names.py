@@ -447,20 +447,7 @@ def connect(
     return Client(addresses, session_ttl=session_ttl, cluster=cluster, config=config, timeout=timeout)
 
 
-class _Operations:
-    """What `Node` and `Worker` have, and groups do not."""
-
-    list_groups = blocking(_Node.list_groups)
-    add_learner = blocking(ChangesMembers.add_learner)
-    promote = blocking(ChangesMembers.promote)
-    demote = blocking(ChangesMembers.demote)
-    remove = blocking(ChangesMembers.remove)
-    update_member = blocking(ChangesMembers.update_member)
-    replace = blocking(ChangesMembers.replace)
-    change_members = blocking(ChangesMembers.change_members)
-
-
-class Worker(Client, _Operations):
+class Worker(Client):
     """As `aioraft.Worker`, for any number of threads. Made by `Node.from_env`."""
 
     def __init__(self, declaration: _workers.Declaration) -> None:
@@ -492,6 +479,14 @@ class Worker(Client, _Operations):
     members = non_blocking(_workers.Worker.members)
     snapshot = blocking(_workers.Worker.snapshot)
     transfer_leader = blocking(_workers.Worker.transfer_leader)
+    list_groups = blocking(_workers.Worker.list_groups)
+    add_learner = blocking(ChangesMembers.add_learner)
+    promote = blocking(ChangesMembers.promote)
+    demote = blocking(ChangesMembers.demote)
+    remove = blocking(ChangesMembers.remove)
+    update_member = blocking(ChangesMembers.update_member)
+    replace = blocking(ChangesMembers.replace)
+    change_members = blocking(ChangesMembers.change_members)
 
     @property
     def address(self) -> str:
@@ -601,7 +596,7 @@ class ClientGroups(Proxy, Generic[G], of=_groups.ClientGroups):
     remove = blocking(_ClientGroups.remove)
 
 
-class Node(_ReplicaCalls[R], _Operations):
+class Node(_ReplicaCalls[R]):
     """As `aioraft.Node`, with an event loop on a thread of its own, which also calls the state machine.
 
     ```python
@@ -682,6 +677,16 @@ class Node(_ReplicaCalls[R], _Operations):
         """
         factory = without_blocking(make)
         return cast(Groups[Any], self._run(lambda node: node.groups(kind, factory, replicas=replicas)))
+
+    list_groups = blocking(_node.Node[Any].list_groups)
+
+    add_learner = blocking(ChangesMembers.add_learner)
+    promote = blocking(ChangesMembers.promote)
+    demote = blocking(ChangesMembers.demote)
+    remove = blocking(ChangesMembers.remove)
+    update_member = blocking(ChangesMembers.update_member)
+    replace = blocking(ChangesMembers.replace)
+    change_members = blocking(ChangesMembers.change_members)
 
 
 class Counter(Blocking, objects.Counter):
