@@ -22,13 +22,13 @@ SITE = pathlib.Path(__file__).with_name("shop_site.py").read_text()
 UWSGI = f"uwsgi --http-socket 127.0.0.1:PORT -w shop:wsgi --master -p 2 --enable-threads --die-on-term -H {sys.prefix}"
 SERVERS = {
     "gunicorn": "python -m gunicorn shop:wsgi -b 127.0.0.1:PORT -w 2",
-    "uvicorn": "python -m uvicorn shop:asgi --port PORT --workers 2",
+    "uvicorn": "python -m uvicorn shop:asgi --port PORT --workers 2 --timeout-worker-healthcheck 60",
     "uwsgi": UWSGI,
 }
 PRELOADING = {"gunicorn": "--preload", "uvicorn": "", "uwsgi": ""}
 RECYCLING = {
     "gunicorn": "--max-requests 5",
-    "uvicorn": "--limit-max-requests 5",
+    "uvicorn": "--limit-max-requests 5 --timeout-worker-healthcheck 5",  # it waits so long for an ended worker
     "uwsgi": "--max-requests 5 --min-worker-lifetime 1",
 }
 

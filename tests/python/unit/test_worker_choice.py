@@ -38,6 +38,7 @@ import decimal, functools, pydantic, aioraft
 import shop as rates
 PRICE, TAX, UNUSED = {"tea": decimal.Decimal(100)}, 19, "unused"
 class Order(pydantic.BaseModel):
+    name: str
     size: int
 @functools.cache
 def gross(net, fee=3):

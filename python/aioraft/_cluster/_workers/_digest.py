@@ -14,6 +14,7 @@ import decimal
 import enum
 import functools
 import hashlib
+import inspect
 import sys
 import types
 import typing
@@ -31,8 +32,8 @@ def digest_of(make: object, *arguments: object) -> str:
     """`make` is a class, or another function. Installed packages count only by their names, except its own."""
     package = str(getattr(make, "__module__", "")).partition(".")[0]
     digest, queue = hashlib.blake2b(digest_size=8), collections.deque([make, *arguments])
-    seen: dict[int, object] = {}
-    for _ in range(_VALUES_MAX):
+    seen: dict[int, tuple[int, object]] = {}  # keeps the values, so that their ids stay unique
+    for position in range(_VALUES_MAX):
         if not queue:
             break
         value = queue.popleft()
@@ -40,8 +41,10 @@ def digest_of(make: object, *arguments: object) -> str:
             if type(value) in _PLAIN:
                 digest.update(f"{value!a},".encode())
             elif type(value) in (tuple, frozenset) or id(value) not in seen:  # equal constants may be one object
-                seen[id(value)] = value
+                seen[id(value)] = position, value
                 queue.extend(_parts(value, package))
+            else:
+                digest.update(b"@%d," % seen[id(value)][0])
     return digest.hexdigest()
 
 
@@ -89,7 +92,8 @@ def _of_function(function: types.FunctionType, package: str) -> Iterator[object]
                 elif _is_followed(value.__name__, package) and all(it is not vars(value) for it in spaces):
                     spaces.append(vars(value))
         yield from (cell.cell_contents for cell in function.__closure__ or ())
-        yield typing.get_type_hints(function)
+        yield inspect.get_annotations(function)
+        yield inspect.get_annotations(function, eval_str=True)
 
 
 def _names(code: types.CodeType) -> Iterator[str]:
@@ -107,7 +111,8 @@ def _of_class(kind: type, package: str) -> Iterator[object]:
             # Other private attributes may be the caches of libraries, which differ between processes.
             if type(value) in _METHODS or not name.startswith("_") or name.isupper():
                 yield name, value
-        yield typing.get_type_hints(kind)
+        yield inspect.get_annotations(kind)
+        yield inspect.get_annotations(kind, eval_str=True)  # last, because a name may be undefined
 
 
 def _of_instance(value: object, kind: type, package: str) -> Iterator[object]:
