@@ -4,6 +4,7 @@
 //! and when the garbage collector visits them. These rows do not.
 
 mod blocks;
+mod counts;
 mod digest;
 mod key;
 mod keyed;
@@ -83,7 +84,7 @@ impl Rows {
 
     /// Store a value; return whether the key is new.
     fn put(&self, key: &Bound<'_, PyAny>, value: &Bound<'_, PyBytes>) -> PyResult<bool> {
-        let key = Key::of(key)?.ok_or_else(|| PyTypeError::new_err("a key of a Table is a str or an int"))?;
+        let key = to_key(key)?;
         let value = value.as_bytes();
         check_room(key.size_bytes() + value.len())?;
         match &mut *self.0.lock() {
@@ -188,18 +189,42 @@ impl Rows {
         to_python(py, keys)
     }
 
-    /// Return the first `limit` keys after `after` that begin with `prefix`, sorted.
-    #[pyo3(signature = (prefix, after, limit))]
+    /// Return the first `limit` keys after `after` and before `end` that begin with `prefix`, in ascending order, or with
+    /// `reverse` in descending order. Numbers follow all text, and have the empty prefix.
+    #[pyo3(signature = (prefix, after: "str | int | None", limit, end: "str | int | None" = None, reverse: "bool" = false))]
     fn sorted_keys<'py>(
         &self,
         prefix: &Bound<'py, PyString>,
-        after: Option<&Bound<'py, PyString>>,
+        after: Option<&Bound<'py, PyAny>>,
         limit: usize,
+        end: Option<&Bound<'py, PyAny>>,
+        reverse: bool,
     ) -> PyResult<Vec<Bound<'py, PyAny>>> {
-        let (py, prefix, after) = (prefix.py(), Key::of_text(prefix)?, after.map(Key::of_text).transpose()?);
-        let keys =
-            self.0.lock().keyed()?.sorted(&prefix, after.as_ref()).take(limit).map(|(key, _)| key.clone()).collect();
+        let (py, prefix) = (prefix.py(), Key::of_text(prefix)?);
+        let (after, end) = (after.map(to_key).transpose()?, end.map(to_key).transpose()?);
+        let (after, end, store) = (after.as_ref(), end.as_ref(), self.0.lock());
+        let keys = if reverse {
+            store.keyed()?.sorted(&prefix, end, after).rev().take(limit).map(|(key, _)| key.clone()).collect()
+        } else {
+            store.keyed()?.sorted(&prefix, after, end).take(limit).map(|(key, _)| key.clone()).collect()
+        };
+        drop(store);
         to_python(py, keys)
+    }
+
+    /// Return how many keys begin with `prefix`.
+    fn count(&self, prefix: &Bound<'_, PyString>) -> PyResult<usize> {
+        let prefix = Key::of_text(prefix)?;
+        match &mut *self.0.lock() {
+            Store::Keyed(keyed) => Ok(keyed.count(&prefix)),
+            Store::Listed(_) => Err(not_keyed()),
+        }
+    }
+
+    /// Return the number by which this row is sorted in the table's order, or None.
+    fn place(&self, key: &Bound<'_, PyAny>) -> PyResult<Option<i64>> {
+        let Some(key) = Key::of(key)? else { return Ok(None) };
+        Ok(self.0.lock().keyed()?.place(&key))
     }
 
     /// Return the rows whose keys begin with `prefix`, in the table's order. Later changes do not affect them.
@@ -277,7 +302,7 @@ impl Store {
     }
 
     fn keyed(&self) -> PyResult<&Keyed> {
-        let Self::Keyed(keyed) = self else { return Err(PyTypeError::new_err("these are the rows of a List")) };
+        let Self::Keyed(keyed) = self else { return Err(not_keyed()) };
         Ok(keyed)
     }
 
@@ -297,6 +322,14 @@ impl Drop for Rows {
 
 fn to_python(py: Python<'_>, keys: Vec<Key>) -> PyResult<Vec<Bound<'_, PyAny>>> {
     keys.into_iter().map(|key| key.to_python(py)).collect()
+}
+
+fn to_key(key: &Bound<'_, PyAny>) -> PyResult<Key> {
+    Key::of(key)?.ok_or_else(|| PyTypeError::new_err("a key of a Table is a str or an int"))
+}
+
+fn not_keyed() -> PyErr {
+    PyTypeError::new_err("these are the rows of a List")
 }
 
 fn gap() -> PyErr {

@@ -286,11 +286,11 @@ class Claims:
         Wait until `claim` holds its name. The future resolves with the fencing token, or fails with `LockLostError` if
         the claim has ended.
         """
-    def wait_holders(self, /, name: "str", seen: "list[int] | None") -> Future[list[tuple[int, int]]]:
+    def wait_holders(self, /, name: "str", seen: "list[int] | None") -> tuple[int, Future[list[tuple[int, int]]]]:
         """
         Wait until the fencing tokens of the holders of `name`, as this node knows them, differ from `seen`. With None,
-        do not wait. The future resolves with (node, fencing token) for each holder. A cancelled call takes memory until
-        the holders change.
+        do not wait. Return a number for `Core.cancel_wait`, and a future that resolves with (node, fencing token) for
+        each holder.
         """
     def wait_lost(self, /, claim: "int") -> Future[None]:
         """
@@ -352,7 +352,7 @@ class Core:
         """
     def cancel_wait(self, /, number: "int") -> None:
         """
-        End a `wait`, also at the host. Its future stays as it is.
+        End a `wait` or `Claims.wait_holders`, also at the host. Its future stays as it is.
         """
     def change_members(self, /, changes: "list[tuple[str, int, str, dict[str, str] | None]]", timeout: "float | None", force: "bool" = False) -> Future[tuple[int, list[int]]]:
         """
@@ -875,6 +875,10 @@ class Rows:
     def __deepcopy__(self, /, _memo: "dict[int, Any]") -> Rows: ...
     def __len__(self, /) -> int: ...
     def __new__(cls, /, *, is_list: bool = False) -> Rows: ...
+    def count(self, /, prefix: str) -> int:
+        """
+        Return how many keys begin with `prefix`.
+        """
     def cut(self, /, position: SupportsIndex, *, moves_earlier: bool) -> None:
         """
         Remove a row. To close the gap, the earlier keys rise by one, or the later ones fall.
@@ -935,6 +939,10 @@ class Rows:
         """
         Return up to `limit` keys in the table's order, and the cursor for the next ones. The first cursor is 0.
         """
+    def place(self, /, key: Any) -> int | None:
+        """
+        Return the number by which this row is sorted in the table's order, or None.
+        """
     def put(self, /, key: Any, value: bytes) -> bool:
         """
         Store a value; return whether the key is new.
@@ -951,9 +959,10 @@ class Rows:
         """
         Return the present rows, which later changes do not affect.
         """
-    def sorted_keys(self, /, prefix: str, after: str | None, limit: SupportsIndex) -> list[Any]:
+    def sorted_keys(self, /, prefix: str, after: "str | int | None", limit: SupportsIndex, end: "str | int | None" = None, reverse: "bool" = False) -> list[Any]:
         """
-        Return the first `limit` keys after `after` that begin with `prefix`, sorted.
+        Return the first `limit` keys after `after` and before `end` that begin with `prefix`, in ascending order, or with
+        `reverse` in descending order. Numbers follow all text, and have the empty prefix.
         """
     def under(self, /, prefix: str) -> RowParts:
         """

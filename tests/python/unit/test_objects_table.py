@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import copy
 import http
+import itertools
 import math
 import random
 import zlib
@@ -13,6 +14,7 @@ import pytest
 from hypothesis import given, settings
 from hypothesis import strategies as st
 
+from aioraft._core import Rows
 from aioraft.objects import Table
 from thorough import rounds
 
@@ -92,6 +94,35 @@ def test_a_large_table_behaves_like_a_dict_while_it_grows_and_shrinks() -> None:
             assert list(table._under(prefix)) == list(under.items())
             assert table._sorted_keys(prefix) == sorted(under)
     assert (table._digest(), table._size()) == ((0, 0), (0, 0))
+
+
+def test_ranges_of_keys_are_those_of_a_sorted_list() -> None:
+    order: list[Any] = ["", "a", "a\0", "ab", "a\U0010ffff", "b", "ba", "\ud800", -5, 0, 7, 2**63]
+    for keys in (order, order[::2], order[1::2]):
+        rows = Rows()
+        rows.extend(keys, [b""] * len(keys))
+        for prefix, low, high in itertools.product(("", "a", "ab", "c"), [None, *order], [None, *order]):
+            span = order[0 if low is None else order.index(low) + 1 : None if high is None else order.index(high)]
+            expected = [key for key in span if key in keys and str(key).startswith(prefix)]
+            for limit in (0, 2, 99):
+                assert rows.sorted_keys(prefix, low, limit, high) == expected[:limit]
+                assert rows.sorted_keys(prefix, high, limit, low, reverse=True) == expected[::-1][:limit]
+
+
+def test_counts_and_places_stay_right_while_keys_come_and_go() -> None:
+    rows, expected, rng = Rows(), dict[str, None](), random.Random(1)
+    for added, kept in ((2000, 1), (9000, 0.9), (0, 0.15), (4000, 0.5), (0, 0), (3000, 1)):
+        for _ in range(added):
+            key = "".join(rng.choices("abc", (5, 3, 1), k=rng.randrange(16)))
+            expected[key] = None
+            rows.put(key, b"")
+        for key in rng.sample(list(expected), round(len(expected) * (1 - kept))):
+            del expected[key]
+            rows.remove(key)
+        for prefix in ("", "a", "b", "c", "d", "aa", "ab", "ba", "aaa", "abc"):
+            assert rows.count(prefix) == sum(key.startswith(prefix) for key in expected)
+        assert sorted(reversed(expected), key=lambda key: rows.place(key) or 0) == list(expected)
+        assert rows.place("d") is None
 
 
 def test_keys_are_found_as_in_a_dict() -> None:

@@ -78,8 +78,14 @@ impl Key {
         PyString::from_bytes(py, &self.0).map(Bound::into_any).or_else(with_surrogates)
     }
 
-    pub fn starts_with(&self, prefix: &Self) -> bool {
-        self.0.starts_with(&prefix.0)
+    /// The lowest key.
+    pub fn empty() -> Self {
+        Self(b""[..].into())
+    }
+
+    /// A bound just above the keys that begin with this text. Numbers begin with the empty text.
+    pub fn end_of_prefix(&self) -> Self {
+        Self([&self.0[..], &[u8::MAX; 2][..]].concat()[..].into())
     }
 
     pub fn size_bytes(&self) -> usize {

@@ -1,10 +1,11 @@
 //! `Keyed`: rows in the order of their insertion, with a sorted index of their keys.
 
-use std::collections::btree_map::Entry;
+use std::collections::btree_map::{Entry, Range};
 use std::collections::{BTreeMap, BTreeSet};
 use std::ops::Bound;
 
 use super::blocks::Blocks;
+use super::counts::{Counts, RUN_KEYS};
 use super::digest::{checksum, Digest};
 use super::key::Key;
 use super::packed::Packed;
@@ -23,6 +24,8 @@ pub struct Keyed {
     /// A tree, because a hash table has no order, and moves all its keys when it grows.
     places: BTreeMap<Key, i64>,
     next_place: i64,
+    /// Kept from the first large count on.
+    counts: Option<Box<Counts>>,
     /// For `Deadlines`: the rows whose values are floats, by these.
     pub times: Option<BTreeSet<(Time, Key)>>,
     pub digest: Digest,
@@ -55,6 +58,9 @@ impl Keyed {
                 let place = *entry.insert(self.next_place);
                 self.next_place += 1;
                 self.blocks.push(place, Row { place, key: key.clone(), value: value.clone() });
+                if let Some(counts) = &mut self.counts {
+                    counts.add(&self.places, &key);
+                }
                 None
             }
         };
@@ -68,6 +74,9 @@ impl Keyed {
         let (block, offset) = self.locate(place);
         let row = self.blocks.0[block].items_mut().remove(offset);
         self.blocks.compact(block);
+        if let Some(counts) = &mut self.counts {
+            counts.remove(&self.places, key);
+        }
         self.record(key, Some(&row.value), None);
         true
     }
@@ -82,15 +91,36 @@ impl Keyed {
         self.blocks.0.range(block..).flat_map(|block| block.items.iter()).skip(offset)
     }
 
-    /// The keys after `after` that begin with `prefix`, sorted, with their places.
-    pub fn sorted<'a>(&'a self, prefix: &'a Key, after: Option<&'a Key>) -> impl Iterator<Item = (&'a Key, &'a i64)> {
-        let start = after.filter(|after| *after >= prefix).map_or(Bound::Included(prefix), Bound::Excluded);
-        self.places.range((start, Bound::Unbounded)).take_while(|(key, _)| key.starts_with(prefix))
+    /// The keys that begin with `prefix` and lie strictly between the bounds, sorted, with their places.
+    pub fn sorted(&self, prefix: &Key, above: Option<&Key>, below: Option<&Key>) -> Range<'_, Key, i64> {
+        let (above, end_of_prefix) = (above.filter(|above| *above >= prefix), prefix.end_of_prefix());
+        let end = below.filter(|below| **below < end_of_prefix).unwrap_or(&end_of_prefix);
+        if above.unwrap_or(prefix) >= end {
+            return Range::default();
+        }
+        self.places.range::<Key, _>((above.map_or(Bound::Included(prefix), Bound::Excluded), Bound::Excluded(end)))
+    }
+
+    /// How many keys begin with `prefix`.
+    pub fn count(&mut self, prefix: &Key) -> usize {
+        if prefix.size_bytes() == 0 {
+            return self.len();
+        }
+        match self.sorted(prefix, None, None).take(RUN_KEYS).count() {
+            RUN_KEYS => {
+                self.counts.get_or_insert_with(|| Box::new(Counts::of(&self.places))).under(&self.places, prefix)
+            }
+            few => few,
+        }
+    }
+
+    pub fn place(&self, key: &Key) -> Option<i64> {
+        self.places.get(key).copied()
     }
 
     /// The rows whose keys begin with `prefix`, the oldest first.
     pub fn under(&self, prefix: &Key) -> impl Iterator<Item = &Row> {
-        let mut places: Vec<i64> = self.sorted(prefix, None).map(|(_, place)| *place).collect();
+        let mut places: Vec<i64> = self.sorted(prefix, None, None).map(|(_, place)| *place).collect();
         places.sort_unstable();
         places.into_iter().map(|place| self.row_at(place))
     }
