@@ -8,6 +8,6 @@
 | `_room` | waits while too much is pending |
 | `_claims`, `_fences` | acquires and renews locks; turns `holding=` into the fence of a command |
 | `_commits`, `_leadership` | the iterators of these names |
-| `_remote_wait` | a wait at a host |
+| `_remote_wait`, `_holder_waits` | a wait at a host; the waits for the holders of a lock |
 | `_lines` | orders the transactions of this process on a hot key |
 """

@@ -51,6 +51,7 @@ from .._runtime._pacing import Body, JobQueue
 from .._wire._metrics import LockMetrics
 from .._wire._moved import CopyMovedError
 from .._wire._status import NO_LEADER
+from ._holder_waits import HolderWaits
 
 if TYPE_CHECKING:
     from .._core import Claims as Table
@@ -358,7 +359,7 @@ class Claims:
         self._renewing: asyncio.Future[None] | None = None
         self._renewal_sent_at = 0.0
         self._awaiting_renewal: list[asyncio.Future[None]] = []
-        self._watching: dict[tuple[str, Tokens], asyncio.Future[list[tuple[int, int]]]] = {}
+        self._holder_waits = HolderWaits(core, table)
         self._next_check: asyncio.TimerHandle | None = None
         self._checked_ttl = 0.0  # the shortest `ttl` at the last check
         self._check_at = math.inf  # when the next check is due
@@ -464,18 +465,7 @@ class Claims:
 
     async def wait_holders(self, name: str, seen: Tokens | None) -> list[tuple[int, int]]:
         """See `Log.wait_holders`."""
-        if seen is None:
-            return await self.table.wait_holders(name, None)
-        watching = self._watching.get((name, seen))
-        if watching is None:
-            watching = self.table.wait_holders(name, list(seen))
-            self._watching[name, seen] = watching
-            watching.add_done_callback(functools.partial(self._on_watch_done, (name, seen)))
-        return await asyncio.shield(watching)
-
-    def _on_watch_done(self, key: tuple[str, Tokens], watching: asyncio.Future[Any]) -> None:
-        del self._watching[key]
-        _is_applied(watching)
+        return await self._holder_waits.wait(name, seen)
 
     def drop(self, claim: Claim) -> asyncio.Future[None] | None:
         """Release a claim without waiting for the result. May be called again."""

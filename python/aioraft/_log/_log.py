@@ -253,8 +253,6 @@ class Log:
         """Wait until the holders' tokens differ from `seen`, and return the holders of `name` with their tokens.
 
         With None, the call does not wait.
-
-        Cancelling a call does not end the watch in the core. The next call with the same arguments continues it.
         """
         return await self.wait(lambda: self.claims().wait_holders(name, seen))
 

@@ -95,6 +95,8 @@ pub struct Calls {
     queues: [Queue; 3],
     /// The numbers of the waits, by their tokens.
     waits: BTreeMap<Token, u64>,
+    /// The same for the watches of holders, which hosts of all releases serve.
+    holder_watches: BTreeMap<Token, u64>,
     /// Calls that were skipped, because they ask for a list of locks. Older hosts do not support that, so these calls
     /// are sent only once the host reports that it does.
     held_back: Vec<u64>,
@@ -109,6 +111,7 @@ impl Default for Calls {
             pending: BTreeMap::new(),
             queues: Default::default(),
             waits: BTreeMap::new(),
+            holder_watches: BTreeMap::new(),
             held_back: Vec::new(),
             next_deadline_ns: u64::MAX,
         }
@@ -120,6 +123,8 @@ impl Calls {
         self.last_number += 1;
         if matches!(question, Question::Wait { .. }) {
             self.waits.insert(token, self.last_number);
+        } else if matches!(question, Question::WatchHolders { .. }) {
+            self.holder_watches.insert(token, self.last_number);
         }
         self.next_deadline_ns = self.next_deadline_ns.min(deadline_ns);
         self.queues[question.lane() as usize].unsent.push_back(self.last_number);
@@ -132,13 +137,14 @@ impl Calls {
     pub fn take(&mut self, number: u64, now_ns: u64) -> Option<PendingCall> {
         let call = self.pending.remove(&number)?;
         self.waits.remove(&call.token);
+        self.holder_watches.remove(&call.token);
         self.queues[call.question.lane() as usize].in_flight.record_answer(call.counted_bytes, call.times, now_ns);
         Some(call)
     }
 
-    /// Removes a wait. Returns its number if it was sent on this connection.
+    /// Removes a wait or a watch of holders. Returns its number if it was sent on this connection.
     pub fn cancel_wait(&mut self, token: Token) -> Option<u64> {
-        let number = self.waits.remove(&token)?;
+        let number = self.waits.remove(&token).or_else(|| self.holder_watches.remove(&token))?;
         self.pending.remove(&number)?.is_sent.then_some(number)
     }
 
@@ -181,6 +187,7 @@ impl Calls {
                 let bytes = request.size();
                 if bytes > bytes_max {
                     self.waits.remove(&call.token);
+                    self.holder_watches.remove(&call.token);
                     too_long.extend(self.pending.remove(&number).map(|call| (bytes, call)));
                     continue;
                 }
@@ -238,6 +245,7 @@ impl Calls {
         let taken: Vec<_> = numbers.into_iter().filter_map(|number| self.pending.remove_entry(&number)).collect();
         for (_, call) in &taken {
             self.waits.remove(&call.token);
+            self.holder_watches.remove(&call.token);
             self.queues[call.question.lane() as usize].in_flight.record_given_up(call.counted_bytes);
         }
         self.queues.iter_mut().for_each(|queue| queue.unsent.retain(|number| self.pending.contains_key(number)));

@@ -13,6 +13,8 @@ pub struct Watches {
     claims: BTreeMap<(NodeId, ClaimId), Vec<(Token, WatchUntil)>>,
     /// Calls that wait until a lock's holders change, by the lock's name. Each has the fencing tokens that it last saw.
     holders: BTreeMap<String, Vec<(Token, Vec<u64>)>>,
+    /// The name of each call in `holders`.
+    names: BTreeMap<Token, String>,
 }
 
 /// The event that a call waits for. The end of the claim always ends the wait.
@@ -59,10 +61,21 @@ impl Watches {
     ) -> Option<AnsweredCall> {
         let holders = table.holders_under(&name);
         if have_tokens(&holders, &seen) {
+            self.names.insert(token, name.clone());
             self.holders.entry(name).or_default().push((token, seen));
             return None;
         }
         Some((token, ClaimAnswer::Holders(holders)))
+    }
+
+    /// Drops a call of [`Self::add_name`], if it still waits.
+    pub fn cancel(&mut self, cancelled: Token) {
+        let Some(name) = self.names.remove(&cancelled) else { return };
+        let mut waiting = self.holders.remove(&name).unwrap_or_default();
+        waiting.retain(|(token, _)| *token != cancelled);
+        if !waiting.is_empty() {
+            self.holders.insert(name, waiting);
+        }
     }
 
     /// Takes the calls that `event` answers.
@@ -91,6 +104,9 @@ impl Watches {
         if !wait.is_empty() {
             self.holders.insert(name.to_owned(), wait);
         }
+        for (token, _) in &answered {
+            self.names.remove(token);
+        }
         answered.into_iter().map(|(token, _)| (token, ClaimAnswer::Holders(holders.clone()))).collect()
     }
 
@@ -110,6 +126,7 @@ impl Watches {
             waiting.retain(|(token, _)| !is_abandoned(*token));
             !waiting.is_empty()
         });
+        self.names.retain(|token, _| !is_abandoned(*token));
         self.holders.retain(|_, waiting| {
             waiting.retain(|(token, _)| !is_abandoned(*token));
             !waiting.is_empty()
@@ -118,6 +135,7 @@ impl Watches {
 
     /// Takes all calls, when the node closes.
     pub fn take_all(&mut self) -> Vec<Token> {
+        self.names.clear();
         let holders = std::mem::take(&mut self.holders).into_values().flatten().map(|(token, _)| token);
         let claims = std::mem::take(&mut self.claims).into_values().flatten().map(|(token, _)| token);
         claims.chain(holders).collect()

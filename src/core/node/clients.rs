@@ -66,6 +66,8 @@ pub(super) struct HostedClients {
     /// The commands of clients that have disconnected since the last tick.
     orphaned: BTreeSet<Token>,
     waits: Waits,
+    /// The watches of holders among `calls`, by connection and call number, so that cancelling one visits no other.
+    holder_watches: BTreeMap<(u64, u64), Token>,
 }
 
 /// What [`HostedClients`] uses of its node.
@@ -304,6 +306,7 @@ impl HostedClients {
                     self.handle_ask(context, connection, call, timeout_ms, ask)
                 }
                 ClientRequest::Cancel { call } if self.waits.cancel(context, connection, call..=call) => {}
+                ClientRequest::Cancel { call } if self.cancel_holder_watch(context, connection, call) => {}
                 ClientRequest::Cancel { call: cancelled } => self.forget_calls(context, |call| match call {
                     ClientCall::Ask { connection: of, call } | ClientCall::Query { connection: of, call, .. } => {
                         (*of, *call) == (connection, cancelled)
@@ -342,12 +345,21 @@ impl HostedClients {
         self.propose_session_action(context, &SessionAction::Close { client: session });
     }
 
+    /// Returns whether the call was such a watch.
+    fn cancel_holder_watch(&mut self, context: &mut ClientContext<'_>, connection: u64, call: u64) -> bool {
+        let Some(token) = self.holder_watches.remove(&(connection, call)) else { return false };
+        self.calls.remove(&token);
+        context.replica.engine.handle_cancelled_watch(token);
+        true
+    }
+
     fn forget_calls(&mut self, context: &mut ClientContext<'_>, predicate: impl Fn(&ClientCall) -> bool) {
-        let Self { calls, waiting, .. } = self;
+        let Self { calls, waiting, holder_watches, .. } = self;
         waiting.retain(|(_, waiting)| !predicate(&waiting.call));
         let before = calls.len();
         calls.retain(|_, call| !predicate(call));
         if calls.len() < before {
+            holder_watches.retain(|_, token| calls.contains_key(token));
             context
                 .replica
                 .engine
@@ -598,6 +610,7 @@ impl HostedClients {
             }
             ClientRead::WatchHolders { name, seen } => {
                 let token = self.register_call(ClientCall::Ask { connection, call });
+                self.holder_watches.insert((connection, call), token);
                 context.replica.engine.handle_holders_watch(token, name.to_owned(), seen);
             }
             ClientRead::Query { kind, is_stale, payload } => {
@@ -636,6 +649,9 @@ impl HostedClients {
     /// Handles the end of a client's call.
     pub(super) fn handle_call_end(&mut self, context: &mut ClientContext<'_>, token: Token, end: CallEnd) {
         let call = self.calls.remove(&token);
+        if let Some(ClientCall::Ask { connection, call }) = &call {
+            self.holder_watches.remove(&(*connection, *call));
+        }
         match (end, call) {
             (CallEnd::Answered { answer, .. }, Some(ClientCall::Open { connection })) => match answer {
                 coordination::ClaimAnswer::Session(0) => self.refuse_session(context, connection),

@@ -216,6 +216,7 @@ impl Replica {
             }
             Request::WatchClaim { token, claim, until } => self.engine.handle_claim_watch(token, claim, until),
             Request::WatchHolders { token, name, seen } => self.engine.handle_holders_watch(token, name, seen),
+            Request::CancelWait { token } => self.engine.handle_cancelled_watch(token),
             Request::Locks { token, most, name } => {
                 let (held, now_ns) =
                     (self.engine.coordination().list_held(most, name.as_deref()), self.engine.status().timestamp_ns);
@@ -242,7 +243,6 @@ impl Replica {
             | Request::ReportDifference { .. }
             | Request::ReportMemory { .. }
             | Request::KeepSession
-            | Request::CancelWait { .. }
             | Request::Follow => {}
             #[cfg(feature = "testing")]
             Request::Unguarded(message) => self.engine.step_unchecked(*message),

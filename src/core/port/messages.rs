@@ -166,7 +166,7 @@ pub enum Request {
         /// The query.
         payload: Vec<u8>,
     },
-    /// End a [`Self::Wait`] without a completion.
+    /// End a [`Self::Wait`] or [`Self::WatchHolders`] without a completion.
     CancelWait {
         /// The pending call.
         token: Token,

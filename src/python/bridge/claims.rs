@@ -18,6 +18,9 @@ use crate::port::{
     ClaimAnswer, ClaimId, CoordinationAction, Proposal, Request, Token, WatchUntil, CLAIM_TEXT_BYTES_MAX, URGENT_TOKEN,
 };
 
+/// A holder in the result of `Claims.wait_holders`: (node, fencing token).
+type HolderRow = (u64, u64);
+
 /// The result of `Claims.tick`: (at, token, done, now, claimed).
 type TickRow = (u64, u64, bool, u64, bool);
 
@@ -122,18 +125,23 @@ impl Claims {
     }
 
     /// Wait until the fencing tokens of the holders of `name`, as this node knows them, differ from `seen`. With None,
-    /// do not wait. The future resolves with (node, fencing token) for each holder. A cancelled call takes memory until
-    /// the holders change.
+    /// do not wait. Return a number for `Core.cancel_wait`, and a future that resolves with (node, fencing token) for
+    /// each holder.
     #[pyo3(signature = (name: "str", seen: "list[int] | None"))]
     fn wait_holders<'py>(
         &self,
         py: Python<'py>,
         name: String,
         seen: Option<Vec<u64>>,
-    ) -> PyResult<FutureOf<'py, Vec<(u64, u64)>>> {
+    ) -> PyResult<(Token, FutureOf<'py, Vec<HolderRow>>)> {
         // No holder has the token 0, so this never matches the holders.
         let seen = seen.unwrap_or_else(|| vec![0]);
-        self.watch(py, |token| Request::WatchHolders { token, name, seen })
+        let mut number = 0;
+        let future = self.watch(py, |token| {
+            number = token;
+            Request::WatchHolders { token, name, seen }
+        })?;
+        Ok((number, future))
     }
 
     /// Claim a tick, one run of a timer, which is due at `at` (nanoseconds). `claim` must hold the timer's name. This

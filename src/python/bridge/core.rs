@@ -487,7 +487,7 @@ impl Core {
         Ok((number, future))
     }
 
-    /// End a `wait`, also at the host. Its future stays as it is.
+    /// End a `wait` or `Claims.wait_holders`, also at the host. Its future stays as it is.
     #[pyo3(signature = (number: "int"))]
     fn cancel_wait(&self, number: Token) -> PyResult<()> {
         self.check_owner()?;

@@ -56,6 +56,11 @@ impl Engine {
         self.answer_calls(answered);
     }
 
+    /// Drops a call of [`Self::handle_holders_watch`] without an answer.
+    pub fn handle_cancelled_watch(&mut self, token: Token) {
+        self.calls.watches.cancel(token);
+    }
+
     /// Sets the application's alarm: the replicated time at which it needs an entry, or `u64::MAX` for never. The
     /// applications of all replicas set the same time, and the leader appends a time entry when it is due.
     pub fn handle_alarm(&mut self, at_ns: u64) {

@@ -79,6 +79,8 @@ fn observers_get_the_present_holders() {
     let [(2, ClaimAnswer::Holders(holders))] = answers.as_slice() else { panic!("{answers:?}") };
     assert_eq!((holders.len(), holders[0].owner), (1, 2));
     assert_eq!(watch(&mut world, 3, vec![holders[0].token]), []);
+    assert_eq!(watch(&mut world, 4, vec![holders[0].token]), []);
+    world.machine(3).engine.handle_cancelled_watch(4);
     world.act(2, 21, &CoordinationAction::Release { claim: 20 });
     assert_eq!(world.answers(3), [(3, ClaimAnswer::Holders(vec![]))]);
 }
