@@ -40,7 +40,7 @@ class HolderWaits:
         key = name, seen
         if (watch := self._watches.get(key)) is None:
             watch = self._watches[key] = _Watch(*self._table.wait_holders(name, list(seen)))
-            watch.answer.add_done_callback(lambda it: (self._end(key, it), it.cancelled() or it.exception()))
+            watch.answer.add_done_callback(lambda answer: self._end(key, answer))
         if watch.ending is not None:
             watch.ending.cancel()
         watch.calls += 1
@@ -57,3 +57,5 @@ class HolderWaits:
             del self._watches[key]
             if watch.answer.cancel():
                 self._core.cancel_wait(watch.number)
+            elif not watch.answer.cancelled():
+                watch.answer.exception()  # no call may be left to retrieve it

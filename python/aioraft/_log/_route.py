@@ -233,6 +233,10 @@ class Route(abc.ABC):
     async def order(self, kind: Literal["drop", "switch"], name: str) -> list[str]:
         """See `Orders.run`."""
 
+    def announce_watch(self, target: Target) -> asyncio.Future[Any] | None:
+        """See `WatchAnnouncer.announce`. For a client, its node does that."""
+        return None
+
     @abc.abstractmethod
     def future(self) -> asyncio.Future[None]:
         """Return a future for `Waiters`, which fails when the core ends."""

@@ -13,6 +13,7 @@
 | `_gate`, `_admission` | refuse commands and transactions that a voter could not apply |
 | `_answers`, `_lookup`, `_imported` | answer the questions of clients |
 | `_client_waits`, `_results` | stand in for waiting clients; keep watched queries current |
+| `_shared_watches` | lets every replica record the changes of a watched `Dict` |
 | `_ledger`, `_receipts`, `_draft`, `_reader` | apply transactions, remember keys, try steps, answer reads |
 | `_snapshots`, `_snapshot_codec`, `_staged_snapshot` | take and restore snapshots |
 | `_comparison`, `_doubt`, `_replay`, `_digests` | compare the copies; check that a replay gives the same state |

@@ -35,6 +35,7 @@ from ._known_commands import KnownCommands
 from ._logged_types import Builds
 from ._lookup import Lookup
 from ._registrar import Registrar
+from ._shared_watches import WatchAnnouncer
 from ._site import CopySite
 
 if TYPE_CHECKING:
@@ -65,6 +66,7 @@ class Agreement:
         known_commands.types.node = site.id
         self.gate = Gate(site, known_commands.catalog.targets, receipts)
         self.registrar = Registrar(site, known_commands, lookup, lambda: self._serving(None)[0])
+        self.watches = WatchAnnouncer(site, lambda it: known_commands.note(site.id, asks=False, more={"watches": it}))
         self.run = runtime.random.getrandbits(63)
         """Marks the notes of this run."""
         self._loop = asyncio.get_running_loop()

@@ -49,7 +49,9 @@ class ClientWaits:
         if self._core is None:
             self._early[token] = question
         elif question is not None:
-            self._tasks[token] = asyncio.create_task(self._serve(self._core, token, question))
+            serving = asyncio.create_task(self._serve(self._core, token, question))
+            if not serving.done():  # an eager task may have ended already
+                self._tasks[token] = serving
         elif task := self._tasks.pop(token, None):
             task.cancel()
 

@@ -11,6 +11,7 @@ from ..objects._methods import Method
 from ._catalog import Catalog
 from ._fields import InitialFields
 from ._logged_types import LoggedTypes
+from ._shared_watches import changes_of
 
 __all__ = ["KnownCommands"]
 
@@ -59,6 +60,8 @@ class KnownCommands:
         self.initial_fields.receive(note["new"], described)
         if self.catalog.receive(note):
             self.agreed.clear()
+        if "watches" in note and (changes := changes_of(self.catalog.targets.get(note["watches"]))) is not None:
+            changes.share()
         return note
 
     def lacking(self, nodes: Iterable[int], method: Method) -> list[int]:

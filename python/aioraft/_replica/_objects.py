@@ -46,6 +46,7 @@ from ._logged_types import LoggedTypes
 from ._lookup import Lookup, ObjectGoneError, name_in
 from ._orders import Orders
 from ._results import Results
+from ._shared_watches import restore_watches
 from ._site import CopySite
 from ._snapshot_codec import SnapshotCodec
 from ._staged_snapshot import StagedSnapshot
@@ -264,13 +265,15 @@ class Objects(StateMachine[Any]):
     def _replace_state(self, staged: StagedSnapshot) -> None:
         self.is_frozen = False
         try:
-            entry, saved = self._snapshot_codec.restore(staged, is_new=self.entry.index == 0)
+            is_new = self.entry.index == 0
+            entry, saved = self._snapshot_codec.restore(staged, is_new=is_new)
             self.entry = entry or self.entry
             self._ledger.restore(staged.ledger)
             self.copies.restart()
             self.copies.migrated = self._snapshot_codec.migrated
             self.copies.has_just_migrated = self._snapshot_codec.has_migrated
             self._load(saved)
+            restore_watches(self.targets, staged.head or {}, continues=is_new and not self.copies.has_just_migrated)
             if self.agreement is not None:
                 self.agreement.gate.applied(())
                 self.agreement.registrar.share()
@@ -330,7 +333,7 @@ class Objects(StateMachine[Any]):
         self._forget_steps()
         self.lookup.forget()
         self._known_commands.agreed.clear()
-        self.results.note_changed([name])
+        self.results.note_replaced([name])
 
     # Internal methods
 
@@ -358,7 +361,7 @@ class Objects(StateMachine[Any]):
         """Call `load` of all objects. New objects need it too, so that they equal restored ones."""
         for name, target in self.targets.items():
             target.load(saved[name])
-        self.results.note_changed(self.targets)
+        self.results.note_replaced(self.targets)
         self.move_alarm()
 
     def _changed_by(self, entries: Sequence[Entry]) -> Iterable[str]:

@@ -168,6 +168,9 @@ class LocalRoute(Route):
         await self._wait_for_state(target, query, None)
         return await self._objects.results.next(RunQuery(target._name, query, arguments, OWN), seen)
 
+    def announce_watch(self, target: Replicated) -> asyncio.Future[Any] | None:
+        return self._agreement.watches.announce(target._name)
+
     def future(self) -> asyncio.Future[None]:
         return self._agreement.future()
 

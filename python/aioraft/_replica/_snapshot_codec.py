@@ -19,6 +19,7 @@ from ..objects._stored_types import types_of
 from ._fields import Fields, check_fields, read_fields, write_fields
 from ._known_commands import KnownCommands
 from ._ledger import Ledger
+from ._shared_watches import save_watches
 from ._snapshots import _CHUNK, OBJECTS_MAGIC, _as_bytes, _as_iterator, _is
 from ._staged_snapshot import StagedSnapshot
 
@@ -64,6 +65,7 @@ class SnapshotCodec:
         position: dict[str, object] = {"index": entry.index, "term": entry.term, "timestamp_ns": entry.timestamp_ns}
         position |= {} if migrated is None else {"migrated": migrated}
         position["catalog"] = self._catalog.save()
+        position |= save_watches(self._targets)
         originals = {name: found for name, it in self._targets.items() if (found := _originals_of(it))}
         position["originals"] = {
             name: {at: it.lineage.links for at, it in of.items()} for name, of in originals.items()

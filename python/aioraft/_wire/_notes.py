@@ -37,6 +37,8 @@ class Note(_FirstNote, total=False):
     """A random number, which asks each member for `copy` before a switch."""
     copy: tuple[int, dict[str, tuple[int, int]]]
     """That number, and for each object that would be switched, its stamp and a digest of its content."""
+    watches: str
+    """The name of a `Dict` whose changes every replica records from now on."""
     state: bytes
     """A `DigestReport`, as JSON: nodes without objects may lack msgspec."""
 

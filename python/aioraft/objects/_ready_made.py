@@ -222,9 +222,9 @@ class Dict(Collection[V]):
         """Iterate over updates: first the whole content on this node, then each change, without a gap.
 
         `after` is the `index` of an update, from any node: the iteration continues after it. It starts again with the
-        whole content if this is the first `watch` on its node, or if more than 10,000 changes or 16 MiB of them have
-        followed that update. The same happens to a reader that falls this far behind, after `aioraft recover` or
-        `aioraft restore`, and if the update is from a removed group.
+        whole content if more than 10,000 changes or 16 MiB of them have followed that update, or if the node has the
+        missed ones only in a snapshot. The same happens to a reader that falls this far behind, after `aioraft recover`
+        or `aioraft restore`, and if the update is from a removed group.
         """
         return Watch(self, prefix, after)
 

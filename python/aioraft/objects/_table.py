@@ -70,6 +70,7 @@ class Table(MutableMapping[K, V]):
         "_is_list",
         "_kept",
         "_keys_version",
+        "_on_change",
         "_originals",
         "_read",
         "_rows",
@@ -84,6 +85,8 @@ class Table(MutableMapping[K, V]):
         """During a restore: the rows of the snapshot that have been read so far."""
         self._history: History | None = None
         """Set once a transaction has read the table's keys."""
+        self._on_change: Callable[[K | None], None] | None = None
+        """Set while queries wait for single keys. It gets each key that is put or deleted, or None for all."""
         self._home: Any = _UNFROZEN
         self._read: Callable[[bytes], V] = decoder(Any)
         self._write = writer(Any)
@@ -124,6 +127,8 @@ class Table(MutableMapping[K, V]):
             self._keys_version += 1
         if self._history is not None:
             self._history.mark(key, self._home.entry, is_new)
+        if self._on_change is not None:
+            self._on_change(key)
 
     def __delitem__(self, key: K) -> None:
         if self._home.is_frozen and key in self:
@@ -137,6 +142,8 @@ class Table(MutableMapping[K, V]):
         self._keys_version += 1
         if self._history is not None:
             self._history.mark(key if isinstance(key, str) else int(key), self._home.entry, True)
+        if self._on_change is not None:
+            self._on_change(key)
 
     def __contains__(self, key: object) -> bool:
         return self._rows.has(key)
@@ -159,6 +166,8 @@ class Table(MutableMapping[K, V]):
         self._utc_digest = self._new_utc_digest()
         if self._history is not None:
             self._history.mark_all(self._home.entry)
+        if self._on_change is not None:
+            self._on_change(None)
 
     def _pop_newest(self) -> K | None:
         """Remove the newest key and return it. `popitem` would remove the oldest one."""
@@ -278,7 +287,7 @@ class Table(MutableMapping[K, V]):
         """Return an empty table of the same type, whose rows `_take_staged` will take."""
         staged = copy.copy(self)
         staged._rows, staged._home, staged._history = self._rows.emptied(), _UNFROZEN, None
-        staged._utc_digest, staged._originals = self._new_utc_digest(), None
+        staged._utc_digest, staged._originals, staged._on_change = self._new_utc_digest(), None, None
         if kept is not self._kept:
             staged._keep(kept)
         self._staged = staged

@@ -95,6 +95,9 @@ _KEPT_BYTES: Final = 16 * 1024 * 1024
 """Limits on the changes that are kept for readers: their number, and the bytes of their entries. A reader that is
 further behind starts again with the whole content."""
 
+_SAVED_CHARS: Final = 32 * 1024
+"""Limits the keys of these changes that a snapshot has. It has no former values, which would reach backups."""
+
 _PAGE_KEYS: Final = 2000
 _PAGE_BYTES: Final = 1024 * 1024
 _PAGE_BYTES_MAX: Final = 64 * 1024 * 1024
@@ -103,6 +106,11 @@ _PAGE_BYTES_MAX: Final = 64 * 1024 * 1024
 
 class _Gone(enum.Enum):
     GONE = "gone"
+
+
+class _Unknown(enum.Enum):
+    VALUE = "value"
+    """Of a change that a snapshot has named."""
 
 
 DELETED: Final = _Gone.GONE
@@ -165,18 +173,21 @@ class Changes(Generic[V]):
         self._owner = owner
         self.is_watched = False
         """Whether changes are recorded, which begins with the first reader."""
+        self.is_shared = False
+        """Whether the other replicas record them too."""
         self._readers: dict[str, _Readers] = {}
         """The readers that wait for a change, by their prefixes."""
         self._lengths = Counter[int]()
         """How many of these prefixes have each length."""
-        self._recent: deque[tuple[int, str, V | _Gone, int]] = deque()
+        self._recent: deque[tuple[int, str, V | _Gone | _Unknown, int]] = deque()
         self._bytes = 0
         self._complete_after = 0  # `_recent` has every change after the entry with this index
-        self._first_seen = 0  # the first index of this log that a reader has seen here
+        self._first_seen = 0  # the first index of this log that was seen here
 
     def add(self, key: str, value: V | _Gone) -> None:
         """Record the new value of a key, or `DELETED`. Called by commands."""
         entry = self._owner.entry
+        self._first_seen = self._first_seen or entry.index
         is_first = not self._recent or self._recent[-1][0] != entry.index
         size = len(entry.data) if is_first else 0  # one entry can change many keys
         self._recent.append((entry.index, key, value, size))
@@ -209,6 +220,30 @@ class Changes(Generic[V]):
             self.is_watched = True
             self._complete_after = self._owner.entry.index
 
+    def share(self) -> None:
+        """A reader may come from another replica."""
+        self.watch()
+        self.is_shared = True
+        self._first_seen = self._first_seen or self._owner.entry.index
+
+    def save(self) -> tuple[int, dict[str, int]]:
+        """Return an index, and the keys that have changed after it, each with its last change, the newest first.
+
+        With these, a node that starts from a snapshot knows which of the readers before it have missed nothing.
+        """
+        changed, chars = dict[str, int](), 0
+        for at, key, _, _ in reversed(self._recent):
+            if key not in changed:
+                if (chars := chars + len(key)) > _SAVED_CHARS:
+                    return at, changed
+                changed[key] = at
+        return self._complete_after or self._first_seen, changed
+
+    def restore(self, complete_after: int, changed: dict[str, int]) -> None:
+        """Take the result of `save`."""
+        self._recent = deque((at, key, _Unknown.VALUE, 0) for key, at in reversed(changed.items()))
+        self._complete_after, self._bytes = complete_after, 0
+
     @property
     def has_values(self) -> bool:
         return bool(self._recent)
@@ -225,6 +260,10 @@ class Changes(Generic[V]):
 
     async def read(self, cursor: Cursor) -> tuple[list[Update[V]], str | None]:
         """As `step`, once there is an update. Meanwhile `cursor` advances past the changes of other keys."""
+        if not self.is_shared and self.has_begun and (route := self._owner._home.route) is not None:
+            self.watch()
+            if (note := route.announce_watch(self._owner)) is not None and cursor.position is None:
+                await asyncio.wait([note])  # so that the reader's first position is one that all replicas can continue
         while not (found := self.step(cursor))[0]:
             core = self._core
             if core is not None and (cursor.position or 0) > self._owner.entry.index:
@@ -292,6 +331,8 @@ class Changes(Generic[V]):
             if at <= index:
                 break
             if key.startswith(prefix):
+                if value is _Unknown.VALUE:
+                    return None
                 entries.setdefault(at, {}).setdefault(key, value)  # the last change of a key in an entry counts
         return [_update(at, changed) for at, changed in reversed(entries.items())]
 

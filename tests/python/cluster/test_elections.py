@@ -37,7 +37,7 @@ async def test_cancelled_waits_of_an_observer_share_one_pending_watch(raft_clust
         for _ in range(3):
             waiting = asyncio.ensure_future(anext(leaders))
             await asyncio.sleep(0)
-            assert len(claims._watching) == 1
+            assert len(claims._holder_waits._watches) == 1
             waiting.cancel()
             assert isinstance(await outcome(waiting), asyncio.CancelledError)
         async with asyncio.timeout(DEADLINE), election as grant:

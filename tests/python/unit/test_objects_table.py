@@ -121,7 +121,7 @@ def test_counts_and_places_stay_right_while_keys_come_and_go() -> None:
             rows.remove(key)
         for prefix in ("", "a", "b", "c", "d", "aa", "ab", "ba", "aaa", "abc"):
             assert rows.count(prefix) == sum(key.startswith(prefix) for key in expected)
-        assert sorted(reversed(expected), key=lambda key: rows.place(key) or 0) == list(expected)
+        assert sorted(set(expected), key=lambda key: rows.place(key) or 0) == list(expected)
         assert rows.place("d") is None
 
 
