@@ -91,6 +91,10 @@ async def of_keys(cluster: Cluster[Any], count: int) -> Figures:
         "bytes each": 1024 * (resident_kib() - before) / count,
         "`put`, us": await cpu_us(lambda: keys.put(key(random.randrange(count)), VALUE)),
         "`items` of a prefix with one key, us": await cpu_us(lambda: keys.items(key(random.randrange(count)))),
+        "a page of 20 items, backwards, us": await cpu_us(
+            lambda: keys.items("user/", after=key(random.randrange(count)), limit=20, reverse=True)
+        ),
+        "`count` of a quarter of them, us": await cpu_us(lambda: keys.count("user/1")),
         "stall in a snapshot, ms": await stall_ms(cluster.nodes[0].snapshot(timeout=None)),
         "stall in a restart, ms": await stall_ms(cluster.restart(1)),
         "stall in `clear`, ms": await stall_ms(Dict[str].on(cluster.nodes[0], "keys").clear()),

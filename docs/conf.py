@@ -43,6 +43,7 @@ site_map = {
         "docs/recipes",
         "docs/objects",
         "docs/transactions",
+        "docs/listing",
         "docs/own-objects",
         "docs/changing-types",
         "docs/state-machines",

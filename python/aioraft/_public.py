@@ -63,6 +63,7 @@ from ._wire._metrics import (
     SnapshotMetrics,
     SnapshotProgress,
     TaskMetrics,
+    TransactionMetrics,
 )
 from ._wire._status import (
     GroupCounts,
@@ -157,6 +158,7 @@ __all__ = [
     "Term",
     "Timeout",
     "Transaction",
+    "TransactionMetrics",
     "TransferError",
     "TransferTimeoutError",
     "UnknownFieldError",

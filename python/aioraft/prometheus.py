@@ -344,6 +344,16 @@ _FAMILIES: Final[list[_ScalarFamily | _HistogramFamily]] = [
         lambda _, metrics: [("held", metrics.locks.held), ("waiting", metrics.locks.waiting)],
     ),
     _counter("aioraft_locks_lost", "Locks lost while the body under them ran.", lambda metrics: metrics.locks.lost),
+    _counter(
+        "aioraft_transaction_conflicts",
+        "Transactions of this process that found a read changed, or gave way.",
+        lambda metrics: metrics.transactions.conflicts,
+    ),
+    _counter(
+        "aioraft_transaction_reruns",
+        "Repeated runs of their functions.",
+        lambda metrics: metrics.transactions.reruns,
+    ),
     _gauges(
         "aioraft_tasks",
         "Background loops that run, and tasks of the application that have ended before their node.",

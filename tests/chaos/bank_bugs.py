@@ -12,7 +12,7 @@ from unittest import mock
 from aioraft._log import _log
 from aioraft._replica._ledger import Ledger
 from aioraft._transactions._transaction import Transaction
-from aioraft._wire._transactions import KEY, PREFIX, Commit
+from aioraft._wire._transactions import KEY, PREFIX, RANGE, Commit
 from aioraft.objects._history import History
 
 VARIABLE = "CHAOS_BREAKS"
@@ -26,12 +26,12 @@ def _apply_half(ledger: Ledger, commit: Commit, entry: Any) -> Any:
     return _apply_steps(ledger, commit._replace(steps=commit.steps[:2]) if len(commit.steps) == 4 else commit, entry)
 
 
-async def _read_only_listed_keys(t: Transaction, target: Any, method: str, *rest: Any) -> Any:
+async def _read_only_listed_keys(t: Transaction, call: Any, signature: Any) -> Any:
     """A read by prefix depends only on the keys that it has found."""
-    result = await _result(t, target, method, *rest)
-    for read in [read for read in t._reads if read[1] == PREFIX]:
+    result = await _result(t, call, signature)
+    for read in [read for read in t._reads if read[1] in (PREFIX, RANGE) and call.method == "items"]:
         del t._reads[read]
-        t._reads.update({(target._name, KEY, key): key for key in result})
+        t._reads.update({(call.target._name, KEY, key): key for key in result})
     return result
 
 

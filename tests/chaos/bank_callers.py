@@ -94,7 +94,14 @@ class Teller:
     async def serve(self) -> None:
         """Make a random request. One with a key is repeated, whatever its outcome was."""
         work = self._random.choice(
-            [self._transfer, self._transfer, self._open_account, self._open_account, self._audit]
+            [
+                self._transfer,
+                self._transfer,
+                self._open_account,
+                self._open_account,
+                self._open_at_the_edge,
+                self._audit,
+            ]
         )
         key = self._new_name() if self._random.random() < 0.3 else None
         for _ in range(1 if key is None else 2):
@@ -167,8 +174,12 @@ class Teller:
     async def _transfer(self, t: Transaction, run: Run) -> None:
         """An account that pays all it has is closed."""
         payer, payee = self._random.sample(ACCOUNTS, 2)
-        paying = run.keys[payer] = await t.on(self._accounts).get(payer)
-        paid = run.keys[payee] = await t.on(self._accounts).get(payee)
+        accounts = t.on(self._accounts)
+        if self._random.random() < 0.5:
+            paying, paid = map((await accounts.get_many([payer, payee])).get, (payer, payee))
+        else:
+            paying, paid = await accounts.get(payer), await accounts.get(payee)
+        run.keys = {payer: paying, payee: paid}
         if paying is not None and paid is not None:
             left = self._random.choice((0, self._random.randint(0, paying[0])))
             run.writes = {payer: (left, run.name) if left else None, payee: (paid[0] + paying[0] - left, run.name)}
@@ -179,10 +190,20 @@ class Teller:
         if free := [key for key in ACCOUNTS if key.startswith(branch) and key not in taken]:
             run.writes = {self._random.choice(free): (100, run.name)}
 
+    async def _open_at_the_edge(self, t: Transaction, run: Run) -> None:
+        """Open the account before a branch's first page, or close its first one."""
+        branch, reverse = self._random.choice(BRANCHES), self._random.random() < 0.5
+        read = self._random.choice((t.on(self._accounts).keys, t.on(self._accounts).items))
+        run.pages = [(branch, 2, reverse, keys := [*await read(branch, limit=2, reverse=reverse)])]
+        edge = sorted((key for key in ACCOUNTS if key.startswith(branch)), reverse=reverse)[0]
+        await asyncio.sleep(THINKING_S)
+        run.writes = {edge: None if edge in keys else (100, run.name)}
+
     async def _audit(self, t: Transaction, run: Run) -> None:
         for branch in BRANCHES:
-            await self._list(t, run, branch)
+            run.prefixes[branch] = {key: it async for key, it in t.on(self._accounts).scan(branch)}
             await asyncio.sleep(THINKING_S)
+            run.counts[branch] = await t.on(self._accounts).count(branch)
 
     async def _list(self, t: Transaction, run: Run, branch: str) -> Accounts:
         run.prefixes[branch] = await t.on(self._accounts).items(branch)

@@ -32,7 +32,10 @@ class Run(msgspec.Struct, tag=True):
     ran_ns: int = 0
     keys: dict[str, Account | None] = {}
     prefixes: dict[str, Accounts] = {}
-    """`keys` and `prefixes` are what it has read, before its first write."""
+    pages: list[tuple[str, int, bool, list[str]]] = []
+    """The prefix, the limit, whether it is reversed, and the keys."""
+    counts: dict[str, int] = {}
+    """These four are what it has read, before its first write."""
     writes: dict[str, Account | None] = {}
     """A run that changes accounts also puts its name into the outbox."""
     delivers: str | None = None
@@ -52,6 +55,12 @@ class Run(msgspec.Struct, tag=True):
             if listed != actual:
                 what = "a phantom under" if actual.keys() - listed.keys() else "other accounts under"
                 return f"{listed}, and missed {what} {prefix!r}: {actual}"
+        for prefix, limit, reverse, keys in self.pages:
+            if keys != (page := sorted((key for key in accounts if key.startswith(prefix)), reverse=reverse)[:limit]):
+                return f"the page {keys}, and missed a phantom in its range: {page}"
+        for prefix, count in self.counts.items():
+            if count != sum(key.startswith(prefix) for key in accounts):
+                return f"a count of {count}, and missed a phantom under {prefix!r}"
         return None
 
 

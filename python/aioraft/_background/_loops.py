@@ -16,7 +16,7 @@ from typing import Any, Final
 from .._errors import ConfigError, FatalError, NodeClosedError, RaftError, WrongLoopError
 from .._runtime import runtime
 from .._runtime._pacing import acted_for
-from .._wire._metrics import TaskMetrics
+from .._wire._metrics import TaskMetrics, TransactionCounts
 from .._wire._moved import CopyMovedError
 from ._rejoining import Rejoining
 from ._supervisor import Handler, HandlerCall, HandlerCounts
@@ -128,6 +128,7 @@ class Loops:
         self.closing_s = 0.0
         """How much of `Config.close_timeout` the loops have used."""
         self.handlers = HandlerCounts()
+        self.transactions = TransactionCounts()
         self.rejoining = Rejoining()
         self.ended: list[str] = []
         """The names of the application's `tasks=` that have ended before their node."""

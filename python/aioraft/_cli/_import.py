@@ -126,7 +126,10 @@ def _are_limits(value: object) -> bool:
 
 
 _RULES: Final[dict[str, tuple[Callable[[Any], bool], str]]] = {
-    "ttl": (lambda it: it is None or _is_seconds(it), "a number of seconds above 0"),
+    "ttl": (
+        lambda it: it is None or _is_seconds(it) or getattr(it, "tzinfo", None) is not None,
+        "a number of seconds above 0, or a time",
+    ),
     "delay": (lambda it: it == 0 or _is_seconds(it), "a number of seconds, 0 or more"),
     "attempts": (lambda it: is_whole(it, 0), "a whole number, 0 or more"),
     "failed": (lambda it: isinstance(it, bool), "true or false"),

@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import dataclasses
+import datetime
 from collections.abc import Callable, Iterable, Iterator
 from typing import TYPE_CHECKING, Any, Final, NamedTuple, TypeAlias
 
@@ -71,7 +72,9 @@ def _dict_problem(row: Record) -> str | None:
 def _dict_records(stored: Stored) -> Iterator[Record]:
     target = stored.target
     for key, value in target._items.items():
-        ttl = {"ttl": stored.remaining_s(target._ends[key])} if key in target._ends else {}
+        ttl: Record = {"ttl": stored.remaining_s(target._ends[key])} if key in target._ends else {}
+        if key in target._end_dates:
+            ttl["ttl"] = datetime.datetime.fromtimestamp(target._end_dates[key], datetime.UTC)
         yield {"key": key, "value": value, **ttl}
 
 

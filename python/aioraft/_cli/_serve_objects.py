@@ -94,14 +94,20 @@ def _query_handler(call: Callable[..., Awaitable[Any]], signature: Signature) ->
     async def handle(request: web.Request) -> web.Response:
         check_parameter_names(request, *signature.hints, "stale")
         arguments = {
-            name: request.query[name] if str in plain_types(hint) else int_parameter(request, name)
-            for name, hint in signature.hints.items()
-            if name in request.query
+            name: _parameter(request, name, hint) for name, hint in signature.hints.items() if name in request.query
         }
         stale = bool_parameter(request, "stale")
         return json_response(await call_method(call, read_arguments(signature, arguments), stale=stale))
 
     return handle
+
+
+def _parameter(request: web.Request, name: str, hint: Any) -> object:
+    if hint == list[str]:
+        return request.query.getall(name)
+    if hint is bool:
+        return bool_parameter(request, name)
+    return request.query[name] if str in plain_types(hint) else int_parameter(request, name)
 
 
 async def read_json(request: web.Request) -> Any:

@@ -344,7 +344,14 @@ class Calls(CoordinationCalls, abc.ABC, Generic[R]):
         self, function: Callable[..., Any], key: Keyed | None, timeout: Timeout, holding: Holding | None
     ) -> Run:
         self._log.running_core()
-        return Run(self._log, function, key, holding, resolve_timeout(timeout, self._config.propose_timeout))
+        return Run(
+            self._log,
+            function,
+            key,
+            holding,
+            resolve_timeout(timeout, self._config.propose_timeout),
+            self._loops.transactions,
+        )
 
     async def drop_object(self, name: str, *, timeout: Timeout = DEFAULT_TIMEOUT) -> bool:
         """Delete a ready-made object with all its data, on every node; return whether there was one.
@@ -462,7 +469,9 @@ class Calls(CoordinationCalls, abc.ABC, Generic[R]):
 
         Can be called from any thread, and after the node has ended. `aioraft.prometheus` exports all of it.
         """
-        return metrics_from_core(self._core.metrics(), self._lock_metrics(), self._loops.metrics())
+        return metrics_from_core(
+            self._core.metrics(), self._lock_metrics(), self._loops.metrics(), self._loops.transactions
+        )
 
     def _lock_metrics(self) -> LockMetrics:
         return self._log.nearest.lock_totals.metrics()

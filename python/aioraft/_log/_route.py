@@ -266,7 +266,7 @@ class Route(abc.ABC):
 
     @abc.abstractmethod
     async def read(
-        self, index: int | None, reads: Collection[Read], asks: Sequence[Ask], deadline: Deadline
+        self, index: int | None, reads: Collection[Read] | None, asks: Sequence[Ask], deadline: Deadline
     ) -> Reading:
         """See `Reader.read`. The first read, without an `index`, is linearizable."""
 

@@ -133,6 +133,8 @@ class Budget:
 
     def __init__(self, node_id: int, core: Core, config: Config) -> None:
         """Report this node's memory from now on, until `core` ends."""
+        self.past_bytes = 0
+        """What the `Past` of each log keeps, together. That has a limit of its own."""
         self.taken_bytes = self.ended_bytes = 0
         """The sums of all admitted commands, and of those that are no longer in flight."""
         self.allowance_bytes = 0

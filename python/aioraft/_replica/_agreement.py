@@ -64,6 +64,7 @@ class Agreement:
         self._known_commands = known_commands
         self.agreed = known_commands.agreed
         known_commands.types.node = site.id
+        self.on_end: list[Callable[[], None]] = []
         self.gate = Gate(site, known_commands.catalog.targets, receipts)
         self.registrar = Registrar(site, known_commands, lookup, lambda: self._serving(None)[0])
         self.watches = WatchAnnouncer(site, lambda it: known_commands.note(site.id, asks=False, more={"watches": it}))
@@ -97,6 +98,8 @@ class Agreement:
     def _fail_waiters(self, applied: asyncio.Future[None]) -> None:
         self.gate.end()
         self.registrar.report()
+        while self.on_end:
+            self.on_end.pop()()
         error = None if applied.cancelled() else applied.exception()
         for future in list(self._waiting):
             if error is not None and not future.done():

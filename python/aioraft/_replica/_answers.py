@@ -41,6 +41,7 @@ from ._agreement import Agreement
 from ._imported import convert_exported
 from ._ledger import Ledger
 from ._lookup import Lookup, unknown_method_error
+from ._past import Past
 from ._reader import Reader
 
 __all__ = ["Answers"]
@@ -53,9 +54,9 @@ class Answers:
         self._ledger = ledger
         self.lookup = lookup
 
-    def attach(self, agreement: Agreement) -> None:
+    def attach(self, agreement: Agreement, past: Past) -> None:
         self.admission = Admission(self._ledger, self.lookup, agreement)
-        self.reader = Reader(self._ledger, self.lookup, self.admission.check_step)
+        self.reader = Reader(self._ledger, self.lookup, past, self.admission.check_step)
 
     def answer(self, question: bytes, agreement: Agreement | None) -> Any:
         """Return the answer. Exceptions are sent to the client. `agreement` is None before the node has started."""

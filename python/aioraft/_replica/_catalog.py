@@ -7,11 +7,12 @@ objects of a former release until they are switched.
 from __future__ import annotations
 
 from collections import Counter
-from collections.abc import Callable, Mapping
+from collections.abc import Callable, Iterable, Mapping
 from typing import Any
 
 from .._codec._conversion import TypeChanged
-from .._wire._catalog import NAME_BYTES_MAX, Declaration, Registration
+from .._errors import ConfigError
+from .._wire._catalog import NAME_BYTES_MAX, NO_LIMITS, Declaration, Limits, Registration
 from .._wire._notes import Note
 from ..objects._declarations import declaration_of, is_plain
 from ..objects._replicated import Replicated
@@ -53,6 +54,13 @@ class Catalog:
             and (declaration := declaration_of(it._schema()))
         }
         """The objects of this build that need none of its code."""
+        self.own_limits: dict[str, Limits] = {
+            name: limits for name, it in declared.items() if any(limits := getattr(it, "_declared_limits", NO_LIMITS))
+        }
+        for name in self.own_limits.keys() - self.plain.keys():
+            raise ConfigError(f"objects[{name!r}]: only a Dict with one name and no methods of your own can be a cache")
+        self.limits: dict[int, dict[str, tuple[int, int]]] = {}
+        """`Note.limits` of each member that has some."""
         self.on_change: Callable[[str, bool], None] = lambda name, has_left: None
         self._initial, self._adopt = initial, adopt
 
@@ -63,6 +71,13 @@ class Catalog:
     @property
     def unswitched(self) -> list[str]:
         return [name for name in self.plain if name not in self.held]
+
+    def widest_limits(self, name: str, members: Iterable[int]) -> Limits:
+        """A cache drops nothing that the build of some member would keep (rule E11)."""
+        limits = self.own_limits.get(name, NO_LIMITS)
+        for node in members:
+            limits = limits.widened(self.limits.get(node, {}).get(name, NO_LIMITS))
+        return limits
 
     def is_cut_off(self, target: Replicated) -> bool:
         """Whether another instance has the state of an object of this build, until `_own_classes` hands it over."""
@@ -77,7 +92,12 @@ class Catalog:
         before = self.stamps.get(note["node"])
         self.is_new &= "stamps" in note
         stamps = self.stamps[note["node"]] = note.get("stamps", {})
+        self.limits.pop(note["node"], None)
+        if limits := note.get("limits", {}):
+            self.limits[note["node"]] = limits
         for name, held in self.held.items():
+            if name in note["knows"]:
+                held.set_limits(held.limits.widened(limits.get(name, NO_LIMITS)))
             if name in stamps and (number := held.lineage.numbers.get(stamps[name][0], held.current)) != held.current:
                 held.current = number
                 self.on_change(name, False)
@@ -86,7 +106,7 @@ class Catalog:
     def declare(self, registrations: list[Registration]) -> None:
         """Raises `TypeChanged` if this build cannot take part in a switch."""
         self.is_in_use = True
-        for name, declarations, fields, takes_rows in registrations:
+        for name, declarations, fields, takes_rows, limits in registrations:
             own = declarations[-1]
             if (held := self.held.get(name)) is not None:
                 if held.matches(own):
@@ -96,6 +116,8 @@ class Catalog:
                     self.on_change(name, False)
             elif fields is not None:
                 self._add(name, own, fields, takes_rows=takes_rows)
+            if limits is not None and name in self.held:
+                self.held[name].set_limits(limits)
 
     def _add(self, name: str, declaration: Declaration, fields: dict[str, bytes], *, takes_rows: bool) -> None:
         if name in self.declared and has_rows(self.declared[name]):
@@ -123,7 +145,7 @@ class Catalog:
         self.dropped.discard(name)
         if (held := self.held.get(name)) is not None:
             hand_over(name, held, self.declared.get(name))
-            del self.held[name]
+            self.held.pop(name).set_limits(NO_LIMITS)
             self._update_targets()
         self.on_change(name, held is not None)
 
@@ -131,6 +153,7 @@ class Catalog:
         if (held := self.held.pop(name, None)) is None:
             return
         target = held.target
+        held.set_limits(NO_LIMITS)
         if "clear" in held.schema.commands:
             held.schema.commands["clear"][1].function(target)
         for table in held.tables:
@@ -160,7 +183,10 @@ class Catalog:
     # Snapshots
 
     def save(self) -> dict[str, Any]:
-        saved = {"is_new": self.is_new, "stamps": dict(sorted(self.stamps.items()))}
+        saved: dict[str, Any] = {"is_new": self.is_new, "stamps": dict(sorted(self.stamps.items()))}
+        if self.limits or any(any(it.limits) for it in self.held.values()):
+            caches = {name: it.limits for name, it in sorted(self.held.items()) if any(it.limits)}
+            saved |= {"limits": dict(sorted(self.limits.items())), "caches": caches}
         held = {name: it.save() for name, it in sorted(self.held.items())}
         return {**saved, "held": held, "dropped": sorted(self.dropped)} if self.is_in_use else saved
 
@@ -171,6 +197,9 @@ class Catalog:
     def restore(self, saved: Mapping[str, Any], held: dict[str, Held]) -> None:
         before, changed = dict(self.targets), {*self.held, *held, *self.dropped, *saved.get("dropped", ())}
         self.is_new, self.is_in_use, self.stamps = saved.get("is_new", False), "held" in saved, saved.get("stamps", {})
+        self.limits = saved.get("limits", {})
+        for name, it in (*self.held.items(), *held.items()):
+            it.set_limits(Limits(*saved.get("caches", {}).get(name, NO_LIMITS)))
         self.held, self.dropped = held, set(saved.get("dropped", ()))
         self._update_targets()
         for name in sorted(changed):

@@ -15,8 +15,8 @@ from .._former.errors import to_client
 from .._wire._outcomes import Encoded, of_error, of_result
 from .._wire._questions import RunQuery, Wait, decode_object_question
 from .._wire._transactions import decoder_of
+from ..objects._dict import Dict
 from ..objects._queue import Queue
-from ..objects._ready_made import Dict
 from ..objects._waiting import Cursor
 
 if TYPE_CHECKING:

@@ -62,7 +62,8 @@ class ObjectDigests:
                 else:
                     digests[f"{name}.{field}"] = _form(schema, field, is_check=is_check), crc32(data)
             for table in schema.tables if fields else ():
-                rows = getattr(target, table)
+                if not (rows := getattr(target, table)) and table in target._unlisted:
+                    continue
                 number = _form(schema, table, is_check=is_check) if rows._kept is None else _KEPT_FORM
                 digests[f"{name}.{table}"] = number, *rows._digest()
         if self._own is None:

@@ -12,11 +12,17 @@ from ..objects._queue import Queue
 from ..objects._ready_made import List
 from ..objects._replicated import Replicated, Unattached
 from ..objects._table import Table
+from ._overlay import Overlay
 
 if TYPE_CHECKING:
-    from .._core import Entry, ReadyItems, Rows
+    from .._core import Entry, ReadyItems
+    from ._past import Moment
 
-__all__ = ["Draft"]
+__all__ = ["Draft", "NoSuchStateError"]
+
+
+class NoSuchStateError(BaseException):
+    """A read needs a former state that this node cannot show. It is no Exception, which would be the read's result."""
 
 
 class Draft:
@@ -27,6 +33,7 @@ class Draft:
         schema = target._schema()
         self._base = ready_made_base(target.__class__)
         self._home = Unattached()
+        self._moment: Moment | None = None
         self._object = draft = self._base()
         own = draft._schema()
         self._fields = list(own.fields)
@@ -37,86 +44,33 @@ class Draft:
                 table.__class__ = _DraftTable
         draft._home, draft.__orig_class__ = self._home, getattr(target, "__orig_class__", target.__class__)
 
-    def at(self, entry: Entry) -> Draft:
-        self._home.entry = entry
+    def at(self, entry: Entry, moment: Moment | None = None) -> Draft:
+        """Without a `moment` it lies on the present state, which must not change meanwhile."""
+        self._home.entry, self._moment = entry, moment
         return self
 
-    def __enter__(self) -> Any:
-        own, real = self._object.__dict__, self._target.__dict__
+    def begin(self) -> Any:
+        own, real, moment = self._object.__dict__, self._target.__dict__, self._moment
         for name in self._fields:  # all are immutable
-            own[name] = real[name]
+            own[name] = real[name] if moment is None else moment.fields.get(name, real[name])
         for name, table in self._tables.items():
             if table._kept is not real[name]._kept:
                 table._keep(real[name]._kept)
-            table._utc_digest = None
+            table._utc_digest, rows = None, real[name]._rows if moment is None else moment.rows[name]
             # The copy of a list shares its blocks with the original.
-            table._rows = copy.deepcopy(real[name]._rows) if self._base is List else _DraftRows(real[name]._rows)
+            table._rows = copy.deepcopy(rows) if self._base is List else Overlay(rows)
         if self._base is Queue:
-            own["_ready"] = _DraftReady(real["_ready"])
+            own["_ready"] = _DraftReady(real["_ready"], moment)
         return self._object
+
+    __enter__ = begin
 
     def __exit__(self, *_: object) -> None:
         """Let go of the state, which `clear` or a restore may replace."""
+        self._moment = None
         self._object.__dict__.pop("_ready", None)
         for table in self._tables.values():
             table._rows = None
-
-
-class _DraftRows:
-    """What `Table` and `Deadlines` use of `Rows`, with the changes beside the original."""
-
-    __slots__ = ("added", "base", "changed", "removed")
-
-    def __init__(self, base: Rows) -> None:
-        self.base = base
-        self.changed: dict[Any, bytes] = {}
-        self.removed: set[Any] = set()
-        self.added: dict[Any, bytes] = {}
-        """These come after all rows of `base`. A key that was removed and put again is among them."""
-
-    def __len__(self) -> int:
-        return len(self.base) - len(self.removed) + len(self.added)
-
-    def get(self, key: Any) -> bytes | None:
-        if key in self.added:
-            return self.added[key]
-        return None if key in self.removed else self.changed.get(key) or self.base.get(key)
-
-    def has(self, key: Any) -> bool:
-        return key in self.added or (key not in self.removed and self.base.has(key))
-
-    def put(self, key: Any, value: bytes) -> bool:
-        is_new = not self.has(key)
-        (self.added if is_new or key in self.added else self.changed)[key] = value
-        return is_new
-
-    def remove(self, key: Any) -> bool:
-        if not self.has(key):
-            return False
-        if self.added.pop(key, None) is None:
-            self.removed.add(key)
-        return True
-
-    def emptied(self) -> _DraftRows:
-        return _DraftRows(self.base.emptied())
-
-    def newest(self, count: int) -> list[Any]:
-        kept = [key for key in self.base.newest(len(self.removed) + count) if key not in self.removed]
-        return [*reversed(self.added), *kept][:count]
-
-    def sorted_keys(self, prefix: str, after: str | None, limit: int) -> list[str]:
-        kept = [it for it in self.base.sorted_keys(prefix, after, limit + len(self.removed)) if it not in self.removed]
-        added = [key for key in self.added if key.startswith(prefix) and (after is None or key > after)]
-        return sorted(kept + added)[:limit]
-
-    def items_under(self, prefix: str) -> Iterator[tuple[Any, bytes]]:
-        for keys, values in iter(self.base.under(prefix).read, None):
-            rows = zip(keys, values, strict=True)
-            yield from ((key, self.changed.get(key, data)) for key, data in rows if key not in self.removed)
-        yield from ((key, data) for key, data in self.added.items() if not prefix or key.startswith(prefix))
-
-    def first_time(self) -> None:
-        """Nothing becomes due in a draft."""
 
 
 class _DraftTable(Table[Any, Any]):
@@ -129,22 +83,24 @@ class _DraftTable(Table[Any, Any]):
         """A draft has no digest, also after `clear`."""
 
     def __iter__(self) -> Iterator[Any]:
-        return (key for key, _ in self._rows.items_under(""))
+        return iter(self._rows.keys_under(""))
 
     def _under(self, prefix: str) -> Iterator[tuple[Any, Any]]:
-        return ((key, self._read(data)) for key, data in self._rows.items_under(prefix))
+        return ((key, self[key]) for key in self._rows.keys_under(prefix))
 
 
 class _DraftReady:
     """What the commands of a `Queue` use of `ReadyItems`."""
 
-    def __init__(self, base: ReadyItems) -> None:
-        self._base = base
+    def __init__(self, base: ReadyItems, moment: Moment | None) -> None:
+        self._base, self._moment = base, moment
         self._seen = 0
         self._heap: list[tuple[int, int]] = []
         """The added items, and the first `_seen` ones of `base`, each as (-priority, number)."""
 
     def __len__(self) -> int:
+        if self._moment is not None and not self._moment.is_present:
+            raise NoSuchStateError
         return len(self._base) - self._seen + len(self._heap)
 
     def add(self, number: int, priority: int) -> None:

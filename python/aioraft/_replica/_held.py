@@ -10,7 +10,7 @@ from .._codec._lineage import SHAPES_MAX, Lineage, Link, lineage_of, split
 from .._codec._shapes import shape_of
 from .._codec._translation import Misfit, NeedsReader
 from .._codec._values import decoder
-from .._wire._catalog import STAMP_MIN, UNCHECKED, Declaration
+from .._wire._catalog import NO_LIMITS, STAMP_MIN, UNCHECKED, Declaration, Limits
 from ..objects._declarations import declaration_of, held_class, value_hint
 from ..objects._kept import KeptValues, value_in
 from ..objects._replicated import Replicated, Schema, schema_of
@@ -55,6 +55,14 @@ class Held:
 
     def matches(self, declaration: Declaration) -> bool:
         return (declaration.kind, declaration.keys) == (self.kind, self.keys)
+
+    @property
+    def limits(self) -> Limits:
+        return getattr(self.target, "_cache_limits", NO_LIMITS)
+
+    def set_limits(self, limits: Limits) -> None:
+        if self.kind == "Dict":
+            vars(self.target)["_cache_limits"] = limits if any(limits) else NO_LIMITS
 
     @property
     def usual(self) -> Link:

@@ -40,6 +40,8 @@ class KnownCommands:
         """
         fields, types = self.initial_fields.fields, self.types.announced
         note = Note(node=node, knows=self._own, new=fields, asks=asks, types=types, gone=gone)
+        if self.catalog.own_limits:
+            note["limits"] = {**self.catalog.own_limits}
         return encoder()({**note, "stamps": self.catalog.own_stamps, **(more or {})})
 
     def encode_report(self, node: int, report: bytes) -> bytes:

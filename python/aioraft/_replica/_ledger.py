@@ -4,7 +4,7 @@ from __future__ import annotations
 
 from collections.abc import Callable, Iterable, Iterator, Mapping, Sequence
 from itertools import chain
-from typing import TYPE_CHECKING, Any, Final, NamedTuple, Protocol, TypeAlias
+from typing import TYPE_CHECKING, Any, Final, Protocol, TypeAlias
 
 from .._codec._values import encoder
 from .._errors import ConfigError, NotCommittedError
@@ -14,9 +14,12 @@ from .._transactions._marks import NO_MARK, mark_in, mark_of_command
 from .._transactions._scopes import keyed_table, ready_made_methods
 from .._wire._entries import epoch_of
 from .._wire._outcomes import of_error
+from .._wire._ranges import Ranges
 from .._wire._transactions import (
     KEY,
+    KEYS,
     PREFIX,
+    RANGE,
     RECEIPTS,
     RESULT_BYTES_MAX,
     SIZE,
@@ -29,15 +32,18 @@ from .._wire._transactions import (
     Verdict,
 )
 from ..objects._declarations import ready_made_base
-from ..objects._history import History, Recent
-from ..objects._ready_made import Dict
+from ..objects._dict import Dict
+from ..objects._history import History, Recent, shortened
 from ._draft import Draft
+from ._favour import Favours, Written
 from ._receipts import Receipts
 
 if TYPE_CHECKING:
     from .._core import Entry
     from ..objects._methods import Method
     from ..objects._replicated import Replicated
+    from ._catalog import Catalog
+    from ._upkeep import Upkeep
 
 __all__ = ["Ledger", "SavedLedger", "Step"]
 
@@ -51,6 +57,8 @@ class Host(Protocol):
     """What a `Ledger` needs of its `Objects`."""
 
     entry: Entry
+    catalog: Catalog
+    upkeep: Upkeep
 
     @property
     def targets(self) -> Mapping[str, Replicated]: ...
@@ -60,25 +68,6 @@ class Host(Protocol):
     def before_commands(self, target: Replicated, hook: Callable[[], None]) -> None: ...
 
 
-class _Favoured(NamedTuple):
-    """The oldest transaction that keeps conflicting (rule X4)."""
-
-    age: tuple[int, int]
-    until: float
-    reads: dict[Read, None]
-    objects: dict[str, bool]
-    """The objects that it reads, and whether it reads more of them than single keys."""
-
-    @classmethod
-    def of(cls, age: tuple[int, int], until: float, reads: list[Read]) -> _Favoured:
-        objects = {name: False for name, _, _ in reads} | {name: True for name, scope, _ in reads if scope != KEY}
-        return cls(age, until, dict.fromkeys(reads), objects)
-
-    def overlaps(self, read: Read) -> bool:
-        name, scope, _ = read
-        return name in self.objects and (scope != KEY or self.objects[name] or read in self.reads)
-
-
 class SavedLedger:
     """The chunks of a snapshot that `Ledger.save` has written."""
 
@@ -86,7 +75,7 @@ class SavedLedger:
         self.histories: dict[str, list[Any]] = {}
         self.receipts = Receipts()
         self.rejected = Recent(0, 0)
-        self.favoured: _Favoured | None = None
+        self.favours = Favours()
 
     def read(self, part: str, *content: Any) -> None:
         if part == "history" and content[0] == RECEIPTS:
@@ -98,8 +87,7 @@ class SavedLedger:
         elif part == "rejected":
             self.rejected.restore(content[0])
         else:
-            age, until, reads = content
-            self.favoured = _Favoured.of(tuple(age), until, [tuple(read) for read in reads])
+            self.favours.restore(*content)
 
 
 class Ledger:
@@ -108,7 +96,7 @@ class Ledger:
     receipts: Receipts
     rejected: Recent
     """The numbers of the commits that were not applied, for callers that have missed their verdict (rule X5)."""
-    _favoured: _Favoured | None
+    _favours: Favours
 
     def __init__(self, host: Host) -> None:
         self.host = host
@@ -131,23 +119,22 @@ class Ledger:
             decision = Verdict.FAILED, None, of_error(error)
         if decision is not _APPLIED:
             self.rejected.mark(commit.number, entry)
-        if self._favoured is not None and self._favoured.age == commit.age and decision[0] != Verdict.CONFLICT:
-            self._favoured = None
+        if self._favours.all and decision[0] != Verdict.CONFLICT:
+            self._favours.end(commit)
         return True if decision is _APPLIED else decision
 
     def _check_reads(self, commit: Commit, entry: Entry) -> Decision | None:
         reads = self._tracked_reads(commit, entry)
         if reads is None:
             return Verdict.UNTRACKED, None, None
-        if self._favoured is not None and self._favoured.until <= entry.timestamp:
-            self._favoured = None
-        older = self._favoured if self._favoured is not None and self._favoured.age < commit.age else None
-        if (changed := self.first_changed(reads, commit.read_index)) is not None:
-            if commit.favour_s and older is None:
-                self._favoured = _Favoured.of(commit.age, entry.timestamp + commit.favour_s, commit.reads)
-            return Verdict.CONFLICT, changed, None
-        shared = None if older is None else next(filter(older.overlaps, commit.reads), None)
-        return None if shared is None else (Verdict.GIVES_WAY, shared, None)
+        is_former = not self.host.catalog.is_in_use
+        if (changed := self._first_changed(reads, commit.read_index)) is not None:
+            self._favours.note_conflict(commit, changed[0], entry.timestamp, is_former=is_former)
+            return Verdict.CONFLICT, changed[0 if is_former else 1], None
+        for older in self._favours.older_than(commit, entry.timestamp) if is_former else ():
+            if (shared := next(filter(older.overlaps, commit.reads), None)) is not None:
+                return Verdict.GIVES_WAY, shared, None
+        return None
 
     def _tracked_reads(self, commit: Commit, entry: Entry) -> list[Read] | None:
         """Return the reads to check; None if the replicas' histories may differ about one (rule X2)."""
@@ -171,6 +158,8 @@ class Ledger:
             if commit.key is not None:
                 self.receipts.make_room(entry.timestamp)
             self._try_steps(steps, entry)
+            if self._favours.all and (spoiled := self._spoiled_by(commit, steps, entry)) is not None:
+                return Verdict.GIVES_WAY, spoiled, None
         except LOCAL_ERRORS:
             raise
         except Exception as error:
@@ -185,9 +174,25 @@ class Ledger:
         """Raise what a step would raise, before the first one has changed anything (rule X3)."""
         for target in {id(it.target): it.target for it, arguments in steps if _may_fail(it, arguments)}.values():
             with self.draft(target).at(entry) as draft:
-                for method, arguments in steps:
-                    if method.target is target:
-                        method.signature.function(draft, *arguments)
+                _run_on(draft, target, steps)
+
+    def _spoiled_by(self, commit: Commit, steps: list[Step], entry: Entry) -> Read | None:
+        """Return what the steps would change of the reads of an older, favoured transaction."""
+        older = self._favours.older_than(commit, entry.timestamp) if self.host.catalog.is_in_use else []
+        for name, target in {it.target._name: it.target for it, _ in steps}.items():
+            if readers := [it for it in older if name in it.objects]:
+                written = self._written_by(target, steps, entry)
+                if spoiled := next(filter(None, (it.spoiled_by(name, written) for it in readers)), None):
+                    return spoiled
+        return None
+
+    def _written_by(self, target: Replicated, steps: list[Step], entry: Entry) -> Written:
+        has_same_keys = target._name in self.host.catalog.held or ready_made_base(target.__class__) is Dict  # rule X2
+        with self.draft(target).at(entry) as draft:
+            _run_on(draft, target, steps)
+            if not has_same_keys or (table := keyed_table(draft)) is None or (rows := table._rows).is_emptied:
+                return None
+            return {shortened(key): rows.place(key) != rows.base.place(key) for key in rows.differences}
 
     def _run(self, step: Step, entry: Entry) -> Any:
         method, arguments = step
@@ -235,30 +240,39 @@ class Ledger:
 
     # Histories
 
-    def first_changed(self, reads: Iterable[Read], index: int) -> Read | None:
-        """Return a read that may have another result now than after the entry `index`, if there is one (rule X1)."""
+    def is_unchanged(self, reads: Iterable[Read], index: int) -> bool:
+        return self._first_changed(reads, index) is None
+
+    def _first_changed(self, reads: Iterable[Read], index: int) -> tuple[Read, Read] | None:
+        """Find a read that may have another result now than after the entry `index` (rule X1). Return it, and the part
+        of it that has changed.
+        """
         entry = self.host.entry
         if index > entry.index or epoch_of(index) != epoch_of(entry.index):  # a recovery may have lost that entry
-            return next(iter(reads), None)
-        prefixes: dict[str, set[str]] = {}
+            return next(((read, read) for read in reads), None)
+        ranges: dict[Recent, list[Read]] = {}
         for read in reads:
             name, scope, key = read
             if name == RECEIPTS:
                 if self.receipts.find(key, entry.timestamp) is not None:
-                    return read
+                    return read, read
                 continue
             if name not in self.host.targets:  # it was dropped
-                return read
+                return read, read
             history = self._histories.get(name) or self.history(self.host.targets[name])
             if history.changed_at <= index:
                 continue
-            if scope == PREFIX:
-                prefixes.setdefault(name, set()).add(str(key))
+            if scope == PREFIX or (scope in (RANGE, KEYS) and self.host.catalog.is_in_use):
+                ranges.setdefault(history.resized if scope == KEYS else history.keys, []).append(read)
             elif history.has_changed(key, index) if scope == KEY else scope != SIZE or history.resized_at > index:
-                return read
-        for name, wanted in prefixes.items():
-            if (prefix := self.history(self.host.targets[name]).changed_prefix(wanted, index)) is not None:
-                return name, PREFIX, prefix
+                return read, read
+        for marks, wide in ranges.items():
+            if index < marks.horizon:
+                return wide[0], wide[0]
+            covering = Ranges(wide).covering
+            for key in marks.after(index):
+                if (found := covering(key)) is not None:
+                    return found, (found[0], KEY, key)
         return None
 
     def history(self, target: Replicated) -> History:
@@ -274,6 +288,11 @@ class Ledger:
             if (table := keyed_table(target)) is not None:
                 table._history = history
         return self._histories[target._name]
+
+    def begin_ranges(self) -> None:
+        """The log gets its catalog. Until now, a replica that restored a snapshot has lost `History.resized`."""
+        for history in self._histories.values():
+            history.forget_resized(self.host.entry)
 
     def forget(self, name: str) -> None:
         """Another instance has the object's state now, or none."""
@@ -292,25 +311,30 @@ class Ledger:
         so former releases read the snapshots of unchanged programs.
         """
         parts: list[tuple[Any, ...]] = [
-            ("history", name, history.save())
+            ("history", name, history.save(is_former=not self.host.catalog.is_in_use))
             for name, history in sorted(self._histories.items())
             if history.replicated_at is not None
         ]
         if next(self.rejected.after(0), None) is not None:
             parts.append(("rejected", self.rejected.save()))
-        if self._favoured is not None:
-            parts.append(("favoured", self._favoured.age, self._favoured.until, list(self._favoured.reads)))
+        parts += self._favours.save()
         chunks = (encoder()(("transactions", *part)) for part in chain(parts, self.receipts.save()))
         return chunks if self.receipts.is_limited else chain([encoder()(("unlimited keys",))], chunks)
 
     def restore(self, saved: SavedLedger) -> None:
         """Called once the objects have the snapshot's state."""
-        self.receipts, self.rejected, self._favoured = saved.receipts, saved.rejected, saved.favoured
+        self.receipts, self.rejected, self._favours = saved.receipts, saved.rejected, saved.favours
         targets = self.host.targets
         for history in self._histories.values():
             history.restore(None, self.host.entry)
         for name in saved.histories.keys() & targets.keys():
             self.history(targets[name]).restore(saved.histories[name], self.host.entry)
+
+
+def _run_on(draft: object, target: Replicated, steps: list[Step]) -> None:
+    for method, arguments in steps:
+        if method.target is target:
+            method.signature.function(draft, *arguments)
 
 
 def _may_fail(method: Method, arguments: Sequence[Any]) -> bool:

@@ -8,7 +8,7 @@ from typing import Final
 from .._codec._lineage import Lineage
 from .._errors import ConfigError
 from .._transactions._scopes import ready_made_methods
-from .._wire._catalog import STAMP_MIN, UNCHECKED, Declaration, split_version, version_on_wire
+from .._wire._catalog import NEEDS_CATALOG, STAMP_MIN, UNCHECKED, Declaration, split_version, version_on_wire
 from .._wire._headers import command_header
 from .._wire._questions import OTHER_GENERATION, Introduce
 from ..objects._methods import Method, Methods
@@ -38,6 +38,8 @@ def name_in(head: bytes) -> str:
 
 
 def unknown_method_error(target: Replicated, method: str) -> ConfigError:
+    if method in target._unlisted:
+        return ConfigError(f"{method} of {target._name!r} {NEEDS_CATALOG}")
     return ConfigError(
         f"the nodes do not know {method} of {target._name!r}, which is a {type(target).__name__} there, in the form "
         "that this client calls: use the same class, and upgrade nodes before their clients"
@@ -59,6 +61,7 @@ class Lookup:
             name in catalog.unswitched and not has_rows(catalog.targets[name])
         )
         """Whether an object outside of the catalog is empty, and about to enter it."""
+        self.wrap_query: Callable[[Replicated, str, Signature], Signature] = lambda target, query, signature: signature
 
     def forget(self) -> None:
         """The catalog has changed."""
@@ -195,7 +198,13 @@ class Lookup:
         name = target._name
         held = self._catalog.held.get(name)
         if held is None or held.own is None or command not in ready_made_methods(held.target.__class__):
-            return self._methods.newest_first(target, command)
+            if command in target._schema().listed:
+                return self._methods.newest_first(target, command)
+            if not self.is_awaited(name):
+                raise unknown_method_error(target, command)
+            return [
+                Method(target, command, *it, 0) for it in target._schema().commands[command].items()
+            ]  # to wait with
         versions = (version_on_wire(it, held.own.stamp) for it in held.schema.commands[command])
         return [it for version in versions if (it := self.command(command_header(name, command, version)))]
 
@@ -221,6 +230,7 @@ class Lookup:
             is_lasting = view is not None and len(view.lineage.links) == len(held.lineage.links)
         if signature is None:
             raise unknown_method_error(target, query)
+        signature = self.wrap_query(target, query, signature)
         if is_lasting:
             self._queries[name, query, generation] = target, signature
         return target, signature

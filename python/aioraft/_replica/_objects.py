@@ -6,10 +6,11 @@ import asyncio
 import contextlib
 import functools
 import logging
+import math
 import types
 from collections.abc import Callable, Iterable, Iterator, Mapping, Sequence
 from itertools import islice
-from typing import TYPE_CHECKING, Any, Final
+from typing import TYPE_CHECKING, Any, Final, cast
 
 from .._codec._conversion import TypeChanged
 from .._core import Entry
@@ -17,6 +18,7 @@ from .._errors import ConfigError, NodeClosedError, RaftError, ReentrantCallErro
 from .._importing import publish_errors
 from .._log._log import Log
 from .._log._route import Route
+from .._runtime import runtime
 from .._state_machine import (
     LOCAL_ERRORS,
     SnapshotData,
@@ -31,6 +33,7 @@ from .._wire._entries import OBJECT, TIME
 from .._wire._headers import split_header
 from .._wire._outcomes import Encoded
 from .._wire._transactions import COMMIT, GUARDED, UNLIMITED, Commit, Guarded, Receipt, decoder_of
+from ..objects._dict import Dict
 from ..objects._methods import Method, Methods
 from ..objects._replicated import Replicated, check_objects, check_target
 from ._agreement import Agreement
@@ -45,11 +48,13 @@ from ._ledger import Ledger, Step
 from ._logged_types import LoggedTypes
 from ._lookup import Lookup, ObjectGoneError, name_in
 from ._orders import Orders
+from ._past import Past
 from ._results import Results
 from ._shared_watches import restore_watches
 from ._site import CopySite
 from ._snapshot_codec import SnapshotCodec
 from ._staged_snapshot import StagedSnapshot
+from ._upkeep import Upkeep
 
 if TYPE_CHECKING:
     from .._core import Core
@@ -118,6 +123,8 @@ class Objects(StateMachine[Any]):
         self._due = 0.0
         """When an object's `wake` or the comparison of the state is next due, whichever is earlier. This is replicated
         time: `_run_due` runs before the first entry whose timestamp has reached it."""
+        self.upkeep = Upkeep(self, self._note_wake, self._on_dates)
+        self._past: Past | None = None
         for name, target in self.declared.items():
             self._adopt(name, target)
         initial_fields = InitialFields(self.declared)
@@ -128,6 +135,7 @@ class Objects(StateMachine[Any]):
         self._digests = ObjectDigests(self.targets, state_machine)
         self._methods = Methods(self.declared)
         self.lookup = Lookup(catalog, self._methods)
+        self.lookup.wrap_query = self.upkeep.hiding
         self.orders: Orders | None = None
         self._dispatch_info = _Dispatch(self._find_step)
         self._dispatched: dict[bytes, Method] = {}
@@ -163,6 +171,8 @@ class Objects(StateMachine[Any]):
 
     def _adopt(self, name: str, target: Replicated) -> None:
         target._adopt_by(self, name)
+        if Dict in type(target).__mro__:
+            vars(target)["_caretaker"] = self.upkeep
         object.__setattr__(target, "_checked", target._schema().checked)  # `__new__` lacked the type parameters
         for table, hint in target._schema().tables.items():
             getattr(target, table)._attach(self, hint, is_own=target._schema().is_own(table))
@@ -173,7 +183,10 @@ class Objects(StateMachine[Any]):
             site, self.lookup, self._known_commands, self.copies.chores, lambda: self._ledger.receipts.size()
         )
         self.is_frozen = True
-        self.answers.attach(self.agreement)
+        self._past = Past(self, site.budget)
+        self.upkeep.attach(site)
+        self.agreement.on_end += self._past.forget, lambda: self.upkeep.attach(None)
+        self.answers.attach(self.agreement, self._past)
         self.orders = Orders(site, self._known_commands)
         self.client_waits.attach(site.core, self.orders)
         self.move_alarm()
@@ -197,7 +210,7 @@ class Objects(StateMachine[Any]):
         result.
         """
         results: list[Any] = []
-        steps = self._dispatch_info
+        steps, upkeep = self._dispatch_info, self.upkeep
         self.open_log, self._is_applying, self.is_frozen = None, True, False
         try:
             for entry in entries:
@@ -219,10 +232,13 @@ class Objects(StateMachine[Any]):
                     results.append(result if type(result) in plain else copy(result))
                 except Exception as error:  # the core decides which exceptions are results
                     results.append(error)
+                if upkeep.pending:
+                    upkeep.run()
         finally:
             self._is_applying, self.is_frozen = False, self.agreement is not None
             self.open_log = self.log if self.is_frozen else None
         if self.agreement is not None:
+            upkeep.applied_at = runtime.monotonic()
             self.agreement.gate.applied(entries)
             if self.results.watched:
                 self.results.note_changed(self._changed_by(entries))
@@ -263,6 +279,7 @@ class Objects(StateMachine[Any]):
             self._replace_state(staged)
 
     def _replace_state(self, staged: StagedSnapshot) -> None:
+        self._forget_past()
         self.is_frozen = False
         try:
             is_new = self.entry.index == 0
@@ -321,7 +338,14 @@ class Objects(StateMachine[Any]):
             self.agreement.registrar.share()
 
     def _declare(self, registrations: list[Registration]) -> None:
+        if not self.catalog.is_in_use:
+            self._ledger.begin_ranges()
         self.catalog.declare(registrations)
+        for held in self.catalog.held.values():
+            if any(held.limits):
+                self.upkeep.request(cast("Dict[Any]", held.target))
+        if self.agreement is not None and self.catalog.own_limits:  # a note may have come since it was proposed
+            asyncio.get_running_loop().call_soon(self.copies.chores.add, self.agreement.registrar.review)
         if self.agreement is not None and any(it.takes_rows for it in registrations):
             site = self.agreement.site
             site.unawaited(lambda: site.core.snapshot(None))  # so that no other build replays the entries before
@@ -330,12 +354,18 @@ class Objects(StateMachine[Any]):
         if has_left:
             self._hooks.pop(name, None)
             self._ledger.forget(name)
+            self._forget_past()
+            self.upkeep.find_dates(self.targets.values())
         self._forget_steps()
         self.lookup.forget()
         self._known_commands.agreed.clear()
         self.results.note_replaced([name])
 
     # Internal methods
+
+    def _forget_past(self) -> None:
+        if self._past is not None:
+            self._past.forget()
 
     def _find_step(self, head: bytes) -> tuple[Any, ...]:
         """Return what `apply_batch` needs of a method. Raises KeyError and `ObjectGoneError`."""
@@ -359,6 +389,7 @@ class Objects(StateMachine[Any]):
 
     def _load(self, saved: Mapping[str, Any]) -> None:
         """Call `load` of all objects. New objects need it too, so that they equal restored ones."""
+        self.upkeep.find_dates(self.targets.values())
         for name, target in self.targets.items():
             target.load(saved[name])
         self.results.note_replaced(self.targets)
@@ -437,6 +468,16 @@ class Objects(StateMachine[Any]):
             self._update_due()
         if self._alarm is not None and self._alarm <= entry.timestamp:
             self._wake(entry)
+        if self.upkeep.first_date <= (entry.wall_time or 0):
+            self.upkeep.run()
+
+    def _on_dates(self) -> None:
+        self.lookup.forget()
+        self._update_due()
+
+    def _note_wake(self, target: Replicated) -> None:
+        self._ledger.note_wake(target)
+        self.results.note_changed([target._name])
 
     def _find_key(self, part: str, row: int) -> str | int | None:
         name, _, table = part.rpartition(".")
@@ -446,6 +487,8 @@ class Objects(StateMachine[Any]):
     def _update_due(self) -> None:
         compare_at = self.copies.due_ns / 1e9
         self._due = compare_at if self._alarm is None else min(self._alarm, compare_at)
+        if self.upkeep.first_date < math.inf:  # any entry's wall time may reach it
+            self._due = 0.0
 
     def _wake(self, entry: Entry) -> None:
         """Call `wake` of the objects whose time has come, in the same order on every node."""

@@ -14,7 +14,7 @@ from .._codec._lineage import SHAPES_MAX, Lineage
 from .._codec._values import encoder
 from .._errors import FatalError, NodeClosedError, ProposalTooLargeError
 from .._runtime import runtime
-from .._wire._catalog import CATALOG_LEVEL, DECLARE, RELEASE, STAMP_MIN, UNCHECKED, Registration
+from .._wire._catalog import CATALOG_LEVEL, DECLARE, RELEASE, STAMP_MIN, UNCHECKED, Limits, Registration
 from .._wire._entries import OBJECT
 from ..objects._methods import Method
 from ..objects._replicated import Replicated
@@ -203,10 +203,12 @@ class Registrar:
                     if name in catalog.dropped:
                         self._propose(RELEASE, name)
                 elif self._is_wanted() and not self._silent():
-                    registrations.append(Registration(name, [catalog.plain[name]], fields))
+                    registrations.append(Registration(name, [catalog.plain[name]], fields, limits=self._limits(name)))
             elif self.refusal(name) is None:
                 if held.own is not None and held.own.stamp not in held.lineage.numbers:
                     registrations.append(Registration(name, self._lookup.path(held, held.own), fields))
+                elif held.own is not None and (limits := self._limits(name)) not in (None, held.limits):
+                    registrations.append(Registration(name, [held.own], None, limits=limits))
                 if (held.own is None or name not in catalog.plain) and not self._still_plain(name):
                     self._release(name, held)
         return self._propose(DECLARE, registrations) if registrations else None
@@ -222,6 +224,12 @@ class Registrar:
     def _obstacle(self, name: str) -> str | None:
         until, problem = self._obstacles.get(name, (0.0, None))
         return problem if runtime.monotonic() < until else None
+
+    def _limits(self, name: str) -> Limits | None:
+        if name not in self._catalog.own_limits:
+            return None
+        users = [node for node in self._site.members() if name in self._known.nodes.get(node, ())]
+        return self._catalog.widest_limits(name, users)
 
     def _propose(self, head: bytes, content: Any) -> asyncio.Future[Any] | None:
         """Not without a leader: the entry would delay the closing of the node. A call that waits asks again."""

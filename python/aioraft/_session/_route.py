@@ -10,7 +10,7 @@ import asyncio
 import contextlib
 import functools
 from collections.abc import Awaitable, Callable, Collection, Coroutine, Mapping, Sequence
-from typing import Any, Final, Literal, Never
+from typing import Any, Literal, Never
 
 from .._codec._values import encoder
 from .._config import Config
@@ -69,9 +69,6 @@ from ._key_lifetime import KeyLifetime
 from ._negotiation import Negotiation
 
 __all__ = ["RemoteRoute"]
-
-_FEW_READS: Final = 16
-"""So many reads are sent with each further one, which may save a round trip."""
 
 
 class RemoteRoute(Route):
@@ -346,14 +343,10 @@ class RemoteRoute(Route):
         return method
 
     async def read(
-        self, index: int | None, reads: Collection[Read], asks: Sequence[Ask], deadline: Deadline
+        self, index: int | None, reads: Collection[Read] | None, asks: Sequence[Ask], deadline: Deadline
     ) -> Reading:
-        reading: Reading = None
-        if asks and len(reads) > _FEW_READS:
-            reading = await self.ask(ReadTogether(index, None, [*asks]), Reading, deadline.seconds(), stale=True)
-        reading = reading or await self.ask(
-            ReadTogether(index, [*reads], [*asks]), Reading, deadline.seconds(), stale=index is not None
-        )
+        question = ReadTogether(index, None if reads is None else [*reads], [*asks])
+        reading: Reading = await self.ask(question, Reading, deadline.seconds(), stale=index is not None)
         return reading and (reading[0], [(read, data, error and error_of(error)) for read, data, error in reading[1]])
 
     async def was_applied(self, number: int, after: int, deadline: Deadline) -> bool | None:

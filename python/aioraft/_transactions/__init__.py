@@ -6,7 +6,7 @@ looked at, and *steps*: encoded commands of ready-made objects. One entry carrie
 `_transaction` collects them, and `_run` commits and repeats attempts. `_using` gives a single command a key or a fence.
 The node's side is in `_replica`, and the entries are in `_wire`.
 
-`_scopes` says what each method of a ready-made object reads.
+`_scopes` says what each method of a ready-made object reads, and `_own_steps` which steps a read takes along.
 `_marks` tells a repeat from another call with its key.
 `_keys` converts the keys that a build with other types has read.
 """

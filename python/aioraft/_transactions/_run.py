@@ -7,6 +7,7 @@ import contextlib
 import functools
 import inspect
 import re
+from collections import Counter
 from collections.abc import Awaitable, Callable
 from typing import TYPE_CHECKING, Any, Final, Literal, NamedTuple
 
@@ -22,6 +23,7 @@ from .._errors import (
     ProposalTimeoutError,
     RaftError,
     describe_type,
+    safe_repr,
 )
 from .._log._fences import Holding, claim_of
 from .._log._log import Log
@@ -30,8 +32,10 @@ from .._runtime import runtime
 from .._runtime._pacing import Deadline
 from .._wire._outcomes import error_of
 from .._wire._transactions import (
+    KEY,
     RECEIPTS,
     RESULT_BYTES_MAX,
+    WHOLE,
     Ask,
     Commit,
     Decision,
@@ -45,18 +49,22 @@ from .._wire._transactions import (
 from ..objects._guarded import result_of
 from ..objects._replicated import DIRECT_WRITE
 from ._marks import as_read, digest_fingerprint, mark_of_function
-from ._transaction import Conflict, Transaction, failed_step_error
+from ._transaction import Conflict, Transaction, Wanted, failed_step_error
 
 if TYPE_CHECKING:
     from .._log._lines import Lines, Turn
+    from .._wire._metrics import TransactionCounts
 
 __all__ = ["Inside", "Keyed", "Run", "is_conflict", "transact"]
 
 _WHAT: Final = "the transaction"
 
 _CONFLICTS_UNTIL_FAVOUR: Final = 2
+_SLOW_S: Final = 0.25
+"""A function that takes longer asks for favour at its first conflict: it has time for few runs."""
 _FAVOUR_MIN_S: Final = 0.02
-_FAVOUR_MAX_S: Final = 2.0
+_FAVOUR_SPARE_S: Final = 1.5
+_FAVOUR_MAX_S: Final = 10.0
 _GIVE_WAY_S: Final = 0.002
 
 
@@ -124,8 +132,9 @@ class Run:
         key: Keyed | None,
         holding: Holding | None,
         seconds: float | None,
+        counts: TransactionCounts,
     ) -> None:
-        self._log = log
+        self._log, self._counts = log, counts
         self._function = function
         self._key = key
         self._holding = holding
@@ -135,6 +144,7 @@ class Run:
         self._age: tuple[int, int] | None = None
         self._conflicts = self._direct_writes = 0
         self._prefetches = False
+        self._causes = Counter[str]()
         self._turn: tuple[Lines, Read, Turn] | None = None
         self.first_result: Any = None
 
@@ -150,7 +160,8 @@ class Run:
             self._attempt = attempt
             if self._key is not None:
                 # This is a read like any other, so the function never sees the effects of its own first call.
-                found, _ = await attempt._ask(Ask(RECEIPTS, 0, self._key.digest, self._key.mark, ()), None)
+                [(read, found, _)] = await attempt._read([Ask(RECEIPTS, 0, self._key.digest, self._key.mark, ())])
+                attempt._note_read(read, None)
                 if (receipt := decoder_of(Receipt | None)(found)) is not None:
                     self.first_result = result_of(receipt, _WHAT, _codec_of(self._function)[1])
                     return None
@@ -158,23 +169,52 @@ class Run:
                 claim_of(self._holding, self._log.id)
             return attempt
 
-    async def _wait_after(self, attempt: Transaction) -> list[Ask]:
+    async def _wait_after(self, attempt: Transaction) -> list[Wanted]:
         """Wait until the next attempt may begin, and return what that should fetch at once."""
         attempt._has_ended = True
         self._longest_s = max(self._longest_s, runtime.monotonic() - self._began)
         self._conflicts += 1
         # If its keys change between its reads, a transaction could fail for ever.
         self._prefetches |= attempt._has_conflict
+        if attempt._has_conflict and attempt._unanswered is not None:
+            await self._after_failed_read(attempt, attempt._unanswered)
         if self._turn is not None and not self._turn[2].done():
             await asyncio.wait([self._turn[2]], timeout=self._deadline.seconds())
         self._check_deadline()
-        return attempt._asks_to_repeat() if self._prefetches else []
+        self._counts.reruns += 1
+        return attempt._asked if self._prefetches else []
+
+    async def _after_failed_read(self, attempt: Transaction, call: Wanted) -> None:
+        """A writer that never reaches its commit asks for favour by an entry without steps."""
+        read = call.target._name, WHOLE, None
+        self._note_conflict(attempt, read, "kept changing")
+        if (attempt._steps or not call.is_query) and (favour_s := self._favour_s()) and attempt._index is not None:
+            self._age = self._age or (attempt._index, next(self._log.numbers))
+            reads = [read, *attempt._reads]
+            commit = Commit(next(self._log.numbers), attempt._index, reads, [], self._age, favour_s, None, None)
+            with contextlib.suppress(RaftError):  # the next attempt meets the same trouble, and reports it
+                await self._log.send(Compound(_WHAT, commit, []), self._deadline.seconds())
+
+    def _note_conflict(self, attempt: Transaction, about: Read, how: str) -> None:
+        name, scope, key = about
+        self._counts.conflicts += 1
+        part = f"the key {safe_repr(attempt._reads.get(about, key))} of " if scope == KEY else ""
+        self._causes[f"{part}{name!r} {how}"] += 1
+
+    def _favour_s(self) -> float:
+        run_s = max(self._longest_s, runtime.monotonic() - self._began)
+        if self._conflicts < _CONFLICTS_UNTIL_FAVOUR and run_s < _SLOW_S:
+            return 0.0
+        left_s = self._deadline.seconds()
+        wanted_s = _FAVOUR_MIN_S + run_s + min(2 * run_s, _FAVOUR_SPARE_S)
+        return min(wanted_s, _FAVOUR_MAX_S, _FAVOUR_MAX_S if left_s is None else left_s)
 
     def _check_deadline(self) -> None:
         if self._deadline.seconds() == 0:
+            cause = "".join(f": {it}" for it, _ in self._causes.most_common(1))
             raise ProposalTimeoutError(
                 f"the transaction has not committed within {self._deadline.timeout:g} s, after {self._conflicts} "
-                "conflicts; nothing was written: let its function read less or end sooner, or raise the timeout"
+                f"conflicts{cause}; nothing was written: let its function read less or end sooner, or raise the timeout"
             )
 
     async def commit(self, attempt: Transaction, result: object) -> bool:
@@ -189,38 +229,53 @@ class Run:
                 claim_of(self._holding, self._log.id)
             return True
         self._check_deadline()
-        self._age = age = self._age or (attempt._index or 0, next(self._log.numbers))
+        self._age = age = self._age or (
+            attempt._index or attempt._route.started_core().applied,
+            next(self._log.numbers),
+        )
         if self._turn is None and (lines := self._log.lines.by_read):
             for read in attempt._reads:
                 if read in lines and attempt._may_change(read):
                     self._join_line(self._log.lines, read, age)
+                    self._note_conflict(attempt, read, "kept changing")
                     return False
         try:
             verdict, about, error = await self._propose(attempt, age, result)
             if verdict is Verdict.UNTRACKED:
                 await attempt._read([])
                 verdict, about, error = await self._propose(attempt, age, result)
+            while verdict is Verdict.GIVES_WAY and about and all(it[0] == RECEIPTS for it in attempt._reads):
+                self._conflicts += 1  # the function has read nothing, so it need not run again
+                await self._give_way(attempt, about)
+                self._check_deadline()
+                verdict, about, error = await self._propose(attempt, age, result)
         except Conflict:
+            self._counts.conflicts += 1
             return False
         if error is not None:
             raise failed_step_error(error_of(error))
-        if verdict is Verdict.GIVES_WAY:
-            await asyncio.sleep(_GIVE_WAY_S * self._conflicts)
-            self._began += _GIVE_WAY_S * self._conflicts
-        if about is not None and attempt._may_change(about):
-            self._join_line(self._log.lines, about, age)
+        if about is not None:
+            if verdict is Verdict.GIVES_WAY:
+                await self._give_way(attempt, about)
+            else:
+                self._note_conflict(attempt, about, "kept changing")
+            if attempt._may_change(read := attempt._read_with(about)):
+                self._join_line(self._log.lines, read, age)
         return verdict is Verdict.APPLIED
+
+    async def _give_way(self, attempt: Transaction, about: Read) -> None:
+        self._note_conflict(attempt, about, "was needed by an older transaction")
+        await asyncio.sleep(_GIVE_WAY_S * self._conflicts)
+        self._began += _GIVE_WAY_S * self._conflicts
 
     async def _propose(self, attempt: Transaction, age: tuple[int, int], result: object) -> Decision:
         route, index = self._log.current(), attempt._index or 0
-        needs_favour = self._conflicts >= _CONFLICTS_UNTIL_FAVOUR
-        favour_s = min(_FAVOUR_MIN_S + 3 * self._longest_s, _FAVOUR_MAX_S) if needs_favour else 0.0
         reads, key, kept = [*attempt._reads], None, None
         if self._key is not None:
             reads.append(as_read(self._key.mark, self._key.digest))
             key = RequestKey(self._key.digest, await route.key_lifetime(self._deadline))
             kept = _encode_result(self._function, result, (self._log.config.max_entry_bytes - attempt._step_bytes) // 2)
-        commit = Commit(next(self._log.numbers), index, reads, attempt._steps, age, favour_s, key, kept)
+        commit = Commit(next(self._log.numbers), index, reads, attempt._steps, age, self._favour_s(), key, kept)
         after = index or route.started_core().applied
         record = Compound(_WHAT, commit, attempt._methods)
         try:

@@ -8,15 +8,27 @@ import inspect
 from collections.abc import Callable, Sequence
 from typing import Any, Final
 
-from .._wire._transactions import KEY, PREFIX, SIZE, WHOLE, Read
+from .._wire._ranges import Range
+from .._wire._transactions import KEY, KEYS, PREFIX, RANGE, SIZE, WHOLE, Read
 from ..objects._declarations import ready_made_base
+from ..objects._dict import Dict
 from ..objects._history import shortened
 from ..objects._queue import Queue
-from ..objects._ready_made import Dict, Map, Set
+from ..objects._ready_made import Map, Set
 from ..objects._replicated import Replicated
+from ..objects._scan import page_of
 from ._keys import plain_key
 
-__all__ = ["keyed_table", "may_change", "read_of", "ready_made_methods", "scope_of"]
+__all__ = [
+    "Earlier",
+    "has_one_key",
+    "keyed_table",
+    "may_change",
+    "narrowed",
+    "read_of",
+    "ready_made_methods",
+    "scope_of",
+]
 
 
 @dataclasses.dataclass(frozen=True)
@@ -31,13 +43,14 @@ class _Scopes:
 
 _OF_MAPPINGS: Final = {
     **dict.fromkeys(("get", "compare_and_set", "compare_and_delete", "delete", "pop", "setdefault", "_stored"), KEY),
+    "get_many": KEY,  # a transaction asks for each of its keys alone
     "size": SIZE,
 }
 
+_BY_PREFIX: Final = dict.fromkeys(("items", "keys", "count", "_scan_page", "delete_prefix", "replace"), PREFIX)
+
 _SCOPES: Final[dict[object, _Scopes]] = {
-    Dict: _Scopes(
-        "_items", _OF_MAPPINGS | {"increment": KEY, "items": PREFIX, "keys": PREFIX, "delete_prefix": PREFIX}
-    ),
+    Dict: _Scopes("_items", _OF_MAPPINGS | _BY_PREFIX | dict.fromkeys(("increment", "ttl", "expire"), KEY)),
     Map: _Scopes("_items", _OF_MAPPINGS),
     Set: _Scopes("elements", {"add": KEY, "discard": KEY, "has": KEY, "size": SIZE}, picks="pop"),
     Queue: _Scopes("_leases", dict.fromkeys(("attempts", "done", "give_back", "renew"), KEY), picks="_take_as"),
@@ -69,9 +82,14 @@ def scope_of(target: Replicated, method: str) -> int:
     return WHOLE if scopes is None else scopes.methods.get(method, WHOLE)
 
 
+def has_one_key(method: str, subject: object) -> bool:
+    """Whether a method of a `Dict` or `Set` concerns only the key that is its first argument."""
+    return type(subject) in (str, int) and method not in _BY_PREFIX
+
+
 def may_change(target: Any, command: str, subject: Any, scope: int, key: Any) -> bool:
     """Whether a command with the first argument `subject` may change a read whose call had the first argument `key`."""
-    base = ready_made_base(target.__class__)
+    base, scope = ready_made_base(target.__class__), PREFIX if scope in (RANGE, KEYS) else scope
     if scope not in (KEY, PREFIX) or command == "clear" or command not in ready_made_methods(target.__class__):
         return True
     if base is Queue:
@@ -85,9 +103,20 @@ def may_change(target: Any, command: str, subject: Any, scope: int, key: Any) ->
     return any(str(it).startswith(key) if scope == PREFIX else shortened(it) == key for it in written)
 
 
-def read_of(
-    target: Any, method: str, arguments: Sequence[Any], earlier: Sequence[tuple[str, Sequence[Any]]]
-) -> Read | None:
+class Earlier:
+    """What matters for a read about the steps before it."""
+
+    def __init__(self) -> None:
+        self.commands: set[str] = set()
+        self.put_keys: set[str] = set()
+
+    def add(self, command: str, arguments: Sequence[Any]) -> None:
+        self.commands.add(command)
+        if command == "put" and type(arguments[0]) is str:
+            self.put_keys.add(arguments[0])
+
+
+def read_of(target: Any, method: str, arguments: Sequence[Any], earlier: Earlier | None) -> Read | None:
     """Return on what the result of a call depends, after the `earlier` commands of its transaction."""
     base, name = ready_made_base(target.__class__), target._name
     scopes = _SCOPES.get(base)
@@ -95,13 +124,39 @@ def read_of(
         return name, WHOLE, None
     scope = scopes.methods[method]
     if scope == SIZE:
-        return name, WHOLE if earlier else SIZE, None
+        return name, WHOLE if earlier is not None and earlier.commands else SIZE, None
     key = arguments[0]
-    if earlier:
-        if any(command == scopes.picks for command, _ in earlier):
+    if method == "get_many":
+        if len(key) != 1:
             return name, WHOLE, None
-        if base is Dict and scope == KEY and any(command == "put" and args[0] == key for command, args in earlier):
+        [key] = key
+    if earlier is not None:
+        if scopes.picks in earlier.commands:
+            return name, WHOLE, None
+        if base is Dict and scope == KEY and method != "ttl" and key in earlier.put_keys:
             return None
     if base is Map or base is Set:
         key = plain_key(target, key)
     return (name, scope, shortened(key)) if type(key) in (str, int) else (name, WHOLE, None)
+
+
+def narrowed(read: Read, state: Dict[Any], method: str, arguments: Sequence[Any], earlier: Earlier | None) -> Read:
+    """Return the part of a prefix on which a call of a `Dict` depends: a full page ends at its last key."""
+    # After a comparison, which keys there are depends on values.
+    has_compared = earlier is not None and any(it.startswith("compare") for it in earlier.commands)
+    scope = RANGE if has_compared or method in ("items", "_scan_page") else KEYS
+    span = Range.under(arguments[0])
+    if method == "_scan_page":
+        prefix, after, end, reverse = arguments
+        _, last = page_of(state._items, prefix, after, end, reverse=reverse)
+    elif method in ("items", "keys"):
+        prefix, after, limit, end, reverse = arguments
+        keys = [] if limit is None else state._items._sorted_keys(prefix, after, limit, end, reverse=reverse)
+        last = keys[-1] if keys and len(keys) == limit else None
+    else:
+        return read[0], scope, span.as_key()
+    below, above = (end, after) if reverse else (after, end)
+    span = span if below is None else span.from_on(below + "\0")
+    span = span if above is None else span.before(above)
+    span = span if last is None else span.from_on(last) if reverse else span.before(last + "\0")
+    return read[0], scope, span.as_key()

@@ -3,10 +3,12 @@
 from __future__ import annotations
 
 import asyncio
+import contextlib
 import dataclasses
 import functools
-from collections.abc import Awaitable, Callable, Coroutine, Iterable, Iterator
-from typing import TYPE_CHECKING, Any, Final, ParamSpec, TypeAlias, TypeVar, cast
+from collections import deque
+from collections.abc import Awaitable, Callable, Collection, Coroutine, Iterable, Iterator
+from typing import TYPE_CHECKING, Any, Final, NamedTuple, ParamSpec, TypeAlias, TypeVar, cast
 
 from .._errors import (
     ConfigError,
@@ -22,20 +24,36 @@ from .._log._log import Log
 from .._log._route import Route, not_sent_error
 from .._runtime import runtime
 from .._wire._catalog import STAMP_MIN
-from .._wire._transactions import KEY, PREFIX, READS_MAX, STEPS_MAX, Answer, Ask, Read, Reading, own_command_error
+from .._wire._ranges import Ranges
+from .._wire._transactions import (
+    KEY,
+    KEYS,
+    NEW_DRAFT_BYTES,
+    PREFIX,
+    RANGE,
+    READS_MAX,
+    STEPS_MAX,
+    WHOLE,
+    Answer,
+    Ask,
+    Read,
+    Reading,
+    has_draft,
+    own_command_error,
+)
 from ..objects._declarations import ready_made_base
 from ..objects._methods import Method
 from ..objects._queue import Queue
 from ..objects._raised import revive
-from ..objects._ready_made import Dict, Set
 from ..objects._replicated import DIRECT_WRITE, Command, CommandCall, Replicated
 from ..objects._signature import Signature
+from ._own_steps import OwnSteps
 from ._scopes import may_change, ready_made_methods, scope_of
 
 if TYPE_CHECKING:
     from .._runtime._pacing import Deadline
 
-__all__ = ["Conflict", "Transaction", "failed_step_error", "split_command"]
+__all__ = ["Conflict", "Transaction", "Wanted", "failed_step_error", "split_command"]
 
 P = ParamSpec("P")
 T = TypeVar("T", bound=Replicated)
@@ -46,6 +64,20 @@ _Write: TypeAlias = tuple[Replicated, str, Any]
 _ASK_BYTES: Final = 300
 """What an `Ask` takes in a question besides its data, at most."""
 
+_FEW_READS: Final = 16
+"""So many reads are sent with each further one, which may save a round trip."""
+
+
+class Wanted(NamedTuple):
+    """A call whose result a transaction reads."""
+
+    target: Replicated
+    method: str
+    subject: Any
+    """Its first argument."""
+    data: bytes
+    is_query: bool
+
 
 class Conflict(BaseException):
     """Ends an attempt whose next read would not fit its earlier ones. `except Exception` lets it pass."""
@@ -54,24 +86,28 @@ class Conflict(BaseException):
 class Transaction:
     """The first argument of a transaction's function: see `Node.transact`. It can be used until the function ends."""
 
-    def __init__(self, log: Log, deadline: Deadline, expected: list[Ask]) -> None:
+    def __init__(self, log: Log, deadline: Deadline, expected: list[Wanted]) -> None:
         """`expected` is read together with the first read, and so from the same state."""
         self._log = log
         self._route = log.current()
         """That of its reads. Another copy may lag behind them, so a change is a conflict."""
         self._route.check_transactions()
         self._deadline = deadline
-        self._expected = expected
-        self._fetched: dict[Ask, Answer] = {}
-        self._asked: list[Ask] = []
+        self._expected = deque(expected)
+        """Calls that will probably follow. The next question asks for them too."""
+        self._fetched: dict[tuple[Any, ...], Answer] = {}
+        self._asked: list[Wanted] = []
+        self._is_behind = False
+        """Whether something that it has read is known to have changed."""
+        self._may_draft = True
+        self._unanswered: Wanted | None = None
         self._index: int | None = None
         """All reads show the state after this entry."""
         self._reads: dict[Read, Any] = {}
         """Each read, and the first argument of its call."""
         self._steps: list[bytes] = []
         self._methods: list[Method] = []
-        self._steps_of: dict[str, list[tuple[str, Any, bytes]]] = {}
-        """By the names of objects: each command, its first argument (the key, if it has one), and its step."""
+        self._steps_of: dict[str, OwnSteps] = {}
         self._step_bytes = 0
         self._calls = 0
         """How many calls were made, and have not ended."""
@@ -85,6 +121,8 @@ class Transaction:
         """The reads that direct writes of earlier attempts may have changed."""
         self._unfinished: list[tuple[Replicated, str, tuple[Any, ...], dict[str, Any]]] = []
         """The calls through `on` since the last moment at which none was under way."""
+        self._gathered = 0
+        """How many of these are expected already."""
 
     def on(self, target: T) -> T:
         """Return an object as this transaction sees it, with the transaction's own writes.
@@ -144,7 +182,7 @@ class Transaction:
             )
         self._direct_writes.append(write)
         if self._is_in_log(target):  # what was fetched in advance would lack this write
-            self._expected, self._fetched = [], {}
+            self._expected, self._fetched = deque(), {}
 
     def _changed_by(self, write: _Write, reads: Iterable[tuple[Read, Any]]) -> list[tuple[Read, Any]]:
         return [(read, key) for read, key in reads if read[0] == write[0]._name and may_change(*write, read[1], key)]
@@ -182,6 +220,8 @@ class Transaction:
                     caller = _Caller(self, target, method, signature)
                     result = await signature.steps(caller, signature, signature.bind(args, kwargs))
                     return result if wants_result else None
+                if _is_get_many(target, method):
+                    return await self._get_many(target, signature, args, kwargs)
                 return await self._query(target, method, args, kwargs)
             finally:
                 self._order.release()
@@ -191,7 +231,14 @@ class Transaction:
     def _query(self, target: Replicated, query: str, args: tuple[Any, ...], kwargs: dict[str, Any]) -> Awaitable[Any]:
         signature = target._schema().queries[query]
         subject = _subject(signature, args, kwargs)
-        return self._result(target, query, signature, subject, signature.encode(args, kwargs), query)
+        return self._result(Wanted(target, query, subject, signature.encode(args, kwargs), True), signature)
+
+    async def _get_many(self, target: Replicated, signature: Signature, args: Any, kwargs: Any) -> dict[Any, Any]:
+        found, calls = dict[Any, Any](), _as_wanted(target, "get_many", args, kwargs)
+        self._expected += calls
+        for call in calls:
+            found |= await self._result(call, signature)
+        return found
 
     async def _command(
         self, target: Replicated, command: str, wants_result: bool, args: tuple[Any, ...], kwargs: dict[str, Any]
@@ -219,26 +266,31 @@ class Transaction:
         result, subject = None, _subject(method.signature, args, kwargs)
         if wants_result and method.signature.hint is not type(None):
             signature = target._schema().commands[command][method.declared_version]
-            result = await self._result(target, command, signature, subject, data, None)
+            try:
+                result = await self._result(Wanted(target, command, subject, data, False), signature)
+            except BaseException:
+                self._forget_drafts()
+                raise
         self._steps.append(data)
         self._methods.append(method)
-        self._steps_of.setdefault(target._name, []).append((command, subject, data))
+        if target._name not in self._steps_of:
+            self._steps_of[target._name] = OwnSteps(target)
+        self._steps_of[target._name].add(command, subject, data)
         self._step_bytes += len(data)
         return result
 
-    async def _result(
-        self, target: Replicated, method: str, signature: Signature, subject: Any, data: bytes, query: str | None
-    ) -> Any:
-        earlier = self._earlier_steps(target, method, subject) if target._name in self._steps_of else ()
-        while True:
-            ask = Ask(target._name, self._route.generation(target), query, data, earlier)
-            try:
-                result, error = await self._ask(ask, subject)
-                break
-            except ConfigError as refusal:
-                await self._route.follow_generation(target, ask.generation, refusal, self._deadline)
+    async def _result(self, call: Wanted, signature: Signature) -> Any:
+        if not self._can_read(call):
+            raise ConfigError(
+                f"{signature.what} is a query of your own, which cannot see this transaction's writes to its object: "
+                "call it before them"
+            )
+        if not (key := self._key_of(call))[-1]:
+            self._asked.append(call)
+        read, result, error = self._fetched.get(key) or await self._fetch(call)
+        self._note_read(read, call.subject)
         if error is not None:
-            raise failed_step_error(error) if query is None or earlier else revive(error, signature.raises)
+            raise revive(error, signature.raises) if call.is_query and not key[-1] else failed_step_error(error)
         try:
             return signature.read(result)
         except UnreadableValueError as unreadable:
@@ -247,58 +299,105 @@ class Transaction:
         except ValueError as wrong:
             raise TypeError(f"{signature.what} returned a type that this class does not declare: {wrong}") from None
 
-    def _earlier_steps(self, target: Replicated, method: str, subject: Any) -> tuple[bytes, ...]:
-        """Return the steps on which a result may depend. The node runs them again for each such read."""
-        steps, kind = self._steps_of[target._name], type(target)
-        if method not in ready_made_methods(kind):
-            raise ConfigError(
-                f"{kind.__name__}.{method} is a query of your own, which cannot see this transaction's writes to its "
-                "object: call it before them"
-            )
-        base = ready_made_base(kind)
-        is_by_keys = base is Dict or (base is Set and all(command != "pop" for command, _, _ in steps))
-        is_by_keys = is_by_keys and _has_one_key(method, subject)
-        return tuple([data for it, key, data in steps if not (is_by_keys and _has_one_key(it, key)) or key == subject])
+    def _can_read(self, call: Wanted) -> bool:
+        return call.target._name not in self._steps_of or call.method in ready_made_methods(call.target.__class__)
 
-    async def _ask(self, ask: Ask, subject: Any) -> tuple[bytes, Any]:
-        """Return the encoded result and the exception of a call, and remember what it has read."""
-        if not ask.earlier:
-            self._asked.append(ask)
-        answer = self._fetched.get(ask) if self._fetched else None
-        if answer is None:
-            expected, self._expected = self._expected, []
-            answer, *others = await self._read([ask, *expected])
-            if others:
-                self._fetched = dict(zip(expected, others, strict=True))
-        read, result, error = answer
+    def _key_of(self, call: Wanted) -> tuple[Any, ...]:
+        """Equal keys have equal answers. The last part counts the steps on which the answer depends."""
+        steps = self._steps_of.get(call.target._name)
+        return id(call.target), call.method, call.data, steps.count_for(call.method, call.subject) if steps else 0
+
+    def _note_read(self, read: Read | None, subject: Any) -> None:
         if read is not None:
             if len(self._reads) == READS_MAX and read not in self._reads:
                 raise _too_large_error(f"more than {READS_MAX} reads", "read many keys at once, by their prefix")
             self._reads[read] = subject
-        return result, error
+
+    async def _fetch(self, call: Wanted) -> Answer:
+        """Ask for a call, and in the same question for those that are expected."""
+        self._unanswered = call
+        if self._route.is_remote:
+            await asyncio.sleep(0)  # tasks that were gathered with this one make their calls
+        others = self._take_expected(call) if call.is_query or call.target._name not in self._steps_of else {}
+        while True:
+            asks = [*map(self._ask_for, (call, *others.values()))]
+            try:
+                answer, *more = await self._read(asks)
+            except (ConfigError, TypeError) as refusal:
+                self._forget_drafts()
+                if others:  # the fault may be theirs
+                    self._expected += others.values()
+                    others.clear()
+                elif has_draft(asks[0]):
+                    self._may_draft = len(asks[0].earlier[0]) != NEW_DRAFT_BYTES
+                elif isinstance(refusal, ConfigError):
+                    await self._route.follow_generation(call.target, asks[0].generation, refusal, self._deadline)
+                else:
+                    raise
+            else:
+                self._unanswered = None
+                self._fetched.update(zip(others, more, strict=True))
+                return answer
+
+    def _take_expected(self, first: Wanted) -> dict[tuple[Any, ...], Wanted]:
+        """Return as many as fit into a question beside `first`."""
+        if self._calls > 1:
+            for target, method, args, kwargs in self._unfinished[self._gathered :]:
+                with contextlib.suppress(TypeError):  # its own call says so
+                    self._expected += _as_wanted(target, method, args, kwargs)
+            self._gathered = len(self._unfinished)
+        found, room_bytes = dict[tuple[Any, ...], Wanted](), self._log.config.max_entry_bytes
+        while self._expected and (room_bytes := room_bytes - _ASK_BYTES - len(self._expected[0].data)) > 0:
+            key = self._key_of(call := self._expected.popleft())
+            is_cheap = not key[-1] or (call.is_query and self._may_draft)
+            if is_cheap and self._can_read(call) and key not in self._fetched and key != self._key_of(first):
+                found[key] = call
+        return found
+
+    def _ask_for(self, call: Wanted) -> Ask:
+        (target, method, subject, data, is_query), earlier = call, tuple[bytes, ...]()
+        if (steps := self._steps_of.get(target._name)) is not None:
+            earlier = steps.earlier(method, subject, None if is_query else data, may_draft=self._may_draft)
+        return Ask(target._name, self._route.generation(target), method if is_query else None, data, earlier)
+
+    def _forget_drafts(self) -> None:
+        for steps in self._steps_of.values():
+            steps.forget_draft()
 
     async def _read(self, asks: list[Ask]) -> list[Answer]:
         """Without `asks`, this only advances the index to the present. Raises `Conflict`."""
-        left_s = self._deadline.seconds()
-        try:
-            reading = await self._log.on_route(lambda route: self._read_from(route, asks))
-        except ReadTimeoutError as error:
-            self._raise_if_late(left_s)
-            raise not_sent_error("the transaction", str(error)) from error
+        if asks and self._is_behind:  # with these as its reads, the node cannot advance the index
+            reading = await self._send({(ask.name, WHOLE, None): None for ask in asks}, asks)
+            reading = reading if reading is not None and reading[0] == self._index else None
+        elif not asks or len(self._reads) <= _FEW_READS:
+            reading = await self._send(self._reads, asks)
+        elif (reading := await self._send(None, asks)) is None and not any(map(has_draft, asks)):
+            reading = await self._send(self._reads, asks)
+            self._is_behind = reading is not None and reading[0] == self._index
         if reading is None:
             self._has_conflict = True
             raise Conflict
         if reading[0] != self._index:
+            if self._index is not None:
+                self._forget_drafts()
             self._index = reading[0]
             self._fetched.clear()
         return reading[1]
 
-    def _read_from(self, route: Route, asks: list[Ask]) -> Awaitable[Reading]:
+    async def _send(self, reads: Collection[Read] | None, asks: list[Ask]) -> Reading:
+        left_s = self._deadline.seconds()
+        try:
+            return await self._log.on_route(lambda route: self._read_from(route, reads, asks))
+        except ReadTimeoutError as error:
+            self._raise_if_late(left_s)
+            raise not_sent_error("the transaction", str(error)) from error
+
+    def _read_from(self, route: Route, reads: Collection[Read] | None, asks: list[Ask]) -> Awaitable[Reading]:
         if route is not self._route and self._index is not None:
             self._has_conflict = True
             raise Conflict
         self._route = route
-        return route.read(self._index, self._reads, asks, self._deadline)
+        return route.read(self._index, reads, asks, self._deadline)
 
     def _raise_if_late(self, left_s: float | None) -> None:
         """The error of a call that had no time left would name a timeout of 0, which the user has not given."""
@@ -308,19 +407,19 @@ class Transaction:
                 "function end sooner, or raise the timeout"
             ) from None
 
-    def _asks_to_repeat(self) -> list[Ask]:
-        """Return what the next attempt will probably read, as far as it fits into one question."""
-        room_bytes = self._log.config.max_entry_bytes
-        return [
-            ask for ask in dict.fromkeys(self._asked) if (room_bytes := room_bytes - _ASK_BYTES - len(ask.data)) > 0
-        ]
+    def _read_with(self, part: Read) -> Read:
+        """Return the read that covers the part which a verdict names."""
+        if part in self._reads or part[1] != KEY:
+            return part
+        wide = [it for it in self._reads if it[0] == part[0] and it[1] in (PREFIX, RANGE, KEYS)]
+        return Ranges(wide).covering(part[2]) or part
 
     def _may_change(self, read: Read) -> bool:
         """Guess whether this transaction changes what it has read."""
         (name, scope, _), key = read, self._reads.get(read)
-        subjects: list[Any] = [subject for _, subject, _ in self._steps_of.get(name, ())]
+        subjects: list[Any] = [*self._steps_of[name].subjects] if name in self._steps_of else []
         subjects += [it for bulk in subjects if type(bulk) is dict for it in cast("dict[object, object]", bulk)]
-        if scope == PREFIX:
+        if scope in (PREFIX, RANGE, KEYS):
             return any(type(it) is str and it.startswith(key or "") for it in subjects)
         return key in subjects if scope == KEY else bool(subjects)
 
@@ -372,6 +471,7 @@ def _make_view_class(kind: Any) -> type:
             transaction, target = view._bound_to
             if not transaction._calls:
                 transaction._unfinished.clear()
+                transaction._gathered = 0
             transaction._unfinished.append((target, name, args, kwargs))
             transaction._calls += 1
             return transaction._call(target, name, True, args, kwargs)
@@ -379,7 +479,9 @@ def _make_view_class(kind: Any) -> type:
         return call
 
     names = [name for name in dir(kind) if hasattr(getattr(kind, name, None), "made_by")]
-    return type(kind.__name__, (_View,), {"__slots__": (), **{name: method(name) for name in names}})
+    scan = getattr(ready_made_base(kind), "scan", None)  # it only calls a query
+    others = {"scan": scan} if scan is not None and kind.scan is scan else {}
+    return type(kind.__name__, (_View,), {"__slots__": (), **others, **{name: method(name) for name in names}})
 
 
 _view_class: Callable[[Any], Any] = functools.cache(_make_view_class)
@@ -397,9 +499,18 @@ def _subject(signature: Signature, args: tuple[Any, ...], kwargs: dict[str, Any]
     return args[0] if args else kwargs.get(next(iter(signature.hints), ""))
 
 
-def _has_one_key(method: str, subject: object) -> bool:
-    """Whether a method of a `Dict` or `Set` concerns only the key that is its first argument."""
-    return type(subject) in (str, int) and method not in ("items", "keys", "delete_prefix", "replace")
+def _is_get_many(target: Replicated, method: str) -> bool:
+    return method == "get_many" and method in ready_made_methods(target.__class__)
+
+
+def _as_wanted(target: Replicated, method: str, args: tuple[Any, ...], kwargs: dict[str, Any]) -> list[Wanted]:
+    """Return the reads that a query makes; none for a command. Raises TypeError."""
+    if (signature := target._schema().queries.get(method)) is None:
+        return []
+    data = signature.encode(args, kwargs)
+    if not _is_get_many(target, method):
+        return [Wanted(target, method, _subject(signature, args, kwargs), data, True)]
+    return [Wanted(target, method, key, signature.encode(([key],), {}), True) for key in signature.decode(data)[0]]
 
 
 def _too_large_error(what: str, remedy: str) -> ProposalTooLargeError:

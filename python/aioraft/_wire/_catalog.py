@@ -43,6 +43,25 @@ def split_version(on_wire: int) -> tuple[int, int]:
     return divmod(on_wire, _STAMP_FACTOR if STAMP_MIN * _STAMP_FACTOR <= on_wire < GENERATION else GENERATION)
 
 
+NEEDS_CATALOG: Final = (
+    "needs a ready-made object without methods of your own; if an earlier release of aioraft has run this cluster, "
+    "upgrade every member and run `aioraft switch`"
+)
+
+
+class Limits(NamedTuple):
+    """Those of a `Dict` that is a cache. 0 is no limit."""
+
+    maxsize: int
+    max_bytes: int
+
+    def widened(self, other: tuple[int, int]) -> Limits:
+        return Limits(*(mine and theirs and max(mine, theirs) for mine, theirs in zip(self, other, strict=True)))
+
+
+NO_LIMITS: Final = Limits(0, 0)
+
+
 class Declaration(NamedTuple):
     """A ready-made object, as one build declares it."""
 
@@ -73,3 +92,5 @@ class Registration(NamedTuple):
     """The object's initial fields. None for a client, which adds no object."""
     takes_rows: bool = False
     """Whether the members have compared their copies, so that an object with rows may be added."""
+    limits: Limits | None = None
+    """The widest that any member declares."""

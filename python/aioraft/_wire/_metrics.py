@@ -18,6 +18,8 @@ __all__ = [
     "SnapshotMetrics",
     "SnapshotProgress",
     "TaskMetrics",
+    "TransactionCounts",
+    "TransactionMetrics",
 ]
 
 
@@ -186,6 +188,22 @@ class TaskMetrics:
 
 
 @dataclasses.dataclass(frozen=True, slots=True, kw_only=True)
+class TransactionMetrics:
+    """The transactions that this node or client has run, in all groups."""
+
+    conflicts: int = 0
+    """How often one has found that what it read had changed, or has given way to an older one."""
+    reruns: int = 0
+    """How often a function has run again."""
+
+
+@dataclasses.dataclass(slots=True)
+class TransactionCounts:
+    conflicts: int = 0
+    reruns: int = 0
+
+
+@dataclasses.dataclass(frozen=True, slots=True, kw_only=True)
 class ClientMetrics:
     """Clients: processes that are not nodes."""
 
@@ -238,6 +256,8 @@ class Metrics:
     """Locks, semaphores, elections and timers."""
     tasks: TaskMetrics = TaskMetrics()
     """Background work."""
+    transactions: TransactionMetrics = TransactionMetrics()
+    """Calls of `transact`."""
     clients: ClientMetrics = ClientMetrics()
     """Processes that use this node."""
     groups: tuple[GroupMetrics, ...] = ()
@@ -252,7 +272,7 @@ class Metrics:
     """How often each limit has refused or delayed something; docs/observability.md lists the limits."""
 
 
-def from_core(figures: dict[str, Any], locks: LockMetrics, tasks: TaskMetrics) -> Metrics:
+def from_core(figures: dict[str, Any], locks: LockMetrics, tasks: TaskMetrics, counts: TransactionCounts) -> Metrics:
     proposals, reads = figures["proposals"], figures["reads"]
     return Metrics(
         proposals=ProposalMetrics(**proposals | {"latency": _histogram_from_core(proposals["latency"])}),
@@ -266,6 +286,7 @@ def from_core(figures: dict[str, Any], locks: LockMetrics, tasks: TaskMetrics) -
         snapshots=SnapshotMetrics(**figures["snapshots"]),
         locks=locks,
         tasks=tasks,
+        transactions=TransactionMetrics(conflicts=counts.conflicts, reruns=counts.reruns),
         clients=ClientMetrics(**figures["clients"]),
         limits=figures["limits"],
     )

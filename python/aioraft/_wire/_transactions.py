@@ -6,7 +6,7 @@ import base64
 import enum
 import functools
 import hashlib
-from collections.abc import Callable
+from collections.abc import Callable, Iterable
 from typing import Any, Final, NamedTuple, TypeAlias
 
 from .._codec._values import decoder, encoder
@@ -36,6 +36,12 @@ KEY: Final = 0
 PREFIX: Final = 1
 SIZE: Final = 2
 WHOLE: Final = 3
+RANGE: Final = 4
+KEYS: Final = 5
+"""The items in a `Range`, and only which keys it has. These two need the catalog's level."""
+
+KEY_CHARS_MAX: Final = 256
+"""Only this much of a key counts for conflicts."""
 
 RECEIPTS: Final = ""
 """In the place of an object's name: the read has found that an idempotency key is unused."""
@@ -102,7 +108,7 @@ class Verdict(enum.IntEnum):
 
 
 Decision: TypeAlias = tuple[Verdict, Read | None, bytes | None]
-"""The verdict, the read that it is about, and the encoded error."""
+"""The verdict; the read that it is about, or a key within that; and the encoded error."""
 
 
 class Ask(NamedTuple):
@@ -115,7 +121,23 @@ class Ask(NamedTuple):
     data: bytes
     """The arguments of the query, or the command as a step. For `RECEIPTS`, the mark."""
     earlier: tuple[bytes, ...]
-    """The transaction's steps on which the result may depend."""
+    """The transaction's steps on which the result may depend. Or the name of a draft that the node keeps, which begins
+    with a zero as no step does, and the steps that this draft lacks."""
+
+
+NEW_DRAFT_BYTES: Final = 9
+"""A name of this length stands for a draft without steps."""
+
+
+def has_draft(ask: Ask) -> bool:
+    return bool(ask.earlier) and ask.earlier[0][:1] == b"\0"
+
+
+def draft_after(name: bytes, steps: Iterable[bytes]) -> bytes:
+    """Return the name of a draft after further steps. So a question that is lost or repeated finds no wrong one."""
+    for step in steps:
+        name = b"\0" + hashlib.blake2b(name + step, digest_size=16).digest()
+    return name
 
 
 Answer: TypeAlias = tuple[Read | None, bytes, Any]

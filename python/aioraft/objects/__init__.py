@@ -13,8 +13,9 @@ Inside, `_replicated` reads what a class declares, and passes calls to their `Lo
 `_methods` the versions of a command, `_growth` estimates its memory, and `_raised` brings its exceptions to
 clients. `_stored_types` and `_builds` compare the types of two builds. `_hidden` is for objects without a copy.
 
-`_ready_made` and `_queue` have the ready-made objects, and `_options` and `_blocking` the types of their calls. They
-are built from `_table`, `_history` and `_deadlines`. `_waiting` has `Waiters` and `Watch`, and `_query_watch` follows
+`_dict`, `_queue` and `_ready_made` have the ready-made objects, and `_options` and `_blocking` the types of their
+calls. They are built from `_table`, `_history`, `_deadlines` and `_scan`.
+`_waiting` has `Waiters` and `Watch`, and `_query_watch` follows
 the result of any query. `_turns` decides which waiters of a queue are woken, and `_consumer` is its loop.
 
 Replicas hold their values encoded (`_kept`), if `_declarations` allows it. `_collection` is their base class,
@@ -27,9 +28,10 @@ import typing as _typing
 
 from .._codec._migrations import migration, rename, retire_migrations
 from ._deadlines import Deadlines
+from ._dict import Dict
 from ._query_watch import wait_until, watch_query
 from ._queue import Job, Queue
-from ._ready_made import Counter, Dict, List, Map, Set
+from ._ready_made import Counter, List, Map, Set
 from ._replicated import Command, Local, Query, QueryCall, Replicated, command, query
 from ._table import Table
 from ._waiting import Update, Waiters, Watch

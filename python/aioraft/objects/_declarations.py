@@ -17,8 +17,9 @@ from .._codec._shapes import Shape, dump, load, shape_of
 from .._codec._values import encoder, raw
 from .._wire._catalog import STAMP_MIN, Declaration
 from ._collection import Collection
+from ._dict import Dict
 from ._queue import Queue
-from ._ready_made import Counter, Dict, List, Map, Set
+from ._ready_made import Counter, List, Map, Set
 from ._replicated import Schema, schema_of
 from ._stored_types import types_of
 from ._value_signature import K, V

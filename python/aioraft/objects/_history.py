@@ -2,9 +2,11 @@
 
 from __future__ import annotations
 
-from collections.abc import Callable, Iterator, Set
+from collections.abc import Callable, Iterator
 from itertools import chain, takewhile
 from typing import TYPE_CHECKING, Any, Final
+
+from .._wire._transactions import KEY_CHARS_MAX
 
 if TYPE_CHECKING:
     from .._core import Entry
@@ -15,12 +17,11 @@ __all__ = ["History", "Recent", "shortened"]
 _KEYS_MAX: Final = 1 << 15
 _KEYS_MIN: Final = 256
 _SPAN_NS: Final = 60 * 10**9
-_KEY_CHARS_MAX: Final = 256
 
 
 def shortened(key: Any) -> Any:
     """Return the part of a key or prefix that counts. Long keys that begin alike conflict with each other."""
-    return key[:_KEY_CHARS_MAX] if type(key) is str else key
+    return key[:KEY_CHARS_MAX] if type(key) is str else key
 
 
 class Recent:
@@ -74,7 +75,7 @@ class History:
     reads have none.
     """
 
-    __slots__ = ("_convert", "changed_at", "keys", "replicated_at", "resized_at")
+    __slots__ = ("_convert", "changed_at", "keys", "replicated_at", "resized", "resized_at")
 
     def __init__(self, entry: Entry, convert: Callable[[Any], Any] | None) -> None:
         """`convert`: see `converter_of`."""
@@ -89,38 +90,40 @@ class History:
         """The last entry that has run a command of the object, or its `wake`."""
         self.mark_all(entry)
         if saved is not None:
-            self.replicated_at, self.changed_at, self.resized_at, keys, has_plain_keys = saved
+            self.replicated_at, self.changed_at, self.resized_at, keys, has_plain_keys, *resized = saved
             self.keys.restore(keys)
+            if resized:
+                self.resized.restore(*resized)
             if has_plain_keys and self._convert is not None:
                 self.keys.convert(self._convert)
 
-    def save(self) -> tuple[Any, ...]:
-        return self.replicated_at, self.changed_at, self.resized_at, self.keys.save(), self._convert is None
+    def save(self, *, is_former: bool) -> tuple[Any, ...]:
+        saved = self.replicated_at, self.changed_at, self.resized_at, self.keys.save(), self._convert is None
+        return saved if is_former else (*saved, self.resized.save())
 
     def replicate(self, entry: Entry) -> None:
         self.replicated_at = entry.index
         self.keys.begin_generation(entry)
+        self.resized.begin_generation(entry)
 
     def mark(self, key: str | int, entry: Entry, resizes: bool) -> None:
         """Called by the object's `Table` when a key is put or deleted."""
-        self.keys.mark(key[:_KEY_CHARS_MAX] if type(key) is str else key, entry)
+        self.keys.mark(key := key[:KEY_CHARS_MAX] if type(key) is str else key, entry)
         if resizes:
+            self.resized.mark(key, entry)
             self.resized_at = entry.index
 
     def mark_all(self, entry: Entry) -> None:
         self.keys = Recent(entry.index, entry.timestamp_ns)
         self.resized_at = entry.index
+        self.forget_resized(entry)
+
+    def forget_resized(self, entry: Entry) -> None:
+        self.resized = Recent(entry.index, entry.timestamp_ns)
+        """The keys that came or went. Snapshots have them once the log has a catalog."""
 
     def has_changed(self, key: object, index: int) -> bool:
         """Whether the key may have changed after the entry `index`."""
         if self._convert is not None:
             key = self._convert(key)
         return index < self.keys.horizon or index < self.keys.index_of(key)
-
-    def changed_prefix(self, prefixes: Set[str], index: int) -> str | None:
-        """Return a prefix under which a key may have been put or deleted after the entry `index`, if there is one."""
-        if index < self.keys.horizon:
-            return min(prefixes)
-        lengths = sorted({len(prefix) for prefix in prefixes})
-        beginnings = (str(key)[:length] for key in self.keys.after(index) for length in lengths)
-        return next((beginning for beginning in beginnings if beginning in prefixes), None)

@@ -1,283 +1,27 @@
-"""The ready-made objects `Dict`, `Counter`, `Set`, `List` and `Map`. For the command line, a new class needs a row in
+"""The ready-made objects `Counter`, `Set`, `List` and `Map`. For the command line, a new class needs a row in
 `_cli/_kinds.py`. A command that adds data needs the mark `@grows`.
 """
 
 from __future__ import annotations
 
 import functools
-from collections.abc import Callable, Iterable, Iterator, Mapping
+from collections.abc import AsyncIterator, Callable, Iterable, Iterator, Mapping
 from typing import Any, Generic, Self, TypeVar, Unpack, cast
 
 from .._codec._offsets import in_utc
 from .._codec._shapes import shape_of
 from .._codec._validation import looks_up
 from .._codec._values import writer
-from .._wire._levels import since_level
-from ._caller_steps import compares, computes, removes
+from ._caller_steps import compares, removes
 from ._collection import Collection
-from ._deadlines import Deadlines
 from ._growth import grows, is_no_longer
-from ._numbers import Numbers
 from ._options import Reads, Writes, command, query
-from ._replicated import Local, Replicated
+from ._replicated import Replicated
+from ._scan import Scan, page_of
 from ._table import Table
 from ._value_signature import K, V
-from ._waiting import DELETED, Changes, Cursor, Update, Watch
 
-__all__ = ["Counter", "Dict", "List", "Map", "Set"]
-
-
-def _replaces(target: Dict[Any], key: str, value: object, ttl: float | None) -> bool:
-    return is_no_longer(target._items, key, value) and (ttl is None or key in target._ends)
-
-
-def _swaps(target: Dict[Any], key: str, _: object, value: object, ttl: float | None) -> bool:
-    return _replaces(target, key, value, ttl)
-
-
-def _has_key(target: Dict[Any], key: str, *_: object) -> bool:
-    return key in target._items
-
-
-class Dict(Collection[V]):
-    """A dictionary whose keys are strings: `prices = Dict[float]()`. Keys can expire, and changes can be watched.
-
-    ```python
-    await prices.put("eu/bolt", 0.25)
-    await prices.compare_and_set("eu/bolt", 0.25, 0.3)
-    async for update in prices.watch("eu/"):
-        update.into(mirror)
-    ```
-    """
-
-    _items: Table[str, V]
-    _ends: Table[str, float]
-    """When each key with a `ttl` expires, in replicated time (as in `Entry.timestamp`)."""
-    _deadlines: Local[Deadlines[str]]
-    _changes: Local[Changes[V]]
-
-    def __init__(self) -> None:
-        self._deadlines = Deadlines(self, self._ends)
-        self._changes = Changes(self, self._items)
-
-    @command
-    @grows(3, unless=_replaces)
-    def put(self, key: str, value: V, ttl: float | None = None, **_: Unpack[Writes]) -> None:
-        """Store a value, for `ttl` seconds if given."""
-        self._put(key, self._items._over(key, value), ttl)
-
-    @command
-    @grows(3, unless=_swaps)
-    @looks_up(expected="expected")
-    @compares
-    def compare_and_set(
-        self, key: str, expected: V | None, value: V, ttl: float | None = None, **_: Unpack[Writes]
-    ) -> bool:
-        """Store `value` if the present value is `expected` (None: there is no value); return whether it was stored."""
-        if not self._items._equals(key, self._items.get(key), expected):
-            return False
-        self._put(key, self._items._over(key, value), ttl)
-        return True
-
-    @command
-    def delete(self, key: str, **_: Unpack[Writes]) -> bool:
-        """Remove a key; return whether it was there."""
-        if key not in self._items:
-            return False
-        self._deadlines.drop(key)
-        self._remove(key)
-        return True
-
-    @command
-    @looks_up(expected="expected")
-    @compares
-    def compare_and_delete(self, key: str, expected: V, **_: Unpack[Writes]) -> bool:
-        """Remove a key if it has the value `expected`; return whether it was removed."""
-        if key not in self._items or not self._items._equals(key, self._items[key], expected):
-            return False
-        self._deadlines.drop(key)
-        self._remove(key)
-        return True
-
-    @command
-    @removes("get")
-    def pop(self, key: str, **_: Unpack[Writes]) -> V | None:
-        """Remove a key; return its value, or None."""
-        value = self._items.get(key)
-        if key in self._items:
-            self._deadlines.drop(key)
-            self._remove(key)
-        return value
-
-    @command
-    @grows(3, unless=_replaces)
-    def setdefault(self, key: str, value: V, ttl: float | None = None, **_: Unpack[Writes]) -> V:
-        """Store a value if the key has none; return the value that it has now."""
-        if key not in self._items:
-            self._put(key, value, ttl)
-        return self._items[key]
-
-    @command
-    @grows(is_bulk=True, has_ttl=True)
-    def update(self, items: dict[str, V], ttl: float | None = None, **_: Unpack[Writes]) -> None:
-        """Store several values, for `ttl` seconds if given."""
-        self._put_all(items, ttl)
-
-    @command
-    @since_level(3)
-    @grows(3, unless=_has_key)
-    @computes
-    def increment(
-        self,
-        key: str,
-        n: int = 1,
-        ttl: float | None = None,
-        *,
-        renew: bool = False,
-        create: bool = True,
-        **_: Unpack[Writes],
-    ) -> int:
-        """Add `n` to a whole number, and return the sum. The value is an `int`, or its digits as `str` or `bytes`.
-        Where only `float` is declared, it may be a whole one.
-
-        A key keeps its expiry, so `await hits.increment(user, ttl=60)` counts per minute: `ttl` is for a new key, which
-        begins at 0. With `renew`, an existing key gets this `ttl` too.
-
-        Raises `ApplyError`, and changes nothing. Its cause is a KeyError if there is no such key and `create` is False,
-        a ValueError if the value is not a whole number, or an OverflowError if the sum needs over 64 bits.
-        """
-        return self._increment(Numbers(self._schema().tables["_items"], self._items._read), key, n, ttl, renew, create)
-
-    def _increment(self, numbers: Numbers, key: str, n: int, ttl: float | None, renew: bool, create: bool) -> int:
-        is_new = key not in self._items
-        if is_new and not create:
-            raise KeyError(key)
-        total, value = numbers.add(key, numbers.zero() if is_new else numbers.load(key, self._items[key]), n)
-        if is_new or renew:
-            self._put(key, value, ttl)
-        else:
-            self._store(key, value)
-        return total
-
-    @command
-    @since_level(3)
-    def delete_prefix(self, prefix: str, **_: Unpack[Writes]) -> int:
-        """Remove all keys that begin with `prefix`; return how many."""
-        keys = self._items._sorted_keys(prefix)
-        for key in keys:
-            self._deadlines.drop(key)
-            self._remove(key)
-        return len(keys)
-
-    @command
-    @since_level(5)
-    @grows(is_bulk=True, has_ttl=True)
-    def replace(self, prefix: str, items: dict[str, V], ttl: float | None = None, **_: Unpack[Writes]) -> None:
-        """Store several values, and remove all other keys that begin with `prefix`, in one step.
-
-        Raises `ApplyError`, caused by a ValueError, and changes nothing, if a key does not begin with `prefix`.
-        """
-        if (stray := next((key for key in items if not key.startswith(prefix)), None)) is not None:
-            raise ValueError(f"the key {stray!r} does not begin with {prefix!r}: give the keys with their prefix")
-        gone = [key for key in self._items._sorted_keys(prefix) if key not in items]
-        self._put_all(items, ttl)
-        for key in gone:
-            self._deadlines.drop(key)
-            self._remove(key)
-
-    @command
-    def clear(self, **_: Unpack[Writes]) -> None:
-        """Remove everything. Readers of `watch` get an update with `is_whole`."""
-        self._items.clear()
-        self._ends.clear()
-        self._deadlines.restart()
-        self._changes.reset()
-
-    @query
-    def get(self, key: str, **_: Unpack[Reads]) -> V | None:
-        """Return the value, or None."""
-        return self._items.get(key)
-
-    @query
-    def items(self, prefix: str = "", **_: Unpack[Reads]) -> dict[str, V]:
-        """Return all items whose keys begin with `prefix`."""
-        return self._under(prefix)
-
-    @query
-    def keys(
-        self, prefix: str = "", after: str | None = None, limit: int | None = None, **_: Unpack[Reads]
-    ) -> list[str]:
-        """Return the keys that begin with `prefix`, sorted.
-
-        For one page, pass its size as `limit`, and the last key of the page before as `after`.
-        """
-        return self._items._sorted_keys(prefix, after, limit)
-
-    @query
-    def size(self, **_: Unpack[Reads]) -> int:
-        """Return how many keys there are."""
-        return len(self._items)
-
-    def watch(self, prefix: str = "", *, after: int | None = None) -> Watch[V]:
-        """Iterate over updates: first the whole content on this node, then each change, without a gap.
-
-        `after` is the `index` of an update, from any node: the iteration continues after it. It starts again with the
-        whole content if more than 10,000 changes or 16 MiB of them have followed that update, or if the node has the
-        missed ones only in a snapshot. The same happens to a reader that falls this far behind, after `aioraft recover`
-        or `aioraft restore`, and if the update is from a removed group.
-        """
-        return Watch(self, prefix, after)
-
-    @query
-    def _watch_step(
-        self, prefix: str, position: int | None, last_key: str | None, page_scale: int
-    ) -> tuple[list[Update[V]], str | None]:
-        """What a client's `watch` waits for."""
-        return self._changes.step(Cursor(prefix, position, last_key, page_scale))
-
-    @query
-    def _changed(self, prefix: str, after: int | None) -> list[Update[V]]:
-        """What clients of former releases poll."""
-        self._changes.watch()
-        return self._changes.after(after, prefix)
-
-    @query
-    def _stored(self, key: str) -> list[tuple[bytes, V]]:
-        return self._with_tokens([self._items[key]] if key in self._items else [])
-
-    def _put_all(self, items: dict[str, V], ttl: float | None) -> None:
-        values = [*map(self._items._over, items, items.values())]  # first, because one may be refused
-        for key, value in zip(items, values, strict=True):
-            self._put(key, value, ttl)
-
-    def _under(self, prefix: str) -> dict[str, V]:
-        return dict(self._items._under(prefix))
-
-    def _put(self, key: str, value: V, ttl: float | None) -> None:
-        if ttl is None:
-            self._deadlines.drop(key)
-        else:
-            self._deadlines.set(key, ttl)
-        self._store(key, value)
-
-    def _store(self, key: str, value: V) -> None:
-        self._items[key] = value
-        if self._changes.is_watched:
-            self._changes.add(key, value)
-
-    def _remove(self, key: str) -> None:
-        del self._items[key]
-        if self._changes.is_watched:
-            self._changes.add(key, DELETED)
-
-    def wake(self) -> None:
-        """Remove expired keys."""
-        for key in self._deadlines.due():
-            self._remove(key)
-
-    def load(self, saved: None) -> None:
-        self._deadlines.restart()
-        self._changes.reset()
+__all__ = ["Counter", "List", "Map", "Set"]
 
 
 class Counter(Replicated):
@@ -378,6 +122,14 @@ class Set(Replicated, Generic[E]):
     def all(self, **_: Unpack[Reads]) -> list[E]:
         """Return all elements, in the order in which they were added."""
         return list(self.elements)
+
+    def scan(self, **options: Unpack[Reads]) -> AsyncIterator[E]:
+        """Iterate over the elements, sorted, as `Dict.scan` does."""
+        return Scan(lambda cursor: self._scan_page(cursor, **options), iter)
+
+    @query
+    def _scan_page(self, after: str | int | None, **_: Unpack[Reads]) -> tuple[list[E], str | int | None]:
+        return page_of(self.elements, "", after)
 
 
 def _replaces_item(target: List[Any], index: int, item: object) -> bool:
@@ -584,6 +336,24 @@ class Map(Collection[V], Generic[K, V]):
     def get(self, key: K, **_: Unpack[Reads]) -> V | None:
         """Return the value, or None."""
         return self._get(key)
+
+    @query
+    @looks_up("keys")
+    def get_many(self, keys: list[K], **_: Unpack[Reads]) -> dict[K, V]:
+        """Return the items with these keys, in their order. Keys without a value are left out."""
+        return self._items_at(map(self._encode_key, keys))
+
+    def scan(self, **options: Unpack[Reads]) -> AsyncIterator[tuple[K, V]]:
+        """Iterate over the items as `Dict.scan` does, in the order of their encoded keys."""
+        return Scan(lambda cursor: self._scan_page(cursor, **options), lambda page: page.items())
+
+    @query
+    def _scan_page(self, after: str | None, **_: Unpack[Reads]) -> tuple[dict[K, V], str | None]:
+        keys, cursor = page_of(self._items, "", after)
+        return self._items_at(keys), cursor
+
+    def _items_at(self, encoded: Iterable[str]) -> dict[K, V]:
+        return {_hashable(key): value for key, value in filter(None, map(self._items.get, encoded))}
 
     @query
     def items(self, **_: Unpack[Reads]) -> dict[K, V]:

@@ -190,7 +190,7 @@ class Replicated:
     _is_replicated_class = True  # for `_state_machine`, which this module imports
 
     _unlisted: ClassVar[tuple[str, ...]] = ()
-    """The commands that only objects of the catalog have. Former releases must not see them in notes."""
+    """The commands and tables that only objects of the catalog use. Former releases must not see them in notes."""
 
     if TYPE_CHECKING:  # hidden at run time, where these annotations would declare replicated state
         _alarm: float | None
@@ -679,7 +679,8 @@ class Schema:
                 }
             elif isinstance(value, Query):
                 self.queries[name] = cls._signature_of(value.function, known, what, value.raises, is_command=False)
-        self.listed = {name: it for name, it in self.commands.items() if name not in cls._unlisted}
+        own = {name for name in self.commands if not getattr(cls, name).__module__.startswith("aioraft.")}
+        self.listed = {name: it for name, it in self.commands.items() if name not in cls._unlisted or name in own}
         """The commands that a note lists."""
 
     def is_own(self, name: str) -> bool:
@@ -692,10 +693,10 @@ class Schema:
         for name in self.tables:
             setattr(target, name, Table[Any, Any]())
         for name, make in self._empty.items():
-            if not hasattr(type(target), name):
+            if not _has_default(type(target), name):
                 setattr(target, name, make())
         for name, read in self.fields.items():
-            if hasattr(type(target), name):
+            if _has_default(type(target), name):
                 default = getattr(type(target), name)
                 setattr(target, name, read(self.writers[name](default)))  # a copy, as after a restore
 
@@ -746,6 +747,11 @@ class Schema:
         for name in self.tables:
             if getattr(target, name):
                 raise ConfigError(f"{kind}.{name} has rows already: a Table begins empty; fill it by a command")
+
+
+def _has_default(cls: type, name: str) -> bool:
+    """A later release may add a method with the name of a subclass's field, such as `count`."""
+    return hasattr(cls, name) and not inspect.isfunction(getattr(cls, name))
 
 
 @functools.cache

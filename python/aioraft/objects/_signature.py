@@ -26,6 +26,7 @@ from .._codec._values import (
 )
 from .._codec._weights import surplus_of
 from .._errors import ConfigError, MemoryLimitError, describe_type
+from .._wire._expiry import ttl_on_wire
 from .._wire._outcomes import Encoded
 from .._wire._transactions import decoder_of
 from ._growth import SMALL_BYTES, check_decodable
@@ -67,6 +68,7 @@ class Signature:
     """
 
     steps: Steps | None = None
+    ttl_at: int | None = None
     expected_at: int | None = None
     """The position of the argument that a ready-made command compares with stored values."""
 
@@ -148,6 +150,8 @@ class Signature:
         if self.expected_at is not None and type(args[self.expected_at]) is Exactly:
             return self._encode_with_token(args, self.expected_at)
         try:
+            if (at := self.ttl_at) is not None and args[at] is not None:
+                args = *args[:at], ttl_on_wire(args[at]), *args[at + 1 :]
             data = self._validate_and_write(args)
             if len(data) > SMALL_BYTES:
                 check_decodable(data, self.what, self.surplus)

@@ -44,9 +44,13 @@ class ObjectTypes:
         self.name = schema.cls.__name__
         self.migrations = migrations_of(schema.cls)
         self.version = max(self.migrations, default=1)
-        self.state = {name: shape_of(hint) for name, hint in schema.hints.items()}
+        self.state = {
+            name: shape_of(hint)
+            for name, hint in schema.hints.items()
+            if name not in schema.cls._unlisted or name not in schema.tables
+        }
         """The fields, and the values of the tables."""
-        self.keys = {name: shape_of(hint) for name, hint in schema.keys.items()}
+        self.keys = {name: shape_of(hint) for name, hint in schema.keys.items() if name in self.state}
         signatures = {f"{name}/{at}": it for name, versions in schema.listed.items() for at, it in versions.items()}
         self.arguments = {name: shape_of(signature.arguments) for name, signature in signatures.items()}
         results = [shape_of(it.hint) for it in (*signatures.values(), *schema.queries.values())]

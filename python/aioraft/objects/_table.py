@@ -62,6 +62,7 @@ class Table(MutableMapping[K, V]):
     """
 
     __slots__ = (
+        "_before_change",
         "_deriver",
         "_has_floats",
         "_hint",
@@ -81,6 +82,8 @@ class Table(MutableMapping[K, V]):
 
     def __init__(self) -> None:
         self._rows = Rows()
+        self._before_change: Callable[[Rows, str, Any], None] | None = None
+        """Set while a `Past` records. It gets the rows, how they will change, and the key."""
         self._staged: Table[K, V] | None = None
         """During a restore: the rows of the snapshot that have been read so far."""
         self._history: History | None = None
@@ -123,6 +126,8 @@ class Table(MutableMapping[K, V]):
             self._utc_digest.put(self._rows, key, data)
         if self._originals is not None:
             self._originals.note_put(self._home.entry, key, data)
+        if self._before_change is not None:
+            self._before_change(self._rows, "put", key)
         if is_new := self._rows.put(key, data):
             self._keys_version += 1
         if self._history is not None:
@@ -137,6 +142,8 @@ class Table(MutableMapping[K, V]):
             self._utc_digest.put(self._rows, key, None)
         if self._originals is not None:
             self._originals.rows.remove(key)
+        if self._before_change is not None:
+            self._before_change(self._rows, "remove", key)
         if not self._rows.remove(key):
             raise KeyError(key)
         self._keys_version += 1
@@ -162,7 +169,7 @@ class Table(MutableMapping[K, V]):
             keys, cursor = self._rows.page(cursor, min(8 * len(keys), _PAGE_KEYS_MAX))
 
     def clear(self) -> None:
-        self._rows, self._originals = self._rows_to_change().emptied(), None
+        self._rows, self._originals = self._rows_to_change("clear", None).emptied(), None
         self._utc_digest = self._new_utc_digest()
         if self._history is not None:
             self._history.mark_all(self._home.entry)
@@ -202,19 +209,27 @@ class Table(MutableMapping[K, V]):
         # Store an `int` as the declared `float`, as a replica does that has read the value from a restored field.
         return self._reencode(data) if self._has_floats and type(value) is not float else data
 
-    def _rows_to_change(self) -> Rows:
+    def _rows_to_change(self, how: str, key: object) -> Rows:
         """Return the rows, for a change that adds or removes keys."""
         if self._home.is_frozen:
             raise frozen_state_error("a Table")
+        if self._before_change is not None:
+            self._before_change(self._rows, how, key)
         self._keys_version += 1
         return self._rows
+
+    def _move_to_end(self, key: K) -> None:
+        if (data := self._rows.get(key)) is not None:
+            self._rows_to_change("put", key).remove(key)
+            self._rows.put(key, data)
 
     def _become_list(self) -> None:
         """Make the keys of this empty table consecutive positions, for `_insert` and `_cut`."""
         self._rows, self._is_list = Rows(is_list=True), True
 
     def _insert(self, place: int, value: V, *, moves_earlier: bool) -> None:
-        data, rows, digest = self._encode(value), self._rows_to_change(), self._utc_digest
+        data, digest = self._encode(value), self._utc_digest
+        rows = self._rows_to_change("insert, earlier" if moves_earlier else "insert", place)
         if isinstance(digest, UtcListDigest) and (twin := digest.twin_for(rows, data)) is not None:
             twin.insert(place, in_utc(data), moves_earlier=moves_earlier)
         rows.insert(place, data, moves_earlier=moves_earlier)
@@ -222,7 +237,7 @@ class Table(MutableMapping[K, V]):
             self._originals.shift(place.__ge__ if moves_earlier else place.__le__, -1 if moves_earlier else 1)
 
     def _cut(self, place: int, *, moves_earlier: bool) -> None:
-        self._rows_to_change().cut(place, moves_earlier=moves_earlier)
+        self._rows_to_change("cut, earlier" if moves_earlier else "cut", place).cut(place, moves_earlier=moves_earlier)
         if self._originals is not None:
             self._originals.rows.remove(place)
             if self._rows.has(place):  # otherwise it was at an end
@@ -238,9 +253,12 @@ class Table(MutableMapping[K, V]):
             return None
         return UtcListDigest() if self._is_list else UtcDigest()
 
-    def _sorted_keys(self, prefix: str, after: str | None = None, limit: int | None = None) -> list[str]:
-        """Return the first `limit` keys after `after` that begin with `prefix`. It visits no other keys."""
-        return self._rows.sorted_keys(prefix, after, len(self) if limit is None else max(0, min(limit, len(self))))
+    def _sorted_keys(
+        self, prefix: str, after: Any = None, limit: int | None = None, end: Any = None, *, reverse: bool = False
+    ) -> list[K]:
+        """Return the first `limit` keys between `after` and `end` that begin with `prefix`. It visits no other keys."""
+        most = len(self) if limit is None else max(0, min(limit, len(self)))
+        return self._rows.sorted_keys(prefix, after, most, end, reverse)
 
     def _under(self, prefix: str) -> Iterator[tuple[K, V]]:
         """Return the present items whose keys begin with `prefix`, in the table's order. It visits no other keys."""
@@ -288,6 +306,7 @@ class Table(MutableMapping[K, V]):
         staged = copy.copy(self)
         staged._rows, staged._home, staged._history = self._rows.emptied(), _UNFROZEN, None
         staged._utc_digest, staged._originals, staged._on_change = self._new_utc_digest(), None, None
+        staged._before_change = None
         if kept is not self._kept:
             staged._keep(kept)
         self._staged = staged

@@ -19,7 +19,7 @@ from .._codec._mirrors import mirrored_check
 from .._codec._shapes import shape_of
 from .._codec._translation import WHOLE, Misfit
 from .._codec._validation import Role, roles_of
-from .._codec._values import PLAIN, argument_writer, decoder, raw
+from .._codec._values import PLAIN, argument_writer, decoder, encoder, raw
 from .._errors import Outcome, UnreadableValueError
 from .._wire._transactions import decoder_of
 from ._growth import check_decodable
@@ -27,10 +27,11 @@ from ._kept import unreadable_error
 from ._signature import Signature
 from ._waiting import Update
 
-__all__ = ["ENVELOPE", "Envelope", "K", "V", "ValueSignature", "each_value", "has_values"]
+__all__ = ["ENVELOPE", "Envelope", "K", "V", "ValueSignature", "each_value", "first_had", "has_values"]
 
 K = TypeVar("K")
 V = TypeVar("V")
+F = TypeVar("F", bound=Callable[..., object])
 
 ENVELOPE: Final = b"\xc1"
 """No MessagePack begins with this byte."""
@@ -69,6 +70,16 @@ def has_values(hint: Any) -> bool:
     return hint is V or V in getattr(hint, "__parameters__", ())
 
 
+def first_had(count: int) -> Callable[[F], F]:
+    """Mark a query of which former releases know only this many arguments. Calls leave out the others if they can."""
+
+    def mark(function: F) -> F:
+        vars(function)["_former_count"] = count
+        return function
+
+    return mark
+
+
 class ValueSignature(Signature):
     def __init__(self, function: Callable[..., Any], known: Mapping[Any, Any], what: str, *, is_command: bool) -> None:
         super().__init__(function, known, what)
@@ -78,6 +89,9 @@ class ValueSignature(Signature):
         self.returns_values = has_values(hints["return"])
         self._encoded_hints = {name: _encoded(hint, known) for name, hint in hints.items()}
         self._is_command = is_command
+        self.ttl_at = [*self.hints].index("ttl") if "ttl" in self.hints else None
+        if (count := getattr(function, "_former_count", None)) is not None:
+            self._allow_only(count)
         shape = shape_of(self.value)
         roles: list[Role | None] = [roles_of(function).get(name) for name in self.hints]
         self.expected_at = next((at for at in self.takes_values if roles[at] in ("expected", "key")), None)
@@ -102,6 +116,22 @@ class ValueSignature(Signature):
     def split_result(self) -> Callable[[bytes], Any]:
         """As `read`, and leaves the values encoded."""
         return decoder(self._encoded_hints["return"])
+
+    def _allow_only(self, count: int) -> None:
+        write, decode = self._validate_and_write, self.decode
+        short, long = bytes([0x90 + count]), bytes([0x90 + self.count])  # the headers of the arrays
+        defaults = tuple([self.defaults[name] for name in [*self.hints][count:]])
+        rest = encoder()(defaults)[1:]
+
+        def shorten(args: Any) -> bytes:
+            data = write(args)
+            return short + data[1 : -len(rest)] if args[count:] == defaults and data.endswith(rest) else data
+
+        def complete(data: bytes) -> Sequence[Any]:
+            return decode(long + data[1:] + rest if data[:1] == short else data)
+
+        self._validate_and_write = shorten
+        self.decode = self.check = self._check_written = complete
 
     def _written_again(self, data: bytes) -> bytes:
         check_decodable(data, self.what)

@@ -46,7 +46,9 @@ from .._transactions._run import Keyed
 from .._wire._entries import Data
 from ..coordination import Grant, Shard, _lock, _presence, _timer
 from ..objects._blocking import Blocking
+from ..objects._options import Reads
 from ..objects._replicated import Replicated, find_on
+from ..objects._scan import Scan
 from ._background_start import start_soon
 from ._handlers import run_loop
 from ._process import process_state
@@ -690,12 +692,29 @@ class Node(_ReplicaCalls[R]):
     change_members = blocking(ChangesMembers.change_members)
 
 
+class _ScanSteps(Steps[Any], of=Scan):
+    async def _step(self, steps: Any) -> None:
+        self._arrived += await steps.next_page() or [await anext(steps)]  # the latter ends the iteration
+
+
 class Counter(Blocking, objects.Counter):
     """As `aioraft.objects.Counter`."""
 
 
 class Dict(Blocking, objects.Dict[V], Generic[V]):
     """As `aioraft.objects.Dict`."""
+
+    def scan(  # type: ignore[override]  # pyright: ignore[reportIncompatibleMethodOverride]
+        self,
+        prefix: str = "",
+        *,
+        after: str | None = None,
+        end: str | None = None,
+        reverse: bool = False,
+        **options: Unpack[Reads],
+    ) -> Steps[tuple[str, V]]:
+        """See `aioraft.objects.Dict.scan`."""
+        raise NotImplementedError
 
     def rewrite(self) -> int:  # type: ignore[override]  # pyright: ignore[reportIncompatibleMethodOverride]
         """See `aioraft.objects.Dict.rewrite`."""
@@ -718,6 +737,12 @@ class List(Blocking, objects.List[T], Generic[T]):
 
 class Map(Blocking, objects.Map[K, V], Generic[K, V]):
     """As `aioraft.objects.Map`."""
+
+    def scan(  # type: ignore[override]  # pyright: ignore[reportIncompatibleMethodOverride]
+        self, **options: Unpack[Reads]
+    ) -> Steps[tuple[K, V]]:
+        """See `aioraft.objects.Map.scan`."""
+        raise NotImplementedError
 
     def rewrite(self) -> int:  # type: ignore[override]  # pyright: ignore[reportIncompatibleMethodOverride]
         """See `aioraft.objects.Map.rewrite`."""
@@ -764,6 +789,12 @@ class Queue(Blocking, objects.Queue[T], Generic[T]):
 
 class Set(Blocking, objects.Set[S], Generic[S]):
     """As `aioraft.objects.Set`."""
+
+    def scan(  # type: ignore[override]  # pyright: ignore[reportIncompatibleMethodOverride]
+        self, **options: Unpack[Reads]
+    ) -> Steps[S]:
+        """See `aioraft.objects.Set.scan`."""
+        raise NotImplementedError
 
 
 def proxy_of(per_process: PerProcess, owner: Callable[[Any], Any], kind: Any, name: str) -> Proxy:

@@ -4,7 +4,7 @@ from __future__ import annotations
 
 import functools
 import inspect
-from collections.abc import Awaitable, Callable
+from collections.abc import Awaitable, Callable, Iterator
 from typing import Any, ParamSpec, TypeVar, cast
 
 from .._errors import ConfigError, RaftError, describe_type
@@ -12,6 +12,7 @@ from .._transactions import _transaction
 from .._transactions._run import Inside, Run, is_conflict
 from .._transactions._transaction import Conflict, split_command
 from ..objects._blocking import BlockingCommandCall
+from ..objects._scan import Scan
 from ._wrapping import Proxy, Runner
 
 __all__ = ["Transaction", "transact"]
@@ -54,7 +55,14 @@ class _BlockingView:
         self.__view = view
 
     def __getattr__(self, name: str) -> Any:
-        return functools.partial(self.__wait, getattr(self.__view, name))
+        method = getattr(self.__view, name)
+        if method.__name__ == "scan":  # commands and queries have another one
+            return lambda *args, **kwargs: self.__iterate(method(*args, **kwargs))
+        return functools.partial(self.__wait, method)
+
+    def __iterate(self, scan: Scan[T]) -> Iterator[T]:
+        while page := self.__wait(scan.next_page):
+            yield from page
 
 
 def _target_of(proxy: object) -> Any:

@@ -170,6 +170,9 @@ def random_call(rng: random.Random) -> tuple[str, str, tuple[Any, ...]]:
         "steps": {"append": (n,), "extend": ([n, at],), "insert": (at, n), "pop": (at,), "remove": (n,), "items": ()},
         "mails": {"put": (text, n, 600 * (at == 0)), "retry_failed": (), "pop_failed": (), "failed": (), "size": ()},
     }
+    page = prefix, rng.choice([None, key]), rng.choice([None, n]), rng.choice([None, "b"]), at < 0
+    calls["stock"] |= {"count": (prefix,), "get_many": ([key, "b"],), "expire": (key, 600)}
+    calls["stock"] |= {"items": page, "keys": page} if rng.random() < 0.5 else {}
     calls["tags"] |= dict.fromkeys(("add", "discard", "has"), (key,))
     calls["mails"] |= dict.fromkeys(("done", "renew", "give_back", "attempts"), (-n - 1,)) | {"take": (600,)}
     name = rng.choice([*calls, "mails", "mails", "stock"])
@@ -196,6 +199,37 @@ async def test_every_method_returns_in_a_transaction_what_it_returns_outside() -
             calls = [random_call(rng) for _ in range(rng.randrange(60))]
             shop = rng.choice([it.own, it.other])
             assert await shop.calls.transact(run, shop, calls, leases) == await run(None, plain, calls, plain_leases)
+
+
+@pytest.mark.parametrize("place", PLACES)
+async def test_x1_a_reader_runs_once_and_sees_its_first_state_whatever_changes(place: str) -> None:
+    async def look(on: Callable[[Any], Any]) -> str:
+        shop, stock = it.own, on(it.own.stock)
+        calls = [stock.items(), stock.keys("", "bc", 2, None, True), stock.count("a"), stock.size(), stock.get("ab")]
+        calls += [on(shop.seats).items(), on(shop.hits).value(), on(shop.tags).all(), on(shop.steps).items()]
+        calls += [on(shop.mails).size(), stock.get_many([*map(str, range(keys))])]
+        return repr([*await asyncio.gather(*calls), [tag async for tag in on(shop.tags).scan()]])
+
+    async def change() -> None:
+        for name, method, args in [random_call(rng) for _ in range(rng.randrange(40))]:
+            await getattr(getattr(it.other, name), method)(*args)
+        await it.other.hits.add()
+        await it.own.calls.read_barrier()
+
+    async def report(t: Transaction, seen: list[str]) -> None:
+        seen.append("run")
+        await t.on(it.own.hits).value()
+        for _ in range(3):
+            await asyncio.create_task(change(), context=outside.copy())
+            seen.append(await look(t.on))
+
+    rng, outside = make_random(), contextvars.copy_context()
+    async with shops(place) as it:
+        for number in range(rounds(4, nightly=100)):
+            keys, seen = 20 * (number % 2), list[str]()  # many reads are not sent along
+            before = await look(lambda target: target)
+            await it.own.calls.transact(report, seen)
+            assert seen == ["run", before, before, before]
 
 
 @pytest.mark.parametrize("place", PLACES[:2])

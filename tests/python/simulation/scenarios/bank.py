@@ -3,15 +3,31 @@
 
 import asyncio
 import itertools
+from unittest import mock
 
 import bank_bugs
+from aioraft._transactions._scopes import narrowed
+from aioraft._wire._ranges import Range
 from aioraft.testing import World
 from bank_callers import Teller, make_bank
 from bank_notes import check_notes
 
 from . import config_of, despite_faults, node_or_client
 
-BUGS = {name: (patch, "is_serializable") for name, patch in bank_bugs.BUGS.items()}
+
+def between_its_keys(read, state, method, arguments, earlier):
+    """A page forgets the gap before its first key."""
+    name, scope, _ = read = narrowed(read, state, method, arguments, earlier)
+    if method in ("keys", "items") and arguments[2]:
+        keys = state._items._sorted_keys(*arguments[:4], reverse=arguments[4]) or [""]
+        return name, scope, Range(min(keys), max(keys) + "\0").as_key()
+    return read
+
+
+BUGS = {name: (patch, "is_serializable") for name, patch in bank_bugs.BUGS.items()} | {
+    "phantom-in-a-range": (mock.patch("aioraft._replica._reader.narrowed", between_its_keys), "phantom in its range"),
+    "changes-not-undone": (mock.patch("aioraft._replica._past.Past._add", lambda *_: None), "did not exist"),
+}
 
 
 def run(seed):

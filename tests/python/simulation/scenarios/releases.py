@@ -8,7 +8,6 @@ from unittest import mock
 
 import aioraft
 from aioraft.testing import World
-from records import OwnDict
 
 from . import Outcomes, config_of, despite_faults, node_or_client
 
@@ -28,6 +27,17 @@ def declare(release):
         if release >= 2:
             email: str = ""
 
+    class Users(aioraft.Replicated):
+        by_name: dict[str, User]  # a `Table` would keep the field for a later build
+
+        @aioraft.command
+        def put(self, name: str, user: User) -> None:
+            self.by_name[name] = user
+
+        @aioraft.query
+        def items(self) -> dict[str, User]:
+            return self.by_name
+
     class Till(aioraft.Replicated):
         total: int = 0
         opening: int = 0
@@ -38,7 +48,7 @@ def declare(release):
 
     if release >= 3:  # its result depends on the index at which it runs
         aioraft.migration(Till, version=2)(lambda old: {**old, "opening": old["total"]})
-    return User, Till
+    return User, Users, Till
 
 
 RELEASES = {release: declare(release) for release in (1, 2, 3)}
@@ -48,10 +58,10 @@ def run(seed):
     outcomes, emails = Outcomes(), {}
 
     def build(release):
-        user, till = RELEASES[release]
+        user, users, till = RELEASES[release]
 
         async def main(process):
-            objects = {"users": OwnDict[user](), "till": till()}
+            objects = {"users": users(), "till": till()}
             async with node_or_client(process, config_of(seed), objects) as node:
                 if release == 3:
                     await node.wait_stopped()

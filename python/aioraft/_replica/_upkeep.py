@@ -1,0 +1,124 @@
+"""`Upkeep`: removes keys from a replica's `Dict`s between their commands: those whose date has come (rule E10), and the
+oldest ones of a cache (rule E11).
+"""
+
+from __future__ import annotations
+
+import asyncio
+import copy
+import math
+from collections.abc import Callable, Iterable
+from typing import TYPE_CHECKING, Any, Final
+
+from .._runtime import runtime
+from .._transactions._scopes import ready_made_methods, scope_of
+from .._wire._entries import TIME
+from .._wire._transactions import KEY, PREFIX, WHOLE
+from ..objects._dict import Caretaker, Dict
+from ._draft import Draft
+
+if TYPE_CHECKING:
+    from ..objects._replicated import Replicated
+    from ..objects._signature import Signature
+    from ._ledger import Host
+    from ._site import CopySite
+
+__all__ = ["Upkeep"]
+
+_PAUSE_MIN_S: Final = 0.125
+"""Dates that follow each other this closely share an entry."""
+
+_PAUSE_MAX_S: Final = 5.0
+"""The wall clock may be set meanwhile."""
+
+
+class Upkeep(Caretaker):
+    def __init__(self, host: Host, on_change: Callable[[Replicated], None], on_dates: Callable[[], None]) -> None:
+        """`on_dates` is called when an object gets its first date, or loses its last."""
+        self._host, self._on_change, self._on_dates = host, on_change, on_dates
+        self._site: CopySite | None = None
+        self.pending: dict[str, Dict[Any]] = {}
+        """The objects that need `run` after the present entry."""
+        self.first_date = math.inf
+        self.applied_at = runtime.monotonic()
+        self._dated: dict[str, Dict[Any]] = {}
+        self._timer: asyncio.TimerHandle | None = None
+
+    def attach(self, site: CopySite | None) -> None:
+        """None: the node has ended."""
+        self._site = site
+        self._set_timer()
+
+    def request(self, target: Dict[Any]) -> None:
+        self.pending[target._name] = target
+
+    def idle_s(self) -> float:
+        return runtime.monotonic() - self.applied_at
+
+    def run(self) -> None:
+        """Remove what is due at the present entry."""
+        targets, wall_time = self._dated | self.pending, self._host.entry.wall_time or 0.0
+        self.pending.clear()
+        for target in targets.values():
+            size = len(target._items)
+            target._remove_due(wall_time)
+            if len(target._items) < size:
+                self._on_change(target)
+        self.find_dates(targets.values())
+
+    def find_dates(self, targets: Iterable[Any]) -> None:
+        before, first_before = self._dated, self.first_date
+        self._dated = {it._name: it for it in targets if Dict in it.__class__.__mro__ and it._end_dates}
+        self.first_date = min((it._end_dates._rows.first_time() or 0 for it in self._dated.values()), default=math.inf)
+        if self._dated.keys() != before.keys():
+            self._on_dates()
+        if self.first_date < first_before:
+            self._set_timer()
+
+    def _set_timer(self) -> None:
+        if self._timer is not None:
+            self._timer.cancel()
+        if self._site is not None and self._dated:
+            pause_s = min(max(self.first_date - _wall_time(), _PAUSE_MIN_S), _PAUSE_MAX_S)
+            self._timer = asyncio.get_running_loop().call_later(pause_s, self._log_time, self._site)
+
+    def _log_time(self, site: CopySite) -> None:
+        """The core's alarm cannot do this: it follows replicated time, which stands still during an outage."""
+        if self.first_date <= _wall_time() and site.core.leads:
+            site.unawaited(lambda: site.core.propose(b"", site.config.propose_timeout, TIME))
+        self._set_timer()
+
+    # After an outage, a read may come before the first entry that has the time.
+
+    def hides_keys(self) -> bool:
+        if not self._dated or self._site is None or self.first_date > _wall_time():
+            return False
+        return self._host.entry.term < self._site.core.leadership[1]
+
+    def hiding(self, target: Any, query: str, signature: Signature) -> Signature:
+        """Return a query that leaves out the overdue keys while `hides_keys`."""
+        scope = scope_of(target, query)
+        if target._name not in self._dated or scope == WHOLE or query not in ready_made_methods(target.__class__):
+            return signature
+
+        def run(state: Any, *args: Any) -> Any:
+            if state is not target or not self.hides_keys():
+                return signature.function(state, *args)
+            dates, now = target._end_dates, _wall_time()
+            if scope == KEY:
+                keys = args[0] if query == "get_many" else args[:1]
+            else:
+                keys = dates._sorted_keys(args[0] if scope == PREFIX else "")
+            with Draft(target).at(self._host.entry) as draft:
+                for key in keys:
+                    if dates.get(key, math.inf) <= now:
+                        draft._items._rows.remove(key)
+                return signature.function(draft, *args)
+
+        hiding = copy.copy(signature)
+        hiding.function = run
+        return hiding
+
+
+def _wall_time() -> float:
+    return runtime.wall_ns() / 1e9

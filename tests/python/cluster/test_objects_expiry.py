@@ -1,0 +1,169 @@
+# mypy: ignore-errors
+"""Keys of a `Dict` that go by themselves: `ttl` and `expire`, dates, and caches."""
+
+import asyncio
+import dataclasses
+import datetime
+import functools
+import math
+
+import pytest
+
+import aioraft
+from aioraft._replica._upkeep import Upkeep
+from aioraft._runtime import runtime
+from aioraft.objects import Dict, Objects, Queue
+from aioraft.testing import TEST_CONFIG, Cluster
+from deployments import Deployment
+from records import OwnDict
+from shops import PLACES, shops
+
+pytestmark = [pytest.mark.asyncio, pytest.mark.virtual]
+
+
+def date_in(seconds):
+    return datetime.datetime.fromtimestamp(runtime.wall_ns() / 1e9 + seconds, datetime.UTC)
+
+
+def cache(**limits):
+    return functools.partial(Dict[str], **limits)
+
+
+async def until_gone(target, key):
+    async for update in target.watch(key):
+        if key not in update.items:
+            return
+
+
+@pytest.mark.parametrize("place", PLACES)
+async def test_an_expiry_is_read_changed_and_kept(place):
+    async def check(stock):
+        assert (await stock.expire("a", 5), await stock.ttl("a")) == (False, None)
+        await stock.put("a", 1, ttl="keep")
+        assert await stock.ttl("a") == math.inf
+        for ttl, left in (600, 600), (date_in(900), 900), (300, 300), (date_in(900), 900), (None, math.inf):
+            assert await stock.expire("a", ttl)
+            await stock.update({"a": 2}, ttl="keep")
+            assert await stock.ttl("a") == pytest.approx(left, abs=60)
+        assert await stock.pop("a") == 2
+
+    async with shops(place) as it:
+        await check(it.own.stock)
+        await it.own.calls.transact(lambda t: check(t.on(it.own.stock)))
+
+
+async def test_the_time_left_falls_in_an_idle_log():
+    async with Deployment(None, it=Dict[int]) as cluster:
+        await cluster[1].put("a", 1, ttl=600)
+        await asyncio.sleep(0.3)
+        assert await cluster[1].ttl("a") < 599.75
+
+
+@pytest.mark.parametrize("place", ["node", "client's group"])
+async def test_e10_a_date_ends_a_key_in_an_idle_log_and_no_later_value(place):
+    async with shops(place) as it:
+        stock = it.own.stock
+        await stock.put("past", 1, ttl=date_in(-1))
+        assert await stock.get("past") is None
+        await stock.update(dict.fromkeys("abc", 1), ttl=(end := date_in(1)))
+        await stock.put("b", 2)
+        await stock.delete("c")
+        await stock.put("c", 3, ttl="keep")
+        await until_gone(stock, "a")
+        assert date_in(0.05) >= end
+        assert await stock.items() == {"b": 2, "c": 3}
+
+
+@pytest.mark.parametrize("snapshot", [False, True])
+async def test_e10_downtime_counts_for_a_date_and_not_for_seconds(tmp_path, snapshot):
+    async with Deployment(tmp_path, it=Dict[int]) as cluster:
+        await cluster[1].put("lease", 1, ttl=6)
+        await cluster[1].put("reset", 1, ttl=date_in(6))
+        if snapshot:
+            await cluster.nodes[0].snapshot()
+        await cluster.crash(1)
+        await asyncio.sleep(7)
+        await cluster.restart(1)
+        assert await cluster[1].keys() == ["lease"]
+
+
+async def test_e10_after_an_outage_no_read_shows_an_overdue_key_before_the_log_has_the_time(monkeypatch):
+    async def look(it):
+        return await it.get("a"), await it.get_many(["a"]), await it.keys(), await it.count(), await it.size()
+
+    monkeypatch.setattr(Upkeep, "_log_time", lambda *_: None)
+    monkeypatch.setattr(Upkeep, "run", lambda upkeep: upkeep.find_dates(upkeep._host.targets.values()))
+    async with Deployment(None, 3, it=Dict[int]) as cluster:
+        await cluster[1].put("a", 1, ttl=date_in(3))
+        await cluster[1].put("b", 1, ttl=date_in(600))
+        await asyncio.sleep(2)
+        cluster.partition([1], [2], [3])
+        await asyncio.sleep(3)
+        cluster.heal()
+        assert await look(cluster[1]) == (None, {}, ["b"], 1, 1)
+        assert await cluster.nodes[1].transact(lambda t: look(t.on(cluster[2]))) == (None, {}, ["b"], 1, 1)
+
+
+async def test_mistakes_say_what_to_do_and_change_nothing():
+    async with Deployment(None, it=Dict[int], own=OwnDict[int]) as cluster, cluster.connect() as client:
+        assert not await cluster[1].expire("the first command", 1)
+        with pytest.raises(TypeError, match="time zone"):
+            await cluster[1].put("a", 1, ttl=datetime.datetime(2040, 1, 1))
+        for ttl in (-2e9, -math.inf, math.nan):
+            with pytest.raises(aioraft.ApplyError):
+                await cluster[1].put("a", 1, ttl=ttl)
+        for own in (OwnDict[int].on(home, "own") for home in (cluster.nodes[0], client)):
+            with pytest.raises(aioraft.ConfigError, match="aioraft switch"):
+                await own.expire("a", 1)
+            with pytest.raises(aioraft.ApplyError) as raised:
+                await own.put("a", 1, ttl="keep")
+            assert "aioraft switch" in str(raised.value.__cause__)
+            assert (await own.size(), await cluster[1].size()) == (0, 0)
+    with pytest.raises(aioraft.ConfigError, match="can be a cache"):
+        Objects({"it": OwnDict[int](maxsize=1)})
+    with pytest.raises(aioraft.ConfigError, match="0 for no limit"):
+        Dict[int](maxsize=-1)
+
+
+async def test_e11_a_cache_drops_what_was_written_longest_ago_also_after_a_restore(tmp_path):
+    async def overfill(t):
+        await t.on(cluster[1]).update(dict.fromkeys("xy", ""))
+        assert await t.on(cluster[1]).setdefault("a", "other") == "again"
+        assert await t.on(cluster[1]).compare_and_set("a", "again", "last")
+
+    async with Deployment(tmp_path, 3, it=cache(maxsize=3)) as cluster:
+        await cluster[1].update(dict.fromkeys("abc", ""), ttl=600)
+        await cluster[1].put("a", "again")
+        await cluster.deploy(2, **cluster.build)
+        await anext(updates := cluster[2].watch())
+        await cluster[1].put("d", "")
+        await cluster.wait_agreement()
+        assert [[*await cluster[n].items()] for n in (1, 2, 3)] == [["c", "a", "d"]] * 3
+        assert [*(await anext(updates)).gone] == ["b"]
+        await cluster.nodes[0].transact(overfill)
+        assert await cluster[2].items() == {"x": "", "y": "", "a": "last"}
+        assert not cluster[2]._ends
+
+
+async def test_e11_a_limit_holds_once_all_members_have_it_and_ends_with_the_first_rollback(tmp_path):
+    async with Deployment(tmp_path, 3, it=cache()) as cluster:
+        for number in (1, 2, 3):
+            await cluster[1].update(dict.fromkeys("abc", ""))
+            assert await cluster[1].size() == 3
+            await cluster.deploy(number, it=cache(maxsize=2))
+        await until_gone(cluster[1], "a")
+        await (await cluster.deploy(2, it=cache())).put("d", "")
+        assert await cluster[1].keys() == ["b", "c", "d"]
+
+
+async def test_a_cache_leaves_room_for_other_objects():
+    def make():
+        return Objects({"pages": Dict[bytes](max_bytes=50_000), "jobs": Queue[str]()})
+
+    async with Cluster(1, make, config=dataclasses.replace(TEST_CONFIG, max_state_bytes=200_000)) as cluster:
+        pages, jobs = map(cluster.nodes[0].objects.get, ("pages", "jobs"))
+        for number in range(40):
+            await pages.put(str(number), bytes(10_000))
+        await pages.put("too large", bytes(60_000))
+        await jobs.put("fits")
+        assert await pages.keys() == ["36", "37", "38", "39"]
