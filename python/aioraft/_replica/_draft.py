@@ -83,7 +83,7 @@ class _DraftTable(Table[Any, Any]):
         """A draft has no digest, also after `clear`."""
 
     def __iter__(self) -> Iterator[Any]:
-        return iter(self._rows.keys_under(""))
+        yield from self._rows.keys_under("")
 
     def _under(self, prefix: str) -> Iterator[tuple[Any, Any]]:
         return ((key, self[key]) for key in self._rows.keys_under(prefix))

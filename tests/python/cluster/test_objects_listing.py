@@ -58,12 +58,15 @@ async def test_pages_scans_and_counts_are_parts_of_the_sorted_keys(place):
 @pytest.mark.asyncio
 @pytest.mark.virtual
 async def test_a_scan_has_each_lasting_key_once_although_keys_change_and_its_node_goes():
-    async with Deployment(None, 3, it=Set[int]) as cluster, cluster.connect(1) as client:
+    async with (
+        Deployment(None, 3, it=Set[int]) as cluster,
+        cluster.connect(cluster.nodes[0].status().address) as client,
+    ):
         await cluster[2].update([*range(0, 20, 2)])
-        seen = []
-        async for number in Set[int].on(client, "it").scan():
+        numbers, seen = Set[int].on(client, "it"), []
+        async for number in numbers.scan():
             seen.append(number)
-            await asyncio.gather(cluster[2].discard(number), cluster[2].add(number - 1))
+            await asyncio.gather(numbers.discard(number), numbers.add(number - 1))
             if number == 6:
                 await cluster.crash(1)
         assert seen == [*range(0, 20, 2)]

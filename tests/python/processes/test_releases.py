@@ -29,6 +29,8 @@ class Process:
 
     async def _read(self, serves):
         async for line in self.child.stdout:
+            if not line.endswith(b"\n"):  # it was killed in the middle
+                break
             what, *call = line.decode().split()
             getattr(self._account, what)[*call] += 1
             if what == "acknowledged":

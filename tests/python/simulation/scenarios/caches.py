@@ -1,0 +1,45 @@
+# mypy: ignore-errors
+"""A `Dict` becomes a cache, and its keys have dates: all copies drop the same ones, and no date is forgotten."""
+
+import datetime
+from unittest import mock
+
+from aioraft._replica._upkeep import Upkeep
+from aioraft._runtime import runtime
+from aioraft.objects import Dict
+from aioraft.testing import World
+
+from . import config_of, despite_faults, node_or_client
+
+BUGS = {
+    "dates-never-checked": (mock.patch.object(Upkeep, "find_dates", lambda *_: None), "outlived"),
+    "limit-never-set": (mock.patch("aioraft._replica._held.Held.set_limits", lambda *_: None), "too many"),
+}
+
+
+def build(seed, maxsize):
+    async def main(process):
+        pages, resets, rng = Dict[int](maxsize=maxsize), Dict[float](), process.random
+        async with node_or_client(process, config_of(seed), {"pages": pages, "resets": resets}):
+            async for number in process.rounds(0.5):
+                key, end = str(rng.randrange(20)), runtime.wall_ns() / 1e9 + rng.uniform(-1, 8)
+                date = datetime.datetime.fromtimestamp(end, datetime.UTC)
+                with despite_faults():
+                    await resets.put(key, date.timestamp(), ttl=date)
+                    await pages.put(key, number, ttl=rng.choice([None, "keep", date, 5]))
+                    if not process.machine.is_client:
+                        ends = (await resets.items()).values()
+                        assert all(it > (resets.entry.wall_time or 0) for it in ends), "a key has outlived its date"
+
+    main.__name__ = f"maxsize {maxsize}"
+    return main
+
+
+async def is_bounded(node):
+    await node.objects["pages"].update(dict.fromkeys("abcdefgh", 0))
+    assert await node.objects["pages"].size() <= 6, "too many pages"
+
+
+def run(seed):
+    world = World(seed, clients=1, main=build(seed, 10))
+    return world.run(seconds=40, deploy=[build(seed, 0), build(seed, 6)], check=is_bounded)
