@@ -2,7 +2,7 @@
 
 from __future__ import annotations
 
-from collections.abc import Callable, Iterable, Iterator, Mapping, Sequence
+from collections.abc import Callable, Iterable, Iterator, Sequence
 from itertools import chain
 from typing import TYPE_CHECKING, Any, Final, Protocol, TypeAlias
 
@@ -37,6 +37,7 @@ from ..objects._history import History, Recent, shortened
 from ._draft import Draft
 from ._favour import Favours, Written
 from ._receipts import Receipts
+from ._state import State
 
 if TYPE_CHECKING:
     from .._core import Entry
@@ -53,15 +54,12 @@ Step: TypeAlias = "tuple[Method, Sequence[Any]]"
 _APPLIED: Final[Decision] = Verdict.APPLIED, None, None
 
 
-class Host(Protocol):
+class Host(State, Protocol):
     """What a `Ledger` needs of its `Objects`."""
 
-    entry: Entry
     catalog: Catalog
     upkeep: Upkeep
 
-    @property
-    def targets(self) -> Mapping[str, Replicated]: ...
     def decode_step(self, data: bytes) -> Step: ...
     def move_alarm(self) -> None: ...
     def logged_target(self, name: str) -> Replicated: ...

@@ -20,7 +20,7 @@ from ._overlay import Overlay
 if TYPE_CHECKING:
     from .._core import Rows
     from .._memory import Budget
-    from ._ledger import Host
+    from ._state import State
 
 __all__ = ["Moment", "Past"]
 
@@ -92,7 +92,7 @@ def _list_before(present: Rows, undone: list[tuple[str, Any, Any]]) -> Rows:
 
 
 class Past:
-    def __init__(self, host: Host, budget: Budget) -> None:
+    def __init__(self, host: State, budget: Budget) -> None:
         self._host, self._budget = host, budget
         self._changes = deque[_Change]()
         self._horizon = math.inf

@@ -20,8 +20,8 @@ from ._draft import Draft
 if TYPE_CHECKING:
     from ..objects._replicated import Replicated
     from ..objects._signature import Signature
-    from ._ledger import Host
     from ._site import CopySite
+    from ._state import State
 
 __all__ = ["Upkeep"]
 
@@ -33,7 +33,7 @@ _PAUSE_MAX_S: Final = 5.0
 
 
 class Upkeep(Caretaker):
-    def __init__(self, host: Host, on_change: Callable[[Replicated], None], on_dates: Callable[[], None]) -> None:
+    def __init__(self, host: State, on_change: Callable[[Replicated], None], on_dates: Callable[[], None]) -> None:
         """`on_dates` is called when an object gets its first date, or loses its last."""
         self._host, self._on_change, self._on_dates = host, on_change, on_dates
         self._site: CopySite | None = None

@@ -182,7 +182,7 @@ class Transaction:
             )
         self._direct_writes.append(write)
         if self._is_in_log(target):  # what was fetched in advance would lack this write
-            self._expected, self._fetched = deque(), {}
+            self._expected, self._fetched = deque[Wanted](), {}
 
     def _changed_by(self, write: _Write, reads: Iterable[tuple[Read, Any]]) -> list[tuple[Read, Any]]:
         return [(read, key) for read, key in reads if read[0] == write[0]._name and may_change(*write, read[1], key)]

@@ -27,7 +27,6 @@ from .._wire._questions import OTHER_GENERATION
 from .._wire._transactions import RESULT_BYTES_MAX, Guarded, Receipt, RequestKey, digest_key
 from ._raised import revive
 from ._signature import Signature
-from ._value_signature import ValueSignature
 
 __all__ = ["Guards", "call_guarded", "call_in_steps", "result_of"]
 
@@ -144,7 +143,7 @@ class _GuardedCall:
         mark = b"" if self.guards.mark is None else self.guards.mark(self.call, self.guards.fingerprint)
         try:
             receipt = await log.on_route(lambda route: route.find_receipt(key.digest, mark, self.deadline))
-            if receipt and receipt.result and isinstance(signature, ValueSignature) and signature.returns_values:
+            if receipt and receipt.result and signature.returns_values:
                 receipt = receipt._replace(result=await self._recall(receipt.result))
         except RaftError as failure:
             if error is not None:

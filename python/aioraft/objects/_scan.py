@@ -50,7 +50,7 @@ class Scan(AsyncIterator[T]):
     async def next_page(self) -> deque[T]:
         """For `aioraft.sync`, where each call changes the thread. The page after the last one is empty."""
         await self._fill()
-        page, self._page = self._page, deque()
+        page, self._page = self._page, deque[T]()
         return page
 
     async def _fill(self) -> None:

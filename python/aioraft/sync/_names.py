@@ -692,7 +692,7 @@ class Node(_ReplicaCalls[R]):
     change_members = blocking(ChangesMembers.change_members)
 
 
-class _ScanSteps(Steps[Any], of=Scan):
+class _ScanSteps(Steps[Any], of=Scan):  # pyright: ignore[reportUnusedClass]
     async def _step(self, steps: Any) -> None:
         self._arrived += await steps.next_page() or [await anext(steps)]  # the latter ends the iteration
 

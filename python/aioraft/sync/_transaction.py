@@ -56,11 +56,11 @@ class _BlockingView:
 
     def __getattr__(self, name: str) -> Any:
         method = getattr(self.__view, name)
-        if method.__name__ == "scan":  # commands and queries have another one
-            return lambda *args, **kwargs: self.__iterate(method(*args, **kwargs))
-        return functools.partial(self.__wait, method)
+        is_scan = method.__name__ == "scan"  # a view's commands and queries have another name, whatever `name` is
+        return functools.partial(self.__iterate if is_scan else self.__wait, method)
 
-    def __iterate(self, scan: Scan[T]) -> Iterator[T]:
+    def __iterate(self, begin: Callable[..., Scan[T]], /, *args: Any, **kwargs: Any) -> Iterator[T]:
+        scan = begin(*args, **kwargs)
         while page := self.__wait(scan.next_page):
             yield from page
 
