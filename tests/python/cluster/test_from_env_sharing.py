@@ -30,6 +30,7 @@ from_env = aioraft.Node.from_env
 @pytest.fixture(autouse=True)
 def _in_empty_folder(tmp_path, monkeypatch):
     monkeypatch.chdir(tmp_path)
+    monkeypatch.setattr(_worker, "_START_S", DEADLINE_S)  # a start returns only when it is connected
 
 
 class Tally(aioraft.Replicated):
@@ -60,7 +61,8 @@ async def test_variables_override_defaults_and_a_new_store_is_announced(tmp_path
 @pytest.mark.asyncio
 async def test_a_library_brings_its_own_objects():
     orders, hits = Tally(), Tally()
-    async with from_env(objects={"orders": orders}, data_dir="data") as application, application.lock("one") as grant:
+    application = from_env(objects={"orders": orders}, data_dir="data")
+    async with application, application.lock("one", ttl=DEADLINE_S) as grant:
         assert await orders.add() == 1
         async with from_env(objects={"hits": hits}) as library:
             assert (await hits.add(), await orders.add()) == (1, 2)
