@@ -16,7 +16,7 @@ from .._runtime._process import close_inherited_files
 __all__ = [
     "KeyedCache",
     "check_threads",
-    "close_all_loops",
+    "close_all_soon",
     "is_process_ending",
     "process_state",
     "register_multiprocessing_exit",
@@ -32,7 +32,8 @@ class _Thread(Protocol):
     """What the exit needs of a `LoopThread`."""
 
     def close_soon(self) -> object: ...
-    def close(self, timeout: float | None) -> None: ...
+    def close(self) -> None: ...
+    def join(self, timeout: float | None) -> None: ...
 
 
 class _ProcessState:
@@ -71,15 +72,15 @@ def is_process_ending() -> bool:
 def _close_at_exit() -> None:
     """Close all loops at exit. The interpreter does not wait for their threads, which are daemons."""
     process_state().is_ending = True
-    close_all_loops(None)
+    for thread in close_all_soon():
+        thread.close()
 
 
-def close_all_loops(timeout: float | None) -> None:
+def close_all_soon() -> list[_Thread]:
     threads = list(process_state().open_threads)
     for thread in threads:  # all at the same time
         thread.close_soon()
-    for thread in threads:
-        thread.close(timeout)
+    return threads
 
 
 def register_multiprocessing_exit() -> None:

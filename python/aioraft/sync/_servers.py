@@ -14,7 +14,7 @@ from collections.abc import Callable
 from types import FrameType
 from typing import Any, Final
 
-from ._process import close_all_loops
+from ._process import close_all_soon
 
 __all__ = ["before_unsafe_fork", "close_at_sigterm", "close_with_server", "in_each_worker", "is_master"]
 
@@ -118,5 +118,6 @@ def _on_sigterm(number: int, _: object) -> None:
 
 
 def _close() -> None:
-    """Other threads may still work under locks. Unlike at `atexit`, those stay held until the process has ended."""
-    close_all_loops(_CLOSE_S)
+    """Unlike at `atexit`, locks stay held, also those of this thread: other threads or processes may work for it."""
+    for thread in close_all_soon():
+        thread.join(_CLOSE_S)

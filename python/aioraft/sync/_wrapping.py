@@ -542,13 +542,17 @@ class LoopThread:
             with contextlib.suppress(RuntimeError):  # the loop is closed
                 self._loop.call_soon_threadsafe(function, *args)
 
-    def close(self, timeout: float | None = None) -> None:
+    def close(self) -> None:
         """Close the client or node, then the loop, and wait until its thread ends. May be called again.
 
         Ctrl-C interrupts the wait, not the closing.
         """
         self._closing_thread = self._closing_thread or threading.get_ident()
         self.close_soon()
+        self.join(None)
+
+    def join(self, timeout: float | None) -> None:
+        """Wait after `close_soon`. Unlike `close`, this does not give up the locks of the calling thread."""
         if self._thread is not None:
             self._thread.join(timeout)
 

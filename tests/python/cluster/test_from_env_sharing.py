@@ -209,3 +209,20 @@ def test_sigterm_closes_the_node(handler):
     program = f"{MEMBER}signal.signal(signal.SIGTERM, {handler})\nsignal.raise_signal(signal.SIGTERM)"
     assert subprocess.run([sys.executable, "-c", program], timeout=DEADLINE_S).returncode == -signal.SIGTERM
     assert [it.name for it in pathlib.Path("data/processes").iterdir()] == ["node.json"]
+
+
+HOLDER = """
+import signal, aioraft.sync
+config = aioraft.Config(release_locks_on_exit=False, close_timeout=0.5)
+node = aioraft.sync.Node.from_env(id=1, members={1: "127.0.0.1:0"}, data_dir="data", config=config)
+node.ready(timeout=None)
+with node.lock("export", ttl=600):
+    signal.raise_signal(signal.SIGTERM)
+"""
+
+
+def test_sigterm_frees_no_lock_whose_work_may_go_on():
+    with aioraft.sync.Node.from_env(data_dir="data") as host:
+        assert subprocess.run([sys.executable, "-c", HOLDER], timeout=DEADLINE_S).returncode == -signal.SIGTERM
+        host.read_barrier()
+        assert [it.name for it in host.locks()] == ["export"]
