@@ -457,6 +457,8 @@ class Worker(Client):
 
         def make() -> _workers.Worker:
             declaration.is_closed = False  # after a start that has failed, the next call tries again
+            if has_peers:
+                close_at_sigterm()
             return _workers.Worker(declaration, None if blueprint is None else blueprint.make())
 
         def begin_worker() -> None:
@@ -467,8 +469,6 @@ class Worker(Client):
 
         super(Client, self).__init__(PerProcess(make, connects=True))
         close_with_server()
-        if has_peers:
-            close_at_sigterm()
         if is_master():
             declaration.master_pid = os.getpid()
             in_each_worker(begin_worker)

@@ -104,9 +104,15 @@ def close_with_server() -> None:
 def close_at_sigterm() -> None:
     """Close all nodes and clients before SIGTERM ends this process, unless something else handles that signal."""
     is_main = threading.current_thread() is threading.main_thread()
-    if is_main and _uwsgi() is None and signal.getsignal(signal.SIGTERM) is signal.SIG_DFL:
+    if is_main and _uwsgi() is None and not _is_daemon() and signal.getsignal(signal.SIGTERM) is signal.SIG_DFL:
         with contextlib.suppress(ValueError):  # this is not the main interpreter
             signal.signal(signal.SIGTERM, _on_sigterm)
+
+
+def _is_daemon() -> bool:
+    """Such a child of multiprocessing, as in a pool, is ended by SIGTERM, and its parent waits for that."""
+    process = sys.modules.get("multiprocessing.process")
+    return process is not None and bool(process.current_process().daemon)
 
 
 def _on_sigterm(number: int, _: object) -> None:
@@ -121,3 +127,24 @@ def _close() -> None:
     """Unlike at `atexit`, locks stay held, also those of this thread: other threads or processes may work for it."""
     for thread in close_all_soon():
         thread.join(_CLOSE_S)
+
+
+if sys.platform != "win32":
+    _forking: Final = threading.local()
+
+    def _before_fork() -> None:
+        """Hold SIGTERM back: Python forgets a signal that reaches its handler in a child's first moments."""
+        if signal.getsignal(signal.SIGTERM) is _on_sigterm:
+            _forking.mask = signal.pthread_sigmask(signal.SIG_BLOCK, [signal.SIGTERM])
+
+    def _after_fork() -> None:
+        if (mask := vars(_forking).pop("mask", None)) is not None:
+            signal.pthread_sigmask(signal.SIG_SETMASK, mask)
+
+    def _in_child() -> None:
+        """The child has nothing to close yet, and a handler would wait for the end of a call into C."""
+        if signal.getsignal(signal.SIGTERM) is _on_sigterm:
+            signal.signal(signal.SIGTERM, signal.SIG_DFL)
+        _after_fork()
+
+    os.register_at_fork(before=_before_fork, after_in_parent=_after_fork, after_in_child=_in_child)

@@ -226,3 +226,34 @@ def test_sigterm_frees_no_lock_whose_work_may_go_on():
         assert subprocess.run([sys.executable, "-c", HOLDER], timeout=DEADLINE_S).returncode == -signal.SIGTERM
         host.read_barrier()
         assert [it.name for it in host.locks()] == ["export"]
+
+
+PARENT = """
+import multiprocessing, os, signal, sys
+early = False
+os.register_at_fork(after_in_child=lambda: early and os.kill(os.getpid(), signal.SIGTERM))
+import aioraft.sync
+aioraft.sync._names.start_soon = lambda _: None
+node = aioraft.sync.Node.from_env(id=1, members={1: "127.0.0.1:0"}, data_dir="data")
+
+def has_handler(uses_node=False, daemon=False):
+    def run():
+        if uses_node:
+            node.config
+        sys.exit(int(signal.getsignal(signal.SIGTERM) is not signal.SIG_DFL) * 7)
+    child = multiprocessing.get_context("fork").Process(target=run, daemon=daemon)
+    child.start()
+    child.join()
+    return {0: False, 7: True}.get(child.exitcode, child.exitcode)
+
+assert has_handler() is has_handler(uses_node=True, daemon=True) is False
+assert has_handler(uses_node=True) is True
+early = True
+assert has_handler() == -signal.SIGTERM
+assert signal.SIGTERM not in signal.pthread_sigmask(signal.SIG_BLOCK, [])
+"""
+
+
+@pytest.mark.skipif(sys.platform == "win32", reason="needs fork")
+def test_sigterm_ends_a_forked_child_at_once():
+    subprocess.run([sys.executable, "-c", PARENT], timeout=DEADLINE_S, check=True)
