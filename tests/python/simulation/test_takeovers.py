@@ -4,6 +4,7 @@
 import asyncio
 import contextlib
 import pathlib
+import shutil
 
 import pytest
 
@@ -39,6 +40,9 @@ def test_l4_only_the_locks_of_a_killed_worker_are_freed(case, monkeypatch):
         if case == "marks of another log":
             (marks,) = pathlib.Path(machine.data_dir).glob(f"*/{killed.pid}-*.sessions")
             marks.write_text(marks.read_text().replace("<", "<0"))
+        if case == "killed":  # as in a copy of the directory, where no file is locked
+            (marks,) = pathlib.Path(machine.data_dir).glob(f"*/{blocked.pid}-*.sessions")
+            shutil.copy(marks, marks.with_stem("copy"))
         await asyncio.sleep(5)
         for log in logs[other]:
             held = {int(it.name) for it in await other.call(log.locks)}

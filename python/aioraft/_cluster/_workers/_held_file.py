@@ -9,7 +9,7 @@ from collections.abc import Iterator
 from ..._runtime import runtime
 from .._notice import FOLDER
 
-__all__ = ["HeldFile", "read_all", "remove", "try_lock"]
+__all__ = ["HeldFile", "file_id", "read_all", "remove", "try_lock"]
 
 
 class HeldFile:
@@ -22,6 +22,7 @@ class HeldFile:
             if try_lock(self._file) and os.path.exists(self._path):  # else `read_all` has taken it for a leftover
                 break
             runtime.close_file(self._file)
+        self.id = file_id(self._file)
         self._size_bytes = 0
 
     def replace(self, content: bytes) -> None:
@@ -38,6 +39,12 @@ class HeldFile:
             os.ftruncate(self._file, 0)
             runtime.close_file(self._file)
             remove(self._path)
+
+
+def file_id(file: int | str) -> bytes:
+    """Return what tells a file from a copy, which has no lock although the process may live. Raises OSError."""
+    found = os.stat(file)
+    return b"[%d %d]" % (found.st_dev, found.st_ino)
 
 
 def try_lock(file: int) -> bool:

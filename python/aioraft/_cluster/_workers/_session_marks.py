@@ -16,7 +16,7 @@ from ..._errors import RaftError
 from ..._log._claims import Claims
 from .._node import Node
 from .._notice import Notice
-from ._held_file import HeldFile, read_all, remove
+from ._held_file import HeldFile, file_id, read_all, remove
 
 __all__ = ["SessionMarks", "end_sessions_of_killed"]
 
@@ -49,7 +49,7 @@ class SessionMarks:
                 self._room = len(self._marks) + _SPARE_MARKS
                 if former is not None:
                     former.close()
-                self._file.append(b"".join(it for _, it in self._marks.values()))
+                self._file.append(self._file.id + b"".join(it for _, it in self._marks.values()))
             self._file.append(mark)
             self._marks[claims] = session, mark
             self._room -= 1
@@ -66,8 +66,9 @@ async def end_sessions_of_killed(node: Node[Any], data_dir: str) -> None:
     while True:
         for path, content, lives in list(read_all(data_dir, _SUFFIX)):
             if not lives:
-                with contextlib.suppress(RaftError):
-                    await _end_sessions(node, content)
+                with contextlib.suppress(RaftError, OSError):
+                    if content.startswith(file_id(path)):
+                        await _end_sessions(node, content)
                     remove(path)
         await asyncio.sleep(_CHECK_S)
 
