@@ -450,8 +450,15 @@ def connect(
 class Worker(Client):
     """As `aioraft.Worker`, for any number of threads. Made by `Node.from_env`."""
 
-    def __init__(self, declaration: _workers.Declaration) -> None:
-        """Private: use `Node.from_env`."""
+    def __init__(
+        self,
+        *,
+        objects: Mapping[str, Any] | None = None,
+        state_machine: Callable[[], StateMachine[Any]] | None = None,
+        **defaults: Unpack[_workers.Defaults],
+    ) -> None:
+        """See `Node.from_env`."""
+        declaration = _workers.Declaration(objects, state_machine, defaults)
         blueprint, start = declaration.blueprint, weakref.WeakMethod(self.start)
         has_peers = declaration.environment().has_peers
 
@@ -653,7 +660,7 @@ class Node(_ReplicaCalls[R]):
         It starts at its first call, and again in each forked child. If the variables list seeds or members, it also
         starts by itself, after a second. Use the objects through `Worker.object`.
         """
-        return Worker(_workers.Declaration(objects, state_machine, defaults))
+        return Worker(objects=objects, state_machine=state_machine, **defaults)
 
     id = value(_node.Node, lambda node: node.id)
     address = value(_node.Node, lambda node: node.address)

@@ -76,7 +76,7 @@ async def test_a_library_brings_its_own_objects():
 
 def test_blocking_workers_share_the_node_in_any_order():
     for total, order in enumerate(("ab", "ba"), 1):
-        workers = {it: aioraft.sync.Node.from_env(objects={it: Tally()}) for it in "ab"}
+        workers = {it: aioraft.sync.Worker(objects={it: Tally()}) for it in "ab"}
         with workers[order[0]], workers[order[1]] as last:
             assert [workers[it].object(Tally, it).add() for it in order] == [total, total]
             assert last.snapshot() > 0
