@@ -10,6 +10,7 @@ import pytest
 
 import aioraft
 from aioraft._cluster._workers import _session_marks
+from aioraft._cluster._workers._declaration import Build
 from aioraft.objects import Counter
 from aioraft.testing import World
 
@@ -91,3 +92,27 @@ def test_a_script_that_cannot_run_the_node_gives_it_back_and_uses_it():
 
     World(1, processes=1, workers=2, main=main).play(lambda: asyncio.sleep(40))
     assert (attempts, totals) == ([1], [1, 2])
+
+
+def test_a_server_that_lacks_code_uses_the_node_of_a_job_process(monkeypatch):
+    attempts, totals, make = [], [], Build.make
+
+    def make_with_all_objects(build, settings):
+        attempts.append(len(build.code))
+        if len(build.code) < 2:
+            raise aioraft.FatalError("the snapshot holds an object that this node was not given")
+        return make(build, settings)
+
+    async def main(process):
+        await asyncio.sleep(5 * process.pid)
+        hits = Counter()
+        worker = aioraft.Node.from_env(objects={"hits": hits} | ({} if totals else {"jobs": Counter()}))
+        if totals:
+            worker._serve()
+        async with worker:
+            totals.append(await hits.add())
+            await worker.wait_stopped()
+
+    monkeypatch.setattr(Build, "make", make_with_all_objects)
+    World(1, processes=1, workers=2, main=main).play(lambda: asyncio.sleep(40))
+    assert (attempts, totals) == ([2, 1, 2], [1, 2])

@@ -177,11 +177,16 @@ class Keeper:
             return
         if self.settled.done():
             is_passing = isinstance(error, ConfigError)  # a killed process has lost the lock, but not yet its port
-        elif is_passing := not self._seat.card.serves and bool(chosen(self._seat.others())):
-            self._pause_s = math.inf  # a script need not have all the code: it can use the node of another process
+        elif is_passing := self._can_rely_on_others():
+            self._pause_s = math.inf
         if not is_passing and not self.failure.done():
             self.failure.set_result(error)
             self._settle()
+
+    def _can_rely_on_others(self) -> bool:
+        """A script need not have all the code, nor need a server that uses only a part of another process's."""
+        own, others = self._seat.card, [it for it in self._seat.others() if not it.has_failed]
+        return any(not own.serves or it.code.items() > own.code.items() for it in others)
 
     def _blocks_log(self, error: FatalError) -> bool:
         """A log whose write has failed, even during the start, stays locked until its process ends."""
