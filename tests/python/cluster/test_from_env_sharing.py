@@ -31,6 +31,7 @@ from_env = aioraft.Node.from_env
 def _in_empty_folder(tmp_path, monkeypatch):
     monkeypatch.chdir(tmp_path)
     monkeypatch.setattr(_worker, "_START_S", DEADLINE_S)  # a start returns only when it is connected
+    monkeypatch.setattr("aioraft._system.serving.listens", lambda: False)  # no socket of pytest's moves the node
 
 
 class Tally(aioraft.Replicated):
