@@ -30,6 +30,8 @@ from_env = aioraft.Node.from_env
 @pytest.fixture(autouse=True)
 def _in_empty_folder(tmp_path, monkeypatch):
     monkeypatch.chdir(tmp_path)
+    monkeypatch.setattr(_worker, "_START_S", DEADLINE_S)  # a start returns only when it is connected
+    monkeypatch.setattr("aioraft._system.serving.listens", lambda: False)  # no socket of pytest's moves the node
 
 
 class Tally(aioraft.Replicated):
@@ -60,7 +62,8 @@ async def test_variables_override_defaults_and_a_new_store_is_announced(tmp_path
 @pytest.mark.asyncio
 async def test_a_library_brings_its_own_objects():
     orders, hits = Tally(), Tally()
-    async with from_env(objects={"orders": orders}, data_dir="data") as application, application.lock("one") as grant:
+    application = from_env(objects={"orders": orders}, data_dir="data")
+    async with application, application.lock("one", ttl=DEADLINE_S) as grant:
         assert await orders.add() == 1
         async with from_env(objects={"hits": hits}) as library:
             assert (await hits.add(), await orders.add()) == (1, 2)
@@ -74,7 +77,7 @@ async def test_a_library_brings_its_own_objects():
 
 def test_blocking_workers_share_the_node_in_any_order():
     for total, order in enumerate(("ab", "ba"), 1):
-        workers = {it: aioraft.sync.Node.from_env(objects={it: Tally()}) for it in "ab"}
+        workers = {it: aioraft.sync.Worker(objects={it: Tally()}) for it in "ab"}
         with workers[order[0]], workers[order[1]] as last:
             assert [workers[it].object(Tally, it).add() for it in order] == [total, total]
             assert last.snapshot() > 0
@@ -207,3 +210,51 @@ def test_sigterm_closes_the_node(handler):
     program = f"{MEMBER}signal.signal(signal.SIGTERM, {handler})\nsignal.raise_signal(signal.SIGTERM)"
     assert subprocess.run([sys.executable, "-c", program], timeout=DEADLINE_S).returncode == -signal.SIGTERM
     assert [it.name for it in pathlib.Path("data/processes").iterdir()] == ["node.json"]
+
+
+HOLDER = """
+import signal, aioraft.sync
+config = aioraft.Config(release_locks_on_exit=False, close_timeout=0.5)
+node = aioraft.sync.Node.from_env(id=1, members={1: "127.0.0.1:0"}, data_dir="data", config=config)
+node.ready(timeout=None)
+with node.lock("export", ttl=600):
+    signal.raise_signal(signal.SIGTERM)
+"""
+
+
+def test_sigterm_frees_no_lock_whose_work_may_go_on():
+    with aioraft.sync.Node.from_env(data_dir="data") as host:
+        assert subprocess.run([sys.executable, "-c", HOLDER], timeout=DEADLINE_S).returncode == -signal.SIGTERM
+        host.read_barrier()
+        assert [it.name for it in host.locks()] == ["export"]
+
+
+PARENT = """
+import multiprocessing, os, signal, sys
+early = False
+os.register_at_fork(after_in_child=lambda: early and os.kill(os.getpid(), signal.SIGTERM))
+import aioraft.sync
+aioraft.sync._names.start_soon = lambda _: None
+node = aioraft.sync.Node.from_env(id=1, members={1: "127.0.0.1:0"}, data_dir="data")
+
+def has_handler(uses_node=False, daemon=False):
+    def run():
+        if uses_node:
+            node.config
+        sys.exit(int(signal.getsignal(signal.SIGTERM) is not signal.SIG_DFL) * 7)
+    child = multiprocessing.get_context("fork").Process(target=run, daemon=daemon)
+    child.start()
+    child.join()
+    return {0: False, 7: True}.get(child.exitcode, child.exitcode)
+
+assert has_handler() is has_handler(uses_node=True, daemon=True) is False
+assert has_handler(uses_node=True) is True
+early = True
+assert has_handler() == -signal.SIGTERM
+assert signal.SIGTERM not in signal.pthread_sigmask(signal.SIG_BLOCK, [])
+"""
+
+
+@pytest.mark.skipif(sys.platform == "win32", reason="needs fork")
+def test_sigterm_ends_a_forked_child_at_once():
+    subprocess.run([sys.executable, "-c", PARENT], timeout=DEADLINE_S, check=True)
