@@ -58,10 +58,11 @@ class Upkeep(Caretaker):
     def run(self) -> None:
         """Remove what is due at the present entry."""
         targets, wall_time = self._dated | self.pending, self._host.entry.wall_time or 0.0
-        self.pending.clear()
-        for target in targets.values():
+        for name, target in targets.items():
             size = len(target._items)
             target._remove_due(wall_time)
+            if self.pending.pop(name, None) is not None:  # `_dated` and `first_date` lag, but not after a restore
+                target._remove_excess()
             if len(target._items) < size:
                 self._on_change(target)
         self.find_dates(targets.values())

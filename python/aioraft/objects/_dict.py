@@ -37,7 +37,7 @@ class Caretaker:
     """What a `Dict` needs of its replica. This one does nothing, as a draft needs."""
 
     def request(self, target: Dict[Any]) -> None:
-        """Have `_remove_due` called after this entry. Within it, the steps of a transaction must find their keys."""
+        """Have due and excess keys removed after this entry. Within it, the steps of a transaction must find theirs."""
 
     def idle_s(self) -> float:
         """Return the seconds since the last entry."""
@@ -400,9 +400,11 @@ class Dict(Collection[V]):
             self._changes.add(key, DELETED)
 
     def _remove_due(self, wall_time: float) -> None:
-        rows, (maxsize, max_bytes) = self._items._rows, self._cache_limits
         while (key := self._end_dates._rows.first_due(wall_time)) is not None:
             self._remove(key)
+
+    def _remove_excess(self) -> None:
+        rows, (maxsize, max_bytes) = self._items._rows, self._cache_limits
         for key in rows.newest(1) if max_bytes else ():
             if len(key.encode()) + len(rows.get(key) or b"") > max_bytes:  # it would push out all others, and then go
                 self._remove(key)

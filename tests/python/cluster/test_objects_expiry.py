@@ -167,3 +167,18 @@ async def test_a_cache_leaves_room_for_other_objects():
         await pages.put("too large", bytes(60_000))
         await jobs.put("fits")
         assert await pages.keys() == ["36", "37", "38", "39"]
+
+
+async def test_e11_a_cache_that_a_rewrite_has_overfilled_is_the_same_after_a_restore(tmp_path):
+    old = dataclasses.make_dataclass("Page", [("number", int)])
+    new = dataclasses.make_dataclass("Page", [("number", int), ("text", str, "x" * 100)])
+    async with Deployment(tmp_path, 2, it=functools.partial(Dict[old], max_bytes=200), other=Dict[int]) as cluster:
+        await cluster[1].update(dict.fromkeys("abcd", old(1)))
+        await cluster[1].expire("d", date_in(600))
+        for number in (1, 2):
+            await cluster.deploy(number, it=functools.partial(Dict[new], max_bytes=200), other=Dict[int])
+        await cluster[1].rewrite()
+        await cluster[2].delete("d")
+        await cluster.deploy(2, **cluster.build)
+        await cluster.nodes[0].objects["other"].put("a", 1, ttl=date_in(600))
+        assert await cluster[1].keys() == await cluster[2].keys()
