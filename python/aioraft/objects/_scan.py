@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import asyncio
 from collections import deque
 from collections.abc import AsyncIterator, Awaitable, Callable, Iterable
 from typing import Any, Final, TypeVar
@@ -55,6 +56,7 @@ class Scan(AsyncIterator[T]):
 
     async def _fill(self) -> None:
         while self._has_more and not self._page:
+            await asyncio.sleep(0)  # a node answers stale reads, and those of a transaction, without waiting
             try:
                 self._take(*await self._fetch(self._cursor))
             except UnreadableValueError as error:

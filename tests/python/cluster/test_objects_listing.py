@@ -133,3 +133,18 @@ def test_a_range_covers_its_keys_also_at_the_ends_of_the_alphabet_and_beyond_the
         for key in texts:
             is_inside, is_covered = key.startswith(prefix) and low <= key < high, Ranges([read]).covering(key[:256])
             assert is_covered if is_inside else not is_covered or len(key) >= 256 or not high
+
+
+@pytest.mark.asyncio
+@pytest.mark.virtual
+async def test_other_tasks_run_between_the_pages_of_a_scan():
+    async def check(scan):
+        await scan.next_page()
+        asyncio.get_running_loop().call_soon((other := asyncio.Event()).set)
+        await scan.next_page()
+        assert other.is_set()
+
+    async with Deployment(None, it=Dict[int]) as cluster:
+        await cluster[1].update(dict.fromkeys(KEYS, 0))
+        await cluster.nodes[0].transact(lambda t: check(t.on(cluster[1]).scan()))
+        await check(cluster[1].scan(stale=True))
