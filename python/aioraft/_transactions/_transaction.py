@@ -285,7 +285,7 @@ class Transaction:
                 f"{signature.what} is a query of your own, which cannot see this transaction's writes to its object: "
                 "call it before them"
             )
-        if not (key := self._key_of(call))[-1]:
+        if not (key := self._key_of(call))[-1] and call.method != "_scan_page":  # its pages need not fit into memory
             self._asked.append(call)
         read, result, error = self._fetched.get(key) or await self._fetch(call)
         self._note_read(read, call.subject)

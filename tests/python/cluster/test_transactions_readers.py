@@ -10,6 +10,7 @@ import aioraft
 from aioraft._replica import _past
 from aioraft._replica._reader import Reader
 from aioraft._transactions import _run
+from aioraft.objects import _scan
 from shops import PLACES, shops
 
 pytestmark = [pytest.mark.asyncio, pytest.mark.virtual]
@@ -183,3 +184,18 @@ async def test_beyond_its_limits_a_state_is_dropped_and_the_reader_runs_again(mo
     async with shops() as it:
         other, runs = beside(), []
         assert (await it.own.calls.transact(report), runs) == ((1, 1), [None, 1])
+
+
+async def test_a_scan_that_runs_again_still_reads_a_page_at_a_time(monkeypatch, questions):
+    async def report(t):
+        async for item in t.on(it.own.stock).scan():
+            if item == ("d", 0):
+                await other(it.own.stock.update, dict.fromkeys("abcde", 1))
+
+    monkeypatch.setattr(_past, "_BYTES_MAX", 0)
+    monkeypatch.setattr(_scan, "_PAGE_ROWS", 1)
+    async with shops() as it:
+        other = beside()
+        await it.own.stock.update(dict.fromkeys("abcde", 0))
+        await it.own.calls.transact(report)
+        assert (it.own.calls.metrics().transactions.reruns, max(map(len, questions))) == (1, 1)
