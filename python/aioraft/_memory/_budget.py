@@ -135,6 +135,8 @@ class Budget:
         """Report this node's memory from now on, until `core` ends."""
         self.past_bytes = 0
         """What the `Past` of each log keeps, together. That has a limit of its own."""
+        self.pasts: dict[Callable[[int], None], int] = {}
+        """For each one that records: the function that makes it free some bytes, and how many it has."""
         self.taken_bytes = self.ended_bytes = 0
         """The sums of all admitted commands, and of those that are no longer in flight."""
         self.allowance_bytes = 0

@@ -30,6 +30,9 @@ _KEPT_S: Final = 10.0
 _BYTES_MAX: Final = 32 << 20
 """For all groups of a node together."""
 
+_FREED_BYTES: Final = 32 << 10
+"""At a time, so that few changes have to search the groups."""
+
 _CHANGE_BYTES: Final = 300
 _MOMENTS_MAX: Final = 32
 
@@ -132,9 +135,11 @@ class Past:
             for name in vars(target).keys() & _tables_of(target):
                 vars(target)[name]._before_change = None
         self._drop_until(math.inf)
+        self._budget.pasts.pop(self._free, None)
         self._timer, self._oldest_read = None, math.inf
 
     def _begin(self) -> None:
+        self._budget.pasts[self._free] = 0
         self._horizon = self._host.entry.index
         self._timer = asyncio.get_running_loop().call_later(_KEPT_S, self._review)
         self._recorded = {id(it): it for it in self._host.targets.values() if ready_made_base(it.__class__)}
@@ -169,14 +174,24 @@ class Past:
 
     def _add(self, change: _Change) -> None:
         self._changes.append(change)
-        self._budget.past_bytes += change[-1]
-        while self._budget.past_bytes > _BYTES_MAX and self._changes:
+        self._count(change[-1])
+        while self._budget.past_bytes > _BYTES_MAX:  # a busy group must not take the room of the others
+            free = max(self._budget.pasts, key=self._budget.pasts.__getitem__)
+            free(_FREED_BYTES)
+
+    def _count(self, size_bytes: int) -> None:
+        self._budget.past_bytes += size_bytes
+        self._budget.pasts[self._free] += size_bytes
+
+    def _free(self, size_bytes: int) -> None:
+        goal_bytes = self._budget.past_bytes - size_bytes
+        while self._budget.past_bytes > goal_bytes and self._changes:
             self._drop_until(self._changes[0][0])
 
     def _drop_until(self, index: float) -> None:
         self._horizon = max(self._horizon, index)
         while self._changes and self._changes[0][0] <= index:
-            self._budget.past_bytes -= self._changes.popleft()[-1]
+            self._count(-self._changes.popleft()[-1])
         if self._moments:
             self._moments = {key: it for key, it in self._moments.items() if key[0] >= index}
 

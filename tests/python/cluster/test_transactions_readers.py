@@ -199,3 +199,19 @@ async def test_a_scan_that_runs_again_still_reads_a_page_at_a_time(monkeypatch, 
         await it.own.stock.update(dict.fromkeys("abcde", 0))
         await it.own.calls.transact(report)
         assert (it.own.calls.metrics().transactions.reruns, max(map(len, questions))) == (1, 1)
+
+
+async def test_what_another_log_has_replaced_earlier_leaves_room_for_a_reader(monkeypatch):
+    async def report(t):
+        first = await t.on(it.own.stock).get("a")
+        if first is None:
+            await other(it.own.stock.put, "a", 1)
+        return first, await t.on(it.own.stock).get("a")
+
+    monkeypatch.setattr(_past, "_BYTES_MAX", 2000)
+    async with shops("group") as it:
+        other, node = beside(), it.cluster.nodes[0]
+        await node.objects["stock"].clear()
+        await node.transact(lambda t: t.on(node.objects["stock"]).size())
+        await node.objects["stock"].update(dict.fromkeys("abcdef", 0))
+        assert await it.own.calls.transact(report) == (None, None)
