@@ -35,6 +35,8 @@ _FREED_BYTES: Final = 32 << 10
 
 _CHANGE_BYTES: Final = 300
 _MOMENTS_MAX: Final = 32
+_DRAFTS_MAX: Final = 256
+"""For all moments together: transactions that begin together have the same one."""
 
 _Change: TypeAlias = tuple[int, Replicated, str, str, Any, Any, int]
 """The index of its entry; the object; its table or field; how it was changed; the key; what was there; its bytes."""
@@ -124,6 +126,11 @@ class Past:
         moment.catch_up([it for it in later if it[1] is target][::-1])
         moment.seen = now
         return moment
+
+    def make_room_for_draft(self) -> None:
+        drafts = [it.drafts for it in self._moments.values() if it.drafts]
+        if sum(map(len, drafts)) >= _DRAFTS_MAX:
+            del drafts[0][next(iter(drafts[0]))]
 
     def forget(self) -> None:
         """Record nothing until the next read. Also for changes that cannot be undone, such as a restore."""

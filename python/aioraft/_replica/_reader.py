@@ -3,7 +3,7 @@
 from __future__ import annotations
 
 from collections.abc import Callable, Collection, Sequence
-from typing import TYPE_CHECKING, Any, Final
+from typing import TYPE_CHECKING, Any
 
 from .._codec._values import encoder
 from .._core import Entry
@@ -34,9 +34,6 @@ if TYPE_CHECKING:
     from ._past import Moment, Past
 
 __all__ = ["Reader"]
-
-_DRAFTS_MAX: Final = 8
-"""For each `Moment`."""
 
 
 class Reader:
@@ -139,8 +136,7 @@ class Reader:
 
     def _take_draft(self, moment: Moment, name: bytes) -> tuple[Any, Earlier]:
         if len(name) == NEW_DRAFT_BYTES:
-            if len(moment.drafts) >= _DRAFTS_MAX:
-                del moment.drafts[next(iter(moment.drafts))]
+            self._past.make_room_for_draft()
             return Draft(moment.target).at(self._following(), moment).begin(), Earlier()
         if name not in moment.drafts:
             raise _no_draft_error()

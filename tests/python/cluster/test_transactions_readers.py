@@ -215,3 +215,14 @@ async def test_what_another_log_has_replaced_earlier_leaves_room_for_a_reader(mo
         await node.transact(lambda t: t.on(node.objects["stock"]).size())
         await node.objects["stock"].update(dict.fromkeys("abcdef", 0))
         assert await it.own.calls.transact(report) == (None, None)
+
+
+async def test_transactions_that_begin_together_keep_their_drafts(questions):
+    async def change(t, row):
+        for n in range(20):
+            await t.on(it.own.seats).setdefault((n, row), 0)
+            await asyncio.sleep(0)
+
+    async with shops() as it:
+        await asyncio.gather(*(it.own.calls.transact(change, row) for row in "abcdefghijkl"))
+        assert sum(len(ask.earlier) for asks in questions for ask in asks) < 12 * 20 * 3
