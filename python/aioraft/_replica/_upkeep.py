@@ -76,6 +76,11 @@ class Upkeep(Caretaker):
         if self.first_date < first_before:
             self._set_timer()
 
+    def dates(self) -> list[tuple[Dict[Any], str, float]]:
+        """For `aioraft.testing`: the keys with a date that this build can change."""
+        targets = [it for name, it in self._dated.items() if name in self._host.catalog.plain]
+        return [(it, key, date) for it in targets for key, date in it._end_dates.items()]
+
     def _set_timer(self) -> None:
         if self._timer is not None:
             self._timer.cancel()

@@ -2,13 +2,15 @@
 
 The leader of each log proposes one entry that moves replicated time and renews the claims and sessions of the live
 processes. No clock of the machine changes, so deadlines of calls and Raft's timeouts are not affected. `cron` follows
-the wall clock, and adds the skipped time to it (`aioraft._background._skipped_time`).
+the wall clock, and adds the skipped time to it (`aioraft._background._skipped_time`). The dates of keys are
+brought forward instead, so that one which the test computes afterwards still lies ahead.
 """
 
 from __future__ import annotations
 
 import asyncio
 import contextlib
+import datetime
 import os
 from collections.abc import Callable, Iterable
 from typing import TYPE_CHECKING, Any
@@ -20,6 +22,7 @@ from .._cluster._calls import Calls
 from .._cluster._node import Node
 from .._errors import ConfigError, NotCommittedError, ReentrantCallError, describe_type
 from .._log._claims import check_seconds
+from .._replica._objects import Objects
 from .._replica._replica import Replica
 from .._runtime import runtime
 from ._followers import POLL_S, Followers, on_loop
@@ -171,6 +174,11 @@ class ClusterTime:
         return leader
 
     async def _skip(self, group: int, seconds: float) -> None:
+        machine = (await self._catch_up(group)).machine
+        dates = machine.upkeep.dates() if isinstance(machine, Objects) else []
+        await asyncio.gather(
+            *(it.expire(key, datetime.datetime.fromtimestamp(date - seconds, datetime.UTC)) for it, key, date in dates)
+        )
         # Objects learn the time from the time entry that follows the skip. It precedes the second entry after the skip.
         for by_s in (seconds, 0, 0):
             while True:

@@ -182,3 +182,14 @@ async def test_e11_a_cache_that_a_rewrite_has_overfilled_is_the_same_after_a_res
         await cluster.deploy(2, **cluster.build)
         await cluster.nodes[0].objects["other"].put("a", 1, ttl=date_in(600))
         assert await cluster[1].keys() == await cluster[2].keys()
+
+
+@pytest.mark.parametrize("place", ["node", "client's group"])
+async def test_advance_brings_dates_nearer(place):
+    async with shops(place) as it:
+        stock = it.own.stock
+        await stock.put("a", 1, ttl=date_in(600))
+        await stock.put("b", 1, ttl=date_in(900))
+        await it.cluster.advance(600)
+        await stock.put("c", 1, ttl=date_in(100))
+        assert [await stock.ttl(key) for key in "abc"] == pytest.approx([None, 300, 100], abs=30)
