@@ -2,6 +2,8 @@
 
 from __future__ import annotations
 
+import math
+import sys
 from collections.abc import Awaitable, Callable, Mapping
 from typing import Any, Final, cast
 
@@ -184,8 +186,8 @@ def _encode_result(result: Any) -> bytes:
 
     An error would mislead the caller, because the command is applied already.
     """
-    try:
-        return msgspec.json.encode(result)
+    try:  # msgspec would write an endless `ttl` as null, which means that the key is missing
+        return msgspec.json.encode(sys.float_info.max if result == math.inf else result)
     except (TypeError, ValueError, OverflowError):
         items: Any = [*result] if isinstance(result, (set, frozenset)) else result
         return msgspec.json.encode(to_json(items))

@@ -98,6 +98,12 @@ def test_ready_made_objects_by_their_names(served: list[Served]) -> None:
     assert third.call("GET", "/objects/hits/value") == (200, 6)
 
 
+def test_the_ttl_tells_a_lasting_key_from_a_missing_one(served: list[Served]) -> None:
+    assert served[0].call("GET", "/objects/keys/ttl?key=lasting") == (200, None)
+    served[0].call("PUT", "/keys/lasting", "")
+    assert served[0].call("GET", "/objects/keys/ttl?key=lasting")[1] > 1e308
+
+
 def test_a_key_expires_after_its_ttl(served: list[Served]) -> None:
     assert served[0].call("PUT", "/keys/short?ttl=0.3", "") == (204, "")
     until = time.monotonic() + DEADLINE_S
