@@ -88,11 +88,11 @@ fn the_leaders_of_busy_groups_go_to_different_nodes() {
 /// node really sends commands twice.
 #[test]
 fn packets_are_lost_late_and_repeated_and_so_are_clients_commands() {
-    // In about one seed of thirty, remote clients (processes without a replica) use groups.
-    let plans = (1..).map(Plan::new).filter(|plan| plan.remotes > 0 && plan.groups > 0);
+    /// The first seed in which remote clients (processes without a replica) use groups. About one seed in thirty does.
+    const FIRST_SEED: u64 = 43;
     let mut total = RunFigures::default();
-    for plan in plans.take(20) {
-        total.add(&run(&plan, false).figures);
+    for seed in FIRST_SEED..FIRST_SEED + 200 {
+        total.add(&run(&Plan::new(seed), false).figures);
         let RunFigures {
             lost,
             late,
