@@ -23,6 +23,7 @@ from .._wire._transactions import (
     Reading,
     draft_after,
     has_draft,
+    reads_objects,
 )
 from ..objects._growth import check_decodable
 from ._draft import Draft, NoSuchStateError
@@ -49,6 +50,8 @@ class Reader:
         because only then can a writer commit. The caller may leave out `reads` at first, if they are many.
         """
         now, is_unchanged = self._host.entry.index, self._ledger.is_unchanged
+        if self._host.upkeep.hides_keys() and reads is not None and not reads_objects(reads) and reads_objects(asks):
+            return None  # the caller asks again, until an entry has removed them (rule E10)
         index = now if index is None else index
         self._past.keep(index)
         try:
@@ -63,9 +66,6 @@ class Reader:
             return index, [self._answer_at(index, ask) for ask in asks]
         except NoSuchStateError:
             return None
-        finally:
-            if self._host.upkeep.hides_keys():  # the past would show them again
-                self._past.forget()
 
     def was_applied(self, number: int, after: int) -> bool | None:
         """Return the verdict on a commit that this node has in its state, and that came after the entry `after`. None
@@ -101,6 +101,7 @@ class Reader:
             called, signature = method.command, method.signature
         else:
             called, (_, signature) = query, self._lookup.query(name, query, generation)
+            signature = signature.unfiltered or signature  # a state must not change with this node's clock
             check_decodable(data, signature.what, signature.surplus)
             arguments = signature.read_arguments(data)
         knows_ranges = generation >= STAMP_MIN and self._host.catalog.is_in_use
@@ -109,7 +110,7 @@ class Reader:
             if earlier is not None and (error := self._run_steps(state, earlier, new_steps)) is not None:
                 return (target._name, WHOLE, None), b"", error
             read = read_of(target, called, arguments, earlier)
-            if read is not None and read[1] == PREFIX and knows_ranges and not self._host.upkeep.hides_keys():
+            if read is not None and read[1] == PREFIX and knows_ranges:
                 read = narrowed(read, state, called, arguments, earlier)
             return _run(signature, state, arguments, read)
 

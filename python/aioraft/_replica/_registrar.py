@@ -188,6 +188,9 @@ class Registrar:
     def on_own_note(self) -> None:
         self.has_caught_up = True
         self._verdicts.clear()
+        for name in self._catalog.own_limits:
+            if name not in self._catalog.held and not self._catalog.is_new and not self.is_awaited(name):
+                _log.warning("the size limit of %r takes effect only after `aioraft switch`", name)
         if self._site.is_group and (refusal := self.first_refusal()) is not None:
             _log.error("this node's calls to a group fail: %s", refusal)
 

@@ -7,7 +7,7 @@ from __future__ import annotations
 import asyncio
 import copy
 import math
-from collections.abc import Callable, Iterable
+from collections.abc import Callable, Container, Iterable
 from typing import TYPE_CHECKING, Any, Final
 
 from .._runtime import runtime
@@ -76,9 +76,9 @@ class Upkeep(Caretaker):
         if self.first_date < first_before:
             self._set_timer()
 
-    def dates(self) -> list[tuple[Dict[Any], str, float]]:
-        """For `aioraft.testing`: the keys with a date that this build can change."""
-        targets = [it for name, it in self._dated.items() if name in self._host.catalog.plain]
+    def dates(self, names: Container[str]) -> list[tuple[Dict[Any], str, float]]:
+        """For `aioraft.testing`: the keys with a date in these objects."""
+        targets = [it for name, it in self._dated.items() if name in names]
         return [(it, key, date) for it in targets for key, date in it._end_dates.items()]
 
     def _set_timer(self) -> None:
@@ -90,7 +90,8 @@ class Upkeep(Caretaker):
 
     def _log_time(self, site: CopySite) -> None:
         """The core's alarm cannot do this: it follows replicated time, which stands still during an outage."""
-        if self.first_date <= _wall_time() and site.core.leads:
+        has_leader = site.core.leadership[2] is not None  # without one, the entry would delay the closing of the node
+        if self.first_date <= _wall_time() and (site.core.leads or (has_leader and self.hides_keys())):
             site.unawaited(lambda: site.core.propose(b"", site.config.propose_timeout, TIME))
         self._set_timer()
 
@@ -108,7 +109,7 @@ class Upkeep(Caretaker):
             return signature
 
         def run(state: Any, *args: Any) -> Any:
-            if state is not target or not self.hides_keys():
+            if not self.hides_keys():
                 return signature.function(state, *args)
             dates, now = target._end_dates, _wall_time()
             if scope == KEY:
@@ -122,7 +123,7 @@ class Upkeep(Caretaker):
                 return signature.function(draft, *args)
 
         hiding = copy.copy(signature)
-        hiding.function = run
+        hiding.function, hiding.unfiltered = run, signature
         return hiding
 
 

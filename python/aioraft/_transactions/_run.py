@@ -45,6 +45,7 @@ from .._wire._transactions import (
     Verdict,
     decoder_of,
     digest_key,
+    reads_objects,
 )
 from ..objects._guarded import result_of
 from ..objects._replicated import DIRECT_WRITE
@@ -244,7 +245,7 @@ class Run:
             if verdict is Verdict.UNTRACKED:
                 await attempt._read([])
                 verdict, about, error = await self._propose(attempt, age, result)
-            while verdict is Verdict.GIVES_WAY and about and all(it[0] == RECEIPTS for it in attempt._reads):
+            while verdict is Verdict.GIVES_WAY and about and not reads_objects(attempt._reads):
                 self._conflicts += 1  # the function has read nothing, so it need not run again
                 await self._give_way(attempt, about)
                 self._check_deadline()

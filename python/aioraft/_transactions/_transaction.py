@@ -40,6 +40,7 @@ from .._wire._transactions import (
     Reading,
     has_draft,
     own_command_error,
+    reads_objects,
 )
 from ..objects._declarations import ready_made_base
 from ..objects._methods import Method
@@ -63,6 +64,9 @@ _Write: TypeAlias = tuple[Replicated, str, Any]
 
 _ASK_BYTES: Final = 300
 """What an `Ask` takes in a question besides its data, at most."""
+
+_FIRST_READ_PAUSES_S: Final = 0.05, 0.1, 0.2, 0.4
+"""After an election, a node shows no state with overdue keys."""
 
 _FEW_READS: Final = 16
 """So many reads are sent with each further one, which may save a round trip."""
@@ -371,6 +375,11 @@ class Transaction:
             reading = reading if reading is not None and reading[0] == self._index else None
         elif not asks or len(self._reads) <= _FEW_READS:
             reading = await self._send(self._reads, asks)
+            for pause_s in _FIRST_READ_PAUSES_S:
+                if reading is not None or reads_objects(self._reads):
+                    break
+                await asyncio.sleep(pause_s)
+                reading = await self._send(self._reads, asks)
         elif (reading := await self._send(None, asks)) is None and not any(map(has_draft, asks)):
             reading = await self._send(self._reads, asks)
             self._is_behind = reading is not None and reading[0] == self._index

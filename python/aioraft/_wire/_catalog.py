@@ -44,8 +44,8 @@ def split_version(on_wire: int) -> tuple[int, int]:
 
 
 NEEDS_CATALOG: Final = (
-    "needs a ready-made object without methods of your own; if an earlier release of aioraft has run this cluster, "
-    "upgrade every member and run `aioraft switch`"
+    "needs a ready-made object without methods of your own; if the cluster began with an earlier release of aioraft, "
+    "or without objects, run `aioraft switch` once all members are upgraded"
 )
 
 

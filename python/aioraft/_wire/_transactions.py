@@ -129,6 +129,10 @@ NEW_DRAFT_BYTES: Final = 9
 """A name of this length stands for a draft without steps."""
 
 
+def reads_objects(reads: Iterable[Read | Ask]) -> bool:
+    return any(it[0] != RECEIPTS for it in reads)
+
+
 def has_draft(ask: Ask) -> bool:
     return bool(ask.earlier) and ask.earlier[0][:1] == b"\0"
 

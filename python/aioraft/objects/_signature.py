@@ -70,6 +70,8 @@ class Signature:
     steps: Steps | None = None
     returns_values = False
     """Whether its result has stored values of a ready-made object."""
+    unfiltered: Signature | None = None
+    """Set on the copy of a query that hides overdue keys."""
     ttl_at: int | None = None
     expected_at: int | None = None
     """The position of the argument that a ready-made command compares with stored values."""

@@ -91,8 +91,13 @@ async def test_e10_after_an_outage_no_read_shows_an_overdue_key_before_the_log_h
     async def look(it):
         return await it.get("a"), await it.get_many(["a"]), await it.keys(), await it.count(), await it.size()
 
-    monkeypatch.setattr(Upkeep, "_log_time", lambda *_: None)
-    monkeypatch.setattr(Upkeep, "run", lambda upkeep: upkeep.find_dates(upkeep._host.targets.values()))
+    def report(t):
+        monkeypatch.undo()
+        runs.append(t)
+        return look(t.on(cluster[2]))
+
+    runs = []
+    monkeypatch.setattr(Upkeep, "_log_time", lambda upkeep, _: upkeep._set_timer())
     async with Deployment(None, 3, it=Dict[int]) as cluster:
         await cluster[1].put("a", 1, ttl=date_in(3))
         await cluster[1].put("b", 1, ttl=date_in(600))
@@ -101,7 +106,8 @@ async def test_e10_after_an_outage_no_read_shows_an_overdue_key_before_the_log_h
         await asyncio.sleep(3)
         cluster.heal()
         assert await look(cluster[1]) == (None, {}, ["b"], 1, 1)
-        assert await cluster.nodes[1].transact(lambda t: look(t.on(cluster[2]))) == (None, {}, ["b"], 1, 1)
+        assert "a" in cluster[2]._items
+        assert (await cluster.nodes[1].transact(report), len(runs)) == ((None, {}, ["b"], 1, 1), 1)
 
 
 async def test_mistakes_say_what_to_do_and_change_nothing():
