@@ -18,7 +18,6 @@ __all__ = [
     "SnapshotMetrics",
     "SnapshotProgress",
     "TaskMetrics",
-    "TransactionCounts",
     "TransactionMetrics",
 ]
 
