@@ -14,7 +14,11 @@ import aioraft
 from aioraft import _errors
 
 ROOT = pathlib.Path(__file__).parents[3]
-ERRORS = [one for one in vars(_errors).values() if inspect.isclass(one) and issubclass(one, aioraft.RaftError)]
+ERRORS = [
+    one
+    for name, one in vars(_errors).items()
+    if inspect.isclass(one) and issubclass(one, aioraft.RaftError) and name[0] != "_"
+]
 
 SAMPLES = [
     aioraft.ConfigError("m"),
@@ -95,7 +99,7 @@ def test_the_drawing_at_the_top_of_the_module_is_the_hierarchy() -> None:
             depth = len(found[1])
             drawn[found[2]] = parents[max(above for above in parents if above < depth)] if depth else "Exception"
             parents = {above: name for above, name in parents.items() if above < depth} | {depth: found[2]}
-    real = {one.__name__: one.__bases__[0].__name__ for one in ERRORS}
+    real = {one.__name__: next((it for it in one.__mro__[1:] if it in ERRORS), Exception).__name__ for one in ERRORS}
     assert drawn == real
 
 
