@@ -44,7 +44,10 @@ def main(path, part):
     for index in range(part * PART_ENTRIES + 1, (part + 1) * PART_ENTRIES + 1):
         print(machine.apply(aioraft.Entry(index, 1, random_command(rng, index), index // 50, kind=OBJECT)))
         for target in machine.targets.values():
-            print(target._alarm, [getattr(target, table)._digest() for table in target._schema().tables])
+            print(
+                target._alarm,
+                [getattr(target, table)._digest() for table in target._schema().tables if table != "_end_dates"],
+            )
     print(list(machine.targets["keys"]._items), list(machine.targets["jobs"]._failed))
     path.write_bytes(pickle.dumps(list(machine.snapshot())))
 
