@@ -6,6 +6,7 @@
 //! | [`storage`] | the log and the snapshot files |
 //! | [`transport`] | TCP and TLS |
 //! | [`system`] | clocks, random numbers, and other processes |
+//! | [`monitor`] | lets threads wait in a way that a forked child survives |
 //! | `test_log` | collects log events for tests |
 
 #[cfg(not(any(target_os = "linux", target_os = "android", target_vendor = "apple", windows)))]
@@ -14,6 +15,7 @@ compile_error!("aioraft needs Linux, macOS or Windows, for a clock that advances
 use aioraft_core::{backoff, client, engine, former, ids, log_limiter, messages, mutants, node, port};
 
 pub mod driver;
+pub mod monitor;
 pub mod storage;
 pub mod system;
 #[cfg(test)]

@@ -10,12 +10,13 @@ use std::collections::VecDeque;
 use std::fmt;
 use std::panic::{catch_unwind, AssertUnwindSafe};
 use std::sync::atomic::{AtomicUsize, Ordering};
-use std::sync::{Arc, Weak};
+use std::sync::{Arc, MutexGuard, Weak};
 
-use parking_lot::{Condvar, Mutex, MutexGuard};
+use parking_lot::Mutex;
 
 use crate::engine::bookmark::Bookmark;
 use crate::engine::{GroupId, NodeId};
+use crate::monitor::Monitor;
 use crate::port::capture::{Capture, Piece};
 use crate::port::Wake;
 use crate::storage::snapshot::{Head, SnapshotFile, SnapshotForm, SnapshotStore, SnapshotWriter};
@@ -97,8 +98,7 @@ impl Captures {
         let job = Arc::new(CaptureJob {
             shared: self.0.clone(),
             head: Head { group, index, term, form: SnapshotForm::Bytes, meta },
-            state: Mutex::default(),
-            changed: Condvar::new(),
+            state: Monitor::default(),
         });
         let mut unfinished = self.0.unfinished.lock();
         unfinished.retain(|job| job.strong_count() > 0);
@@ -141,8 +141,7 @@ struct FileCapture(Arc<CaptureJob>);
 struct CaptureJob {
     shared: Arc<CaptureContext>,
     head: Head,
-    state: Mutex<CaptureState>,
-    changed: Condvar,
+    state: Monitor<CaptureState>,
 }
 
 #[derive(Default)]
@@ -220,7 +219,7 @@ impl Capture for FileCapture {
         }
         state.bytes += (*piece).as_ref().len() + PIECE_OVERHEAD_BYTES;
         state.pieces.push_back(piece);
-        self.0.changed.notify_all();
+        self.0.state.notify();
         state.bytes < QUEUE_BYTES_MAX
     }
 
@@ -241,7 +240,7 @@ impl Capture for FileCapture {
     fn wait_for_room(&self) {
         let mut state = self.0.state.lock();
         while state.takes_pieces() && state.bytes > QUEUE_BYTES_LOW {
-            self.0.changed.wait(&mut state);
+            state = self.0.state.wait(state, None);
         }
     }
 
@@ -253,7 +252,7 @@ impl Capture for FileCapture {
         let mut state = self.0.state.lock();
         if matches!(state.stage, CaptureStage::Open) {
             state.stage = CaptureStage::Complete;
-            self.0.changed.notify_all();
+            self.0.state.notify();
         }
     }
 
@@ -304,7 +303,7 @@ impl CaptureJob {
     /// Wakes the application if it waits for room, on its event loop or in a blocked thread.
     fn wake_waiting(&self, mut state: MutexGuard<'_, CaptureState>) {
         let room_waker = state.room_waker.take();
-        self.changed.notify_all();
+        self.state.notify();
         drop(state);
         if let Some(application) = room_waker {
             application.wake();
@@ -375,7 +374,7 @@ impl CaptureJob {
             if matches!(state.stage, CaptureStage::Complete) {
                 return Ok(None);
             }
-            self.changed.wait(&mut state);
+            state = self.state.wait(state, None);
         }
     }
 

@@ -5,9 +5,10 @@ use std::sync::Arc;
 use std::thread::JoinHandle;
 use std::time::{Duration, Instant};
 
-use parking_lot::{Condvar, Mutex};
+use parking_lot::Mutex;
 use tokio::sync::Notify;
 
+use crate::monitor::Monitor;
 use crate::mutants::{self, Mutant};
 use crate::node::{DurableWrites, WriteTask};
 use crate::port::measures::Histogram;
@@ -42,8 +43,7 @@ pub enum PersisterEnd {
 }
 
 struct PersisterState {
-    queue: Mutex<TaskQueue>,
-    has_work: Condvar,
+    queue: Monitor<TaskQueue>,
     report: Mutex<PersistReport>,
     /// When the current write or maintenance of the log began; `None` while the thread is idle.
     busy_since: Mutex<Option<Instant>>,
@@ -65,8 +65,7 @@ impl Persister {
         dispatch: tracing::Dispatch,
     ) -> std::io::Result<Self> {
         let shared = Arc::new(PersisterState {
-            queue: Mutex::default(),
-            has_work: Condvar::new(),
+            queue: Monitor::default(),
             report: Mutex::new(PersistReport { figures: writer.stats(), ..Default::default() }),
             busy_since: Mutex::new(None),
             driver,
@@ -85,7 +84,7 @@ impl Persister {
             return;
         }
         self.shared.queue.lock().tasks.append(tasks);
-        self.shared.has_work.notify_one();
+        self.shared.queue.notify();
     }
 
     /// Returns what has become durable since the last call.
@@ -103,7 +102,7 @@ impl Persister {
     /// Asks the thread to end. Only the first request counts.
     pub fn stop(&mut self, end: PersisterEnd) {
         self.shared.queue.lock().stop.get_or_insert(end);
-        self.shared.has_work.notify_one();
+        self.shared.queue.notify();
     }
 
     /// Whether the thread has ended, which frees the data directory.
@@ -166,12 +165,7 @@ fn report_shortage(writer: &dyn LogWriter, shared: &PersisterState) {
 fn next_tasks(shared: &PersisterState, maintenance_in: Option<Duration>) -> (Vec<WriteTask>, Option<PersisterEnd>) {
     let mut queue = shared.queue.lock();
     if queue.tasks.is_empty() && queue.stop.is_none() {
-        match maintenance_in {
-            Some(maintenance_in) => {
-                shared.has_work.wait_for(&mut queue, maintenance_in);
-            }
-            None => shared.has_work.wait(&mut queue),
-        }
+        queue = shared.queue.wait(queue, maintenance_in);
     }
     (std::mem::take(&mut queue.tasks), queue.stop)
 }

@@ -3,7 +3,7 @@
 use std::io;
 use std::sync::{Arc, OnceLock};
 
-use parking_lot::{Condvar, Mutex};
+use aioraft_io::monitor::Monitor;
 use pyo3::prelude::*;
 
 use super::core::Core;
@@ -115,7 +115,7 @@ impl LoopWaker {
     pub fn close(&self) {
         if let Some(thread) = self.thread.get() {
             thread.state.lock().is_closed = true;
-            thread.changed.notify_one();
+            thread.state.notify();
         }
     }
 }
@@ -131,8 +131,7 @@ impl Wake for LoopWakerHandle {
 
 #[derive(Default)]
 struct WakerThread {
-    state: Mutex<WakerThreadState>,
-    changed: Condvar,
+    state: Monitor<WakerThreadState>,
 }
 
 #[derive(Default)]
@@ -144,14 +143,14 @@ struct WakerThreadState {
 impl WakerThread {
     fn wake(&self) {
         self.state.lock().is_woken = true;
-        self.changed.notify_one();
+        self.state.notify();
     }
 
     /// Waits for a wake-up. Returns false once the waker is closed.
     fn wait(&self) -> bool {
         let mut state = self.state.lock();
         while !state.is_woken && !state.is_closed {
-            self.changed.wait(&mut state);
+            state = self.state.wait(state, None);
         }
         state.is_woken = false;
         !state.is_closed

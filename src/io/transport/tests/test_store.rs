@@ -1,5 +1,7 @@
 //! Snapshot files in memory, which can fail and block.
 
+#![allow(clippy::disallowed_types, reason = "no test forks")]
+
 use std::collections::BTreeMap;
 use std::sync::Arc;
 
