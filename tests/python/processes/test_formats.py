@@ -11,6 +11,7 @@ from typing import Any
 import pytest
 
 import aioraft
+import caches_archive
 import catalog_archive
 import make_archive
 import typed_archive
@@ -312,6 +313,15 @@ async def test_a_stored_catalog_opens_whole(tmp_path: pathlib.Path, way: str) ->
             for name in ("dropped", "dropped in the log"):
                 with pytest.raises(aioraft.ConfigError, match="no object"):
                     await Counter.on(client, name).value()
+
+
+@pytest.mark.asyncio
+async def test_stored_caches_and_dates_open_whole(tmp_path: pathlib.Path) -> None:
+    data_dir, expected = unpacked(make_archive.HERE / "caches-6.tar.gz", tmp_path, "data")
+    objects = caches_archive.objects()
+    async with make_archive.node_with(data_dir, **objects):
+        assert {"pages": [*await objects["pages"].items()], "resets": await objects["resets"].items()} == expected
+        assert [*objects["resets"]._end_dates.values()] == [caches_archive.DATE.timestamp()] * 2
 
 
 @pytest.mark.asyncio
