@@ -28,7 +28,7 @@ pub use self::messages::{
 };
 use self::results::Results;
 pub use self::status::{ClientCommandMetrics, NodeMetrics, PeerStatus, PeerTraffic, Progress, SnapshotCounts, Status};
-pub use crate::engine::coordination::{ClaimAnswer, ClaimId, CoordinationAction, HeldClaim};
+pub use crate::engine::coordination::{ClaimAnswer, ClaimId, CoordinationAction, HeldClaim, ListedTimer};
 pub use crate::engine::{AppliedCommand, CallEnd, Failure, Leadership, Token, WatchUntil};
 pub use crate::ids::DRIVER_TOKEN;
 use crate::ids::{GroupId, NodeId};

@@ -184,6 +184,7 @@ impl World {
             | Completion::Locks { .. }
             | Completion::Groups { .. }
             | Completion::GroupLocks(..)
+            | Completion::Timers(..)
             | Completion::Stopped { .. } => {}
         }
     }

@@ -153,6 +153,21 @@ pub struct HeldClaim {
     pub note: String,
 }
 
+/// A timer, for display.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub struct ListedTimer {
+    /// The name of its lock.
+    pub name: String,
+    /// Its last tick.
+    pub tick: Tick,
+    /// As in [`CoordinationAction::Tick`].
+    pub keep_ns: u64,
+    /// The note of its holder, if it has one.
+    pub holder: Option<String>,
+    /// Replicated time when it was listed.
+    pub now_ns: u64,
+}
+
 /// A position in the log.
 #[derive(Clone, Copy, Debug, Default)]
 pub struct LogPosition {
@@ -393,6 +408,18 @@ impl Coordination {
             HeldClaim { name: key.clone(), holder: *holder, since_ns, waiting: name.wait_queue.len(), note }
         });
         held.collect()
+    }
+
+    /// The timers whose last tick is kept, also those without a holder. Other names are not visited.
+    pub fn timers(&self, now_ns: u64) -> impl Iterator<Item = ListedTimer> + '_ {
+        let names = ["cron:", "every:"].into_iter().flat_map(move |kind| {
+            let later = self.names.range::<str, _>((Bound::Included(kind), Bound::Unbounded));
+            later.take_while(move |(name, _)| name.starts_with(kind))
+        });
+        names.filter_map(move |(name, state)| {
+            let holder = state.holders.first().and_then(|it| self.claim_of(it)).map(|claim| claim.note.clone());
+            Some(ListedTimer { name: name.clone(), tick: state.tick?, keep_ns: state.keep_ns, holder, now_ns })
+        })
     }
 
     /// The holders of a name, or of all names of a family ([`family_of`]).

@@ -191,6 +191,7 @@ impl PortService<'_> {
                     Completion::Groups { token: listing.token, groups, found }
                 }
                 Listing::Locks(token, most) => Completion::GroupLocks(token, self.node.group_locks(most, "")),
+                Listing::Timers(token, most) => Completion::Timers(token, self.node.timers(most)),
             };
             self.ports.deliver(group, answer);
         }

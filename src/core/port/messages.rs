@@ -11,7 +11,7 @@ use super::Port;
 #[cfg(doc)]
 use super::{Completions, Cursor};
 use crate::engine::command::{Command, CommandKind};
-use crate::engine::coordination::{ClaimId, HeldClaim};
+use crate::engine::coordination::{ClaimId, HeldClaim, ListedTimer};
 use crate::engine::membership::Change;
 use crate::engine::policy::Departure;
 use crate::engine::replay::{ReplayRecord, Stop};
@@ -278,6 +278,8 @@ pub enum Listing {
     Groups(GroupListing),
     /// At most this many holders of their locks ([`Completion::GroupLocks`]).
     Locks(Token, usize),
+    /// At most this many of their timers ([`Completion::Timers`]).
+    Timers(Token, usize),
 }
 
 /// A call for the list of groups ([`Completion::Groups`]).
@@ -390,6 +392,8 @@ pub enum Completion {
     },
     /// The answer to [`Listing::Locks`].
     GroupLocks(Token, GroupLockList),
+    /// The answer to [`Listing::Timers`].
+    Timers(Token, Vec<(GroupId, ListedTimer)>),
     /// The answer to a [`GroupListing`].
     Groups {
         /// The pending call.

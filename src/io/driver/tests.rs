@@ -157,6 +157,7 @@ impl TestNode {
                 | Completion::Locks { .. }
                 | Completion::Groups { .. }
                 | Completion::GroupLocks(..)
+                | Completion::Timers(..)
                 | Completion::GroupAdded { .. }
                 | Completion::GroupRebuilt { .. }
                 | Completion::GroupRemoved { .. } => {}

@@ -288,6 +288,7 @@ impl Drain<'_> {
                 }
                 Completion::Locks { token, held, now_ns } => self.end_call(py, token, locks::rows(held, now_ns)),
                 Completion::GroupLocks(token, list) => self.end_call(py, token, locks::group_rows(list)),
+                Completion::Timers(token, timers) => self.end_call(py, token, locks::timer_rows(timers)),
                 Completion::Groups { token, groups, found } => {
                     self.end_call(py, token, (group_rows::rows(groups), found));
                 }

@@ -19,7 +19,7 @@ use super::core::Core;
 use super::drain::{self, SLICE};
 use super::group_rows::GroupRow;
 use super::lifecycle::Phase;
-use super::locks::GroupLockRow;
+use super::locks::{GroupLockRow, TimerRow};
 use super::loop_waker::LoopWakerHandle;
 use crate::engine::command::{Command, CommandKind};
 use crate::engine::group_table::{check_kind_and_name, TableAction};
@@ -241,6 +241,15 @@ impl Groups {
         let core = self.core.get();
         let port = core.port_for_call(py)?;
         core.call(py, Call::Read, |token| port.inbox.list_groups(Listing::Locks(token, most)))
+    }
+
+    /// List at most `most` timers of this node's replicas, without waking any. Each is (id of the group, name of the
+    /// lock, `at` of the last tick, whether that is done, `keep`, the holder's note or None, replicated time now).
+    #[pyo3(signature = (most: "int"))]
+    fn timers<'py>(&self, py: Python<'py>, most: usize) -> PyResult<FutureOf<'py, Vec<TimerRow>>> {
+        let core = self.core.get();
+        let port = core.port_for_call(py)?;
+        core.call(py, Call::Read, |token| port.inbox.list_groups(Listing::Timers(token, most)))
     }
 
     /// Let `state_machine` apply the entries of a group, and return the `Core` for calls to it. `name` is the group's

@@ -1,13 +1,22 @@
 //! Converts the holders of locks for Python.
 
 use crate::messages::admin::groups::GroupLockList;
-use crate::port::HeldClaim;
+use crate::port::{HeldClaim, ListedTimer};
 
 /// The holder of a lock, as `Core.locks` returns it.
 pub type LockRow = (String, u64, u64, Option<u64>, usize, String);
 
 /// The holder of a lock in a group: "kind/name", the node from whose copy it was read, and the holder.
 pub type GroupLockRow = (String, u64, LockRow);
+
+/// A timer, as `Groups.timers` returns it.
+pub type TimerRow = (u64, String, u64, bool, u64, Option<String>, u64);
+
+/// One row for each timer.
+pub fn timer_rows(timers: Vec<(u64, ListedTimer)>) -> Vec<TimerRow> {
+    let timers = timers.into_iter();
+    timers.map(|(id, it)| (id, it.name, it.tick.at_ns, it.tick.is_done, it.keep_ns, it.holder, it.now_ns)).collect()
+}
 
 /// One row for each holder.
 pub fn rows(held: Vec<HeldClaim>, now_ns: u64) -> Vec<LockRow> {

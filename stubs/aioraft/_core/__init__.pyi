@@ -772,6 +772,11 @@ class Groups:
         most `most` rows, like those of `AdminClient.groups`, and the total number of matches. `order` is "name",
         "size" or "rate": the largest or busiest groups come first.
         """
+    def timers(self, /, most: "int") -> Future[list[tuple[int, str, int, bool, int, str | None, int]]]:
+        """
+        List at most `most` timers of this node's replicas, without waking any. Each is (id of the group, name of the
+        lock, `at` of the last tick, whether that is done, `keep`, the holder's note or None, replicated time now).
+        """
     def wait_removed(self, /, kind: "str", name: "str") -> Future[int]:
         """
         If the group of this kind and name is being removed, wait until it is gone.

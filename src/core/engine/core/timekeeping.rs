@@ -82,6 +82,13 @@ impl Engine {
         }
     }
 
+    /// Replicated time, for display. Unlike the last entry's stamp, it advances in an idle or resting group.
+    pub fn estimated_time_ns(&self, now: Now) -> u64 {
+        let unpolled_ns = now.boottime_ns.saturating_sub(self.carried_time.updated_ns());
+        let carried_ns = self.carried_time.stamp_ns(|_| true).map_or(0, |it| it.saturating_add(unpolled_ns));
+        carried_ns.max(self.applier.state.timestamp_ns)
+    }
+
     /// Whether this node and its connected peers are a quorum.
     pub fn reaches_majority(&self) -> bool {
         self.raw.raft.prs().has_quorum(&self.peers.connected.iter().copied().chain([self.id]).collect())

@@ -1,7 +1,8 @@
 //! The holders of locks in all groups, for operators. Only replicas with locks are read, and none wakes.
 
+use crate::engine::coordination::ListedTimer;
 use crate::engine::group_table::Group;
-use crate::engine::Engine;
+use crate::engine::{Engine, GroupId};
 use crate::messages::admin::groups::{GroupLock, GroupLockList};
 use crate::node::Node;
 
@@ -21,6 +22,16 @@ impl Node {
         let mut list = GroupLockList::first(all.filter(|it| it.lock.name.contains(text)), most);
         list.lacks_reported = reports.clone().any(|report| report.locks.is_cut);
         list
+    }
+
+    /// At most `most` timers of this node's replicas, beginning with those of the first group.
+    pub fn timers(&self, most: usize) -> Vec<(GroupId, ListedTimer)> {
+        let others = self.groups.survey.with_locks.iter().filter_map(|id| self.groups.get(*id));
+        let timers = std::iter::once(&self.replica).chain(others).flat_map(|replica| {
+            let now_ns = replica.engine.estimated_time_ns(self.now.clock);
+            replica.engine.coordination().timers(now_ns).map(move |timer| (replica.group, timer))
+        });
+        timers.take(most).collect()
     }
 
     /// The holders that some peers cannot see, in the groups that this node leads.
