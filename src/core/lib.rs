@@ -16,6 +16,7 @@
 //! | [`ids`] | ids that all of these share |
 //! | [`backoff`] | the pauses between attempts to connect |
 //! | [`log_limiter`] | limits how often the same message is logged |
+//! | [`spans`] | what is timed for the log |
 //! | [`mutants`] | deliberate bugs, which the simulator must find |
 
 pub mod backoff;
@@ -29,4 +30,5 @@ pub mod messages;
 pub mod mutants;
 pub mod node;
 pub mod port;
+pub mod spans;
 pub mod storage;

@@ -83,6 +83,11 @@ impl Inbox {
         self.push(|batch| batch.requests.push(request));
     }
 
+    /// Adds several requests under one lock.
+    pub fn request_many(&self, requests: impl IntoIterator<Item = Request>) {
+        self.push(|batch| batch.requests.extend(requests));
+    }
+
     /// Adds a request to list the groups.
     pub fn list_groups(&self, listing: Listing) {
         self.push(|batch| batch.listings.push(listing));

@@ -129,7 +129,7 @@ impl Node {
                 self.request_internal_change(updates, false, deadline_ns);
             }
         }
-        self.replica.engine.handle_change(token, changes, is_guarded, deadline_ns);
+        self.replica.change_members(token, changes, is_guarded, deadline_ns);
     }
 
     /// This node no longer belongs to the cluster. If it was removed, a peer may have reported that before this node
@@ -218,7 +218,7 @@ impl Node {
 
     pub(super) fn request_internal_change(&mut self, changes: Vec<Change>, is_guarded: bool, deadline_ns: u64) {
         self.replica.internal_calls.begin(self.now.uptime);
-        self.replica.engine.handle_change(OWN, &changes, is_guarded, deadline_ns);
+        self.replica.change_members(OWN, &changes, is_guarded, deadline_ns);
         self.push_output(Output::LogAutoChanges(changes));
     }
 }

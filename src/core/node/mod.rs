@@ -32,6 +32,7 @@
 //! | `hangs` | which nodes have an application that hangs |
 //! | `internal_calls` | when a node repeats a call of its own that has failed |
 //! | `ticks` | when the engine's clock ticks, and how long a node may sleep |
+//! | `open_spans` | when the spans of elections and of changes of the members begin and end |
 //! | `tuning` | times and limits |
 //! | `diagnostics` | texts for errors and logs: who leads, and why there is no connection, no leader, or no cluster yet |
 
@@ -57,6 +58,7 @@ pub mod identity;
 mod internal_calls;
 mod last_checkpoints;
 mod members;
+mod open_spans;
 pub mod output;
 pub mod peer_record;
 mod poll;

@@ -26,7 +26,9 @@ impl Node {
         if let Some(too_old) = too_old {
             replica.engine.release_fenced(&too_old);
         }
-        for effect in replica.engine.poll(now)? {
+        let effects = replica.engine.poll(now)?;
+        effects.iter().for_each(|effect| replica.spans.follow(group, effect));
+        for effect in effects {
             match effect {
                 Effect::Groups(changed) if is_first => self.update_groups(&changed, routes)?,
                 effect => self.run_effect(group, effect, routes),

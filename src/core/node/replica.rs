@@ -7,7 +7,9 @@ use std::sync::Arc;
 use super::clients::HostedClients;
 use super::internal_calls::InternalCalls;
 use super::last_checkpoints::CATCH_UP_TOKEN;
+use super::open_spans::OpenSpans;
 use super::{Output, Packet, Tuning, WriteTask};
+use crate::engine::membership::Change;
 use crate::engine::{
     ApplicationStep, AppliedBatch, CallEnd, Effect, Engine, Failure, Fault, GroupId, Reader, Rejection, Token,
 };
@@ -44,6 +46,7 @@ pub struct Replica {
     pub(super) clients: Option<Box<HostedClients>>,
     /// The calls that this node has made by itself. Closing does not wait for them.
     pub(super) internal_calls: InternalCalls,
+    pub(super) spans: OpenSpans,
     /// The size of one batch of entries for the application, in bytes.
     apply_bytes: usize,
     /// The index up to which all entries were delivered to the application.
@@ -88,6 +91,7 @@ impl Replica {
             failure_cause: None,
             clients: None,
             internal_calls: InternalCalls::default(),
+            spans: OpenSpans::default(),
             apply_bytes,
             delivered_through: 0,
             overtaken: Vec::new(),
@@ -183,6 +187,12 @@ impl Replica {
     /// Handles a proposal of the application.
     pub(super) fn propose(&mut self, Proposal { token, command, deadline_ns }: Proposal) {
         self.engine.handle_proposal(token, command, deadline_ns.unwrap_or(u64::MAX));
+    }
+
+    /// See [`Engine::handle_change`].
+    pub(super) fn change_members(&mut self, token: Token, changes: &[Change], is_guarded: bool, deadline_ns: u64) {
+        self.spans.begin_change(self.group, token, changes.len());
+        self.engine.handle_change(token, changes, is_guarded, deadline_ns);
     }
 
     /// Handles any other request of the application that concerns its group alone.

@@ -12,6 +12,7 @@ use std::panic::{catch_unwind, AssertUnwindSafe};
 use std::sync::atomic::{AtomicUsize, Ordering};
 use std::sync::{Arc, MutexGuard, Weak};
 
+use aioraft_core::spans;
 use parking_lot::Mutex;
 
 use crate::engine::bookmark::Bookmark;
@@ -100,6 +101,7 @@ impl Captures {
             head: Head { group, index, term, form: SnapshotForm::Bytes, meta },
             state: Monitor::default(),
         });
+        job.state.lock().span = Some(spans::take_snapshot(group, index));
         let mut unfinished = self.0.unfinished.lock();
         unfinished.retain(|job| job.strong_count() > 0);
         unfinished.push(Arc::downgrade(&job));
@@ -154,6 +156,7 @@ struct CaptureState {
     bytes: usize,
     /// Woken once when the queue has room.
     room_waker: Option<Arc<dyn Wake>>,
+    span: Option<tracing::Span>,
 }
 
 #[derive(Default)]
@@ -316,7 +319,11 @@ impl CaptureJob {
         if matches!(std::mem::replace(&mut state.stage, CaptureStage::Ended), CaptureStage::Ended) {
             return;
         }
+        let span = state.span.take();
         drop(state);
+        if let (Some(span), Ok(file)) = (span, &result) {
+            spans::succeed(span.record("bytes", file.name().bytes));
+        }
         self.discard_pieces();
         let Head { group, index, .. } = self.head;
         let result =

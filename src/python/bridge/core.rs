@@ -179,7 +179,7 @@ impl Core {
             takes_bookmarks: bookmarks,
             checks_replays,
             logger: slog::Logger::root(RaftDrain(Arc::clone(&core.logs.queue)), slog::o!()),
-            dispatch: tracing::Dispatch::new(Subscriber(Arc::clone(&core.logs.queue))),
+            dispatch: tracing::Dispatch::new(Subscriber::new(Arc::clone(&core.logs.queue))),
             metadata,
             joins: joins.map(|(name, identity)| JoinOptions { name, identity }),
             faults: faults.map(|faults| faults.0.clone()),
@@ -249,7 +249,7 @@ impl Core {
             },
             session_ttl,
             max_unapplied_bytes: tuning.max_unapplied_bytes,
-            dispatch: tracing::Dispatch::new(Subscriber(Arc::clone(&core.logs.queue))),
+            dispatch: tracing::Dispatch::new(Subscriber::new(Arc::clone(&core.logs.queue))),
             group: None,
         };
         core.state.get_mut().lifecycle.options = Some(match group {
@@ -455,6 +455,14 @@ impl Core {
         })
     }
 
+    /// Like `read_barrier`, for a calling task that awaits the result at once: see `propose_in_task`.
+    #[pyo3(signature = (timeout: "float | None"))]
+    fn read_barrier_in_task<'py>(slf: &Bound<'py, Self>, timeout: Option<f64>) -> PyResult<AwaitableOf<'py, u64>> {
+        let (port, begun_ns, deadline_ns) = slf.get().port_and_deadline(slf.py(), timeout, errors::no_time_to_read)?;
+        let request = |token| Request::ReadBarrier { token, deadline_ns };
+        Self::send_read(slf, port, Call::Barrier(deadline_ns, begun_ns), request).map(Into::into)
+    }
+
     /// For clients: query the application on the host, the node that serves this client. `kind` selects its state
     /// machine or its replicated objects. The future resolves with the answer, decoded by the client's `apply`. It
     /// fails with `ReadTimeoutError`, or with `ApplyError` if that `apply` raises. Unless `stale` is set, the answer
@@ -473,6 +481,21 @@ impl Core {
         self.call(py, Call::Query(begun_ns), |token| {
             port.inbox.request(Request::Query { token, kind, is_stale: stale, payload: question, deadline_ns });
         })
+    }
+
+    /// Like `query`, for a calling task that awaits the result at once: see `propose_in_task`.
+    #[pyo3(signature = (question: "bytes", kind: "int", stale: "bool", timeout: "float | None"))]
+    fn query_in_task<'py>(
+        slf: &Bound<'py, Self>,
+        question: &[u8],
+        kind: u8,
+        stale: bool,
+        timeout: Option<f64>,
+    ) -> PyResult<AwaitableOf<'py, Py<PyAny>>> {
+        let kind = payload::parse_kind(kind)?;
+        let (port, begun_ns, deadline_ns) = slf.get().port_and_deadline(slf.py(), timeout, errors::no_time_to_read)?;
+        let request = |token| Request::Query { token, kind, is_stale: stale, payload: question.to_vec(), deadline_ns };
+        Self::send_read(slf, port, Call::Query(begun_ns), request).map(Into::into)
     }
 
     /// For clients: as a stale `query` of the replicated objects, which the host answers only once it has news. Return a
@@ -790,6 +813,14 @@ impl Core {
         Ok(self.last_status().obstacle)
     }
 
+    /// For clients: whether the session was last opened through a `client_socket`, and not through TCP.
+    #[getter]
+    fn has_local_host(&self) -> PyResult<bool> {
+        self.check_process()?;
+        let is_local = |port: &Port| !matches!(port.status.lock().host_address, None | Some(Address::Tcp(_)));
+        Ok(self.port.get().is_some_and(is_local))
+    }
+
     /// Return counters, latencies and queue lengths since the start, in the shape of `aioraft.Metrics`. A histogram is
     /// (bounds, counts, sum) in seconds, a snapshot in transfer (index, transferred bytes, total bytes). Never waits.
     fn metrics<'py>(&self, py: Python<'py>) -> PyResult<AnyDict<'py>> {
@@ -1015,6 +1046,29 @@ impl Core {
         Ok(future)
     }
 
+    /// Sends a read together with those of other tasks, and returns its `TaskFuture`.
+    fn send_read<'py>(
+        slf: &Bound<'py, Self>,
+        port: &Port,
+        call: Call,
+        request: impl FnOnce(Token) -> Request,
+    ) -> PyResult<Bound<'py, PyAny>> {
+        let this = slf.get();
+        let future = this.futures.create_for_task(slf.py())?;
+        let next = {
+            let mut state = this.state.lock();
+            let token = state.calls.waiters.insert(Waiter::Call(future.clone().unbind(), call));
+            state.read_outbox.put(request(token))
+        };
+        match next {
+            OutboxAction::Wait => (),
+            OutboxAction::Schedule => this.schedule_flush(slf),
+            OutboxAction::Send(read) => port.inbox.request(read),
+            OutboxAction::SendAll(reads) => port.inbox.request_many(reads),
+        }
+        Ok(future)
+    }
+
     /// A waker for the group's `Core` with this number. It wakes the loop through the waker of this node or client.
     pub(super) fn waker_of_group(&self, number: u64) -> LoopWaker {
         LoopWaker::of_group(number, Arc::clone(&self.waker), self.groups.woken())
@@ -1150,6 +1204,10 @@ impl Core {
         let proposals = self.state.lock().outbox.flush();
         if let (false, Some(port)) = (proposals.is_empty(), self.port.get()) {
             port.inbox.propose_many(proposals);
+        }
+        let reads = self.state.lock().read_outbox.flush();
+        if let (false, Some(port)) = (reads.is_empty(), self.port.get()) {
+            port.inbox.request_many(reads);
         }
     }
 

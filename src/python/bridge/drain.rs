@@ -119,7 +119,7 @@ struct Drain<'a> {
     core: &'a Core,
     port: &'a Port,
     slice: Slice,
-    /// The number of proposals and of `Core.wait_room` calls that this slice has ended. Their tasks may propose next.
+    /// The number of proposals, reads and `Core.wait_room` calls that this slice has ended. Their tasks may call again.
     resolved_count: usize,
     resolver: Resolver,
     lock_answers: u32,
@@ -138,24 +138,24 @@ impl Drain<'_> {
             self.port.completions.take(&mut backlog.completions);
         }
         let handled = self.handle(this, &mut backlog);
-        let loop_error = match handled {
-            Ok(()) => self.loop_error.take().map_or(Ok(()), Err),
-            Err(failed) => self.core.stop(py, &mut backlog, failed),
-        };
+        let stopped = handled.or_else(|failed| self.core.stop(py, &mut backlog, failed));
         if !self.client_answers.is_empty() {
             self.port.inbox.request(Request::ApplicationAnswers(std::mem::take(&mut self.client_answers)));
         } else if self.port.cursor.is_awaited() {
             self.port.inbox.wake_driver();
         }
         let has_more_waiters = self.finish(py);
-        let must_flush = self.core.state.lock().outbox.after_drain(self.resolved_count > 1);
+        let must_flush = {
+            let (mut state, expects_more) = (self.core.state.lock(), self.resolved_count > 1);
+            state.outbox.after_drain(expects_more) | state.read_outbox.after_drain(expects_more)
+        };
         if must_flush {
             self.core.schedule_flush(this);
         }
         self.rearm(this, backlog, has_more_waiters)?;
         let elapsed_ns = nanoseconds(instant() - self.slice.started);
         self.core.state.lock().stats.record_drain(elapsed_ns);
-        loop_error
+        stopped.and(self.loop_error.map_or(Ok(()), Err))
     }
 
     /// Leaves the waker set if there is more to do. Otherwise clears the waker, and then checks the queues once more.
@@ -224,7 +224,7 @@ impl Drain<'_> {
             }
             let Some(completion) = backlog.completions.pop_front() else { return Ok(()) };
             self.slice.step();
-            if !matches!(completion, Completion::Apply { .. }) {
+            if !matches!(completion, Completion::Apply { .. } | Completion::Ended(_, CallEnd::Barrier(_))) {
                 // Tasks must resume in the order in which their calls have ended. A `Resolver` resumes its tasks
                 // together, so later proposals need a new one: otherwise they would overtake this completion.
                 self.resolver = Resolver::default();
@@ -501,7 +501,7 @@ impl Drain<'_> {
     }
 
     /// Resolves a read barrier with its read `index`, or lets it wait until the application has applied that index.
-    fn handle_read_index(&self, py: Python<'_>, token: Token, index: u64) {
+    fn handle_read_index(&mut self, py: Python<'_>, token: Token, index: u64) {
         let is_reached = self.port.cursor.applied() >= index;
         let waiter = self.core.state.lock().calls.take(token);
         let Some(Waiter::Call(future, Call::Barrier(deadline_ns, begun_ns))) = waiter else { return };
@@ -512,7 +512,23 @@ impl Drain<'_> {
         }
         state.stats.record_read(begun_ns, CallOutcome::Done, self.slice.now_ns);
         drop(state);
-        self.core.futures.resolve(py, future.bind(py), self.core.qualify(index));
+        self.end_in_order(future.bind(py), self.core.qualify(index).into_bound_py_any(py));
+    }
+
+    /// Ends a call, whose task resumes after those of the calls that have ended before.
+    fn end_in_order<'py>(&mut self, future: &Bound<'py, PyAny>, outcome: PyResult<Bound<'py, PyAny>>) {
+        match (future.cast_exact::<TaskFuture>(), outcome) {
+            (Ok(future), Ok(result)) => {
+                self.resolved_count += 1;
+                if let Err(error) = self.resolver.resolve(future, result) {
+                    self.report_error(future.py(), error);
+                }
+            }
+            (_, outcome) => {
+                self.resolver = Resolver::default();
+                self.core.futures.end(future.py(), future, outcome);
+            }
+        }
     }
 
     /// Handles the completions of calls whose token has `URGENT_TOKEN`, before other completions can delay them.
@@ -568,6 +584,7 @@ impl Drain<'_> {
         let applied = self.port.cursor.applied();
         let has_changed = self.core.state.lock().leadership.refresh(applied);
         if has_changed {
+            self.resolver = Resolver::default();
             self.core.resolve_leadership_waiters(py);
         }
         let has_more = self.resolve_cursor_waiters(py, applied);
@@ -579,7 +596,7 @@ impl Drain<'_> {
     }
 
     /// Resolves calls that wait for the applied index. Returns whether some are left for the next slice.
-    fn resolve_cursor_waiters(&self, py: Python<'_>, applied: u64) -> bool {
+    fn resolve_cursor_waiters(&mut self, py: Python<'_>, applied: u64) -> bool {
         for woken in 0.. {
             if woken == CURSOR_WAITERS_PER_SLICE {
                 return true;
@@ -598,7 +615,7 @@ impl Drain<'_> {
                 CursorResult::Nothing => Ok(py.None().into_bound(py)),
                 CursorResult::ClaimAnswer(answer) => claims::to_python(py, answer),
             };
-            self.core.futures.end(py, future.bind(py), result);
+            self.end_in_order(future.bind(py), result);
         }
         let expired = {
             let mut state = self.core.state.lock();

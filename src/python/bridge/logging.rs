@@ -1,15 +1,17 @@
-//! Passes tracing and slog events to Python's `logging`.
+//! Passes tracing's events and spans, and slog's records, to Python's `logging`.
 //!
 //! Any thread may log. A record below Python's level costs one atomic load. All other records wait in a bounded queue
 //! until the event loop's thread passes them to the logger `aioraft.<subsystem>`.
 
 use std::borrow::Cow;
-use std::collections::VecDeque;
+use std::collections::btree_map::Entry;
+use std::collections::{BTreeMap, VecDeque};
 use std::fmt;
 use std::sync::atomic::{AtomicBool, AtomicU64, AtomicU8, Ordering};
 use std::sync::Arc;
 use std::time::{Duration, Instant};
 
+use aioraft_core::spans;
 use parking_lot::Mutex;
 use pyo3::prelude::*;
 use tracing::field::{Field, Visit};
@@ -28,7 +30,7 @@ const LEVEL_REFRESH_INTERVAL: Duration = Duration::from_millis(100);
 
 /// The loggers whose levels are read from Python. Records of any other logger are filtered by the level of the last
 /// one, `aioraft`.
-const SUBSYSTEMS: [&str; 7] = ["client", "driver", "engine", "raft", "storage", "transport", "aioraft"];
+const SUBSYSTEMS: [&str; 8] = ["client", "driver", "engine", "raft", "spans", "storage", "transport", "aioraft"];
 
 /// Records that the event loop has not handled yet.
 pub struct LogQueue {
@@ -168,8 +170,50 @@ fn subsystem(target: &str) -> &str {
     }
 }
 
-/// A tracing subscriber for the driver's threads. It ignores spans.
-pub struct Subscriber(pub Arc<LogQueue>);
+/// A tracing subscriber for the driver's threads. Each of the [`spans`] becomes one record when it ends.
+pub struct Subscriber {
+    queue: Arc<LogQueue>,
+    open: Mutex<BTreeMap<u64, OpenSpan>>,
+    next_id: AtomicU64,
+}
+
+struct OpenSpan {
+    metadata: &'static tracing::Metadata<'static>,
+    content: FieldCollector,
+    begun_ns: u64,
+    /// The number of clones of its `tracing::Span`.
+    handles: usize,
+}
+
+impl Subscriber {
+    /// A subscriber that adds its records to `queue`.
+    pub fn new(queue: Arc<LogQueue>) -> Self {
+        Self { queue, open: Mutex::default(), next_id: AtomicU64::new(1) }
+    }
+
+    fn log(&self, metadata: &'static tracing::Metadata<'static>, content: FieldCollector) {
+        self.queue.push(LogRecord {
+            level: tracing_level(*metadata.level()),
+            target: subsystem(metadata.target()).to_owned(),
+            message: content.message,
+            fields: content.fields,
+            file: metadata.file().map(Cow::Borrowed),
+            line: metadata.line().unwrap_or(0),
+            wall_ns: clock::wall_ns(),
+        });
+    }
+
+    fn log_span(&self, OpenSpan { metadata, mut content, begun_ns, .. }: OpenSpan) {
+        let duration_ms = (clock::now_ns().saturating_sub(begun_ns) / 1_000) as f64 / 1e3;
+        if matches!(content.take(spans::SLOW_MS), Some(Value::Uint(slow_ms)) if duration_ms < slow_ms as f64) {
+            return;
+        }
+        content.message = format!("{} took {duration_ms:.1} ms", metadata.name());
+        content.fields.push((Cow::Borrowed("span"), Value::Text(metadata.name().to_owned())));
+        content.fields.push((Cow::Borrowed("duration_ms"), Value::Float(duration_ms)));
+        self.log(metadata, content);
+    }
+}
 
 fn tracing_level(level: tracing::Level) -> u8 {
     match level {
@@ -188,30 +232,43 @@ impl tracing::Subscriber for Subscriber {
     }
 
     fn enabled(&self, metadata: &tracing::Metadata<'_>) -> bool {
-        metadata.is_event() && self.0.is_enabled_for(subsystem(metadata.target()), tracing_level(*metadata.level()))
+        (metadata.is_event() || metadata.target() == spans::TARGET)
+            && self.queue.is_enabled_for(subsystem(metadata.target()), tracing_level(*metadata.level()))
     }
 
-    fn new_span(&self, _: &span::Attributes<'_>) -> span::Id {
-        span::Id::from_u64(1)
+    fn new_span(&self, span: &span::Attributes<'_>) -> span::Id {
+        let (id, mut content) = (self.next_id.fetch_add(1, Ordering::Relaxed), FieldCollector::default());
+        span.record(&mut content);
+        self.open
+            .lock()
+            .insert(id, OpenSpan { metadata: span.metadata(), content, begun_ns: clock::now_ns(), handles: 1 });
+        span::Id::from_u64(id)
     }
 
-    fn record(&self, _: &span::Id, _: &span::Record<'_>) {}
+    fn record(&self, id: &span::Id, fields: &span::Record<'_>) {
+        self.open.lock().entry(id.into_u64()).and_modify(|span| fields.record(&mut span.content));
+    }
+
+    fn clone_span(&self, id: &span::Id) -> span::Id {
+        self.open.lock().entry(id.into_u64()).and_modify(|span| span.handles += 1);
+        id.clone()
+    }
+
+    fn try_close(&self, id: span::Id) -> bool {
+        let ended = match self.open.lock().entry(id.into_u64()).and_modify(|span| span.handles -= 1) {
+            Entry::Occupied(span) if span.get().handles == 0 => span.remove(),
+            _ => return false,
+        };
+        self.log_span(ended);
+        true
+    }
 
     fn record_follows_from(&self, _: &span::Id, _: &span::Id) {}
 
     fn event(&self, event: &tracing::Event<'_>) {
-        let metadata = event.metadata();
-        let mut collector = FieldCollector::default();
-        event.record(&mut collector);
-        self.0.push(LogRecord {
-            level: tracing_level(*metadata.level()),
-            target: subsystem(metadata.target()).to_owned(),
-            message: collector.message,
-            fields: collector.fields,
-            file: metadata.file().map(Cow::Borrowed),
-            line: metadata.line().unwrap_or(0),
-            wall_ns: clock::wall_ns(),
-        });
+        let mut content = FieldCollector::default();
+        event.record(&mut content);
+        self.log(event.metadata(), content);
     }
 
     fn enter(&self, _: &span::Id) {}
@@ -230,8 +287,14 @@ impl FieldCollector {
         if field.name() == "message" {
             self.message = value.to_string();
         } else {
+            self.take(field.name());
             self.fields.push((Cow::Borrowed(field.name()), value));
         }
+    }
+
+    fn take(&mut self, name: &str) -> Option<Value> {
+        let at = self.fields.iter().position(|(known, _)| known == name)?;
+        Some(self.fields.remove(at).1)
     }
 }
 
@@ -310,7 +373,7 @@ mod tests {
     #[test]
     fn a_tracing_event_keeps_its_fields() {
         let queue = queue(20);
-        tracing::subscriber::with_default(Subscriber(Arc::clone(&queue)), || {
+        tracing::subscriber::with_default(Subscriber::new(Arc::clone(&queue)), || {
             tracing::info!(target: "aioraft_io::driver::peers", peer = 3_u64, up = true, who = "x", "connected");
             tracing::debug!("not wanted");
             let _span = tracing::info_span!("ignored").entered();
@@ -341,7 +404,7 @@ mod tests {
     #[test]
     fn records_beyond_the_capacity_are_dropped_and_counted() {
         let queue = queue(0);
-        tracing::subscriber::with_default(Subscriber(Arc::clone(&queue)), || {
+        tracing::subscriber::with_default(Subscriber::new(Arc::clone(&queue)), || {
             for number in 0..CAPACITY + 5 {
                 tracing::warn!(number, "again");
             }

@@ -176,7 +176,7 @@ impl Machine {
     /// for `apply`.
     pub fn query(&self, py: Python<'_>, kind: CommandKind, question: &[u8]) -> Result<Vec<u8>, ApplyFailed> {
         let question = PyBytes::new(py, question);
-        let answer = self.outcomes.bind(py).call_method1("ask", (&self.object, kind as u8, question));
+        let answer = self.outcomes.bind(py).call_method1(intern!(py, "ask"), (&self.object, kind as u8, question));
         answer.and_then(|answer| self.limit_length(&answer)).map_err(|cause| self.query_error(py, cause))
     }
 

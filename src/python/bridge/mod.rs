@@ -13,7 +13,7 @@
 //! | [`call_stats`] | counts and times calls |
 //! | [`futures`] | creates, resolves and fails asyncio futures |
 //! | [`task_future`] | a cheaper future for proposals, whose tasks resume together |
-//! | [`outbox`] | batches proposals that are made together |
+//! | [`outbox`] | batches proposals, and reads, that are made together |
 //! | [`loop_waker`], [`descriptor`] | wakes the loop, through a file descriptor or a helper thread |
 //! | [`owner`] | checks that a call comes from the thread, process and interpreter that created the node |
 //! | [`entry`] | `Entry` |

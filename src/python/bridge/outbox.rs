@@ -1,76 +1,81 @@
-//! Collects proposals that are made together, so that the driver (the node's main loop) gets them as one batch.
+//! Collects calls that are made together, so that the driver (the node's main loop) gets them as one batch.
 //!
 //! A proposal that is sent by itself wakes the driver, which costs more than the rest of `propose`. It also needs its
 //! own append, fsync and message to each peer. `Core._drain` resolves the futures of finished calls. If it has resolved
 //! several, their tasks are likely to propose next. So the outbox keeps their proposals until the event loop has run
 //! all these tasks and calls `Core._flush`. A single proposal is sent immediately.
-
-use crate::port::Proposal;
+//!
+//! Reads have an outbox of their own, because a batch of them shares its messages and its ReadIndex round.
 
 /// A batch of this size is sent before the flush.
 const BATCH_MAX: usize = 256;
 
-/// Proposals that are not in the driver's inbox yet.
-#[derive(Default)]
-pub struct Outbox {
-    batch: Vec<Proposal>,
+/// Proposals, or reads, that are not in the driver's inbox yet.
+pub struct Outbox<T> {
+    batch: Vec<T>,
     is_batching: bool,
     has_sent_one: bool,
 }
 
 /// What the caller of [`Outbox::put`] must do.
 #[derive(Debug)]
-pub enum OutboxAction {
+pub enum OutboxAction<T> {
     /// Nothing: a flush is scheduled.
     Wait,
     /// Schedule a flush on the event loop.
     Schedule,
-    /// Send this proposal.
-    Send(Proposal),
-    /// Send these proposals.
-    SendAll(Vec<Proposal>),
+    /// Send this call.
+    Send(T),
+    /// Send these calls.
+    SendAll(Vec<T>),
 }
 
-impl Outbox {
-    /// Adds a proposal.
-    pub fn put(&mut self, proposal: Proposal) -> OutboxAction {
+impl<T> Default for Outbox<T> {
+    fn default() -> Self {
+        Self { batch: Vec::new(), is_batching: false, has_sent_one: false }
+    }
+}
+
+impl<T> Outbox<T> {
+    /// Adds a call.
+    pub fn put(&mut self, call: T) -> OutboxAction<T> {
         if self.is_batching {
-            self.batch.push(proposal);
+            self.batch.push(call);
             return if self.batch.len() < BATCH_MAX {
                 OutboxAction::Wait
             } else {
                 OutboxAction::SendAll(std::mem::take(&mut self.batch))
             };
         }
-        // The first proposal since the last `Core._drain` may be the only one, so it is sent at once. A second proposal
+        // The first call since the last `Core._drain` may be the only one, so it is sent at once. A second call
         // starts a batch.
         if !std::mem::replace(&mut self.has_sent_one, true) {
-            return OutboxAction::Send(proposal);
+            return OutboxAction::Send(call);
         }
         self.is_batching = true;
-        self.batch.push(proposal);
+        self.batch.push(call);
         OutboxAction::Schedule
     }
 
-    /// Adds a proposal of another thread to the current batch. If there is no batch, or it is full, returns the
-    /// proposal, which the caller must send.
-    pub fn add_to_batch(&mut self, proposal: Proposal) -> Option<Proposal> {
+    /// Adds a call of another thread to the current batch. If there is no batch, or it is full, returns the
+    /// call, which the caller must send.
+    pub fn add_to_batch(&mut self, call: T) -> Option<T> {
         if !self.is_batching || self.batch.len() + 1 >= BATCH_MAX {
-            return Some(proposal);
+            return Some(call);
         }
-        self.batch.push(proposal);
+        self.batch.push(call);
         None
     }
 
-    /// Called at the end of `Core._drain`. `expects_more` is true if that call has resolved several futures. Returns
+    /// Called at the end of `Core._drain`. `expects_more` is true if it has resolved several futures. Returns
     /// whether the caller must schedule a flush.
     pub fn after_drain(&mut self, expects_more: bool) -> bool {
         self.has_sent_one = false;
         expects_more && !std::mem::replace(&mut self.is_batching, true)
     }
 
-    /// Ends the batch and returns its proposals, which the caller must send.
-    pub fn flush(&mut self) -> Vec<Proposal> {
+    /// Ends the batch and returns its calls, which the caller must send.
+    pub fn flush(&mut self) -> Vec<T> {
         self.is_batching = false;
         self.has_sent_one = false;
         std::mem::take(&mut self.batch)
@@ -81,6 +86,7 @@ impl Outbox {
 mod tests {
     use super::*;
     use crate::engine::command::Command;
+    use crate::port::Proposal;
 
     fn proposal(token: u64) -> Proposal {
         Proposal { token, command: Command::new(b""), deadline_ns: None }

@@ -16,7 +16,7 @@ use super::futures::Future;
 use super::leadership::ObservedLeadership;
 use super::lifecycle::Lifecycle;
 use super::outbox::Outbox;
-use crate::port::{AppliedCommand, ClaimAnswer, Completion, Token};
+use crate::port::{AppliedCommand, ClaimAnswer, Completion, Proposal, Request, Token};
 
 /// The known outcome of a proposal that is still pending when the node ends.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -85,7 +85,9 @@ pub struct State {
     /// Calls that wait for a completion of the driver.
     pub calls: PendingCalls,
     /// Proposals to be sent to the driver.
-    pub outbox: Outbox,
+    pub outbox: Outbox<Proposal>,
+    /// The same for the reads of tasks.
+    pub read_outbox: Outbox<Request>,
     /// Calls that wait for room for a proposal, in order.
     pub room_waiters: VecDeque<Future>,
     /// Calls that wait for the application's applied index.

@@ -407,6 +407,11 @@ class Core:
         Return whether this node has the copies of groups that were assigned to it through the entry at `index`, apart
         from groups that cannot send one. Never waits.
         """
+    @property
+    def has_local_host(self, /) -> bool:
+        """
+        For clients: whether the session was last opened through a `client_socket`, and not through TCP.
+        """
     def hung_peers(self, /) -> list[int]:
         """
         Return the peers whose event loop hangs. Never waits.
@@ -488,6 +493,10 @@ class Core:
         fails with `ReadTimeoutError`, or with `ApplyError` if that `apply` raises. Unless `stale` is set, the answer
         includes everything that was committed before this call.
         """
+    def query_in_task(self, /, question: "bytes", kind: "int", stale: "bool", timeout: "float | None") -> Awaitable[Any]:
+        """
+        Like `query`, for a calling task that awaits the result at once: see `propose_in_task`.
+        """
     def read_applied(self, /, after: "int", max_bytes: "int") -> Future[tuple[list[Entry], int]]:
         """
         Read the applied entries after index `after` from the log, about `max_bytes` of them. The future resolves with
@@ -497,6 +506,10 @@ class Core:
         """
         Wait until the state machine on this node has applied everything that was committed before this call. The future
         resolves with the read index, or fails with `ReadTimeoutError`.
+        """
+    def read_barrier_in_task(self, /, timeout: "float | None") -> Awaitable[int]:
+        """
+        Like `read_barrier`, for a calling task that awaits the result at once: see `propose_in_task`.
         """
     def repair(self, /, source: "int", timeout: "float | None") -> Future[int]:
         """

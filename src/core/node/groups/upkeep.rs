@@ -93,7 +93,7 @@ impl Node {
                 local.calls_end_at = None;
                 if let Some(changes) = local.withdrawal(me, &self.replica) {
                     local.replica.internal_calls.begin(now);
-                    local.replica.engine.handle_change(OWN, &changes, true, deadline_ns);
+                    local.replica.change_members(OWN, &changes, true, deadline_ns);
                 }
                 continue;
             }
@@ -124,7 +124,7 @@ impl Node {
             }
             if !changes.is_empty() {
                 local.replica.internal_calls.begin(now);
-                engine.handle_change(OWN, &changes, true, deadline_ns);
+                local.replica.change_members(OWN, &changes, true, deadline_ns);
                 continue;
             }
             if local.hand_over_if_failed(now, self.settings.tuning.election_timeout, deadline_ns) {

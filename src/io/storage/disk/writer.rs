@@ -6,6 +6,7 @@ use std::collections::BTreeMap;
 use std::sync::Arc;
 use std::time::{Duration, Instant};
 
+use aioraft_core::spans;
 use raft_engine::{Command, LogBatch};
 
 use self::purging::Purge;
@@ -191,8 +192,10 @@ impl DiskWriter {
         let files = &self.store.files;
         let before = files.span(FileQueue::Append).map_or(0, |(_, last)| last);
         let start = Instant::now();
+        let span = sync.then(spans::fsync);
         self.store.write(&mut log, sync)?;
-        if sync {
+        if let Some(span) = span {
+            spans::succeed(&span);
             let took = start.elapsed();
             self.figures.fsyncs += 1;
             self.figures.last_fsync = took;

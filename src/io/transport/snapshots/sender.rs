@@ -5,6 +5,7 @@ use std::cell::{Cell, RefCell};
 use std::rc::Rc;
 use std::sync::Arc;
 
+use aioraft_core::spans;
 use raft::eraftpb::Message;
 use tokio::io::{split, ReadHalf, WriteHalf};
 use tokio::sync::{mpsc, watch};
@@ -38,6 +39,7 @@ pub(in crate::transport) async fn run(
 ) {
     let group = file.name().group;
     let _permit = if group == FIRST_GROUP { None } else { peers.services.snapshots.acquire_permit(to).await };
+    let span = spans::send_snapshot(group, file.name().index, file.name().bytes, to);
     let sender = Sender {
         to,
         group,
@@ -56,6 +58,9 @@ pub(in crate::transport) async fn run(
         outcome = sender.send_with_retries(&mut reverse_streams) => outcome,
         reason = sender.progress_timeout() => Err(reason),
     };
+    if outcome.is_ok() {
+        spans::succeed(&span);
+    }
     sender.peers.services.snapshots.report_outcome(&sender.peers, to, group, number, outcome);
 }
 
