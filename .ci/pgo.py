@@ -41,7 +41,8 @@ def build_by_profile(build: Callable[..., None], out: str) -> None:
         )
         wheel, site = check_wheel.newest_wheel(folder), f"{folder}/site"
         subprocess.run(
-            [sys.executable, "-m", "pip", "install", "-q", "--target", site, f"{wheel}[objects]"], check=True
+            [sys.executable, "-m", "pip", "install", "-q", "--target", site, f"{wheel}[objects]", "pydantic"],
+            check=True,
         )
         subprocess.run(
             [sys.executable, ROOT / "benches/training.py"], env=os.environ | {"PYTHONPATH": site}, check=True

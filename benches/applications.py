@@ -7,42 +7,50 @@ from __future__ import annotations
 
 import argparse
 import asyncio
+import dataclasses
 import pathlib
 import sys
-from collections.abc import Sequence
+from collections.abc import Mapping, Sequence
+from typing import Any
 
-from contenders import Contender, aioraft, aioraft_clients, etcd, pysyncobj, redis
+from contenders import Contender, aioraft, aioraft_client, aioraft_worker, etcd, glide, pysyncobj, redis
 from load import Load
-from report import PAGE, RESULTS, Cell, describe_run, machine_info, medians, publish, table, write_json
+from report import PAGE, RESULTS, Cell, describe_run, machine_info, medians, publish, remarks, table, write_json
 from rounds import Plan, run_rounds
 
 NAME = "applications"
 CALLS = {
-    "propose": "`propose`",
-    "put": "`Dict.put`",
+    "put": "put",
+    "get": "get",
+    "put_model": "put a model",
+    "get_model": "get a model",
     "add": "`Counter.add`",
     "queue": "`Queue`: put, take, done",
-    "read": "read",
     "lock": "lock, release",
     "transfer": "transfer",
     "hot": "hot key",
 }
 HOT_TASKS = 64
-WORKERS = 4
+NODE, WORKER = "aioraft, `Node`", aioraft_worker(0, runs_node=True).name
+RATIOS = {
+    "the node's process to valkey-glide": (WORKER, glide(0).name),
+    "another worker to valkey-glide": (aioraft_worker(0, runs_node=False).name, glide(0).name),
+    "the node's process to `Node`": (WORKER, NODE),
+    "a client to redis-py": (aioraft_client(0).name, redis(0).name),
+}
 
 
 def contenders(keys: int) -> list[Contender]:
-    """Return all systems. Each aioraft system is listed twice: for plain proposals, and with replicated objects."""
-    aioraft_systems = [
-        contender
-        for key_count in (0, keys)
-        for contender in (
-            aioraft(keys=key_count),
-            aioraft_clients(1, unix=False, keys=key_count),
-            aioraft_clients(WORKERS, unix=True, keys=key_count),
-        )
+    return [
+        dataclasses.replace(aioraft(keys=keys), name=NODE),
+        aioraft_worker(keys, runs_node=True),
+        aioraft_worker(keys, runs_node=False),
+        aioraft_client(keys),
+        glide(keys),
+        redis(keys),
+        etcd(connections=1, keys=keys),
+        pysyncobj(batch=False, keys=keys),
     ]
-    return [*aioraft_systems, redis(keys), etcd(connections=1, keys=keys), pysyncobj(batch=False, keys=keys)]
 
 
 def plan(systems: Sequence[Contender], options: argparse.Namespace) -> Plan:
@@ -50,32 +58,48 @@ def plan(systems: Sequence[Contender], options: argparse.Namespace) -> Plan:
 
     def loads(system: Contender) -> list[Load]:
         return [
-            Load(in_flight=in_flight, seconds=options.seconds, what=what)
+            Load.lasting(options.seconds, in_flight=in_flight, what=what)
             for what in options.calls
             for in_flight in ([HOT_TASKS] if what == "hot" else options.in_flight)
-            if what in system.kinds and in_flight >= system.processes and (what != "lock" or in_flight == 1)
+            if what in system.kinds and (what != "lock" or in_flight == 1)
         ]
 
     return [(system, loads(system)) for system in systems if loads(system)]
 
 
 def tables(cells: Sequence[Cell]) -> str:
-    """Return a table for each number of calls in flight: median latencies for one call, and rates for more."""
-    text, hot = "", [cell for cell in cells if cell.load.what == "hot"]
-    cells = [cell for cell in cells if cell.load.what != "hot"]
-    for in_flight in sorted({cell.load.in_flight for cell in cells}):
-        title, key = ("median ms", "p50_ms") if in_flight == 1 else ("per second", "rate")
-        found = {(cell.who, cell.load.what): cell.found for cell in cells if cell.load.in_flight == in_flight}
-        calls = [what for what in CALLS if any(what == measured for _, measured in found)]
-        rows = [
-            (who, *(found[who, what].get(key, "failed") if (who, what) in found else None for what in calls))
-            for who in dict.fromkeys(who for who, _ in found)
-        ]
-        text += table((f"{title}, {in_flight} in flight", *(CALLS[what] for what in calls)), rows) + "\n"
+    """Return the median latencies for one call in flight. For more, return the rates, their ratios and their costs."""
+    parts, hot = list[str](), [cell for cell in cells if cell.load.what == "hot"]
+    others = [cell for cell in cells if cell.load.what != "hot"]
+    for in_flight in sorted({cell.load.in_flight for cell in others}, reverse=True):
+        found = {(cell.who, cell.load.what): cell.found for cell in others if cell.load.in_flight == in_flight}
+        if in_flight == 1:
+            parts.append(
+                by_call("median ms, 1 in flight", {at: it.get("p50_ms", "failed") for at, it in found.items()})
+            )
+            continue
+        rates = {at: it["rate"] for at, it in found.items() if "rate" in it}
+        ratios = {
+            (title, what): rates[ours, what] / rates[theirs, what]
+            for title, (ours, theirs) in RATIOS.items()
+            for what in CALLS
+            if (ours, what) in rates and (theirs, what) in rates
+        }
+        costs = {at: "{caller_cpu_us:.0f} of {cpu_us:.0f}".format_map(found[at]) for at in rates}
+        parts.append(by_call(f"per second, {in_flight} in flight", dict.fromkeys(found, "failed") | rates))
+        parts += [by_call("ratio of these rates", ratios)] if ratios else []
+        parts.append(by_call("CPU us each: the caller's, of all", costs))
     if hot:
         figures = [(cell.who, *(cell.found.get(it, "failed") for it in ("rate", "slowest_ms"))) for cell in hot]
-        text += table((f"one hot key, {HOT_TASKS} in flight", "per second", "slowest, ms"), figures) + "\n"
-    return text.removesuffix("\n")
+        parts.append(table((f"one hot key, {HOT_TASKS} in flight", "per second", "slowest, ms"), figures))
+    return "\n".join(parts) + remarks(cells)
+
+
+def by_call(title: str, figures: Mapping[tuple[str, str], Any]) -> str:
+    """Return a table of figures, which are given by their row and their call."""
+    calls = [what for what in CALLS if any(what == measured for _, measured in figures)]
+    rows = [(row, *(figures.get((row, what)) for what in calls)) for row in dict.fromkeys(row for row, _ in figures)]
+    return table((title, *(CALLS[what] for what in calls)), rows)
 
 
 async def main(options: argparse.Namespace) -> None:
@@ -96,7 +120,7 @@ async def main(options: argparse.Namespace) -> None:
 
 if __name__ == "__main__":
     parser = argparse.ArgumentParser(description=__doc__.splitlines()[0] if __doc__ else None)
-    parser.add_argument("--rounds", type=int, default=3)
+    parser.add_argument("--rounds", type=int, default=5)
     parser.add_argument("--seconds", type=float, default=2.0, help="of each measurement")
     parser.add_argument("--in-flight", type=int, nargs="+", default=[1, 256])
     parser.add_argument("--calls", nargs="+", choices=list(CALLS), default=list(CALLS))

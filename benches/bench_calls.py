@@ -12,16 +12,24 @@ from typing import Any
 
 import aioraft
 from aioraft.objects import Counter, Dict, Queue
-from load import Call, acquire_and_release, put_to_keys, run_loads, send, transaction_calls
+from load import Call, acquire_and_release, run_loads, send, transaction_calls
 
 MANY = 256  # values in each call of `propose_many`
 
 
 def new_objects() -> dict[str, aioraft.Replicated]:
-    return {"dict": Dict[bytes](), "counter": Counter(), "queue": Queue[bytes](), "accounts": Dict[int]()}
+    from orders import Order  # pydantic would count in the memory of nodes without objects
+
+    return {
+        "dict": Dict[bytes](),
+        "orders": Dict[Order](),
+        "counter": Counter(),
+        "queue": Queue[bytes](),
+        "accounts": Dict[int](),
+    }
 
 
-def make_calls(cluster: aioraft.Calls[Any], keys: int) -> dict[str, list[Call]]:
+async def make_calls(cluster: aioraft.Calls[Any], keys: int) -> dict[str, list[Call]]:
     """Return the calls by their names in `Load.what`. Calls of objects need `keys`, the size of the `Dict`."""
     calls: dict[str, list[Call]] = {
         "propose": [cluster.propose],
@@ -31,8 +39,12 @@ def make_calls(cluster: aioraft.Calls[Any], keys: int) -> dict[str, list[Call]]:
     }
     if not keys:
         return calls
+    from orders import Order
+    from stores import Store, store_calls
+
     dictionary, counter = Dict[bytes].on(cluster, "dict"), Counter.on(cluster, "counter")
-    queue = Queue[bytes].on(cluster, "queue")
+    queue, orders = Queue[bytes].on(cluster, "queue"), Dict[Order].on(cluster, "orders")
+    calls |= await store_calls(Store(dictionary.put, dictionary.get), Store(orders.put, orders.get), keys)
 
     async def put_and_take(value: bytes) -> None:
         await queue.put(value)
@@ -47,16 +59,12 @@ def make_calls(cluster: aioraft.Calls[Any], keys: int) -> dict[str, list[Call]]:
             await t.on(accounts).put(key, (await t.on(accounts).get(key) or 0) + amount)
 
     calls |= transaction_calls(lambda amounts: cluster.transact(add, amounts), keys)
-    return calls | {
-        "put": [put_to_keys(dictionary.put, keys)],
-        "add": [lambda _: counter.add(1)],
-        "queue": [put_and_take],
-    }
+    return calls | {"add": [lambda _: counter.add(1)], "queue": [put_and_take]}
 
 
 async def main(address: str, keys: int) -> None:
     async with aioraft.connect(address, objects=new_objects() if keys else None) as client:
-        calls = make_calls(client, keys)
+        calls = await make_calls(client, keys)
         send({"ready": True})
         await run_loads(calls)
 

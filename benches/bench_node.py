@@ -3,12 +3,11 @@
 It reads commands from standard input, each a line of JSON:
 
 - `{"load": {...}}`: measure calls. The value is a `Load` of load.py; bench_calls.py lists the calls for `Load.what`.
-- `{"fill": true}`: put a value under each key of the `Dict`.
 - `{"repeat": {"calls": ..., "in_flight": ...}}`: propose without measuring.
 - `{"steady": in_flight}`: propose until the process ends.
 
 It writes to standard output: `{"leader": ..., "term": ...}` after each change, `{"ready": true}`, the results of a load
-as `{"found": {...}}`, `{"repeated": calls}`, `{"filled": keys}`, and with `steady`
+as `{"found": {...}}`, `{"repeated": calls}`, and with `steady`
 `{"first": {"term": ..., "done_at": monotonic}}` for the first proposal of each term.
 """
 
@@ -24,8 +23,8 @@ from collections.abc import Callable
 from typing import Any, cast
 
 import aioraft
-from bench_calls import MANY, make_calls, new_objects
-from load import Call, commands, percentile_ms, run_load, send
+from bench_calls import make_calls, new_objects
+from load import commands, percentile_ms, run_load, send
 
 
 class TermMachine(aioraft.StateMachine[int]):
@@ -69,7 +68,7 @@ class TimedLoop(asyncio.SelectorEventLoop):
         return {"drain_p999_ms": percentile_ms(wall_s, 0.999), "drain_cpu_p999_ms": percentile_ms(cpu_s, 0.999)}
 
 
-async def propose_forever(node: aioraft.Node[int], in_flight: int) -> None:
+async def propose_forever(node: aioraft.Calls[int], in_flight: int) -> None:
     newest_term = 0
 
     async def client() -> None:
@@ -83,7 +82,7 @@ async def propose_forever(node: aioraft.Node[int], in_flight: int) -> None:
     await asyncio.gather(*(client() for _ in range(in_flight)))
 
 
-async def repeat(node: aioraft.Node[int], *, calls: int, in_flight: int) -> None:
+async def repeat(node: aioraft.Calls[int], *, calls: int, in_flight: int) -> None:
     remaining = iter(range(calls))
 
     async def client() -> None:
@@ -94,41 +93,34 @@ async def repeat(node: aioraft.Node[int], *, calls: int, in_flight: int) -> None
     send({"repeated": calls})
 
 
-async def fill(put: Call, keys: int) -> None:
-    remaining = iter(range(keys))
-
-    async def client() -> None:
-        for _ in remaining:
-            await put(b"")
-
-    await asyncio.gather(*(client() for _ in range(MANY)))
-    send({"filled": keys})
-
-
-async def report_leader(node: aioraft.Node[int]) -> None:
+async def report_leader(node: aioraft.Calls[int]) -> None:
     async for leadership in node.leadership():
         send({"leader": leadership.leader, "term": leadership.term})
 
 
+def make_node(options: argparse.Namespace) -> aioraft.Node[int] | aioraft.Worker:
+    place: dict[str, Any] = {
+        "id": options.number,
+        "members": {int(member): address for member, address in json.loads(options.members).items()},
+        "data_dir": options.data_dir or None,
+        "client_socket": options.socket,
+    }
+    if options.from_env:
+        return aioraft.Node.from_env(objects=new_objects(), **place)
+    if options.keys:
+        return aioraft.Node(objects=new_objects(), **place)
+    return aioraft.Node(state_machine=SnapshottingTermMachine() if options.snapshots else TermMachine(), **place)
+
+
 async def main(loop: TimedLoop, options: argparse.Namespace) -> None:
-    node = aioraft.Node(
-        id=options.number,
-        members={int(member): address for member, address in json.loads(options.members).items()},
-        data_dir=options.data_dir or None,
-        state_machine=SnapshottingTermMachine() if options.snapshots or options.keys else TermMachine(),
-        objects=new_objects() if options.keys else None,
-        client_socket=options.socket,
-    )
-    async with node, asyncio.TaskGroup() as tasks:
-        calls = make_calls(node, options.keys)
+    async with make_node(options) as node, asyncio.TaskGroup() as tasks:
         background = [tasks.create_task(report_leader(node))]
         await node.ready()
+        calls = await make_calls(node, options.keys)
         send({"ready": True})
         async for command in commands():
             if "load" in command:
                 await run_load(command, calls, loop.drain_ms)
-            elif "fill" in command:
-                await fill(calls["put"][0], options.keys)
             elif "repeat" in command:
                 await repeat(node, **command["repeat"])
             else:
@@ -144,6 +136,7 @@ if __name__ == "__main__":
     parser.add_argument("data_dir", help="empty for a node in memory")
     parser.add_argument("--snapshots", action="store_true", help="so that the log is compacted")
     parser.add_argument("--keys", type=int, default=0, help="have objects, and so many keys in the Dict")
+    parser.add_argument("--from-env", action="store_true", help="be a worker; the first one runs the node")
     parser.add_argument("--socket", help="where clients on this machine connect")
     with asyncio.Runner(loop_factory=TimedLoop) as runner:
         runner.run(main(cast("TimedLoop", runner.get_loop()), parser.parse_args()))

@@ -20,7 +20,7 @@ class Child:
     def __init__(self, *command: str, log: pathlib.Path) -> None:
         self.leader: int | None = None
         """The leader's id in the process's last `leader` message."""
-        self._command = command
+        self.command = command
         self._log = log
         self._messages: asyncio.Queue[dict[str, Any]] = asyncio.Queue()
         self._process: asyncio.subprocess.Process | None = None
@@ -35,7 +35,7 @@ class Child:
         self._log.parent.mkdir(parents=True, exist_ok=True)
         with self._log.open("ab") as log:
             self._process = await asyncio.create_subprocess_exec(
-                *self._command, stdin=asyncio.subprocess.PIPE, stdout=asyncio.subprocess.PIPE, stderr=log
+                *self.command, stdin=asyncio.subprocess.PIPE, stdout=asyncio.subprocess.PIPE, stderr=log
             )
         self._reader = asyncio.create_task(self._read())
         return self
@@ -69,7 +69,7 @@ class Child:
             async with asyncio.timeout(timeout_s):
                 while key not in (message := await self._messages.get()):
                     if "ended" in message:
-                        raise NoAnswerError(f"{self._command[:2]} ended; the end of its log: {self._log_tail()}")
+                        raise NoAnswerError(f"{self.command[:2]} ended; the end of its log: {self._log_tail()}")
         except TimeoutError:
             raise NoAnswerError(f"no {key!r} in {timeout_s:g} s; the end of its log: {self._log_tail()}") from None
         return message[key]

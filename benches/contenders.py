@@ -27,6 +27,8 @@ TARGET = pathlib.Path(os.environ.get("CARGO_TARGET_DIR", HERE.parent / "target")
 
 FSYNCED = "fsynced by a majority"
 TRANSACTIONS = ("transfer", "hot")
+PUTS_AND_GETS = ("put", "get", "put_model", "get_model")
+ALL_CALLS = (*PUTS_AND_GETS, "add", "queue", "lock", *TRANSACTIONS)
 
 
 @dataclasses.dataclass(frozen=True)
@@ -54,8 +56,6 @@ class Contender:
     """The supported kinds of calls. A `read` is linearizable."""
     alarm_text: str | None = None
     """If the system logs this text, its answers may be wrong."""
-    processes: int = 1
-    """How many processes make the calls."""
 
 
 def single_process(name: str, *command: str, guarantee: str) -> Contender:
@@ -97,45 +97,54 @@ def aioraft(*, on_follower: bool = False, keys: int = 0) -> Contender:
     @contextlib.asynccontextmanager
     async def start(folder: pathlib.Path) -> AsyncIterator[Cluster]:
         async with AsyncExitStack() as stack:
-            nodes, leader = await _start_filled_nodes(stack, folder, keys)
+            nodes, leader = await _start_nodes(stack, folder, keys)
             client = next(node for number, node in nodes.children.items() if (number != leader) == on_follower)
             yield Cluster([client], list(nodes.children.values()))
 
     return Contender(f"aioraft{', on a follower' if on_follower else ''}", FSYNCED, start, kinds=_kinds(keys))
 
 
-def aioraft_clients(count: int, *, unix: bool, keys: int = 0) -> Contender:
-    """Like `aioraft`, but `count` clients of the leader make the calls, each in a process of its own."""
+def aioraft_client(keys: int) -> Contender:
+    """Like `aioraft`, but a client of the leader makes the calls, in a process of its own."""
 
     @contextlib.asynccontextmanager
     async def start(folder: pathlib.Path) -> AsyncIterator[Cluster]:
         async with AsyncExitStack() as stack:
-            nodes, leader = await _start_filled_nodes(stack, folder, keys)
-            address = f"unix:{nodes.sockets[leader]}" if unix else nodes.addresses[leader]
-            command = (sys.executable, str(HERE / "bench_calls.py"), address, str(keys))
-            clients = [
-                await stack.enter_async_context(Child(*command, log=folder / "client.log")) for _ in range(count)
-            ]
-            await asyncio.gather(*(client.expect("ready") for client in clients))
-            yield Cluster(clients, [*nodes.children.values(), *clients])
+            nodes, leader = await _start_nodes(stack, folder, keys)
+            command = (sys.executable, str(HERE / "bench_calls.py"), nodes.addresses[leader], str(keys))
+            client = await stack.enter_async_context(Child(*command, log=folder / "client.log"))
+            await client.expect("ready")
+            yield Cluster([client], [*nodes.children.values(), client])
 
-    name = f"aioraft, {'a client' if count == 1 else f'{count} clients'} through {'`unix:`' if unix else 'TCP'}"
-    return Contender(name, FSYNCED, start, kinds=_kinds(keys), processes=count)
+    return Contender("aioraft, a client through TCP", FSYNCED, start, kinds=_kinds(keys))
+
+
+def aioraft_worker(keys: int, *, runs_node: bool) -> Contender:
+    """Three nodes of `Node.from_env`. The calls come from the leader's process, or from another worker of that node."""
+
+    @contextlib.asynccontextmanager
+    async def start(folder: pathlib.Path) -> AsyncIterator[Cluster]:
+        async with AsyncExitStack() as stack:
+            nodes, leader = await _start_nodes(stack, folder, keys, "--from-env")
+            caller = nodes.children[leader]
+            if not runs_node:
+                caller = await stack.enter_async_context(Child(*caller.command, log=folder / "worker.log"))
+                await caller.expect("ready")
+            yield Cluster([caller], [*{*nodes.children.values(), caller}])
+
+    name = "`from_env`, the node's process" if runs_node else "`from_env`, another worker"
+    return Contender(f"aioraft, {name}", FSYNCED, start, kinds=(*PUTS_AND_GETS, "transfer"))
 
 
 def _kinds(keys: int) -> Sequence[str]:
-    return ("put", "add", "queue", *TRANSACTIONS) if keys else ("propose", "propose_many", "read", "lock")
+    return ALL_CALLS if keys else ("propose", "propose_many", "read")
 
 
-async def _start_filled_nodes(stack: AsyncExitStack, folder: pathlib.Path, keys: int) -> tuple[Nodes, int]:
-    """Start three nodes, with `keys` keys in their `Dict`. Return the nodes and the leader's id."""
+async def _start_nodes(stack: AsyncExitStack, folder: pathlib.Path, keys: int, *options: str) -> tuple[Nodes, int]:
+    """Start three nodes, with objects if there are `keys`. Return the nodes and the leader's id."""
     # Like etcd, they compact their logs. Each entry that stays takes memory for its place in the files.
-    nodes = await aioraft_nodes(stack, folder, f"--keys={keys}", "--snapshots")
-    leader = await agreed_leader(nodes.children.values())
-    if keys:
-        nodes.children[leader].send(fill=True)
-        await nodes.children[leader].expect("filled", timeout_s=600)
-    return nodes, leader
+    nodes = await aioraft_nodes(stack, folder, f"--keys={keys}", "--snapshots", *options)
+    return nodes, await agreed_leader(nodes.children.values())
 
 
 def without_python() -> Contender:
@@ -217,8 +226,8 @@ def etcd(connections: int, keys: int = 0) -> Contender:
             yield Cluster([client], [*children, client])
 
     name = f"etcd + aetcd, {connections} connection{'s' if connections > 1 else ''}"
-    writes = ("put", *TRANSACTIONS) if keys else ("propose",)
-    return Contender(name, FSYNCED, start, etcd_missing, (*writes, "read", "lock"))
+    kinds = (*PUTS_AND_GETS, "lock", *TRANSACTIONS) if keys else ("propose", "read")
+    return Contender(name, FSYNCED, start, etcd_missing, kinds)
 
 
 def etcd_member(number: int, peers: dict[int, str], clients: dict[int, str], folder: pathlib.Path) -> Child:
@@ -243,31 +252,41 @@ def etcd_missing() -> str | None:
     return _dependency_check(module="aetcd", program="etcd", package="etcd-server")()
 
 
-def redis(keys: int) -> Contender:
-    """One server without replicas."""
+@contextlib.asynccontextmanager
+async def redis_server(folder: pathlib.Path) -> AsyncIterator[tuple[Child, str]]:
+    """Run one durable server without replicas. Yields it with its address, once it listens."""
+    with reserved_addresses(1) as members:
+        host, port = members[1].rsplit(":", 1)
+        durable = ("--appendonly", "yes", "--appendfsync", "always", "--save", "")
+        command = ("redis-server", "--bind", host, "--port", port, "--dir", str(folder), *durable)
+        async with Child(*command, log=folder / "1.log") as server:
+            while server.process.returncode is None:
+                with contextlib.suppress(ConnectionError):
+                    (await asyncio.open_connection(host, port))[1].close()
+                    break
+                await asyncio.sleep(0.01)
+            yield server, members[1]
 
+
+def redis(keys: int) -> Contender:
+    return _redis_with("redis-py", "redis", keys, ALL_CALLS)
+
+
+def glide(keys: int) -> Contender:
+    return _redis_with("valkey-glide", "glide", keys, PUTS_AND_GETS)
+
+
+def _redis_with(library: str, module: str, keys: int, kinds: Sequence[str]) -> Contender:
     @contextlib.asynccontextmanager
     async def start(folder: pathlib.Path) -> AsyncIterator[Cluster]:
-        with reserved_addresses(1) as members:
-            host, port = members[1].rsplit(":", 1)
-            durable = ("--appendonly", "yes", "--appendfsync", "always", "--save", "")
-            server_command = ("redis-server", "--bind", host, "--port", port, "--dir", str(folder), *durable)
-            client_command = (sys.executable, str(HERE / "redis_client.py"), members[1], str(keys))
-            async with (
-                Child(*server_command, log=folder / "1.log") as server,
-                Child(*client_command, log=folder / "client.log") as client,
-            ):
+        async with redis_server(folder) as (server, address):
+            command = (sys.executable, str(HERE / f"{module}_client.py"), address, str(keys))
+            async with Child(*command, log=folder / "client.log") as client:
                 await client.expect("ready")
                 yield Cluster([client], [server, client])
 
-    missing_dependency = _dependency_check(module="redis", program="redis-server", package="redis-server")
-    return Contender(
-        "one Redis + redis-py",
-        "fsynced on one disk",
-        start,
-        missing_dependency,
-        ("put", "add", "queue", "read", "lock", *TRANSACTIONS),
-    )
+    missing_dependency = _dependency_check(module=module, program="redis-server", package="redis-server")
+    return Contender(f"one Redis + {library}", "fsynced on one disk", start, missing_dependency, kinds)
 
 
 def pysyncobj(*, batch: bool, keys: int = 0) -> Contender:

@@ -16,7 +16,8 @@ from typing import Any
 
 import aetcd
 
-from load import Call, acquire_and_release, put_to_keys, run_loads, send, transaction_calls
+from load import Call, acquire_and_release, run_loads, send, transaction_calls
+from stores import Store, as_json, store_calls
 
 TIMEOUT_S = 30.0
 KEY = b"bench"
@@ -46,8 +47,12 @@ def put_call(client: aetcd.Client) -> Call:
     return lambda value: put(KEY, value)
 
 
-def put_to_keys_call(client: aetcd.Client, keys: int) -> Call:
-    return put_to_keys(lambda key, value: client.put(key.encode(), value), keys)
+def as_store(client: aetcd.Client) -> Store[bytes]:
+    async def get(key: str) -> bytes | None:
+        found = await client.get(key.encode())
+        return None if found is None else found.value
+
+    return Store(lambda key, value: client.put(key.encode(), value), get)
 
 
 def get_call(client: aetcd.Client) -> Call:
@@ -78,14 +83,15 @@ async def main(connections: int, keys: int, addresses: list[str]) -> None:
         clients = [await stack.enter_async_context(connect(leader)) for _ in range(connections)]
         for client in clients:
             await client.put(KEY, b"")
-        send({"ready": True})
         kinds: dict[str, Callable[[aetcd.Client], Call]] = {
             "propose": put_call,
-            "put": functools.partial(put_to_keys_call, keys=keys),
             "read": get_call,
             "lock": lock_call,
         }
         calls = {what: [make_call(client) for client in clients] for what, make_call in kinds.items()}
+        if keys:
+            calls |= await store_calls(store := as_store(clients[0]), as_json(store), keys)
+        send({"ready": True})
         await run_loads(calls | transaction_calls(functools.partial(add, clients[0]), keys))
 
 

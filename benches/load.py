@@ -32,6 +32,12 @@ class Load:
     warm_up_s: float = 0.5
     what: str = "propose"
 
+    @classmethod
+    def lasting(cls, seconds: float, *, in_flight: int, what: str) -> Load:
+        """One call in flight gets a quarter of the time: its figure is a median, which settles sooner than a rate."""
+        seconds = seconds / 4 if in_flight == 1 else seconds
+        return cls(in_flight=in_flight, seconds=seconds, warm_up_s=seconds / 5, what=what)
+
 
 async def measure(load: Load, calls: Sequence[Call]) -> dict[str, float]:
     """Run the load, distributed over `calls`, and measure the calls that end after the warm-up.

@@ -3,12 +3,9 @@
 python benches/models.py
 """
 
-import datetime
-import decimal
 import statistics
 import time
 import timeit
-import uuid
 from collections.abc import Callable
 from functools import partial
 from typing import Literal
@@ -16,21 +13,7 @@ from typing import Literal
 import pydantic
 
 from aioraft._codec._values import argument_writer, decoder, writer
-
-
-class Line(pydantic.BaseModel):
-    item: str
-    count: int
-    price: decimal.Decimal
-    weight: float
-
-
-class Order(pydantic.BaseModel):
-    id: uuid.UUID
-    customer: str
-    at: datetime.datetime
-    lines: list[Line]
-    note: str | None = None
+from orders import order
 
 
 class User(pydantic.BaseModel):
@@ -46,11 +29,6 @@ class Mail(pydantic.BaseModel):
 
 class Batch(pydantic.BaseModel):
     jobs: list[Mail | User]
-
-
-def order(count: int, at: str = "2027-01-01T00:00:00Z") -> Order:
-    lines = [Line(item=f"item-{n}", count=n, price=decimal.Decimal("9.90"), weight=0.5) for n in range(count)]
-    return Order(id=uuid.UUID(int=7), customer="customer-7", at=datetime.datetime.fromisoformat(at), lines=lines)
 
 
 def compare(ours: Callable[[], object], theirs: Callable[[], object]) -> str:

@@ -10,16 +10,15 @@ import sys
 from typing import Any
 
 from redis.asyncio import Redis
-from redis.asyncio.retry import Retry
-from redis.backoff import ConstantBackoff
 
-from load import Call, acquire_and_release, put_to_keys, run_loads, send, transaction_calls
+from load import Call, acquire_and_release, run_loads, send, transaction_calls
+from stores import Store, as_json, store_calls
 
 LOCK_TTL_S = 10  # the default of aioraft's locks
 CONNECTIONS_MAX = 4096  # redis-py needs one for each call in flight
 
 
-def make_calls(client: Any, keys: int) -> dict[str, list[Call]]:
+async def make_calls(client: Any, keys: int) -> dict[str, list[Call]]:
     async def put_and_take(value: bytes) -> None:
         """The reliable queue of Redis' manual: an item is in a second list until it is done."""
         await client.lpush("queue", value)
@@ -33,24 +32,25 @@ def make_calls(client: Any, keys: int) -> dict[str, list[Call]]:
 
         await client.transaction(attempt, *amounts)  # WATCH, and again after a conflict
 
+    store = Store[bytes](client.set, client.get)
     return {
         **transaction_calls(add, keys),
-        "put": [put_to_keys(client.set, keys)],
+        **await store_calls(store, as_json(store), keys),
         "add": [lambda _: client.incr("counter")],
         "queue": [put_and_take],
-        "read": [lambda _: client.get("counter")],
         "lock": [lambda _: acquire_and_release(client.lock("bench", timeout=LOCK_TTL_S))],
     }
 
 
-async def main(address: str, keys: int) -> None:
+async def connect(address: str) -> Any:
     host, port = address.rsplit(":", 1)
-    # The server may not be ready yet.
-    retry = Retry(ConstantBackoff(0.1), 300)
-    async with Redis(host=host, port=int(port), retry=retry, max_connections=CONNECTIONS_MAX) as client:
-        await client.ping()
-        send({"ready": True})
-        await run_loads(make_calls(client, keys))
+    return await Redis(host=host, port=int(port), max_connections=CONNECTIONS_MAX)
+
+
+async def main(address: str, keys: int) -> None:
+    calls = await make_calls(await connect(address), keys)
+    send({"ready": True})
+    await run_loads(calls)
 
 
 if __name__ == "__main__":

@@ -117,7 +117,13 @@ def comparison(cells: Sequence[Cell]) -> str:
         ("", *figures),
         [(_row_label(cell), *(_format_figure(cell, keys) for keys in figures.values())) for cell in others],
     )
-    return text + "".join(f"\n{line}" for line in dict.fromkeys(chain(*map(_remarks, cells)))) + "\n"
+    return text + remarks(cells)
+
+
+def remarks(cells: Iterable[Cell]) -> str:
+    """Return the list of failures and notes that follows a table."""
+    lines = "".join(f"{line}\n" for line in dict.fromkeys(chain(*map(_remarks, cells))))
+    return lines and f"\n{lines}"
 
 
 def _row_label(cell: Cell) -> str:
@@ -153,7 +159,8 @@ def table(titles: Sequence[str], rows: Iterable[Sequence[object]]) -> str:
     texts = [titles, *([_format_value(cell) for cell in row] for row in rows)]
     widths = [max(len(row[column]) for row in texts) for column in range(len(titles))]
     is_number = [
-        all(re.match(r"([\d.,-]*x?|failed)$", row[column]) for row in texts[1:]) for column in range(len(titles))
+        all(re.match(r"([\d.,-]*x?|\d+ of \d+|failed)$", row[column]) for row in texts[1:])
+        for column in range(len(titles))
     ]
     lines = [
         " | ".join(
@@ -178,7 +185,8 @@ def _format_value(value: object) -> str:
 def machine_info() -> dict[str, Any]:
     """Return the hardware and the versions of the software."""
     model = re.search(r"model name\s*: (.*)", pathlib.Path("/proc/cpuinfo").read_text())
-    versions = {package: _version(package) for package in ("aioraft", "aetcd", "grpcio", "pysyncobj", "redis")}
+    packages = "aioraft", "pydantic", "aetcd", "pysyncobj", "redis", "hiredis", "valkey-glide"
+    versions = {package: _version(package) for package in packages}
     return {
         "cpu": model[1] if model else platform.machine(),
         "cores": os.cpu_count(),

@@ -60,7 +60,7 @@ def alarm_note(contender: Contender, folder: pathlib.Path) -> str | None:
 
 async def measure(cluster: Cluster, load: Load) -> dict[str, Any]:
     """Run a load, and return its results with the CPU time and memory of all processes."""
-    usage = Usage(cluster.children)
+    usage, of_callers = Usage(cluster.children), Usage(cluster.callers)
     share = dataclasses.replace(load, in_flight=load.in_flight // len(cluster.callers))
     for caller in cluster.callers:
         caller.send(load=dataclasses.asdict(share))
@@ -69,4 +69,5 @@ async def measure(cluster: Cluster, load: Load) -> dict[str, Any]:
         return failed[0]
     # Rates and calls are summed over the callers. For each latency, the highest value is used.
     found = {key: (sum if key in ("rate", "calls") else max)(result[key] for result in results) for key in results[0]}
+    found["caller_cpu_us"] = of_callers.cpu_s() / found["calls"] * 1e6
     return {"cpu_us": usage.cpu_s() / found["calls"] * 1e6, "peak_mib": usage.peak_bytes() / 2**20} | found

@@ -50,7 +50,8 @@ def plan(options: argparse.Namespace, value_bytes: int) -> Plan:
     """Return the contenders and their loads, for values of one size."""
 
     def load(in_flight: int, what: str = "propose") -> Load:
-        return Load(in_flight=in_flight, value_bytes=value_bytes, seconds=options.seconds, what=what)
+        seconds = options.seconds
+        return Load(in_flight=in_flight, value_bytes=value_bytes, seconds=seconds, warm_up_s=seconds / 5, what=what)
 
     proposals = [load(in_flight) for in_flight in options.in_flight]
     reads = [load(READS_IN_FLIGHT, "read")] if value_bytes == options.value_bytes[0] else []

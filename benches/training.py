@@ -38,7 +38,7 @@ async def main(folder: str) -> None:
         groups, *_ = [node.groups("training", make_state) for node in cluster.nodes]
         callers = [*cluster.nodes, client, *[await groups.open(name) for name in "ab"]]
         for caller, in_flight in itertools.product(callers, (1, 64)):
-            for [call] in make_calls(caller, KEYS).values():
+            for [call] in (await make_calls(caller, KEYS)).values():
                 await asyncio.gather(*(repeat(call, time.monotonic() + SECONDS) for _ in range(in_flight)))
 
 

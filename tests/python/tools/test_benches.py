@@ -68,24 +68,21 @@ def test_threads_are_measured_beside_tasks(tmp_path: pathlib.Path) -> None:
     assert printed.count("threads, aioraft.sync") == 2  # with one call in flight, and with many
 
 
-def test_locks_are_measured_beside_plain_proposals(tmp_path: pathlib.Path) -> None:
-    short = ("--calls", "propose", "lock", "--in-flight", "1", "--dir", str(tmp_path), "--out", str(tmp_path / "out"))
+@pytest.mark.parametrize("in_flight", [1, 8])
+def test_objects_are_measured_on_a_node_in_workers_and_through_a_client(tmp_path: pathlib.Path, in_flight: int) -> None:
+    short = ("--in-flight", str(in_flight), "--dir", str(tmp_path), "--out", str(tmp_path / "out"))
     printed = run("applications.py", "--only", "aioraft", *short)
-    assert "median ms, 1 in flight" in printed
+    assert ("lock, release" if in_flight == 1 else "the node's process to `Node`") in printed
     found = cells_of(tmp_path / "out" / "applications.json")
-    for who in ("aioraft", "aioraft, a client through TCP"):
-        for what in ("lock", "propose"):
-            assert found[who, what, 1, 64]["p50_ms"] > 0
+    for who in ("`Node`", "`from_env`, the node's process", "`from_env`, another worker", "a client through TCP"):
+        for what in ("put", "get", "put_model", "get_model", "transfer"):
+            assert found[f"aioraft, {who}", what, in_flight, 64]["rate"] > 0
 
 
-def test_objects_are_measured_on_a_node_and_through_clients(tmp_path: pathlib.Path) -> None:
-    calls = ("put", "add", "queue")
-    short = ("--calls", *calls, "--in-flight", "8", "--dir", str(tmp_path), "--out", str(tmp_path / "out"))
-    run("applications.py", "--only", "aioraft", *short)
-    found = cells_of(tmp_path / "out" / "applications.json")
-    for who in ("aioraft", "aioraft, a client through TCP", "aioraft, 4 clients through `unix:`"):
-        for what in calls:
-            assert found[who, what, 8, 64]["rate"] > 0
+def test_a_whole_service_is_measured(tmp_path: pathlib.Path) -> None:
+    run("service.py", "--dir", str(tmp_path), "--out", str(tmp_path / "out"))
+    found = cells_of(tmp_path / "out" / "service.json")
+    assert all(found["aioraft, three nodes", method, 128, 64]["rate"] > 0 for method in ("PUT", "GET"))
 
 
 def test_end_to_end_measures_every_step_failover_and_idle_nodes(tmp_path: pathlib.Path) -> None:

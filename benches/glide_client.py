@@ -1,0 +1,35 @@
+"""A client of Redis, through valkey-glide: `python glide_client.py HOST:PORT KEYS`.
+
+It reads and writes the same messages as bench_node.py. All calls share one connection, so it cannot WATCH in each.
+"""
+
+from __future__ import annotations
+
+import asyncio
+import sys
+from typing import Any
+
+from glide import GlideClient, GlideClientConfiguration, NodeAddress
+
+from load import run_loads, send
+from stores import Store, as_json, store_calls
+
+TIMEOUT_MS = 10_000  # the default of aioraft
+
+
+async def connect(address: str) -> Any:
+    host, port = address.rsplit(":", 1)
+    settings = GlideClientConfiguration([NodeAddress(host, int(port))], request_timeout=TIMEOUT_MS)
+    return await GlideClient.create(settings)
+
+
+async def main(address: str, keys: int) -> None:
+    client = await connect(address)
+    store = Store[bytes](client.set, client.get)
+    calls = await store_calls(store, as_json(store), keys)
+    send({"ready": True})
+    await run_loads(calls)
+
+
+if __name__ == "__main__":
+    asyncio.run(main(sys.argv[1], int(sys.argv[2])))

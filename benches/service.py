@@ -1,0 +1,94 @@
+"""Measures a whole aiohttp service with two workers, on aioraft and on Redis (`make bench-service`)."""
+
+from __future__ import annotations
+
+import argparse
+import asyncio
+import contextlib
+import dataclasses
+import json
+import pathlib
+import sys
+from collections.abc import AsyncIterator, Sequence
+from contextlib import AsyncExitStack
+
+from child import Child, agreed_leader
+from contenders import FSYNCED, HERE, Cluster, Contender, glide, redis, redis_server, reserved_addresses
+from load import Load
+from report import PAGE, RESULTS, Cell, describe_run, machine_info, medians, publish, remarks, table, write_json
+from rounds import run_rounds
+
+NAME = "service"
+CONNECTIONS = 128
+METHODS = ("PUT", "GET")
+FIGURES = {"per second": "rate", "median ms": "p50_ms", "p99 ms": "p99_ms"}
+
+
+async def start(stack: AsyncExitStack, folder: pathlib.Path, program: str, *arguments: object) -> Child:
+    command = sys.executable, str(HERE / program), *map(str, arguments)
+    return await stack.enter_async_context(Child(*command, log=folder / f"{program}.log"))
+
+
+async def start_client(stack: AsyncExitStack, folder: pathlib.Path, workers: Sequence[Child]) -> Child:
+    ports = [await worker.expect("ready") for worker in workers]
+    client = await start(stack, folder, "service_client.py", CONNECTIONS, *ports)
+    await client.expect("ready")
+    return client
+
+
+@contextlib.asynccontextmanager
+async def on_aioraft(folder: pathlib.Path) -> AsyncIterator[Cluster]:
+    """Each of three nodes runs in a worker. The requests go to the leader's, and to a second worker of that node."""
+    async with AsyncExitStack() as stack:
+        members = stack.enter_context(reserved_addresses(3))
+        commands = {it: ("service_worker.py", "aioraft", it, json.dumps(members), folder / str(it)) for it in members}
+        nodes = {number: await start(stack, folder, *command) for number, command in commands.items()}
+        leader = await agreed_leader(nodes.values())
+        second = await start(stack, folder, *commands[leader])
+        client = await start_client(stack, folder, [nodes[leader], second])
+        yield Cluster([client], [*nodes.values(), second, client])
+
+
+def on_redis(system: Contender, library: str) -> Contender:
+    @contextlib.asynccontextmanager
+    async def run(folder: pathlib.Path) -> AsyncIterator[Cluster]:
+        async with redis_server(folder) as (server, address), AsyncExitStack() as stack:
+            workers = [await start(stack, folder, "service_worker.py", library, address) for _ in range(2)]
+            client = await start_client(stack, folder, workers)
+            yield Cluster([client], [server, *workers, client])
+
+    return dataclasses.replace(system, start=run)
+
+
+def results(cells: Sequence[Cell]) -> str:
+    rows: dict[str, list[object]] = {}
+    for cell in cells:
+        rows.setdefault(cell.who, [cell.who]).extend(cell.found.get(key, "failed") for key in FIGURES.values())
+    titles = [f"{method}: {title}" for method in METHODS for title in FIGURES]
+    return table([f"{CONNECTIONS} connections", *titles], rows.values()) + remarks(cells)
+
+
+async def main(options: argparse.Namespace) -> None:
+    ours = Contender("aioraft, three nodes", FSYNCED, on_aioraft)
+    loads = [Load.lasting(options.seconds, in_flight=CONNECTIONS, what=method) for method in METHODS]
+    plan, machine = [], machine_info()
+    for system in (ours, on_redis(redis(0), "redis-py"), on_redis(glide(0), "valkey-glide")):
+        if reason := system.missing_dependency():
+            print(f"{system.name} is left out: {reason}", file=sys.stderr)
+        else:
+            plan.append((system, loads))
+    cells = await run_rounds([plan], options.rounds, options.dir)
+    print(text := results(medians(cells)))
+    write_json(NAME, {"machine": machine, "medians": medians(cells), "rounds": cells}, options.out)
+    if options.publish:
+        publish(NAME, f"{describe_run(machine, options.rounds, options.seconds)}\n\n{text}", PAGE)
+
+
+if __name__ == "__main__":
+    parser = argparse.ArgumentParser(description=__doc__)
+    parser.add_argument("--rounds", type=int, default=5)
+    parser.add_argument("--seconds", type=float, default=2.0, help="of each measurement")
+    parser.add_argument("--dir", default=".", help="on the disk to measure")
+    parser.add_argument("--out", type=pathlib.Path, default=RESULTS, help="where the JSON goes")
+    parser.add_argument("--publish", action="store_true", help="also put the table into docs/performance.md")
+    asyncio.run(main(parser.parse_args()))
