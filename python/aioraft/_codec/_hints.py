@@ -58,12 +58,20 @@ def hints_of(what: Any, name: str) -> dict[str, Any]:
     resolved.
     """
     try:
+        if inspect.isfunction(what) and str(what.__module__).startswith("aioraft.objects."):
+            return _own_hints(what).copy()
         return typing.get_type_hints(what, include_extras=True)
     except NameError as error:
         raise ConfigError(
             f"{name}: {error}: its annotations are needed while the program runs, so import that name outside of "
             "`if TYPE_CHECKING`"
         ) from None
+
+
+@functools.lru_cache(1024)
+def _own_hints(function: Any) -> dict[str, Any]:
+    """Each type of values needs those of all methods of its ready-made class."""
+    return typing.get_type_hints(function, include_extras=True)
 
 
 def parameters(kind: Any) -> dict[Any, Any]:

@@ -63,6 +63,7 @@ def checked_decoder(hint: Any) -> Callable[[bytes], Any]:
     return Reading(sets_defaults=True).of(shape_of(hint))
 
 
+@functools.cache
 def raw() -> type[Any]:
     """Return msgspec's type for data that is already encoded, which it inserts unchanged."""
     kind: type[Any] = msgspec().Raw

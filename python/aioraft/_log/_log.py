@@ -218,7 +218,8 @@ class Log:
         return action(self.route)
 
     def barrier(self, seconds: float | None) -> Awaitable[int]:
-        return self.nearest.started_core().read_barrier(seconds)
+        """Await the result at once."""
+        return self.nearest.started_core().read_barrier_in_task(seconds)
 
     async def wait(self, action: Callable[[], Awaitable[T]]) -> T:
         """Return the result of an action that waits for news. It begins again on each new route."""

@@ -12,7 +12,7 @@ import dataclasses
 import functools
 import math
 from collections.abc import Callable, Collection, Mapping, Sequence
-from typing import Any, Final, Literal, TypeAlias, TypeVar
+from typing import Any, Final, Literal, Protocol, TypeAlias, TypeVar
 
 from .. import _core
 from .._background._loops import Loops
@@ -23,6 +23,7 @@ from .._memory import Budget
 from .._runtime._pacing import Deadline
 from .._wire._entries import APPLICATION, Data
 from .._wire._moved import CopyMovedError
+from .._wire._questions import ReadTogether
 from .._wire._transactions import (
     RECEIPTS,
     Ask,
@@ -41,6 +42,7 @@ from ._fences import LogId
 __all__ = [
     "CHECK_AGAIN_S",
     "NO_FENCE",
+    "Answering",
     "Call",
     "Compound",
     "Outgoing",
@@ -95,6 +97,8 @@ class Compound:
 
     def as_sent(self) -> Commit | Guarded:
         """See `Method.as_sent`."""
+        if not any(it.drops_offsets for it in self.methods):
+            return self.content
         steps = zip(self.methods, steps_of(self.content), strict=True)
         return with_steps(self.content, [method.as_sent(step) for method, step in steps])
 
@@ -105,6 +109,13 @@ Outgoing: TypeAlias = tuple[Any, int, bytes | None, bool, tuple[int, int, int] |
 """An encoded request: `data`, `kind`, `key`, `unchecked` and `fence` of `Core.propose_in_task`; the bytes that it
 counts for while it is in flight, or None if it must wait for them; and the version of a `Call`. A plain tuple, because
 each command makes one."""
+
+
+class Answering(Protocol):
+    """What a copy does for the reads of clients."""
+
+    def run_query(self, name: str, query: str, arguments: bytes, generation: int) -> Any: ...
+    def read_together(self, question: ReadTogether) -> Reading: ...
 
 
 class Route(abc.ABC):
@@ -226,6 +237,10 @@ class Route(abc.ABC):
     @abc.abstractmethod
     async def next_result(self, target: Target, query: str, arguments: bytes, seen: bytes | None) -> bytes:
         """As `Results.next`."""
+
+    def answers_at(self, index: int) -> Answering | None:
+        """For a client in this process. None unless this is a sound copy that has applied the entry `index`."""
+        return None
 
     def as_read(self, target: Target, query: str, result: T) -> T:
         """Return a result with the types of this build, if it comes straight from this node's copy."""

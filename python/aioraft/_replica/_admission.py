@@ -41,6 +41,9 @@ __all__ = ["Admission"]
 _RESULT_BYTES: Final = 1024
 """What the result of a command counts for until it is known."""
 
+_OF_COMMIT: Final[Any] = tuple[Commit]
+_OF_GUARDED: Final[Any] = tuple[Guarded]
+
 
 class Admission:
     """An entry that some member could not apply, or has no memory for, would stop that member."""
@@ -93,7 +96,7 @@ class Admission:
         """
         head, body = split_header(data)
         check_decodable(body, "a transaction")
-        record: Commit | Guarded = decoder_of(tuple[Commit] if head == COMMIT else tuple[Guarded])(body)[0]
+        record: Commit | Guarded = decoder_of(_OF_COMMIT if head == COMMIT else _OF_GUARDED)(body)[0]
         if isinstance(record, Commit) and (len(record.steps) > STEPS_MAX or len(record.reads) > READS_MAX + 1):
             raise ProposalTooLargeError(f"a transaction has at most {STEPS_MAX} commands and {READS_MAX} reads")
         if isinstance(verdict := self.check_own(record), str):
@@ -104,9 +107,11 @@ class Admission:
             if not method.is_kept or self._lookup.is_outdated(method):
                 self._lookup.check_generation(method.target._name, method.generation)
             _, arguments = decode(step)
-            if is_unchecked and method.as_sent(step) != step:
+            if method.is_kept or not is_unchecked:
+                continue
+            if method.as_sent(step) != step:
                 return "it has a time whose offset a member would drop"
-            if is_unchecked and has_unknown_fields(method, step[len(method.head) :], arguments):
+            if has_unknown_fields(method, step[len(method.head) :], arguments):
                 return "it has a field that this node does not know"
         self._agreement.gate.budget.promise([data], [verdict])
         return None

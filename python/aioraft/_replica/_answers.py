@@ -31,7 +31,7 @@ from .._wire._questions import (
     WasApplied,
     decode_object_question,
 )
-from .._wire._transactions import COMMIT, GUARDED
+from .._wire._transactions import COMMIT, GUARDED, Reading
 from ..objects._builds import has_unknown_fields
 from ..objects._growth import check_decodable
 from ..objects._replicated import Replicated
@@ -68,9 +68,9 @@ class Answers:
     def _answer(self, question: ObjectQuestion, agreement: Agreement | None) -> Any:
         match question:
             case RunQuery():
-                found, signature = self.find_query(*question)
-                result = signature.function(found, *signature.read_arguments(question.arguments))
-                return result if type(result) in signature.plain else signature.reply(result)
+                return self.run_query(*question)
+            case ReadTogether() if agreement is not None:
+                return self.read_together(question)
             case AdmitCall() | TryCall():
                 return self._admit(question, agreement)
             case Introduce():
@@ -89,12 +89,16 @@ class Answers:
                 return self.admission.admit(entry)
             case WasApplied():
                 return self.reader.was_applied(*question)
-            case ReadTogether():
-                if (reading := self.reader.read(*question)) is None:
-                    return None
-                return reading[0], [
-                    (read, data, None if error is None else of_error(error)) for read, data, error in reading[1]
-                ]
+
+    def run_query(self, name: str, query: str, arguments: bytes, generation: int) -> Any:
+        found, signature = self.find_query(name, query, arguments, generation)
+        result = signature.function(found, *signature.read_arguments(arguments))
+        return result if type(result) in signature.plain else signature.reply(result)
+
+    def read_together(self, question: ReadTogether) -> Reading:
+        if (reading := self.reader.read(*question)) is None:
+            return None
+        return reading[0], [it if it[2] is None else (*it[:2], of_error(it[2])) for it in reading[1]]
 
     def admits_all(self, entries: list[bytes], agreement: Agreement, *, is_trial: bool = False) -> bool:
         """Return whether every member can apply all these commands of a client. After a trial they are not proposed."""
@@ -129,10 +133,13 @@ class Answers:
         check, start = method.signature.check, len(head)
         try:
             for data in commands:
+                arguments = check(data[start:])
+                if method.is_kept:  # its values are stored as they are
+                    continue
                 if method.as_sent(data) != data:
                     return False
                 # Only the client knows whether an unknown field has its default: it asks for the "builds".
-                if has_unknown_fields(method, data[start:], check(data[start:])) or agreement.loss(method, data):
+                if has_unknown_fields(method, data[start:], arguments) or agreement.loss(method, data):
                     return False
         except ValueError:
             return False

@@ -14,8 +14,8 @@ from .._codec._conversion import TypeChanged
 from .._errors import ConfigError
 from .._wire._catalog import NAME_BYTES_MAX, NO_LIMITS, Declaration, Limits, Registration
 from .._wire._notes import Note
-from ..objects._declarations import declaration_of, is_plain
-from ..objects._replicated import Replicated
+from ..objects._declarations import declaration_of, held_class, is_plain
+from ..objects._replicated import Replicated, schema_of
 from ._fields import InitialFields, read_fields
 from ._held import Held, link_of
 from ._own_classes import hand_over
@@ -54,6 +54,8 @@ class Catalog:
             and (declaration := declaration_of(it._schema()))
         }
         """The objects of this build that need none of its code."""
+        for it in self.plain.values():  # now, and not while the first command holds the event loop
+            schema_of(held_class(it.kind, it.keys))
         self.own_limits: dict[str, Limits] = {
             name: limits for name, it in declared.items() if any(limits := getattr(it, "_declared_limits", NO_LIMITS))
         }

@@ -136,7 +136,7 @@ class Ledger:
 
     def _tracked_reads(self, commit: Commit, entry: Entry) -> list[Read] | None:
         """Return the reads to check; None if the replicas' histories may differ about one (rule X2)."""
-        untracked = set[str]()
+        untracked: set[str] = set()
         for name, _, _ in commit.reads:
             if name != RECEIPTS:
                 history = self.history(self.host.logged_target(name))
@@ -178,7 +178,10 @@ class Ledger:
         """Return what the steps would change of the reads of an older, favoured transaction."""
         older = self._favours.older_than(commit, entry.timestamp) if self.host.catalog.is_in_use else []
         for name, target in {it.target._name: it.target for it, _ in steps}.items():
-            if readers := [it for it in older if name in it.objects]:
+            readers = [it for it in older if name in it.objects]
+            if readers and (keys := _put_keys(target, steps)) is not None:  # this may save the draft
+                readers = [it for it in readers if it.objects[name] or not it.reads.keys().isdisjoint(keys)]
+            if readers:
                 written = self._written_by(target, steps, entry)
                 if spoiled := next(filter(None, (it.spoiled_by(name, written) for it in readers)), None):
                     return spoiled
@@ -333,6 +336,14 @@ def _run_on(draft: object, target: Replicated, steps: list[Step]) -> None:
     for method, arguments in steps:
         if method.target is target:
             method.signature.function(draft, *arguments)
+
+
+def _put_keys(target: Replicated, steps: list[Step]) -> set[Read] | None:
+    """Return the keys that the steps change in an object, if they are all `Dict.put`."""
+    own = [it for it in steps if it[0].target is target]
+    if ready_made_base(target.__class__) is not Dict or any(method.command != "put" for method, _ in own):
+        return None
+    return {(target._name, KEY, shortened(arguments[0])) for _, arguments in own}
 
 
 def _may_fail(method: Method, arguments: Sequence[Any]) -> bool:

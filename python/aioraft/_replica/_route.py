@@ -127,6 +127,13 @@ class LocalRoute(Route):
         result = signature.function(target, *signature.decode(arguments))
         return result if type(result) in signature.plain else signature.copy(result)
 
+    def answers_at(self, index: int) -> Answers | None:
+        core, machine = self.core, self.machine
+        if core is None or core.stopped is not None or self.budget is None or not isinstance(machine, Objects):
+            return None
+        is_checked = self.replay is None or self.replay.is_passed
+        return machine.answers if is_checked and core.applied >= index else None
+
     async def _wait_for_state(self, target: Replicated, query: str, seconds: float | None) -> Signature:
         """See `Catalog.is_cut_off`."""
         core = self.started_core()
@@ -157,7 +164,7 @@ class LocalRoute(Route):
 
     async def _wait_until_readable(self, stale: bool, seconds: float | None) -> None:
         if not stale:
-            await self.started_core().read_barrier(seconds)
+            await self.started_core().read_barrier_in_task(seconds)
         elif self.replay is not None:
             await self.replay.wait()
         if self._is_outdated:  # the wait has ended just before the copy
@@ -198,7 +205,7 @@ class LocalRoute(Route):
     ) -> Reading:
         core = self.started_core()
         if index is None:
-            await core.read_barrier(deadline.seconds())
+            await core.read_barrier_in_task(deadline.seconds())
         if core.stopped is not None:
             self.running_core()
         return self._answers.reader.read(index, reads, asks)

@@ -42,6 +42,7 @@ class Upkeep(Caretaker):
         self.first_date = math.inf
         self.applied_at = runtime.monotonic()
         self._dated: dict[str, Dict[Any]] = {}
+        self._first_dates: dict[str, float] = {}
         self._timer: asyncio.TimerHandle | None = None
 
     def attach(self, site: CopySite | None) -> None:
@@ -57,7 +58,8 @@ class Upkeep(Caretaker):
 
     def run(self) -> None:
         """Remove what is due at the present entry."""
-        targets, wall_time = self._dated | self.pending, self._host.entry.wall_time or 0.0
+        wall_time = self._host.entry.wall_time or 0.0
+        targets = self._dated | self.pending if self.first_date <= wall_time else self.pending.copy()
         for name, target in targets.items():
             size = len(target._items)
             target._remove_due(wall_time)
@@ -65,12 +67,14 @@ class Upkeep(Caretaker):
                 target._remove_excess()
             if len(target._items) < size:
                 self._on_change(target)
-        self.find_dates(targets.values())
+        if any(_first_date(it) != self._first_dates.get(name, math.inf) for name, it in targets.items()):
+            self.find_dates((self._dated | targets).values())
 
     def find_dates(self, targets: Iterable[Any]) -> None:
         before, first_before = self._dated, self.first_date
         self._dated = {it._name: it for it in targets if Dict in it.__class__.__mro__ and it._end_dates}
-        self.first_date = min((it._end_dates._rows.first_time() or 0 for it in self._dated.values()), default=math.inf)
+        self._first_dates = {name: _first_date(it) for name, it in self._dated.items()}
+        self.first_date = min(self._first_dates.values(), default=math.inf)
         if self._dated.keys() != before.keys():
             self._on_dates()
         if self.first_date < first_before:
@@ -125,6 +129,10 @@ class Upkeep(Caretaker):
         hiding = copy.copy(signature)
         hiding.function, hiding.unfiltered = run, signature
         return hiding
+
+
+def _first_date(target: Dict[Any]) -> float:
+    return target._end_dates._rows.first_time() or 0 if target._end_dates else math.inf
 
 
 def _wall_time() -> float:

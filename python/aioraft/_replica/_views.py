@@ -192,12 +192,13 @@ class ViewSignature(Signature):
 
     def _show(self, result: Any, key: object) -> bytes:
         """Encode a result. This raises nothing, because its command has taken effect."""
-        view, encoded, misfits = self.view, raw(), list[object]()
+        view, encoded = self.view, raw()
         if result.__class__ is encoded:
             try:
                 return view.show(bytes(result))
             except Misfit:
                 pass
+        misfits: list[object] = []
 
         def show(value: Any, key: object) -> Any:
             try:

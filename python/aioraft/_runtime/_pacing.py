@@ -332,17 +332,17 @@ class JobQueue:
 class Deadline:
     """A timeout that several calls share, in seconds."""
 
-    __slots__ = ("_began", "_time", "timeout")
+    __slots__ = ("_began", "loop", "timeout")
 
     def __init__(self, timeout: float | None, began: float | None = None) -> None:
         """`began` is a time of the event loop; None means now."""
         self.timeout = timeout
-        self._time = asyncio.get_running_loop().time  # in Python 3.11, finding the loop takes a system call
-        self._began = self._time() if began is None else began
+        self.loop = asyncio.get_running_loop()  # in Python 3.11, finding the loop takes a system call
+        self._began = self.loop.time() if began is None else began
 
     def seconds(self) -> float | None:
         """Return how many seconds are left; None without a limit."""
-        return None if self.timeout is None else max(0.0, self.timeout - (self._time() - self._began))
+        return None if self.timeout is None else max(0.0, self.timeout - (self.loop.time() - self._began))
 
 
 async def wait_uninterrupted(future: asyncio.Future[None]) -> None:

@@ -2,6 +2,8 @@
 
 A command takes one request: the host checks its arguments and version, and proposes it. If the host declines it, this
 route asks until the host admits it in some version, or says why not.
+
+If the host runs in this process, a read sends only its barrier, and takes the answer from the host's copy directly.
 """
 
 from __future__ import annotations
@@ -10,7 +12,7 @@ import asyncio
 import contextlib
 import functools
 from collections.abc import Awaitable, Callable, Collection, Coroutine, Mapping, Sequence
-from typing import Any, Literal, Never
+from typing import Any, Final, Literal, Never
 
 from .._codec._values import encoder
 from .._config import Config
@@ -26,13 +28,25 @@ from .._errors import (
     UnreadableValueError,
 )
 from .._former.errors import from_node, says_no_transactions
+from .._log._log import Log
 from .._log._remote_wait import RemoteWait
-from .._log._route import NO_FENCE, Call, Compound, Outgoing, Plain, Request, Route, not_sent_error, pause_for_admission
+from .._log._route import (
+    NO_FENCE,
+    Answering,
+    Call,
+    Compound,
+    Outgoing,
+    Plain,
+    Request,
+    Route,
+    not_sent_error,
+    pause_for_admission,
+)
 from .._runtime._pacing import Deadline
 from .._wire._catalog import Plan
 from .._wire._entries import APPLICATION, OBJECT
 from .._wire._headers import split_header
-from .._wire._outcomes import DeclinedError, await_query, digest_of, error_of
+from .._wire._outcomes import DeclinedError, await_query, digest_of, encode_result, error_of
 from .._wire._questions import (
     AdmitRecord,
     Convert,
@@ -70,12 +84,17 @@ from ._negotiation import Negotiation
 
 __all__ = ["RemoteRoute"]
 
+_DECISION: Final[Any] = Decision | bool
+_RECEIPT: Final[Any] = Receipt | str
+
 
 class RemoteRoute(Route):
     def __init__(self, name: str, config: Config, beside: Route | None, group: int) -> None:
         super().__init__(name, config, beside, group)
         self.is_remote = True
         self.targets: dict[str, Replicated] = {}
+        self.log_here: Log | None = None
+        """That of the node behind this client's socket, while it runs on this event loop."""
         self._methods: dict[tuple[int, str], tuple[Method, list[Method]]] = {}
         """The results of `_look_up`, by `id(object)` and the name of the command."""
         self._generations = Generations(self._introduce, self._forget_methods)
@@ -92,7 +111,8 @@ class RemoteRoute(Route):
     ) -> Any:
         """Return the host's answer, which has the type `hint`."""
         try:
-            _, answer = await await_query(self.started_core().query(encode_question(question), OBJECT, stale, seconds))
+            core = self.started_core()
+            _, answer = await await_query(core.query_in_task(encode_question(question), OBJECT, stale, seconds))
         except NotCommittedError as error:
             raise from_node(error) from None
         except ConfigError as error:
@@ -216,7 +236,7 @@ class RemoteRoute(Route):
                 message = f"{version.signature.what} returned a type that this client's class does not declare"
                 raise ApplyError(f"{message}, and was applied", result[0]) from error
         if isinstance(request, Compound):
-            return decoder_of(Decision | bool if isinstance(request.content, Commit) else Receipt | str)(result[1])
+            return decoder_of(_DECISION if isinstance(request.content, Commit) else _RECEIPT)(result[1])
         return result
 
     def cause_of(self, error: ApplyError, version: Method | None) -> BaseException | None:
@@ -238,11 +258,20 @@ class RemoteRoute(Route):
         target, name, args, kwargs = call
         signature = target._schema().queries[name]
         core, arguments, began, left = self.started_core(), signature.encode(args, kwargs), self._time(), seconds
+        if self.log_here is not None and not stale:
+            answers = self._answers_here(core, await core.read_barrier_in_task(seconds))
+            try:
+                if answers is not None:
+                    result = answers.run_query(target._name, name, arguments, self._generations.of(target))
+                    return signature.read(encode_result(result))
+            except Exception:  # noqa: S110 - asked again below, so that all workers get the same error
+                pass
+            left = Deadline(seconds, began).seconds()
         while True:
-            generation = self.generation(target)
+            generation = self._generations.of(target)
             question = encode_query(target._name, name, arguments, generation)
             try:
-                _, encoded = await await_query(core.query(question, OBJECT, stale, left))
+                _, encoded = await await_query(core.query_in_task(question, OBJECT, stale, left))
             except RemoteError as error:
                 raise revive(error, signature.raises) from None
             except ConfigError as error:
@@ -250,6 +279,11 @@ class RemoteRoute(Route):
                 left = Deadline(seconds, began).seconds()
             else:
                 return signature.read_answer(encoded)
+
+    def _answers_here(self, core: Core, index: int) -> Answering | None:
+        """Only the host's copy will do: after a read of another one, a stale read at the host could go back."""
+        log = self.log_here
+        return log.route.answers_at(index) if log is not None and core.has_local_host else None
 
     async def run_query(
         self, target: Replicated, name: str, arguments: bytes, send: Callable[[bytes], Awaitable[tuple[int, bytes]]]
@@ -268,7 +302,7 @@ class RemoteRoute(Route):
                 return index, signature.read_answer(encoded)
 
     async def query_machine(self, question: bytes, stale: bool, seconds: float | None) -> Any:
-        return await await_query(self.running_core().query(question, APPLICATION, stale, seconds))
+        return await await_query(self.running_core().query_in_task(question, APPLICATION, stale, seconds))
 
     def wait(self, target: Replicated) -> RemoteWait:
         return RemoteWait(
@@ -346,8 +380,16 @@ class RemoteRoute(Route):
         self, index: int | None, reads: Collection[Read] | None, asks: Sequence[Ask], deadline: Deadline
     ) -> Reading:
         question = ReadTogether(index, None if reads is None else [*reads], [*asks])
-        reading: Reading = await self.ask(question, Reading, deadline.seconds(), stale=index is not None)
-        return reading and (reading[0], [(read, data, error and error_of(error)) for read, data, error in reading[1]])
+        answers = None
+        if self.log_here is not None:
+            core = self.running_core()
+            least = await core.read_barrier_in_task(deadline.seconds()) if index is None else index
+            answers = self._answers_here(core, least)
+        if answers is not None:
+            reading = answers.read_together(question)
+        else:
+            reading = await self.ask(question, Reading, deadline.seconds(), stale=index is not None)
+        return reading and (reading[0], [it if it[2] is None else (*it[:2], error_of(it[2])) for it in reading[1]])
 
     async def was_applied(self, number: int, after: int, deadline: Deadline) -> bool | None:
         verdict: bool | None = await self.ask(WasApplied(number, after), bool | None, deadline.seconds(), stale=False)

@@ -47,8 +47,10 @@ class OwnSteps:
     def earlier(self, method: str, subject: Any, step: bytes | None, *, may_draft: bool) -> tuple[bytes, ...]:
         """Return `Ask.earlier`. `step` is the call, if it is a command: then call either `add` or `forget_draft`."""
         count = self.count_for(method, subject)
+        if not count:
+            return ()
         self._repeats += count
-        if count and may_draft and self._repeats > _REPEATS_MAX:
+        if may_draft and self._repeats > _REPEATS_MAX:
             name = self._draft or b"\0" + runtime.random.randbytes(NEW_DRAFT_BYTES - 1)
             new = self._steps[self._drafted :]
             run = new if step is None else [*new, step]

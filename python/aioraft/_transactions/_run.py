@@ -145,7 +145,7 @@ class Run:
         self._age: tuple[int, int] | None = None
         self._conflicts = self._direct_writes = 0
         self._prefetches = False
-        self._causes = Counter[str]()
+        self._causes: list[str] = []
         self._turn: tuple[Lines, Read, Turn] | None = None
         self.first_result: Any = None
 
@@ -200,7 +200,7 @@ class Run:
         name, scope, key = about
         self._counts.conflicts += 1
         part = f"the key {safe_repr(attempt._reads.get(about, key))} of " if scope == KEY else ""
-        self._causes[f"{part}{name!r} {how}"] += 1
+        self._causes.append(f"{part}{name!r} {how}")
 
     def _favour_s(self) -> float:
         run_s = max(self._longest_s, runtime.monotonic() - self._began)
@@ -212,7 +212,7 @@ class Run:
 
     def _check_deadline(self) -> None:
         if self._deadline.seconds() == 0:
-            cause = "".join(f": {it}" for it, _ in self._causes.most_common(1))
+            cause = "".join(f": {it}" for it, _ in Counter(self._causes).most_common(1))
             raise ProposalTimeoutError(
                 f"the transaction has not committed within {self._deadline.timeout:g} s, after {self._conflicts} "
                 f"conflicts{cause}; nothing was written: let its function read less or end sooner, or raise the timeout"

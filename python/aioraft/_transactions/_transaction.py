@@ -97,6 +97,7 @@ class Transaction:
         """That of its reads. Another copy may lag behind them, so a change is a conflict."""
         self._route.check_transactions()
         self._deadline = deadline
+        self._task_id = id(asyncio.current_task(deadline.loop))
         self._expected = deque(expected)
         """Calls that will probably follow. The next question asks for them too."""
         self._fetched: dict[tuple[Any, ...], Answer] = {}
@@ -320,7 +321,7 @@ class Transaction:
     async def _fetch(self, call: Wanted) -> Answer:
         """Ask for a call, and in the same question for those that are expected."""
         self._unanswered = call
-        if self._route.is_remote:
+        if self._route.is_remote and id(asyncio.current_task(self._deadline.loop)) != self._task_id:
             await asyncio.sleep(0)  # tasks that were gathered with this one make their calls
         others = self._take_expected(call) if call.is_query or call.target._name not in self._steps_of else {}
         while True:
@@ -340,7 +341,8 @@ class Transaction:
                     raise
             else:
                 self._unanswered = None
-                self._fetched.update(zip(others, more, strict=True))
+                if others:
+                    self._fetched.update(zip(others, more, strict=True))
                 return answer
 
     def _take_expected(self, first: Wanted) -> dict[tuple[Any, ...], Wanted]:
@@ -350,7 +352,8 @@ class Transaction:
                 with contextlib.suppress(TypeError):  # its own call says so
                     self._expected += _as_wanted(target, method, args, kwargs)
             self._gathered = len(self._unfinished)
-        found, room_bytes = dict[tuple[Any, ...], Wanted](), self._log.config.max_entry_bytes
+        found: dict[tuple[Any, ...], Wanted] = {}
+        room_bytes = self._log.config.max_entry_bytes
         while self._expected and (room_bytes := room_bytes - _ASK_BYTES - len(self._expected[0].data)) > 0:
             key = self._key_of(call := self._expected.popleft())
             is_cheap = not key[-1] or (call.is_query and self._may_draft)
@@ -359,7 +362,8 @@ class Transaction:
         return found
 
     def _ask_for(self, call: Wanted) -> Ask:
-        (target, method, subject, data, is_query), earlier = call, tuple[bytes, ...]()
+        target, method, subject, data, is_query = call
+        earlier: tuple[bytes, ...] = ()
         if (steps := self._steps_of.get(target._name)) is not None:
             earlier = steps.earlier(method, subject, None if is_query else data, may_draft=self._may_draft)
         return Ask(target._name, self._route.generation(target), method if is_query else None, data, earlier)

@@ -36,6 +36,7 @@ __all__ = [
     "declare_error",
     "decode",
     "digest_of",
+    "encode_result",
     "error_of",
     "msgpack",
     "of_error",
@@ -86,13 +87,17 @@ class Encoded:
         return repr(self.value)
 
 
+def encode_result(value: object) -> bytes:
+    return value.data if type(value) is Encoded else _encoder()(value)
+
+
 # On a node. These functions do not raise: they encode any Exception for the client.
 
 
 def of_result(value: object) -> bytes:
     """Encode a result. `Machine::encode_directly` in src/python/bridge/machine.rs does so, if there is no error."""
     try:
-        return _RESULT + _encoder()(value)
+        return _RESULT + encode_result(value)
     except Exception as error:
         return of_error(TypeError(f"the result is a {type(value).__name__}, which cannot be sent to a client: {error}"))
 

@@ -182,7 +182,8 @@ ObjectQuestion: TypeAlias = (
 NodeQuestion: TypeAlias = WhyStopped | HasGroup | HasCopies | LifetimeOfKeys | Operate
 
 _TAGS: Final[dict[type, tuple[str, ...]]] = {
-    RunQuery: ("query",),
+    RunQuery: ("query",),  # the most frequent come first, for `decode_object_question`
+    ReadTogether: ("transaction", "read"),
     AdmitCall: ("command",),
     TryCall: ("command trial",),
     AdmitEntries: ("entries",),
@@ -191,7 +192,6 @@ _TAGS: Final[dict[type, tuple[str, ...]]] = {
     Introduce: ("introduce",),
     Convert: ("convert",),
     AdmitRecord: ("transaction", "admit"),
-    ReadTogether: ("transaction", "read"),
     WasApplied: ("transaction", "verdict"),
 }
 
@@ -202,6 +202,8 @@ def encode_question(question: ObjectQuestion | NodeQuestion) -> bytes:
     match question:
         case RunQuery():
             return encode_query(*question)
+        case ReadTogether():
+            return encoder()(_TAGS[ReadTogether] + question)
         case WhyStopped(group):
             return ABOUT_NODE + b"%d" % group
         case HasGroup(kind, name):

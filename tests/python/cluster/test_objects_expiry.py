@@ -199,3 +199,13 @@ async def test_advance_brings_dates_nearer(place):
         await it.cluster.advance(600)
         await stock.put("c", 1, ttl=date_in(100))
         assert [await stock.ttl(key) for key in "abc"] == pytest.approx([None, 300, 100], abs=30)
+
+
+async def test_a_write_to_a_cache_visits_no_other_object_with_dates(monkeypatch):
+    async with Cluster(1, objects=lambda: {"cache": Dict[str](maxsize=1), "dated": Dict[str]()}) as cluster:
+        objects, visited = cluster.nodes[0].objects, []
+        await objects["dated"].put("a", "a", ttl=date_in(900))
+        monkeypatch.setattr(Upkeep, "find_dates", lambda _, targets: visited.extend(it._name for it in targets))
+        monkeypatch.setattr(Dict, "_remove_due", lambda target, _: visited.append(target._name))
+        await objects["cache"].update({"a": "a", "b": "b"})
+        assert (visited, await objects["cache"].keys()) == (["cache"], ["b"])

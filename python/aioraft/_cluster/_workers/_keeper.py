@@ -12,6 +12,7 @@ from typing import Any, Final, TypeAlias
 
 from ..._errors import ConfigError, FatalError, RemovedError
 from ..._runtime import runtime
+from ..._session._session import Session
 from ..._system.serving import listener_of
 from .._node import Node
 from ._choice import Card, chosen
@@ -43,7 +44,12 @@ _log: Final = logging.getLogger("aioraft.node")
 
 class Keeper:
     def __init__(
-        self, build: Build, environment: Environment, settings: dict[str, Any], beside: Callable[[str], Beside]
+        self,
+        build: Build,
+        environment: Environment,
+        settings: dict[str, Any],
+        beside: Callable[[str], Beside],
+        session: Session,
     ) -> None:
         """Begin in the running loop. `beside(client_socket)` is entered with the node. Raises `ConfigError`."""
         self._build, self._settings, self._has_peers = build, settings, environment.has_peers
@@ -56,6 +62,7 @@ class Keeper:
         except OSError as error:
             raise ConfigError(f"data_dir = {data_dir!r} cannot be used ({error}): name a writable directory") from error
         self._beside = functools.partial(beside, settings["client_socket"])
+        self._session = session
         self._loop = asyncio.get_running_loop()
         self._hosting: Hosting | None = None
         self._is_closing = False
@@ -99,7 +106,7 @@ class Keeper:
                 if isinstance(error, FatalError) and self._blocks_log(error):
                     await self._end_process(error)
                 self._report(error)
-            self._hosting = None
+            self._hosting = self._session.log_here = None
             self._seat.leave()
             await asyncio.sleep(2 * _POLL_S)  # the worker that has asked comes first
 
@@ -158,6 +165,7 @@ class Keeper:
     def _on_running(self) -> None:
         self.trouble = None
         if self.node is not None:
+            self._session.log_here = self.node._log
             self._failed_at = -math.inf
             self._seat.publish(has_failed=False)
         if self.failure.done():
@@ -205,6 +213,6 @@ class Keeper:
             self.settled.set_result(None)
 
     def _on_end(self, _: asyncio.Task[None]) -> None:
-        self._hosting = None
+        self._hosting = self._session.log_here = None
         self._seat.close()
         self._settle()

@@ -98,7 +98,8 @@ class Worker(Client, ChangesMembers):
 
     async def _take_part(self, settings: dict[str, Any], deadline: Deadline) -> None:
         """Connect only after this, so that no call reaches a node with outdated code."""
-        keeper = self._keeper = Keeper(Build(self._declaration), self._environment, settings, self._beside_node)
+        build = Build(self._declaration)
+        keeper = self._keeper = Keeper(build, self._environment, settings, self._beside_node, self._session)
         if self._config.release_locks_on_exit:
             self._marks = SessionMarks(settings["data_dir"])
             self._loops.on_claim = self._marks.add
