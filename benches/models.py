@@ -1,9 +1,10 @@
 """Measures how long pydantic models take to encode and decode, relative to pydantic's own JSON.
 
-python benches/models.py
+python benches/models.py [--publish]
 """
 
 import statistics
+import sys
 import time
 import timeit
 from collections.abc import Callable
@@ -14,6 +15,7 @@ import pydantic
 
 from aioraft._codec._values import argument_writer, decoder, writer
 from orders import order
+from report import PAGE, publish, table
 
 
 class User(pydantic.BaseModel):
@@ -47,12 +49,15 @@ def main() -> None:
         "an order with 100 lines": order(100),
         "10 members of a union": Batch(jobs=[user, Mail(kind="mail", to="bob")] * 5),
     }
-    print("| model | write | check and write an argument | read |\n|---|--:|--:|--:|")
+    rows = []
     for name, value in values.items():
         cls, dump = type(value), value.model_dump_json
         writes = [compare(partial(make(cls), value), dump) for make in (writer, argument_writer)]
         read = compare(partial(decoder(cls), writer(cls)(value)), partial(cls.model_validate_json, dump()))
-        print(f"| {' | '.join([name, *writes, read])} |")
+        rows.append([name, *writes, read])
+    print(text := table(["model", "write", "check and write an argument", "read"], rows))
+    if "--publish" in sys.argv:
+        publish("models", text, PAGE)
 
 
 if __name__ == "__main__":

@@ -32,7 +32,7 @@ class RefusingOnce:
         return self.call if name == self.method else getattr(self.core, name)
 
     def call(self, *args):
-        self.timeouts.append(args[{"read_barrier": 0, "query": 3}.get(self.method, 1)])
+        self.timeouts.append(args[{"read_barrier_in_task": 0, "query_in_task": 3}.get(self.method, 1)])
         if len(self.timeouts) == 1:
             time.sleep(2 * SLOW_S)
             raise self.error
@@ -68,8 +68,8 @@ async def test_after_a_move():
             *writes(group),
             ("propose_in_task", lambda **it: group.propose(b"1", **it)),
             ("propose_many", lambda **it: group.propose_many([b"1"], **it)),
-            ("read_barrier", group.objects["keys"].size),
-            ("read_barrier", group.read_barrier),
+            ("read_barrier_in_task", group.objects["keys"].size),
+            ("read_barrier_in_task", group.read_barrier),
         ]:
             await check_repeat(group, method, call, CopyMovedError("it has moved", False))
         with pytest.raises(aioraft.OutcomeUnknownError):
@@ -89,4 +89,4 @@ async def test_after_a_refusal_of_the_host():
         for method, call in writes(client):
             await check_repeat(client, method, call, DeclinedError("declined"))
         other_generation = aioraft.ConfigError("other types", "generation", 1)
-        await check_repeat(client, "query", Dict[Any].on(client, "keys").size, other_generation)
+        await check_repeat(client, "query_in_task", Dict[Any].on(client, "keys").size, other_generation)
