@@ -25,6 +25,7 @@ RaftError                          `.outcome` says what became of the proposal, 
  ├── MembershipError               this change of the members failed, and says why; the node continues
  │    └── MembershipTimeoutError        its deadline passed                                      (also TimeoutError)
  ├── RemoteError                   a node raised an exception of a class that clients do not have
+ ├── JobError                      a job has no result: it was set aside, cancelled or forgotten
  ├── LockLostError                 a lock was lost while the code under it ran, or before a call `holding` it
  ├── LockTimeoutError              a lock was not free before its deadline                        (also TimeoutError)
  ├── Compacted                     a reader asked for entries that the log no longer has: continue after `.restart`
@@ -50,6 +51,7 @@ __all__ = [
     "Compacted",
     "ConfigError",
     "FatalError",
+    "JobError",
     "KeyReusedError",
     "LockLostError",
     "LockTimeoutError",
@@ -286,6 +288,18 @@ class UnreadableValueError(_AboutValue, TypeError):
     """All values of the result that could not be read, as builtin types, by their keys."""
     rest: Any = None
     """The result without them, if it has several values."""
+
+
+class JobError(RaftError):
+    """`Queue.result` has no result to return. `Queue.status` has the job's last error."""
+
+    def __init__(self, message: str, state: str | None = None) -> None:
+        super().__init__(message, state)
+
+    @property
+    def state(self) -> str | None:
+        """Either "failed" or "cancelled"; "done" if the result was not kept; None if the job is not known."""
+        return None if self.args[1] is None else str(self.args[1])
 
 
 class KeyReusedError(ProposalError):

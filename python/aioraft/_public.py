@@ -14,6 +14,7 @@ from ._errors import (
     Compacted,
     ConfigError,
     FatalError,
+    JobError,
     KeyReusedError,
     LockLostError,
     LockTimeoutError,
@@ -46,6 +47,7 @@ from ._log._commits import Commits
 from ._log._fences import Holding
 from ._log._leadership import Leadership, LeadershipChanges, Leading, Term
 from ._state_machine import SnapshotData, StateMachine
+from ._transactions._handlers import transactional
 from ._transactions._transaction import Transaction
 from ._transactions._using import using
 from ._wire._entries import Data
@@ -108,6 +110,7 @@ __all__ = [
     "Groups",
     "Histogram",
     "Holding",
+    "JobError",
     "KeyReusedError",
     "Leadership",
     "LeadershipChanges",
@@ -172,6 +175,7 @@ __all__ = [
     "query",
     "rename",
     "retire_migrations",
+    "transactional",
     "using",
 ]
 

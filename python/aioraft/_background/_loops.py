@@ -83,8 +83,11 @@ class LoopTask:
 
     async def call(self, handler: Handler, argument: object, is_lost: Callable[[], bool]) -> bool:
         """See `HandlerCall.run`."""
+        return await self.prepare(handler, is_lost).run(argument)
+
+    def prepare(self, handler: Handler, is_lost: Callable[[], bool]) -> HandlerCall:
         self._is_on_thread = handler.is_on_thread
-        return await HandlerCall(self._loops.handlers, self.what, handler, is_lost).run(argument)
+        return HandlerCall(self._loops.handlers, self.what, handler, is_lost)
 
     @property
     def may_still_finish(self) -> bool:

@@ -96,6 +96,7 @@ class HandlerCall:
         self._hangs = self._is_late = False
         self.error: BaseException | None = None
         """What the handler has raised."""
+        self.result: object = None
 
     async def run(self, argument: object) -> bool:
         """Return whether the handler has returned, once it has ended. A failure is logged and counted.
@@ -135,6 +136,7 @@ class HandlerCall:
                 while inspect.iscoroutine(result):  # an `await` is missing after `return`
                     result = await result
             refuse_unrun(result)
+            self.result = result
         except BaseException as error:
             if _ends_the_process(error):
                 raise

@@ -180,6 +180,7 @@ class _BackupObjects:
                 record["value"], types = held.decode(record["value"])
             # Lines that the first format can express have no number, so that earlier releases import them.
             number = {"format": 2} if record.keys() & {"attempts", "failed", "limits"} else {}
+            number = {"format": 3} if "job" in record else number
             try:
                 fields = {key: to_json(value) for key, value in record.items()}
                 if types is not None:

@@ -34,7 +34,7 @@ __all__ = ["COMMANDS"]
 
 _FORMAT: Final = 3
 """The newest format of a line. A line without a number has format 1. Format 2 adds a queue's `attempts`, `failed` and
-`limits`. Format 3 adds `types`, in the first line of an object, or in each if they differ."""
+`limits`. Format 3 adds `types`, in the first line of an object, or in each if they differ; and a queue's `job`."""
 
 _BATCH_LEVELS_MAX: Final = 90
 """A line with more levels than this gets its own command: a batch nests its values one level deeper."""

@@ -5,6 +5,7 @@ from __future__ import annotations
 import dataclasses
 import datetime
 from collections.abc import Callable, Iterable, Iterator
+from itertools import groupby
 from typing import TYPE_CHECKING, Any, Final, NamedTuple, TypeAlias
 
 if TYPE_CHECKING:
@@ -86,23 +87,39 @@ def _list_records(stored: Stored) -> Iterator[Record]:
 def _queue_records(stored: Stored) -> Iterator[Record]:
     """Return the items of a queue. Items that a worker has leased are included, since they are not done yet."""
     target = stored.target
-    for number in sorted(target._items):
+    # A job that was retried is behind later ones with its ordering key.
+    in_lines = [target._job_lines[place] for place in sorted(target._job_lines)]
+    lines = [[*line] for _, line in groupby(in_lines, lambda number: target._job_records[number].ordering_key)]
+    in_order = {slot: number for line in lines for slot, number in zip(sorted(line), line, strict=True)}
+    for number in (in_order.get(slot, slot) for slot in sorted(target._items)):
+        if (record := target._record_of_job(number)).ending == "cancelled":
+            continue
         priority, item = target._items[number]
         key = -number if -number in target._ends else number
         delay = {"delay": stored.remaining_s(target._ends[key])} if number in target._delayed else {}
         attempts = {"attempts": target._returns[number]} if number in target._returns else {}
-        yield {"value": item, "priority": priority, **delay, **attempts}
-    for priority, item in target._failed.values():
-        yield {"value": item, "priority": priority, "failed": True}
+        yield {"value": item, "priority": priority, **delay, **attempts, **_job_of(record)}
+    for number, (priority, item) in target._failed.items():
+        attempts = {"attempts": record.attempts} if (record := target._record_of_job(number)).attempts else {}
+        yield {"value": item, "priority": priority, "failed": True, **attempts, **_job_of(record)}
     # Initial limits belong to the program. Those that `set_limits` has changed are state.
     if stored.changed_fields & {"_maxsize", "_attempts_max"}:
         yield {"limits": {"maxsize": target._maxsize, "attempts": target._attempts_max}}
+
+
+def _job_of(record: Any) -> Record:
+    job = {"id": record.id, "ordering_key": record.ordering_key, "keep": record.keep_s} if record.id else {}
+    if record.ended_at is not None:
+        job |= {"error": record.error, "failed_at": datetime.datetime.fromtimestamp(record.ended_at, datetime.UTC)}
+    return {"job": job} if job else {}
 
 
 def _queue_put(row: Record) -> Call:
     if "limits" in row:
         return "set_limits", row["limits"]
     arguments = {"item" if key == "value" else key: it for key, it in row.items()}
+    if "job" in row:
+        return "_submit_exported", arguments
     return "_put_exported" if row.keys() & {"attempts", "failed"} else "put", arguments
 
 
@@ -142,7 +159,7 @@ KINDS: Final = {
         served_with=None,
     ),
     "Queue": Kind(
-        keys=("value", "priority?", "delay?", "attempts?", "failed?"),
+        keys=("value", "priority?", "delay?", "attempts?", "failed?", "job?"),
         settings_key="limits",
         records=_queue_records,
         put=_queue_put,

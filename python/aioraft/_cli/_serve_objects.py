@@ -156,9 +156,11 @@ async def call_method(call: Callable[..., Awaitable[Any]], arguments: dict[str, 
     except TypeError as error:
         # The arguments were refused. If the command itself had raised a TypeError, it would arrive as an ApplyError.
         raise refusal_of(error, arguments) from None
-    if hasattr(result, "_asdict"):  # a Job
-        result = result._asdict()
-    return _encode_result(result)
+    return _encode_result([*map(_with_names, result)] if result.__class__ is list else _with_names(result))
+
+
+def _with_names(result: Any) -> Any:
+    return result._asdict() if hasattr(result, "_asdict") else result  # such as a Job
 
 
 def refusal_of(error: TypeError, arguments: dict[str, Any]) -> web.HTTPError:

@@ -82,6 +82,6 @@ class ClientWaits:
             found = await cast(Any, target)._changes.read(cursor)
             return self._answers.find_query(*asked)[1].write(found)  # it may have values of a shape that is new
         if kind == "turn" and isinstance(target, Queue) and not isinstance(detail, bytes):
-            await target._turns_for(query).wait(check_timeout(detail))
+            await target._turns_for(query, *signature.read_arguments(arguments)).wait(check_timeout(detail))
             return signature.write(True)
         raise ConfigError(f"the client waits for {safe_repr(kind)}, which needs a newer aioraft: upgrade the nodes")

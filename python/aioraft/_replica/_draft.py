@@ -97,17 +97,24 @@ class _DraftReady:
         self._seen = 0
         self._heap: list[tuple[int, int]] = []
         """The added items, and the first `_seen` ones of `base`, each as (-priority, number)."""
+        self._discarded: set[int] = set()
 
     def __len__(self) -> int:
         if self._moment is not None and not self._moment.is_present:
             raise NoSuchStateError
-        return len(self._base) - self._seen + len(self._heap)
+        return len(self._base) - self._seen + len(self._heap) - len(self._discarded)
 
     def add(self, number: int, priority: int) -> None:
         heapq.heappush(self._heap, (-priority, number))
 
+    def discard(self, number: int, priority: int) -> None:
+        self._discarded.add(number)
+
     def pop(self) -> int:
-        if (item := self._base.nth(self._seen)) is not None:
-            self._seen += 1
-            self.add(*item)
-        return heapq.heappop(self._heap)[1]
+        while True:
+            if (item := self._base.nth(self._seen)) is not None:
+                self._seen += 1
+                self.add(*item)
+            if (number := heapq.heappop(self._heap)[1]) not in self._discarded:
+                return number
+            self._discarded.remove(number)

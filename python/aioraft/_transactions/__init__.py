@@ -4,7 +4,7 @@ A transaction's function runs on the caller. Each run is an *attempt*. It collec
 looked at, and *steps*: encoded commands of ready-made objects. One entry carries both.
 
 `_transaction` collects them, and `_run` commits and repeats attempts. `_using` gives a single command a key or a fence.
-The node's side is in `_replica`, and the entries are in `_wire`.
+`_handlers` lets a transaction end a job. The node's side is in `_replica`, and the entries are in `_wire`.
 
 `_scopes` says what each method of a ready-made object reads, and `_own_steps` which steps a read takes along.
 `_marks` tells a repeat from another call with its key.

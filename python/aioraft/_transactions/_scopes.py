@@ -53,7 +53,9 @@ _SCOPES: Final[dict[object, _Scopes]] = {
     Dict: _Scopes("_items", _OF_MAPPINGS | _BY_PREFIX | dict.fromkeys(("increment", "ttl", "expire"), KEY)),
     Map: _Scopes("_items", _OF_MAPPINGS),
     Set: _Scopes("elements", {"add": KEY, "discard": KEY, "has": KEY, "size": SIZE}, picks="pop"),
-    Queue: _Scopes("_leases", dict.fromkeys(("attempts", "done", "give_back", "renew"), KEY), picks="_take_as"),
+    Queue: _Scopes(
+        "_leases", dict.fromkeys(("attempts", "done", "give_back", "renew", "_ending_of_job"), KEY), picks="_take_as"
+    ),
 }
 
 

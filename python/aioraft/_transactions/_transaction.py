@@ -195,7 +195,7 @@ class Transaction:
         for target, method, args, kwargs in self._unfinished if self._calls else ():
             schema = target._schema()
             signature = schema.queries.get(method) or next(iter(schema.commands[method].values()))
-            if signature.hint is not type(None):
+            if signature.hint is not type(None) and signature.result_at is None:
                 yield (target._name, scope_of(target, method), None), _subject(signature, args, kwargs)
 
     def _follow(self, earlier: Transaction) -> None:
@@ -268,7 +268,9 @@ class Transaction:
         if self._step_bytes + len(data) > (limit := self._log.config.max_entry_bytes):
             raise _too_large_error(f"more bytes than Config.max_entry_bytes = {limit}", "raise that on every node")
         result, subject = None, _subject(method.signature, args, kwargs)
-        if wants_result and method.signature.hint is not type(None):
+        if wants_result and (at := method.signature.result_at) is not None:
+            result = method.signature.decode(data[len(method.head) :])[at]
+        elif wants_result and method.signature.hint is not type(None):
             signature = target._schema().commands[command][method.declared_version]
             try:
                 result = await self._result(Wanted(target, command, subject, data, False), signature)

@@ -16,7 +16,11 @@ clients. `_stored_types` and `_builds` compare the types of two builds. `_hidden
 `_dict`, `_queue` and `_ready_made` have the ready-made objects, and `_options` and `_blocking` the types of their
 calls. They are built from `_table`, `_history`, `_deadlines` and `_scan`.
 `_waiting` has `Waiters` and `Watch`, and `_query_watch` follows
-the result of any query. `_turns` decides which waiters of a queue are woken, and `_consumer` is its loop.
+the result of any query.
+
+A queue has its tables in `_queue_state`, and the types of its results in `_jobs`. `_turns` decides which of its waiters
+are woken, and `_job_results` waits for one job. `_consumer` is its loop, which leases jobs through `_intake` and
+`_brake`, and ends them through `_running_job`.
 
 Replicas hold their values encoded (`_kept`), if `_declarations` allows it. `_collection` is their base class,
 `_value_signature` reads their results, and `_caller_steps` does what needs the application's code. `_numbers` is the
@@ -29,10 +33,12 @@ import typing as _typing
 from .._codec._migrations import migration, rename, retire_migrations
 from ._deadlines import Deadlines
 from ._dict import Dict
+from ._jobs import FailedJob, Job, JobCounts, JobStatus
 from ._query_watch import wait_until, watch_query
-from ._queue import Job, Queue
+from ._queue import Queue
 from ._ready_made import Counter, List, Map, Set
 from ._replicated import Command, Local, Query, QueryCall, Replicated, command, query
+from ._running_job import RunningJob, current_job
 from ._table import Table
 from ._waiting import Update, Waiters, Watch
 
@@ -52,7 +58,10 @@ __all__ = [
     "Counter",
     "Deadlines",
     "Dict",
+    "FailedJob",
     "Job",
+    "JobCounts",
+    "JobStatus",
     "List",
     "Local",
     "Map",
@@ -62,12 +71,14 @@ __all__ = [
     "QueryCall",
     "Queue",
     "Replicated",
+    "RunningJob",
     "Set",
     "Table",
     "Update",
     "Waiters",
     "Watch",
     "command",
+    "current_job",
     "migration",
     "query",
     "rename",

@@ -4,24 +4,29 @@ from __future__ import annotations
 
 import asyncio
 import contextlib
-import itertools
 import logging
 from collections.abc import Awaitable, Callable
 from typing import Any, Final
 
 from .._background._loops import LoopTask, is_passing, retry_delay_s
 from .._background._skipped_time import followers
-from .._background._supervisor import Handler, HandlerError
-from .._errors import ConfigError, RaftError, UnreadableValueError, safe_repr
+from .._background._supervisor import Handler, HandlerCall, HandlerError
+from .._errors import ConfigError, RaftError, safe_repr
 from .._log._claims import check_seconds
 from .._runtime import runtime
 from .._runtime._pacing import Body
+from ._intake import Intake
+from ._query_watch import watch_query
+from ._running_job import HELD_JOB, HeldJob
 
 __all__ = ["Consumer"]
 
 _CONCURRENCY_MAX: Final = 10_000
 _RETRY_MAX_S: Final = 600.0
 _LEASES_UNTIL_HANG: Final = 10
+
+_SHORT_S: Final = 0.02
+"""A job that ends within this time costs no task for its lease, and no wait for its cancellation."""
 
 _LEASE_SHARE: Final = 0.9
 """The part of a lease that this process counts on. The rest is for the drift of clocks, and for the cancellation."""
@@ -30,10 +35,6 @@ _log: Final = logging.getLogger("aioraft.tasks")
 
 
 class Consumer:
-    """Its calls have no deadline. A `take` that was given up in an outage could be applied later, and use up an attempt
-    at an item that no handler has seen.
-    """
-
     def __init__(
         self,
         queue: Any,  # a `Queue`, whose module imports this one
@@ -47,8 +48,8 @@ class Consumer:
             raise ConfigError(
                 f"concurrency = {safe_repr(concurrency)}: it must be a whole number from 1 to {_CONCURRENCY_MAX}"
             )
-        self.lease_s = check_seconds("lease", lease, least=0.1, most=1e6)
-        self._renewal_s = self.lease_s / 3
+        lease_s = check_seconds("lease", lease, least=0.1, most=1e6)
+        self._renewal_s = lease_s / 3
         self._retry_s = check_seconds("retry_after", retry_after, least=0.001, most=1e6)
         if queue._home.open_log is None:
             raise queue._home.refusal("Queue.consume")
@@ -56,106 +57,120 @@ class Consumer:
         self.loop = asyncio.get_running_loop()
         self.queue = queue
         self.concurrency = concurrency
-        self._handler = Handler(handler, "the item", time_limit, _LEASES_UNTIL_HANG * self.lease_s)
-        self._unreadable: set[str] = set()
+        self._handler = Handler(handler, "the item", time_limit, _LEASES_UNTIL_HANG * lease_s)
+        self._what = f"the queue {queue._name!r}"
+        self.intake = Intake(queue, lease_s)
         self.taken = 0
-        self.leases: dict[int, bool] = {}
-        """The leases of the jobs under way, and whether their handlers still run."""
+        self._following: asyncio.Task[None] | None = None
+        self._cancelled: set[int] = set()
 
     async def run(self) -> None:
         followers[self] = None
         try:
-            await self.log.home.run(f"the queue {self.queue._name!r}", self.log.group, self._step, self.concurrency)
+            await self.log.home.run(self._what, self.log.group, self._step, self.concurrency)
         finally:
             del followers[self]
+            self.intake.close()
+            if self._following is not None and self._following.cancel():
+                await asyncio.wait([self._following])
 
     async def _step(self, worker: LoopTask) -> None:
         try:
-            job, asked_at = await self.queue._get(self.lease_s, None, None)
+            if (job := await self.intake.next()) is None:
+                return
             self.taken += 1
-            self.leases[job.lease] = False
             try:
                 with worker.working():
-                    await self._conclude(worker, job, await self._handle(worker, job, asked_at))
+                    await self._conclude(worker, job, await self._handle(worker, job))
             finally:
-                del self.leases[job.lease]
-        except UnreadableValueError as error:  # without a pause, which would starve the readable items
-            if error.field not in self._unreadable:
-                self._unreadable.add(error.field)
-                fields = {"aioraft": {"task": worker.what}}
-                _log.warning("%s leaves items to another build: %s", worker.what, error, extra=fields)
+                self.intake.release(job)
         except (asyncio.CancelledError, HandlerError):
             if returning := self.queue._home.unfinished:  # the client may be closed at once after this loop
                 await asyncio.wait(returning, timeout=self.log.home.close_timeout / 10)
             raise
 
-    async def _conclude(self, worker: LoopTask, job: Any, has_succeeded: bool) -> None:
-        if has_succeeded:
+    async def _conclude(self, worker: LoopTask, job: HeldJob, call: HandlerCall | None) -> None:
+        if call is None:
+            return
+        if not (job.is_lost or job.is_cancelled):
+            self.intake.note_outcome(job, has_succeeded=call.error is None)
+        if job.is_finished:
+            return
+        if call.error is not None:
+            await job.fail(call.error, lambda it: retry_delay_s(it, self._retry_s, max(self._retry_s, _RETRY_MAX_S)))
+        elif not worker.is_cancelled:
+            await job.finish(call.result)
+        else:
             with contextlib.suppress(TimeoutError):
-                async with asyncio.timeout(self.log.home.close_timeout if worker.is_cancelled else None):
-                    await self._finish(job.lease)
-        elif attempt := await self.queue.attempts(job.lease, timeout=None):
-            delay_s = retry_delay_s(attempt, self._retry_s, max(self._retry_s, _RETRY_MAX_S))
-            await self.queue.give_back(job.lease, delay_s, timeout=None)
+                async with asyncio.timeout(self.log.home.close_timeout):
+                    await job.finish(call.result)
 
-    async def _handle(self, worker: LoopTask, job: Any, asked_at: float) -> bool:
-        """Run the handler while the lease lasts; return whether it has succeeded."""
-        body = Body("a job")
-        renewing: asyncio.Task[None] | None = None
+    async def _handle(self, worker: LoopTask, job: HeldJob) -> HandlerCall | None:
+        """Run the handler while the lease lasts. Return None if that has ended before."""
+        body, call = Body("a job"), worker.prepare(self._handler, lambda: job.is_lost)
+        keeping: asyncio.Task[None] | asyncio.TimerHandle | None = None
+
+        def keep() -> None:
+            nonlocal keeping
+            keeping = self.loop.create_task(self._renew(job))
+
         try:
-            while runtime.steady() > asked_at + 2 * self._renewal_s:  # the lease may have begun that long ago
-                asked_at = runtime.steady()
-                if not await self.queue.renew(job.lease, self.lease_s, timeout=None):
-                    return False
-            renewing = asyncio.create_task(self._renew(worker.what, job.lease, asked_at, body))
-            self.leases[job.lease] = True
-            has_succeeded = await worker.call(self._handler, job.item, lambda: body.is_cancelled)
+            while runtime.steady() > job.asked_at + 2 * self._renewal_s:  # the lease may have begun that long ago
+                job.asked_at = runtime.steady()
+                if not await self.queue.renew(job.lease, self.intake.lease_s, timeout=None):
+                    return None
+            keeping, job.interrupt, job.is_handled = self.loop.call_later(_SHORT_S, keep), body.cancel, True
+            HELD_JOB.set(job)
+            await call.run(job.item)
         except (asyncio.CancelledError, HandlerError) as error:
             if body.leave(type(error)):
-                return False
+                return call
             taken: asyncio.Future[Any] = self.loop.create_future()
             taken.set_result(job)
             self.queue._return_later(taken)
             raise
         finally:
-            self.leases[job.lease] = False
-            if renewing is not None:
-                renewing.cancel()
+            job.is_handled = False
+            if keeping is not None:
+                keeping.cancel()
         body.leave(None)
-        return has_succeeded
+        return call
 
-    async def _renew(self, what: str, lease: int, asked_at: float, body: Body) -> None:
+    async def _renew(self, job: HeldJob) -> None:
         """Cancel the handler before another process can get its job, by this process's own clock (rule L1). Renewals
         go on after that: the lease may have outlasted an outage, and a thread cannot be cancelled.
         """
 
         def lose() -> None:
-            if not body.is_cancelled:
-                fields = {"aioraft": {"task": what}}
-                _log.warning("the lease of a job of %s has ended: its handler is cancelled", what, extra=fields)
-                body.cancel("the lease of this job has ended")
+            if not (job.is_lost or job.is_finished):
+                job.is_lost, fields = True, {"aioraft": {"task": self._what}}
+                _log.warning("the lease of a job of %s has ended: its handler is cancelled", self._what, extra=fields)
+                job.interrupt("the lease of this job has ended")
 
-        is_valid, renewed_at = True, asked_at
+        is_valid, asked_at, renewed_at = True, job.asked_at, job.asked_at
         while is_valid:
-            ending = self.loop.call_later(renewed_at + _LEASE_SHARE * self.lease_s - runtime.steady(), lose)
+            if job.is_kept and (self._following is None or self._following.done()):
+                self._following = self.loop.create_task(self._follow_cancellations())
+            self._stop_cancelled()
+            ending = self.loop.call_later(renewed_at + _LEASE_SHARE * self.intake.lease_s - runtime.steady(), lose)
             try:
                 await asyncio.sleep(asked_at + self._renewal_s - runtime.steady())
                 asked_at = runtime.steady()
-                is_valid, renewed_at = await self.queue.renew(lease, self.lease_s, timeout=None), asked_at
+                is_valid, renewed_at = await self.queue.renew(job.lease, self.intake.lease_s, timeout=None), asked_at
             except RaftError as error:
                 is_valid = is_passing(error)
             finally:
                 ending.cancel()
         lose()
 
-    async def _finish(self, lease: int) -> None:
-        """Repeat `done` until it has an answer, so that the job does not run again."""
-        for failures in itertools.count(1):
-            try:
-                await self.queue.done(lease, timeout=None)
-            except RaftError as error:
-                if not is_passing(error):
-                    raise
-                await asyncio.sleep(retry_delay_s(failures))
-            else:
-                return
+    async def _follow_cancellations(self) -> None:
+        with contextlib.suppress(RaftError):  # the next renewal begins again
+            async for leases in watch_query(self.queue._cancelled_leases):
+                self._cancelled = set(leases)
+                self._stop_cancelled()
+
+    def _stop_cancelled(self) -> None:
+        for lease in sorted(self._cancelled):
+            if (job := self.intake.jobs.get(lease)) is not None:
+                job.is_cancelled = True
+                job.interrupt("the job was cancelled")

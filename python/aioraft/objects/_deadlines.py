@@ -10,7 +10,7 @@ if TYPE_CHECKING:
     from ._replicated import Replicated
     from ._table import Table
 
-__all__ = ["Deadlines"]
+__all__ = ["Deadlines", "check_positive"]
 
 K = TypeVar("K", bound=str | int)
 
@@ -18,6 +18,11 @@ _SHARED_S: Final = 0.125
 _SHARED_KEYS_MAX: Final = 500
 """In a quiet log, keys that are due within this time share the entry that advances replicated time. Handling this many
 takes a few milliseconds."""
+
+
+def check_positive(seconds: float) -> None:
+    if not 0 < seconds < math.inf:
+        raise ValueError(f"{seconds} seconds: it must be a positive number")
 
 
 class Deadlines(Generic[K]):
@@ -35,8 +40,7 @@ class Deadlines(Generic[K]):
 
     def set(self, key: K, seconds: float) -> None:
         """Make a key due in `seconds` seconds. Raises ValueError, and changes nothing, unless `seconds` is positive."""
-        if not 0 < seconds < math.inf:
-            raise ValueError(f"{seconds} seconds: it must be a positive number")
+        check_positive(seconds)
         self._times[key] = self._owner.now + seconds
         self._schedule_wake()
 

@@ -4,10 +4,10 @@ from __future__ import annotations
 
 import asyncio
 import contextlib
-import math
-from collections.abc import Awaitable, Callable, Iterator, Mapping
-from typing import Any, ClassVar, Final, Generic, NamedTuple, Unpack
+from collections.abc import Awaitable, Callable, Coroutine
+from typing import Any, ClassVar, Final, TypeVar, Unpack, overload
 
+from .._codec._lineage import NIL
 from .._config import DEFAULT_TIMEOUT, Timeout, check_timeout
 from .._core import ReadyItems
 from .._errors import RaftError, ReadTimeoutError, UnreadableValueError
@@ -18,15 +18,14 @@ from .._wire._levels import since_level
 from .._wire._outcomes import DeclinedError
 from .._wire._status import NO_LEADER
 from ._caller_steps import removes
-from ._collection import Collection
 from ._consumer import Consumer
-from ._deadlines import Deadlines
+from ._deadlines import check_positive
 from ._growth import decoded_bytes, grows, handles
+from ._job_results import wait_for_result
+from ._jobs import ExportedJob, FailedJob, Job, JobCounts, JobStatus, Terms
 from ._options import Reads, Writes, command, query
-from ._replicated import Local
-from ._table import Table
-from ._turns import Turns
-from ._value_signature import V
+from ._queue_state import NO_RECORD, RETRIED, UNNAMED, JobRecord, QueueState
+from ._value_signature import V, fills
 from ._waiting import current, wait_at
 
 __all__ = ["Job", "Queue"]
@@ -40,65 +39,53 @@ _UNREADABLE_DELAY_S: Final = 5.0
 """An item that `get` cannot read is offered again after this time, perhaps to another build."""
 
 
-class Job(NamedTuple, Generic[V]):
-    """An item that `get` or `take` has leased to this consumer."""
+_NAME_CHARS_MAX: Final = 1000
+_PAGE_BYTES: Final = 1 << 20
 
-    item: V
-    lease: int
-    """The number of the lease, which no other lease has. `done`, `renew` and `give_back` take it."""
+R = TypeVar("R")
 
 
-def _has_few_leases(queue: Queue[Any], *_: float) -> bool:
+def _has_few_leases(queue: Queue[Any], *_: object) -> bool:
     return len(queue._leases) < _FREE_LEASES_MAX
 
 
-class Queue(Collection[V]):
+def _is_repeat(queue: Queue[Any], _item: object, id: str | None, *_: object) -> bool:
+    return id in queue._job_numbers
+
+
+def _new_id() -> str:
+    return runtime.random.randbytes(12).hex()
+
+
+def _check_job(record: JobRecord, delay: float) -> None:
+    if not 0 < len(record.id) <= _NAME_CHARS_MAX or record.id.startswith(UNNAMED):
+        raise ValueError(f"the id of a job has 1 to {_NAME_CHARS_MAX} characters, and does not begin with {UNNAMED}")
+    if len(record.ordering_key or "") > _NAME_CHARS_MAX:
+        raise ValueError(f"an ordering key has at most {_NAME_CHARS_MAX} characters: use a hash of a longer one")
+    for seconds in filter(None, (delay, record.keep_s)):
+        check_positive(seconds)
+
+
+class Queue(QueueState[V]):
     """A queue. Items with a higher `priority` come first, otherwise the order is that of `put`: `jobs = Queue[str]()`.
 
     ```python
-    await jobs.put("resize 1.jpg")
     await jobs.consume(resize)  # in each worker; `get` and `done` are its single steps
+
+    job = await jobs.submit("1.jpg")  # in any process; `put` adds an item that no one follows
+    print(await jobs.result(job))
     ```
 
     - `maxsize`: the largest number of items; 0 means no limit.
-    - `attempts`: an item is set aside (see `failed`) after this many leases ended without `done`; 0 means no limit.
+    - `attempts`: an item is set aside (see `failed_jobs`) after this many leases ended without `done`; 0: never.
     """
 
-    _value_tables: ClassVar[tuple[str, ...]] = ("_items", "_failed")
-
-    _items: Table[int, tuple[int, V]]
-    """The priority and the item itself, by the item's number: the index of its `put`. Leased items are included."""
-    _leases: Table[int, int]
-    """The number of the leased item, by the number of the lease."""
-    _ends: Table[int, float]
-    """When each lease ends, by its number; and when each delayed item becomes available, by the number of the item."""
-    _delayed: Table[int, None]
-    """Numbers of the items whose delay has not ended."""
-    _returns: Table[int, int]
-    """How many attempts at an item have failed, if any have."""
-    _failed: Table[int, tuple[int, V]]
-    """Items set aside after too many attempts."""
-    _maxsize: int
-    _attempts_max: int
-    _is_counting: bool = False
-    """Whether attempts are counted. Older builds do not count them, and all replicas must agree. So counting begins
-    with the first `take` of version 2, which is proposed only once every voter knows that version."""
-    _last_number: int = 0
-    """The highest number of an item that is not the index of its entry: a transaction can put several items. From then
-    on, a delayed item has its negated number in `_ends`, because a lease may have the same number."""
-    _ready: Local[ReadyItems]
-    """The items that can be taken."""
-    _restored_ready: Local[ReadyItems | None] = None
-    """Those of a snapshot, from `_prepare_load` until `load`."""
-    _deadlines: Local[Deadlines[int]]
-    _consumers: Local[Turns]
-    _producers: Local[Turns]
-
-    def __init__(self, *, maxsize: int = 0, attempts: int = 0) -> None:
-        self._maxsize, self._attempts_max = maxsize, attempts
-        self._ready = ReadyItems()
-        self._deadlines = Deadlines(self, self._ends)
-        self._consumers, self._producers = Turns(self, self._count_ready), Turns(self, self._count_room)
+    _unlisted: ClassVar[tuple[str, ...]] = (
+        *QueueState._unlisted,
+        *QueueState._job_tables,
+        *("submit", "cancel", "retry", "delete", "_submit_exported"),
+        *("_take_without", "_finish_lease", "_fail_lease", "_refuse_lease"),
+    )
 
     @command(version=2)
     @grows(4)
@@ -106,23 +93,44 @@ class Queue(Collection[V]):
         """Add an item, available after `delay` seconds. If the queue is full, this raises `ApplyError`,
         caused by an OverflowError.
         """
-        if 0 < self._maxsize <= len(self._items):
-            self._producers.note_missed()
-            raise OverflowError(f"the queue is full, with {len(self._items)} items: see wait_for_room")
-        self._producers.note_used()
-        number = self._new_number()
-        if delay:
-            self._delay(number, delay)
-        self._items[number] = (priority, item)
-        if not delay:
-            self._offer(number, priority)
+        self._use_room()
+        self._admit_job(self._new_number(), item, priority, delay, NO_RECORD)
 
     @put.before(1)
     @grows(2)
     def _put_1(self, item: V, priority: int = 0) -> None:
-        number = self._new_number()
-        self._items[number] = (priority, item)
-        self._offer(number, priority)
+        self._admit_job(self._new_number(), item, priority, 0.0, NO_RECORD)
+
+    @command
+    @grows(8, unless=_is_repeat)
+    @fills("id", _new_id, is_result=True)
+    def submit(
+        self,
+        item: V,
+        *,
+        id: str | None = None,
+        ordering_key: str | None = None,
+        priority: int = 0,
+        delay: float = 0.0,
+        keep: float = 600.0,
+        context: str = "",
+        **_: Unpack[Writes],
+    ) -> str:
+        """Add an item as `put` does, and return the id of its job, for `status`, `result` and `cancel`.
+
+        - `id`: by default a random one. While the queue knows a job with this id, the call adds nothing.
+        - `ordering_key`: jobs with the same one run one at a time, in the order in which they were added.
+        - `keep`: for how many seconds the queue knows the job and its result, once it is done or cancelled.
+        - `context`: that of a trace, which `aioraft.opentelemetry` fills in.
+
+        An id or ordering key has up to 1,000 characters. Raises `ApplyError`, caused by a ValueError, for a wrong one.
+        """
+        record = JobRecord(f"{self.entry.index}" if id is None else id, keep, context, ordering_key)
+        _check_job(record, delay)
+        if record.id not in self._job_numbers:
+            self._use_room()
+            self._admit_job(self._new_number(), item, priority, delay, record)
+        return record.id
 
     @command
     @since_level(3)
@@ -131,17 +139,34 @@ class Queue(Collection[V]):
         self, item: V, priority: int = 0, delay: float = 0.0, attempts: int = 0, failed: bool = False
     ) -> None:
         """Add an item that has had `attempts` already, or was set aside: for `aioraft import`."""
-        number = self._new_number()
+        self._import_job(item, priority, delay, attempts, NO_RECORD, has_failed=failed)
+
+    @command
+    @grows(9)
+    def _submit_exported(
+        self, item: V, job: ExportedJob, priority: int = 0, delay: float = 0.0, attempts: int = 0, failed: bool = False
+    ) -> None:
+        """The same for a job with a record."""
+        record = JobRecord(job.id, job.keep, "", job.ordering_key, error=job.error)
+        if job.id or job.keep or job.ordering_key is not None:
+            _check_job(record, delay)
         if failed:
+            record = record._replace(ending="failed", ended_at=job.failed_at and job.failed_at.timestamp())
+        if job.id not in self._job_numbers:
+            self._import_job(item, priority, delay, attempts, record, has_failed=failed)
+
+    def _import_job(
+        self, item: V, priority: int, delay: float, attempts: int, record: JobRecord, *, has_failed: bool
+    ) -> None:
+        number = self._new_number()
+        if has_failed:
             self._failed[number] = (priority, item)
+            if record is not NO_RECORD:
+                self._keep_job_record(number, record._replace(attempts=attempts))
             return
-        if delay:
-            self._delay(number, delay)
-        self._items[number] = (priority, item)
+        self._admit_job(number, item, priority, delay, record)
         if attempts:
             self._returns[number] = attempts
-        if not delay:
-            self._offer(number, priority)
 
     async def wait_for_room(self, *, timeout: float | None = None) -> None:
         """Wait until the queue is not full. If another producer was quicker, `put` still fails.
@@ -158,7 +183,11 @@ class Queue(Collection[V]):
         `timeout`: how many seconds to wait for an item; None waits for ever. Raises `ReadTimeoutError`. After an
         `UnreadableValueError` the item comes back in five seconds, and has used no attempt.
         """
-        return (await self._get(lease, check_timeout(timeout), DEFAULT_TIMEOUT))[0]
+        deadline = Deadline(check_timeout(timeout))
+        while True:
+            await self._until("_has_ready", deadline.seconds(), "there was no item")
+            if (job := await self._unless_cancelled(self._take(lease, DEFAULT_TIMEOUT))) is not None:
+                return job
 
     async def consume(
         self,
@@ -173,9 +202,11 @@ class Queue(Collection[V]):
 
         The item is done when the handler returns. If the handler raises, the exception is logged, and the item comes
         back after `retry_after` seconds, doubled with each attempt up to ten minutes. Outages only delay the loop.
+        While its handler keeps failing, it leaves the items to other consumers. `current_job` has the id and attempt.
 
         The lease is renewed while the handler runs: another consumer gets the item `lease` seconds after this process
-        has died or lost contact. So an item can be handled twice. A handler whose lease is about to end is cancelled.
+        has died or lost contact. So an item can be handled twice, but see `aioraft.transactional`. A handler whose
+        lease is about to end is cancelled.
 
         `time_limit`: seconds after which a call of the handler is cancelled, and has failed.
 
@@ -183,20 +214,6 @@ class Queue(Collection[V]):
         items given back. Raises `ConfigError`, `FatalError`, and `NodeClosedError` if the node is not running at first.
         """
         await Consumer(self, handler, concurrency, lease, retry_after, time_limit).run()
-
-    async def _get(self, lease: float, seconds: float | None, take_timeout: Timeout) -> tuple[Job[V], float]:
-        """Also return when the job was asked for, by `steady`. Its lease has not begun before."""
-        deadline = Deadline(seconds)
-        while True:
-            await self._until("_has_ready", deadline.seconds(), "there was no item")
-            asked_at, taking = runtime.steady(), asyncio.ensure_future(self._take(lease, take_timeout))
-            try:
-                job = await asyncio.shield(taking)
-            except asyncio.CancelledError:
-                self._return_later(taking)
-                raise
-            if job is not None:
-                return job, asked_at
 
     @command(version=2)
     @grows(3, unless=_has_few_leases)
@@ -221,16 +238,6 @@ class Queue(Collection[V]):
         self._is_counting = True
         return self._take_next(number, lease)
 
-    def _take_next(self, index: int, lease: float) -> Job[V] | None:
-        if not self._ready:
-            self._consumers.note_missed()
-            return None
-        self._deadlines.set(index, lease)
-        number = self._ready.pop()
-        self._consumers.note_used()
-        self._leases[index] = number
-        return Job(self._items[number][1], index)
-
     @command
     def renew(self, lease: int, seconds: float = 30.0, **_: Unpack[Writes]) -> bool:
         """Let the lease end `seconds` from now; return whether it was still valid."""
@@ -244,11 +251,7 @@ class Queue(Collection[V]):
         """Remove the item; return whether the lease was still valid. If it was not, another consumer may have the
         item.
         """
-        if lease not in self._leases:
-            return False
-        self._deadlines.drop(lease)
-        self._remove(self._leases.pop(lease))
-        return True
+        return self._complete_lease(lease, NIL)
 
     @command(version=2)
     def give_back(self, lease: int, delay: float = 0.0, *, counts: bool = True, **_: Unpack[Writes]) -> bool:
@@ -257,19 +260,45 @@ class Queue(Collection[V]):
 
         It counts as an attempt unless `counts` is False.
         """
-        if lease not in self._leases:
-            return False
-        self._came_back(self._leases[lease], delay, counts=counts)
-        del self._leases[lease]
-        self._deadlines.drop(lease)
-        return True
+        if delay and lease in self._leases and not (counts and self._is_last_attempt(self._leases[lease])):
+            check_positive(delay)
+        if (job := self._close_lease(lease)) is not None:
+            self._came_back(*job, delay, "it was given back" if counts else None)
+        return job is not None
 
     @give_back.before(1)
     def _give_back_1(self, lease: int) -> bool:
-        if lease not in self._leases:
+        if (job := self._close_lease(lease)) is not None:
+            self._came_back(*job, 0.0, None)
+        return job is not None
+
+    @command
+    def cancel(self, id: str, **_: Unpack[Writes]) -> bool:
+        """Cancel a job; return False if it has ended already, or is not known.
+
+        `consume` cancels a handler that runs it. The next job with its ordering key begins once that has ended.
+        """
+        return (number := self._number_of_job(id)) is not None and self._cancel_number(number)
+
+    @command
+    def retry(self, id: str, **_: Unpack[Writes]) -> bool:
+        """Put back a job that was set aside, with all its attempts; return whether there was one.
+
+        It comes after the jobs that have its ordering key now.
+        """
+        if (number := self._number_of_job(id)) is None or number not in self._failed:
             return False
-        self._deadlines.drop(lease)
-        self._offer(self._leases.pop(lease))
+        self._readmit_job(number)
+        return True
+
+    @command
+    def delete(self, id: str, **_: Unpack[Writes]) -> bool:
+        """Forget a job that was set aside, or the result of one that has ended; return whether there was one."""
+        if (number := self._number_of_job(id)) is None or number in self._items:
+            return False
+        self._failed.pop(number, None)
+        self._deadlines.drop(-number)
+        self._forget_job_record(number)
         return True
 
     @command
@@ -278,8 +307,7 @@ class Queue(Collection[V]):
         """Put back all items that were set aside, as if they had never been tried; return how many."""
         numbers = list(self._failed)
         for number in numbers:
-            self._items[number] = self._failed.pop(number)
-            self._offer(number)
+            self._readmit_job(number)
         return len(numbers)
 
     @command
@@ -288,14 +316,18 @@ class Queue(Collection[V]):
     def pop_failed(self, **_: Unpack[Writes]) -> list[V]:
         """Remove all items that were set aside, and return them."""
         items = [item for _, item in self._failed.values()]
+        for number in self._failed:
+            self._forget_job_record(number)
         self._failed.clear()
         return items
 
     @command
     def clear(self, **_: Unpack[Writes]) -> None:
-        """Remove all items, also leased ones and those that were set aside."""
+        """Remove all items, also leased ones and those that were set aside, and all results."""
         for table in (self._items, self._leases, self._ends, self._delayed, self._returns, self._failed):
             table.clear()
+        for name in self._job_tables:
+            getattr(self, name).clear()
         self._is_counting, self._last_number = False, 0
         self._ready = ReadyItems()
         self._deadlines.restart()
@@ -326,29 +358,117 @@ class Queue(Collection[V]):
         return len(self._items)
 
     @query
+    def counts(self, **_: Unpack[Reads]) -> JobCounts:
+        """Return how many jobs are in each state, without visiting them."""
+        running, delayed, since = len(self._leases), len(self._delayed), next(iter(self._jobs_ready_at.values()), 0.0)
+        oldest_s = since and max(0.0, runtime.wall_ns() / 1e9 - since)
+        return JobCounts(len(self._items) - running - delayed, running, delayed, len(self._failed), oldest_s)
+
+    @query
+    def failed_jobs(self, after: int | None = None, limit: int = 100, **_: Unpack[Reads]) -> list[FailedJob[V]]:
+        """Return a page of the jobs that were set aside, in the order in which they were added.
+
+        It has up to `limit` jobs, and about 1 MiB. For the next one, pass the `position` of its last job as `after`.
+        """
+        page, room_bytes = list[FailedJob[V]](), _PAGE_BYTES
+        for number in self._failed._sorted_keys("", after, limit):
+            id, _state, attempts, error, failed_at = self._status_of_job(number)
+            page.append(FailedJob(id, self._failed[number][1], attempts, error, failed_at, number))
+            if (room_bytes := room_bytes - len(self._failed._find(number) or b"") - len(error or "") - ROW_BYTES) <= 0:
+                break
+        return page
+
+    @query
+    def status(self, id: str, **_: Unpack[Reads]) -> JobStatus | None:
+        """Return where a job stands; None if there is no such job, or its time to `keep` is over."""
+        return None if (number := self._number_of_job(id)) is None else self._status_of_job(number)
+
+    @overload
+    async def result(self, id: str, *, timeout: float | None = None) -> Any: ...
+    @overload
+    async def result(self, id: str, kind: type[R], *, timeout: float | None = None) -> R: ...
+    async def result(self, id: str, kind: Any = Any, *, timeout: float | None = None) -> Any:
+        """Wait until a job from `submit` has ended, and return what its handler has returned.
+
+        The result has builtin types, or the type `kind`: `await jobs.result(id, Invoice)`. `timeout`: seconds; None
+        waits for ever. A timeout or cancellation of this call leaves the job alone.
+
+        Raises `JobError` if the job was set aside, cancelled or forgotten, or if its result could not be encoded in
+        64 KiB; `ReadTimeoutError`; and TypeError if the result has another type.
+        """
+        return await wait_for_result(self, id, kind, check_timeout(timeout))
+
+    @query
+    def _ending_of_job(self, id: str, **_: Unpack[Reads]) -> tuple[JobStatus | None, bytes | None] | None:
+        if (number := self._job_numbers.get(id)) is None:
+            return None, None
+        record = self._job_records[number]
+        return None if record.ending is None else (self._status_of_job(number), record.result)
+
+    # The calls of `consume`
+
+    @command
+    @grows(3, unless=_has_few_leases)
+    def _take_without(self, avoided: tuple[str, ...], lease: float) -> tuple[Job[V], Terms] | None:
+        if not self._is_counting:
+            self._is_counting = True
+        job = self._take_next(self.entry.index, lease, avoided)
+        return None if job is None else (job, self._terms_of_lease(job.lease))
+
+    @command
+    @grows(unless=lambda queue, lease, result, must_hold: result in (None, NIL))
+    def _finish_lease(self, lease: int, result: bytes | None, must_hold: bool = False) -> None:
+        if must_hold and (lease not in self._leases or lease in self._jobs_cancelled):
+            raise LookupError("the job was cancelled, or its lease has ended")
+        self._complete_lease(lease, result)
+
+    @command
+    @grows(3)
+    def _fail_lease(self, lease: int, error: str, delay: float) -> bool:
+        """Return whether the job was set aside."""
+        check_positive(delay)
+        return (job := self._close_lease(lease)) is not None and self._came_back(*job, delay, error, RETRIED)
+
+    @command
+    def _refuse_lease(self, lease: int, build: int) -> None:
+        """Give back a job that consumers with this stamp cannot read."""
+        if (job := self._close_lease(lease)) is not None:
+            self._came_back(job[0], job[1]._replace(refusals=job[1].refusals + 1), 0.0, None, str(build))
+
+    @query
+    def _describe_lease(self, lease: int) -> tuple[Terms | None, bool]:
+        """Also return whether the queue is in the catalog."""
+        return self._terms_of_lease(lease) if lease in self._leases else None, self._items._kept is not None
+
+    @query
+    def _cancelled_leases(self) -> list[int]:
+        return list(self._jobs_cancelled)
+
+    @query
+    def _count_leases(self) -> int:
+        return len(self._leases)
+
+    # Waiting
+
+    @query
     def _has_ready(self) -> bool:
-        return bool(self._ready)
+        return self._count_ready() > 0
+
+    @query
+    def _has_ready_without(self, avoided: tuple[str, ...]) -> bool:
+        return self._count_ready(avoided) > 0
 
     @query
     def _has_room(self) -> bool:
-        return not 0 < self._maxsize <= len(self._items)
+        return self._count_room() > 0
 
-    def _count_ready(self) -> int:
-        return len(self._ready)
-
-    def _count_room(self) -> float:
-        return self._maxsize - len(self._items) if self._maxsize > 0 else math.inf
-
-    def _turns_for(self, condition: str) -> Turns:
-        return self._consumers if condition == "_has_ready" else self._producers
-
-    async def _wait_for_turn(self, condition: str, seconds: float | None) -> bool:
+    async def _wait_for_turn(self, condition: str, seconds: float | None, *args: Any) -> bool:
         query = self._schema().queries[condition]
         if (wait := self._home.remote_wait(self)) is None:
-            if seconds != 0 or not query.function(self):
-                await self._turns_for(condition).wait(seconds)
+            if seconds != 0 or not query.function(self, *args):
+                await self._turns_for(condition, *args).wait(seconds)
             return True
-        arguments = query.encode((), {})
+        arguments = query.encode(args, {})
         while True:
             try:
                 return bool(await wait.ask("turn", seconds, condition, arguments))
@@ -356,7 +476,7 @@ class Queue(Collection[V]):
                 if (await wait.poll(condition, arguments))[1]:
                     return True
 
-    async def _until(self, condition: str, seconds: float | None, otherwise: str) -> None:
+    async def _until(self, condition: str, seconds: float | None, otherwise: str, *args: Any) -> None:
         """Wait until the query `condition` returns true, and it is this caller's turn."""
         route, limit = current(self)._home.route, asyncio.timeout(seconds)
         if seconds == 0 and route is not None and route.is_remote:  # ask once: no node answers before such a deadline
@@ -365,7 +485,7 @@ class Queue(Collection[V]):
             return
         try:
             async with limit:
-                await wait_at(self, lambda queue: queue._wait_for_turn(condition, seconds))
+                await wait_at(self, lambda queue: queue._wait_for_turn(condition, seconds, *args))
         except TimeoutError as error:
             if not limit.expired():
                 raise
@@ -380,82 +500,27 @@ class Queue(Collection[V]):
         except UnreadableValueError as error:
             await self.give_back(error.key, _UNREADABLE_DELAY_S, counts=False, timeout=timeout)
             raise
-        except Exception:
-            current(self)._consumers.pass_on()  # the item is still there: wake another consumer for it
+
+    async def _unless_cancelled(self, take: Coroutine[Any, Any, R]) -> R:
+        """Return the job that `take` leases. If this call is cancelled, that job is given back."""
+        taking = asyncio.create_task(take)
+        try:
+            return await asyncio.shield(taking)
+        except asyncio.CancelledError:
+            self._return_later(taking)
+            raise
+        except Exception as error:
+            for turns in () if isinstance(error, UnreadableValueError) else current(self)._consumers.values():
+                turns.pass_on()  # the item is still there: wake another consumer for it
             raise
 
-    def _return_later(self, taking: asyncio.Future[Job[V] | None]) -> None:
+    def _return_later(self, taking: asyncio.Future[Any]) -> None:
         returning = asyncio.ensure_future(self._return(taking))
         self._home.unfinished.add(returning)
         returning.add_done_callback(self._home.unfinished.discard)
 
-    async def _return(self, taking: asyncio.Future[Job[V] | None]) -> None:
+    async def _return(self, taking: asyncio.Future[Any]) -> None:
         with contextlib.suppress(RaftError, TypeError):  # if this fails, the lease ends by itself
             job = await taking
             if job is not None:
                 await self.give_back(job.lease, counts=False)
-
-    def _new_number(self) -> int:
-        index = self.entry.index
-        if index > self._last_number and index not in self._items and index not in self._failed:
-            return index
-        self._last_number = max(index, self._last_number) + 1
-        return self._last_number
-
-    def _delay(self, number: int, seconds: float) -> None:
-        self._deadlines.set(-number if self._last_number else number, seconds)
-        self._delayed[number] = None
-
-    def _came_back(self, number: int, delay: float = 0.0, *, counts: bool = True) -> None:
-        """Offer an item again that was not done, after `delay` seconds. After too many attempts, set it aside."""
-        returns = self._returns.get(number, 0) + 1 if counts and self._is_counting else 0
-        if 0 < self._attempts_max <= returns:
-            self._failed[number] = self._items[number]
-            self._remove(number)
-            return
-        if delay:
-            self._delay(number, delay)
-        else:
-            self._offer(number)
-        if returns:
-            self._returns[number] = returns
-
-    def _remove(self, number: int) -> None:
-        del self._items[number]
-        if number in self._returns:
-            del self._returns[number]
-        self._producers.wake()
-
-    def _offer(self, number: int, priority: int | None = None) -> None:
-        if priority is None:
-            priority, _ = self._items[number]
-        self._ready.add(number, priority)
-        self._consumers.wake()
-
-    def wake(self) -> None:
-        """Take back the items whose lease has ended, and offer those whose delay has ended."""
-        for key in self._deadlines.due():
-            if key in self._leases:
-                self._came_back(self._leases.pop(key))
-            else:
-                del self._delayed[abs(key)]
-                self._offer(abs(key))
-
-    def _prepare_load(self, tables: Mapping[str, Table[Any, Any]], *, has_new_types: bool) -> Iterator[None]:
-        ready, items = ReadyItems(), tables["_items"]
-        for number, (priority, _) in items._under(""):
-            if number not in tables["_delayed"]:
-                ready.add(number, priority)
-            yield
-        for number in tables["_leases"].values():
-            if number in items:  # a migration may have dropped it
-                ready.discard(number, items[number][0])
-            yield
-        self._restored_ready = ready
-
-    def load(self, saved: None) -> None:
-        if self._restored_ready is not None:
-            self._ready, self._restored_ready = self._restored_ready, None
-        self._deadlines.restart()
-        self._consumers.wake()
-        self._producers.wake()

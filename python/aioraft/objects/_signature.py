@@ -73,6 +73,8 @@ class Signature:
     unfiltered: Signature | None = None
     """Set on the copy of a query that hides overdue keys."""
     ttl_at: int | None = None
+    result_at: int | None = None
+    """The position of the argument that a ready-made command returns."""
     expected_at: int | None = None
     """The position of the argument that a ready-made command compares with stored values."""
 
@@ -128,7 +130,7 @@ class Signature:
         """As `decode`, for arguments that are not in the log yet."""
         self._check_written: Callable[[bytes], object] = self.check
         self.write_arguments = writer(arguments, ARGUMENT_LEVELS_MAX, keeps_unset=True)
-        self._validate_and_write: Callable[[object], bytes] = argument_writer(
+        self._validate_and_write: Callable[[Any], bytes] = argument_writer(
             arguments, [*map(roles_of(function).get, self._names)]
         )
         self.surplus = surplus_of(arguments)

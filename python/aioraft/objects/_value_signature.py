@@ -27,7 +27,7 @@ from ._kept import unreadable_error
 from ._signature import Signature
 from ._waiting import Update
 
-__all__ = ["ENVELOPE", "Envelope", "K", "V", "ValueSignature", "each_value", "first_had", "has_values"]
+__all__ = ["ENVELOPE", "Envelope", "K", "V", "ValueSignature", "each_value", "fills", "first_had", "has_values"]
 
 K = TypeVar("K")
 V = TypeVar("V")
@@ -61,7 +61,8 @@ def each_value(found: Any, change: Callable[[Any, Any], Any], key: Any = None) -
         return Update(found.index, each_value(found.items, change), found.gone, found.is_whole)
     if not issubclass(kind, tuple):
         return found
-    parts = [each_value(it, change, getattr(found, "lease", key)) for it in found]
+    key = getattr(found, "lease", None) or getattr(found, "id", key)
+    parts = [each_value(it, change, key) for it in found]
     return _LEFT_OUT if any(it is _LEFT_OUT for it in parts) else getattr(found, "_make", tuple)(parts)
 
 
@@ -75,6 +76,19 @@ def first_had(count: int) -> Callable[[F], F]:
 
     def mark(function: F) -> F:
         vars(function)["_former_count"] = count
+        return function
+
+    return mark
+
+
+def fills(name: str, make: Callable[[], object], *, is_result: bool = False) -> Callable[[F], F]:
+    """Mark a command whose caller replaces the default of an argument by `make()`, which replicas could not call.
+
+    With `is_result`, the command returns that argument. So a transaction need not ask for its result.
+    """
+
+    def mark(function: F) -> F:
+        vars(function).setdefault("_fills", []).append((name, make, is_result))
         return function
 
     return mark
@@ -106,6 +120,16 @@ class ValueSignature(Signature):
             elif self.value is float or (self.value is not Any and not any(self.value is it for it in PLAIN)):
                 write = self._validate_and_write  # no replica turns 1 into 1.0, or a text into a time
                 self._validate_and_write = lambda args: self._written_again(write(args))
+        for filled in getattr(function, "_fills", ()):
+            self._fill(*filled)
+
+    def _fill(self, name: str, make: Callable[[], object], is_result: bool) -> None:
+        write, at, default = self._validate_and_write, [*self.hints].index(name), self.defaults[name]
+        self._validate_and_write = lambda args: write(
+            (*args[:at], make(), *args[at + 1 :]) if args[at] == default else args
+        )
+        if is_result:
+            self.result_at = at
 
     @functools.cached_property
     def decode_for_replica(self) -> Callable[[bytes], Sequence[Any]]:

@@ -12,8 +12,8 @@ docs/sync.md says which programs this is for, and how it behaves.
 
 Calls have these deadlines. If a call takes `timeout`, None removes its deadline.
 
-- `connect`, `lock`, `semaphore`, `present`, `ready`, `wait_for_leader`, `snapshot`, `wait_until`, `Queue.get` and
-  `Queue.wait_for_room` wait 10 seconds at most. Their asynchronous forms have no deadline.
+- `connect`, `lock`, `semaphore`, `present`, `ready`, `wait_for_leader`, `snapshot`, `wait_until`, `Queue.get`,
+  `Queue.result` and `Queue.wait_for_room` wait 10 seconds at most. Their asynchronous forms have no deadline.
 - Other calls have the deadlines in `Config`: 10 seconds for proposals and reads.
 - The first call also connects. Connecting has the deadline of `connect`, not that of the call.
 - Entering an `election`, its `leader()` and `resign()`, iterations, `wait_stopped()`, and the start of a node with
@@ -24,6 +24,7 @@ a thread of its own.
 """
 
 from ..objects._blocking import Blocking
+from ._handlers import transactional
 from ._names import (
     Attendance,
     Calls,
@@ -80,6 +81,7 @@ __all__ = [
     "Transaction",
     "Worker",
     "connect",
+    "transactional",
     "wait_until",
     "watch_query",
 ]

@@ -9,23 +9,50 @@ import inspect
 import queue
 import threading
 from collections.abc import Awaitable, Callable, Collection
-from typing import Any, TypeAlias
+from typing import Any, Final, TypeAlias, TypeVar, TypeVarTuple
 
 from .._background._databases import clean_up
-from .._background._supervisor import Handler, refuse_unrun
+from .._background._supervisor import Handler, HandlerError, refuse_unrun
 from .._errors import ConfigError, LockLostError, NodeClosedError, ReadTimeoutError
 from .._runtime._pacing import acted_for
-from ._wrapping import Proxy
+from .._transactions._handlers import begin_for_job, finish_in
+from ..objects._running_job import HELD_JOB, held_job
+from ._transaction import Transaction, transact
+from ._wrapping import Proxy, Runner
 
-__all__ = ["run_loop"]
+__all__ = ["run_loop", "transactional"]
 
-_Outcome: TypeAlias = "asyncio.Future[BaseException | None]"
+_Outcome: TypeAlias = "asyncio.Future[tuple[object, BaseException | None]]"
+
+_RUNNER: Final = contextvars.ContextVar[Runner]("aioraft: runner of a handler")
+
+Args = TypeVarTuple("Args")
+R = TypeVar("R")
+
+
+def transactional(function: Callable[[Transaction, *Args], R], /) -> Callable[[*Args], R]:
+    """As `aioraft.transactional`, for a plain function."""
+
+    def handler(*args: *Args) -> R:
+        def work_and_finish(t: Transaction) -> R:
+            refuse_unrun(result := function(t, *args))
+            t._wait(finish_in, t._attempt, job, result)
+            return result
+
+        job = held_job("a transactional function")
+        if (runner := _RUNNER.get(None)) is None:
+            raise HandlerError("aioraft.sync.transactional needs a queue of aioraft.sync: see aioraft.transactional")
+        result: R = transact(runner, runner.thread.call(begin_for_job, job, function, len(args)), work_and_finish, ())
+        job.is_finished = True
+        return result
+
+    return handler
 
 
 def run_loop(
     proxy: Proxy,
     handler: Callable[[Any], object],
-    start: Callable[[Any, Callable[[Any], Awaitable[None]]], Awaitable[None]],
+    start: Callable[[Any, Callable[[Any], Awaitable[object]]], Awaitable[None]],
 ) -> None:
     """Block until the loop has ended. `start` gets the target of `proxy`, and an asynchronous form of `handler`."""
     Handler(handler, "one argument", None)
@@ -61,11 +88,14 @@ class _Threads:
         self._proxy = proxy
         self._handler = handler
         self._context = contextvars.copy_context()
+        self._context.run(_RUNNER.set, proxy._per_process.runner())
         self._loop_thread = proxy._per_process.runner().thread
-        self._calls: queue.SimpleQueue[tuple[Any, _Outcome, Collection[object]] | None] = queue.SimpleQueue()
+        self._calls: queue.SimpleQueue[tuple[Any, contextvars.Context, _Outcome, Collection[object]] | None] = (
+            queue.SimpleQueue()
+        )
         self._idle = 0
 
-    async def __call__(self, argument: Any) -> None:
+    async def __call__(self, argument: Any) -> object:
         """A thread cannot be cancelled. So a cancellation shows as `argument.lost`, and the lock or lease is kept until
         the handler has returned. If it has not looked at `lost`, it has finished its work.
         """
@@ -74,7 +104,9 @@ class _Threads:
         else:
             threading.Thread(target=self._work, name="aioraft-handler", daemon=True).start()
         outcome: _Outcome = asyncio.get_running_loop().create_future()
-        self._calls.put((self._proxy._wrap_result(argument), outcome, acted_for()))
+        context = self._context.copy()
+        context.run(HELD_JOB.set, HELD_JOB.get())
+        self._calls.put((self._proxy._wrap_result(argument), context, outcome, acted_for()))
         claim = getattr(argument, "_claim", None)
         cancelled: asyncio.CancelledError | None = None
         while not outcome.done():
@@ -87,33 +119,34 @@ class _Threads:
                 if claim is not None:
                     claim.is_wanted_back = True
         self._idle += 1
-        failure = outcome.result()
+        result, failure = outcome.result()
         if claim is not None:
             if claim.has_asked_to_end and isinstance(failure, LockLostError | None):
                 failure = cancelled
             claim.is_wanted_back = claim.has_asked_to_end = False
         if failure is not None:
             raise failure
+        return result
 
     def _work(self) -> None:
         while (call := self._calls.get()) is not None:
-            argument, outcome, tasks = call
+            argument, context, outcome, tasks = call
             with self._loop_thread.waiting_for(threading.get_ident(), tasks):
-                failure = self._run_handler(argument)
-            self._loop_thread.post(outcome.set_result, failure)
+                ending = self._run_handler(argument, context)
+            self._loop_thread.post(outcome.set_result, ending)
         self._calls.put(None)  # for the next thread
 
-    def _run_handler(self, argument: Any) -> BaseException | None:
+    def _run_handler(self, argument: Any, context: contextvars.Context) -> tuple[object, BaseException | None]:
         try:
             with clean_up():
-                refuse_unrun(self._context.copy().run(self._handler, argument))
+                refuse_unrun(result := context.run(self._handler, argument))
         except (Exception, asyncio.CancelledError) as error:
-            return error
+            return None, error
         except BaseException as error:  # a KeyboardInterrupt would end the event loop
             failure = RuntimeError(f"the handler has raised {type(error).__name__}, which cannot end the process")
             failure.__cause__ = error
-            return failure
-        return None
+            return None, failure
+        return result, None
 
     def close(self) -> None:
         self._calls.put(None)

@@ -787,6 +787,10 @@ class Queue(Blocking, objects.Queue[T], Generic[T]):
             ),
         )
 
+    def result(self, id: str, kind: Any = Any, *, timeout: float | None = WAIT_S) -> Any:  # pyright: ignore[reportIncompatibleMethodOverride]
+        """See `aioraft.objects.Queue.result`."""
+        raise NotImplementedError
+
     def wait_for_room(  # type: ignore[override]  # pyright: ignore[reportIncompatibleMethodOverride]
         self, *, timeout: float | None = WAIT_S
     ) -> None:

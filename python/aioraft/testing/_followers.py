@@ -59,14 +59,14 @@ class Followers:
 
     async def lengthen_leases(self, seconds: float) -> None:
         """Let the jobs of running handlers outlast a skip, as their renewals would."""
-        self._lengthened = [(it, it.lease_s) for it, _ in self._all() if isinstance(it, Consumer)]
+        self._lengthened = [(it, it.intake.lease_s) for it, _ in self._all() if isinstance(it, Consumer)]
         for consumer, _ in self._lengthened:
-            consumer.lease_s += seconds
+            consumer.intake.lease_s += seconds
         await self.renew_leases()
 
     def restore_leases(self) -> None:
         for consumer, lease_s in self._lengthened:
-            consumer.lease_s = lease_s
+            consumer.intake.lease_s = lease_s
 
     async def renew_leases(self) -> None:
         for consumer, _ in self._lengthened:
@@ -97,9 +97,9 @@ class Followers:
 
 
 async def _renew(consumer: Consumer) -> None:
-    for lease in list(consumer.leases):
+    for lease in list(consumer.intake.jobs):
         with contextlib.suppress(RaftError):
-            await consumer.queue.renew(lease, consumer.lease_s)
+            await consumer.queue.renew(lease, consumer.intake.lease_s)
 
 
 async def _wake(timer: Timer) -> None:
@@ -116,8 +116,11 @@ async def _activity(follower: Timer | Consumer, timers: list[Timer]) -> _Activit
 
 
 async def _of_consumer(consumer: Consumer) -> _Activity:
-    will_take = await consumer.queue._has_ready() and len(consumer.leases) < consumer.concurrency
-    return _Activity(will_take or not all(consumer.leases.values()), any(consumer.leases.values()), consumer.taken)
+    intake = consumer.intake
+    has_job = await consumer.queue._has_ready_without(intake.avoided)
+    handled = [job.is_handled for job in intake.jobs.values()]
+    will_take = has_job and len(handled) < consumer.concurrency and not intake.brake.is_yielding
+    return _Activity(will_take or not all(handled), any(handled), consumer.taken)
 
 
 async def _of_timer(timer: Timer, timers: list[Timer]) -> _Activity:

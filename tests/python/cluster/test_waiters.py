@@ -59,7 +59,7 @@ def steps(monkeypatch: pytest.MonkeyPatch) -> list[int]:
 
 async def until_waiting(cluster: Cluster[Any], count: int) -> None:
     queues = [Queue[int].on(node, "jobs") for node in cluster.nodes]
-    lines = [turns._waiters.waiting for it in queues for turns in (it._consumers, it._producers)]
+    lines = [turns._waiters.waiting for it in queues for turns in (*it._consumers.values(), it._producers)]
     await until(lambda: sum(map(len, lines)) == count, f"{count} wait")
 
 

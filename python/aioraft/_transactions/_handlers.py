@@ -1,0 +1,73 @@
+"""`transactional`: a handler of `Queue.consume` whose writes and the end of its job are one entry (rule J1)."""
+
+from __future__ import annotations
+
+import functools
+import inspect
+from collections.abc import Awaitable, Callable, Coroutine
+from typing import Any, TypeVar, TypeVarTuple
+
+from .._background._supervisor import HandlerError, takes_arguments
+from .._errors import ConfigError, NotCommittedError, describe_type
+from ..objects._running_job import HeldJob, held_job
+from ._run import Run, transact
+from ._transaction import Transaction
+
+__all__ = ["begin_for_job", "finish_in", "transactional"]
+
+Args = TypeVarTuple("Args")
+R = TypeVar("R")
+
+
+def transactional(
+    function: Callable[[Transaction, *Args], Awaitable[R]], /
+) -> Callable[[*Args], Coroutine[Any, Any, R]]:
+    """Make a handler for `Queue.consume` of the function of a transaction.
+
+    ```python
+    @aioraft.transactional
+    async def credit(t: aioraft.Transaction, payment: Payment) -> None:
+        await t.on(balances).increment(payment.account, payment.amount)
+
+
+    await payments.consume(credit)
+    ```
+
+    The transaction also ends the job, with the function's result. So its writes happen exactly once, and never for a
+    job that was cancelled. As in `Node.transact`, the function may run several times, and can use the objects of one
+    group: that of the queue. A handler may also call it as its last step, after work that a conflict should not repeat.
+    """
+
+    async def handler(*args: *Args) -> R:
+        async def work_and_finish(t: Transaction) -> R:
+            if not inspect.isawaitable(running := function(t, *args)):
+                raise HandlerError("aioraft.transactional takes an `async def`; see aioraft.sync.transactional")
+            await finish_in(t, job, result := await running)
+            return result
+
+        job = held_job("a transactional function")
+        result: R = await transact(begin_for_job(job, function, len(args)), work_and_finish, ())
+        job.is_finished = True
+        return result
+
+    return handler
+
+
+def begin_for_job(job: HeldJob, function: Callable[..., Any], count: int) -> Run:
+    """Raises `ConfigError`. The transaction has no deadline, so that an outage uses up no attempt."""
+    if job.is_finished:
+        raise ConfigError("an earlier transactional function has ended this job: call only one, as the last step")
+    if not _takes(function, 1 + count):
+        raise HandlerError(f"transactional({describe_type(function)}): it must take the transaction, and the item")
+    log = job.queue._home.log
+    return Run(log, function, None, None, None, log.id.home.transactions)
+
+
+_takes = functools.lru_cache(256)(takes_arguments)
+
+
+async def finish_in(t: Transaction, job: HeldJob, result: object) -> None:
+    if job.is_kept:  # this reads nothing, and fails the transaction if the lease is over
+        await t.write(job.queue._finish_lease, job.lease, job.encode_result(result), True)
+    elif not await t.on(job.queue).done(job.lease):
+        raise NotCommittedError("the lease of the job has ended; nothing was written")

@@ -1,0 +1,135 @@
+"""`HeldJob`: a job that `Queue.consume` has leased, and the calls that end its lease. `RunningJob` shows it to its
+handler.
+"""
+
+from __future__ import annotations
+
+import asyncio
+import contextlib
+import functools
+import itertools
+import traceback
+from collections.abc import Callable
+from contextvars import ContextVar
+from typing import Any, Final, cast
+
+from .._background._loops import is_passing, retry_delay_s
+from .._codec._lineage import NIL
+from .._codec._values import writer
+from .._errors import ConfigError, MemoryLimitError, RaftError
+from .._wire._transactions import RESULT_BYTES_MAX
+from ._jobs import Job, Terms
+from ._queue_state import log_set_aside
+
+__all__ = ["HELD_JOB", "HeldJob", "RunningJob", "current_job", "held_job"]
+
+_ERROR_CHARS_MAX: Final = 500
+
+
+class HeldJob:
+    """Its calls have no deadline. Those of the catalog raise `ConfigError` if the queue has just left it."""
+
+    def __init__(self, queue: Any, job: Job[Any], terms: Terms | None, asked_at: float, *, is_kept: bool) -> None:
+        self.queue = queue  # a `Queue`, whose module imports this one
+        self.item, self.lease = job
+        self.terms = terms
+        """None at a host of a former release."""
+        self.asked_at = asked_at
+        """By `steady`. The lease has not begun before."""
+        self.is_kept = is_kept
+        self.is_handled = self.is_cancelled = self.is_lost = self.is_finished = False
+        self.interrupt: Callable[[str], None] = lambda reason: None
+
+    def encode_result(self, result: object) -> bytes | None:
+        """Return None for a result that is not kept. The job is done all the same."""
+        if self.terms is None or not self.terms.keeps_result:
+            return None
+        if result is None:
+            return NIL
+        with contextlib.suppress(Exception):  # a result may be any object
+            data = _result_writer()(result)
+            if len(data) <= min(RESULT_BYTES_MAX, self.queue._home.log.config.max_entry_bytes // 2):
+                return data
+        return None
+
+    async def finish(self, result: object) -> None:
+        """Repeat the call until it has an answer, so that the job does not run again."""
+        data = self.encode_result(result)
+        for failures in itertools.count(1):
+            try:
+                if self.is_kept:
+                    with contextlib.suppress(ConfigError):
+                        await self.queue._finish_lease(self.lease, data, timeout=None)
+                        return
+                await self.queue.done(self.lease, timeout=None)
+            except RaftError as error:
+                if not is_passing(error):
+                    raise
+                data = None if isinstance(error, MemoryLimitError) else data
+                await asyncio.sleep(retry_delay_s(failures))
+            else:
+                return
+
+    async def fail(self, error: BaseException, delay_s: Callable[[int], float]) -> None:
+        """`delay_s` gets the number of this attempt."""
+        queue, terms = self.queue, self.terms
+        if self.is_kept and terms is not None:
+            with contextlib.suppress(ConfigError, MemoryLimitError):
+                if await queue._fail_lease(self.lease, text := _describe(error), delay_s(terms.attempt), timeout=None):
+                    log_set_aside(queue._name, terms.id, terms.attempt, text)
+                return
+        if attempt := await queue.attempts(self.lease, timeout=None):
+            await queue.give_back(self.lease, delay_s(attempt), timeout=None)
+
+
+@functools.cache
+def _result_writer() -> Callable[[object], bytes]:
+    return writer(Any)
+
+
+def _describe(error: BaseException) -> str:
+    while isinstance(error, BaseExceptionGroup):  # that of a task group says nothing itself
+        error = cast("BaseException", error.exceptions[0])
+    text = "".join(traceback.format_exception_only(error)).strip()
+    return text[:_ERROR_CHARS_MAX].encode(errors="replace").decode()
+
+
+HELD_JOB: Final[ContextVar[HeldJob | None]] = ContextVar("aioraft: job", default=None)
+
+
+def held_job(what: str) -> HeldJob:
+    if (job := HELD_JOB.get()) is None:
+        raise ConfigError(f"{what} needs a job: use it in a handler of Queue.consume")
+    return job
+
+
+class RunningJob:
+    """The job of a handler: see `current_job`."""
+
+    def __init__(self, job: HeldJob, terms: Terms) -> None:
+        self._job, self._terms = job, terms
+
+    @property
+    def id(self) -> str:
+        """The same in all attempts, so it can be the idempotency key of a request to another system."""
+        return self._terms.id
+
+    @property
+    def attempt(self) -> int:
+        """Which attempt this is, beginning with 1."""
+        return self._terms.attempt
+
+    @property
+    def cancelled(self) -> bool:
+        """Whether `Queue.cancel` has reached this process. A handler on a thread should return then."""
+        return self._job.is_cancelled
+
+    def __repr__(self) -> str:
+        return f"<aioraft.RunningJob {self.id!r} attempt={self.attempt}>"
+
+
+def current_job() -> RunningJob:
+    """Return the job for which `Queue.consume` has called this code. Raises `ConfigError` outside of a handler."""
+    if (job := held_job("current_job()")).terms is None:
+        raise ConfigError("current_job() needs a newer release of aioraft than the connected node runs: upgrade it")
+    return RunningJob(job, job.terms)
