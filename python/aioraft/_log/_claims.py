@@ -60,6 +60,7 @@ if TYPE_CHECKING:
 __all__ = [
     "CLAIM_ENDED",
     "DEFAULT_TTL",
+    "JOINING",
     "LISTED_MAX",
     "Claim",
     "Claims",
@@ -788,6 +789,9 @@ def default_note() -> str:
     """Return the machine's host name and the id of this process."""
     return f"{runtime.host()}, process {runtime.pid()}"
 
+
+JOINING: Final = "joining"
+"""The kind of the presence that the newest process of a share has for a while. Lists of all holders leave it out."""
 
 DEFAULT_TTL: Final = 10.0
 """Default `ttl` of a lock, in seconds. Several times `Config.election_timeout`, so that locks survive a change of

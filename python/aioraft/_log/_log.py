@@ -25,7 +25,7 @@ from .._runtime._pacing import Deadline, pause_after_failures
 from .._wire._entries import APPLICATION, OBJECT, Data, check_key, encode_key
 from .._wire._moved import CopyMovedError
 from .._wire._outcomes import DeclinedError, Encoded
-from ._claims import LISTED_MAX, Claim, Claims, LockHolder, Tokens, holder_from_core
+from ._claims import JOINING, LISTED_MAX, Claim, Claims, LockHolder, Tokens, holder_from_core
 from ._fences import Holding, fence_of
 from ._lines import Lines
 from ._room import propose_slices, wait_for_room
@@ -245,7 +245,7 @@ class Log:
         try:
             async with asyncio.timeout(seconds):
                 held = await self.read(lambda _: self.running_core().locks(limit, name), None)
-                return [*map(holder_from_core, held)]
+                return [it for it in map(holder_from_core, held) if it.kind != JOINING]
         except TimeoutError as error:
             raise ReadTimeoutError(f"for {seconds} s no node has answered the request for the list of locks") from error
 

@@ -9,6 +9,7 @@ import contextlib
 import dataclasses
 import hashlib
 import logging
+import math
 from collections.abc import Awaitable, Callable
 from typing import Any, Final, cast
 
@@ -19,6 +20,7 @@ from .._errors import ConfigError, LockLostError, LockTimeoutError, RaftError, s
 from .._log._claims import Claim, Claims, LockHolder, Tokens, check_name, check_ttl, holder_from_core
 from .._log._log import Log
 from .._runtime import runtime
+from ._joining import joining
 from ._lock import Grant, Lock
 from ._presence import announce, note_of, value_of
 
@@ -35,6 +37,10 @@ _GATHER_S: Final = 0.25
 _COLLISION_PAUSE_S: Final = 0.05
 _STEADY_S: Final = 5.0
 """The pause after a handler that has run this long is the shortest again."""
+
+_FAILURES_MIN: Final = 3
+_ABSENCE_MAX_S: Final = 60.0
+"""A process on which every shard has failed so often in a row leaves them to the others, for a time that grows."""
 
 
 def _shard_of(key: str, count: int) -> int:
@@ -136,17 +142,34 @@ class Share:
         """The tasks that take, run or release a shard, the oldest first."""
         self._running: dict[int, Shard] = {}
         self._given_up: set[int] = set()
-        self._has_ended_task = asyncio.Event()
+        self._must_plan = asyncio.Event()
         self._other_count: int | None = None
+        self._failing: dict[int, float] = {}
+        """The shards that keep failing, and when each counts as recovered unless it fails again."""
+        self._is_broken = False
+        self._absences = 0
 
     async def take_part(self, worker: LoopTask) -> None:
         """Join, and run shards until the presence is lost, or its copy of a group moves."""
         try:
-            await self._stay(worker)
+            if self._is_broken:
+                await self._stay_away()
+            async with joining(self._get_log(), self._name, self._ttl):
+                await self._stay(worker)
         finally:
             # Otherwise the next step joins at once: a handler that is slow to end holds up only its own shard.
             if worker.is_stopping and self._tasks:
                 await asyncio.wait(self._tasks.values())
+
+    async def _stay_away(self) -> None:
+        """Pause, unless no other process is left."""
+        self._is_broken, self._absences = False, self._absences + 1
+        seconds, seen = retry_delay_s(self._absences, _STEADY_S, _ABSENCE_MAX_S), None
+        _log.warning("all shards of %r keep failing here: other processes get them for %g s", self._name, seconds)
+        with contextlib.suppress(TimeoutError):
+            async with asyncio.timeout(seconds):
+                while members := await self._get_log().wait_holders(self._members, seen):
+                    seen = tuple(token for _, token in members)
 
     async def _stay(self, worker: LoopTask) -> None:
         claim, is_over = await announce(self._get_log(), "share", self._name, self._note, self._ttl)
@@ -169,7 +192,7 @@ class Share:
         if not await self._get_log().wait_holders(self._shards, None):
             await asyncio.sleep(_GATHER_S)
         while self._get_log().claims() is claims:  # otherwise new shards would have another owner than the presence
-            self._has_ended_task.clear()
+            self._must_plan.clear()
             seen_members, members = await self._get_log().list_after_change(self._members, None)
             seen_shards, held = await self._get_log().list_after_change(self._shards, None)
             if (plan := self._plan(presence, members, held)) is None:
@@ -196,11 +219,14 @@ class Share:
             self._other_count = other
             return own if counts[0] != self._count else [], [], True
         alike = [member.holder for member, count in zip(members, counts, strict=True) if count == self._count]
+        self._is_broken = self._are_all_failing() and any(it != me for it in alike)
+        if self._is_broken:
+            return None
         return plan_shards(me, alike, [shards.get((number, self._count)) for number in range(self._count)], own)
 
     async def _wait_for_change(self, claims: Claims, members: Tokens, shards: Tokens | None) -> None:
         waits: list[Awaitable[object]] = [
-            self._has_ended_task.wait(),
+            self._must_plan.wait(),
             self._get_log().wait_holders(self._members, members),
         ]
         waits += [] if shards is None else [self._get_log().wait_holders(self._shards, shards)]
@@ -216,7 +242,7 @@ class Share:
         def end(_: object) -> None:
             del self._tasks[number]
             self._given_up.discard(number)
-            self._has_ended_task.set()
+            self._must_plan.set()
 
         self._tasks[number] = asyncio.create_task(self._hold(worker, number), name=f"{worker.what}, shard {number}")
         self._tasks[number].add_done_callback(end)
@@ -229,6 +255,15 @@ class Share:
 
     def _is_ending(self, number: int) -> bool:
         return number in self._given_up or (number in self._running and self._running[number]._claim.is_lost)
+
+    def _note_failures(self, number: int, failures: int, round_s: float) -> None:
+        self._failing[number] = runtime.monotonic() + 2 * round_s if failures >= _FAILURES_MIN else -math.inf
+        if self._are_all_failing():
+            self._must_plan.set()
+
+    def _are_all_failing(self) -> bool:
+        now = runtime.monotonic()
+        return bool(self._running) and all(self._failing.get(number, now) > now for number in self._running)
 
     async def _is_count_in_use(self) -> bool:
         """If this is true after a grant, a process with another count will find that shard held, and wait for it."""
@@ -249,14 +284,19 @@ class Share:
             await asyncio.sleep(_STEADY_S)
 
     async def _run(self, worker: LoopTask, shard: Shard) -> None:
-        number, endings = shard.number, 0
+        number, endings, failures = shard.number, 0, 0
         self._running[number] = shard
         try:
             while not self._is_ending(number):
                 began = runtime.monotonic()
-                await worker.call(self._handler, shard, lambda: shard._claim.is_lost)
+                has_returned = await worker.call(self._handler, shard, lambda: shard._claim.is_lost)
                 if not self._is_ending(number):  # the handler may have caught its cancellation
                     endings = 1 if runtime.monotonic() > began + _STEADY_S else endings + 1
+                    failures = (
+                        0 if has_returned else 1 if runtime.monotonic() > began + _ABSENCE_MAX_S else failures + 1
+                    )
+                    self._note_failures(number, failures, runtime.monotonic() - began + retry_delay_s(endings))
                     await asyncio.sleep(retry_delay_s(endings))
         finally:
+            self._failing.pop(number, None)
             del self._running[number]

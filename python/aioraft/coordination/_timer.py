@@ -167,8 +167,9 @@ class Timer(AsyncIterator[Tick]):
     async def run(self, handler: Callable[[Tick], Awaitable[object]], *, time_limit: float | None = None) -> None:
         """Call `handler(tick)` for each tick of this process, until cancelled or the node or client closes.
 
-        If the handler raises, the exception is logged, and the tick counts as done. Outages only delay the loop. The
-        handler is cancelled if another node takes over. At the end it has half of `Config.close_timeout` to finish.
+        If the handler raises, the exception is logged, the tick counts as done, and another process gets the next one.
+        Outages only delay the loop. The handler is cancelled if another node takes over. At the end it has half of
+        `Config.close_timeout` to finish.
 
         `time_limit`: seconds after which a call of the handler is cancelled, and has failed.
 
@@ -181,9 +182,12 @@ class Timer(AsyncIterator[Tick]):
         async def step(worker: LoopTask) -> None:
             if (tick := await anext(self, None)) is None:
                 raise NodeClosedError(f"the node of the timer {self._name!r} is closed")
+            call = worker.prepare(checked, lambda: tick._claim.is_lost)
             with worker.working():
                 async with tick:
-                    await worker.call(checked, tick, lambda: tick._claim.is_lost)
+                    await call.run(tick)
+            if call.error is not None:  # the fault may be this process's, so the next one in line gets the timer
+                self._release_idle()
 
         loops, group = self._log.id
         try:
