@@ -22,7 +22,6 @@ from .._errors import (
 )
 from .._log._log import Log
 from .._log._route import Route, not_sent_error
-from .._runtime import runtime
 from .._wire._catalog import STAMP_MIN
 from .._wire._ranges import Ranges
 from .._wire._transactions import (
@@ -45,6 +44,7 @@ from .._wire._transactions import (
 from ..objects._declarations import ready_made_base
 from ..objects._methods import Method
 from ..objects._queue import Queue
+from ..objects._queue_state import new_lease
 from ..objects._raised import revive
 from ..objects._replicated import DIRECT_WRITE, Command, CommandCall, Replicated
 from ..objects._signature import Signature
@@ -252,9 +252,7 @@ class Transaction:
         if self._check_in_outer is not None:
             self._check_in_outer(target, command, args, kwargs)
         if command == "take" and ready_made_base(target.__class__) is Queue:
-            # A lease is usually numbered by its entry, whose index is not known yet. No log is 2^47 entries
-            # long, and JavaScript would round a number above 2^53.
-            command, args = "_take_as", (1 << 52 | 1 << 47 | runtime.random.getrandbits(52), *args)
+            command, args = "_take_as", (new_lease(), *args)  # the index of the entry is not known yet
         if (method := self._route.agreed(target, command)) is None:
             left_s = self._deadline.seconds()
             try:

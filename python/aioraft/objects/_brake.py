@@ -41,7 +41,6 @@ class Brake:
     def __init__(self, queue: Any, count_own: Callable[[], int]) -> None:
         """`count_own` returns how many leases this consumer has."""
         self._queue, self._count_own = queue, count_own
-        self._gate = asyncio.Lock()
         self._jobs: set[object] = set()
         self._failures = self._trials = self._burst = self._allowed = 0
         self._tried_at = 0.0
@@ -64,13 +63,12 @@ class Brake:
 
     async def wait(self, avoided: tuple[str, ...]) -> tuple[str, ...]:
         """Wait until this consumer may take a job, and return the further marks that it must avoid."""
-        async with self._gate:
-            try:
-                return await self._wait(avoided)
-            except ConfigError:  # a host of a former release does not say what other consumers do
-                await self._queue._until("_has_ready", None, "")
-                await asyncio.sleep(_HEAD_START_S)
-                return ()
+        try:
+            return await self._wait(avoided)
+        except ConfigError:  # a host of a former release does not say what other consumers do
+            await self._queue._until("_has_ready", None, "")
+            await asyncio.sleep(_HEAD_START_S)
+            return ()
 
     async def _wait(self, avoided: tuple[str, ...]) -> tuple[str, ...]:
         if self._allowed and await self._has_job(avoided):

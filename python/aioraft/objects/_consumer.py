@@ -17,7 +17,7 @@ from .._runtime import runtime
 from .._runtime._pacing import Body
 from ._intake import Intake
 from ._query_watch import watch_query
-from ._running_job import HELD_JOB, HeldJob
+from ._running_job import HELD_JOB, Finishing, HeldJob
 
 __all__ = ["Consumer"]
 
@@ -25,7 +25,7 @@ _CONCURRENCY_MAX: Final = 10_000
 _RETRY_MAX_S: Final = 600.0
 _LEASES_UNTIL_HANG: Final = 10
 
-_SHORT_S: Final = 0.02
+_SHORT_S: Final = 0.25
 """A job that ends within this time costs no task for its lease, and no wait for its cancellation."""
 
 _LEASE_SHARE: Final = 0.9
@@ -60,6 +60,7 @@ class Consumer:
         self._handler = Handler(handler, "the item", time_limit, _LEASES_UNTIL_HANG * lease_s)
         self._what = f"the queue {queue._name!r}"
         self.intake = Intake(queue, lease_s)
+        self._finishing = Finishing(queue)
         self.taken = 0
         self._following: asyncio.Task[None] | None = None
         self._cancelled: set[int] = set()
@@ -99,11 +100,11 @@ class Consumer:
         if call.error is not None:
             await job.fail(call.error, lambda it: retry_delay_s(it, self._retry_s, max(self._retry_s, _RETRY_MAX_S)))
         elif not worker.is_cancelled:
-            await job.finish(call.result)
+            await job.finish(call.result, self._finishing)
         else:
             with contextlib.suppress(TimeoutError):
                 async with asyncio.timeout(self.log.home.close_timeout):
-                    await job.finish(call.result)
+                    await job.finish(call.result, self._finishing)
 
     async def _handle(self, worker: LoopTask, job: HeldJob) -> HandlerCall | None:
         """Run the handler while the lease lasts. Return None if that has ended before."""
@@ -119,15 +120,14 @@ class Consumer:
                 job.asked_at = runtime.steady()
                 if not await self.queue.renew(job.lease, self.intake.lease_s, timeout=None):
                     return None
-            keeping, job.interrupt, job.is_handled = self.loop.call_later(_SHORT_S, keep), body.cancel, True
+            keeping = self.loop.call_later(min(_SHORT_S, job.asked_at + self._renewal_s - runtime.steady()), keep)
+            job.interrupt, job.is_handled = body.cancel, True
             HELD_JOB.set(job)
             await call.run(job.item)
         except (asyncio.CancelledError, HandlerError) as error:
             if body.leave(type(error)):
                 return call
-            taken: asyncio.Future[Any] = self.loop.create_future()
-            taken.set_result(job)
-            self.queue._return_later(taken)
+            job.give_back_later()
             raise
         finally:
             job.is_handled = False

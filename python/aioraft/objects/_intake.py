@@ -1,4 +1,7 @@
-"""`Intake`: leases the next job that a consumer should run (rule J3)."""
+"""`Intake`: leases the jobs that a consumer should run (rule J3).
+
+One of its idle tasks waits for a turn, and takes jobs for all of them in one entry.
+"""
 
 from __future__ import annotations
 
@@ -7,11 +10,12 @@ import contextlib
 import logging
 from typing import Any, Final
 
-from .._errors import ConfigError, UnreadableValueError
+from .._errors import AppliedWithoutResultError, ConfigError, UnreadableValueError
 from .._runtime import runtime
 from .._wire._catalog import STAMP_MIN
 from ._brake import Brake
-from ._queue_state import SUSPECT
+from ._jobs import Job
+from ._queue_state import SUSPECT, new_lease
 from ._running_job import HeldJob
 
 __all__ = ["Intake"]
@@ -22,8 +26,7 @@ _PROBATION_S: Final = 5.0
 _REREAD_S: Final = 60.0
 """After this time it tries one of the items again that its type could not read: a migration may have been corrected."""
 
-_BACKLOG_MIN: Final = 32
-"""With this many ready jobs, it does not ask for a turn, which takes a client a round trip."""
+_BATCH_MAX: Final = 128
 
 _log: Final = logging.getLogger("aioraft.tasks")
 
@@ -42,9 +45,13 @@ class Intake:
         self._suspect: HeldJob | None = None
         self._pauses: dict[str, asyncio.TimerHandle] = {}
         """The marks that are avoided for some time."""
-        self._waits: dict[asyncio.Timeout, None] = {}
+        self._is_taking = False
+        self._idle: dict[asyncio.Future[HeldJob | None], None] = {}
+        """The other idle tasks, while one `_is_taking`."""
+        self._waiting: asyncio.Timeout | None = None
         self._unreadable: set[str] = set()
         self._backlog = 0
+        """How many ready jobs the last take has left."""
         self._is_kept = False
         """Whether the queue is known to be in the catalog, although this process has no stamp for it."""
         self._avoid(SUSPECT, min(lease_s, _PROBATION_S))
@@ -59,18 +66,46 @@ class Intake:
 
     async def next(self) -> HeldJob | None:
         """Return None if this try has brought no job. If the call is cancelled, it takes none."""
-        if (further := await self._wait()) is None:
-            return None
-        job: HeldJob | None = await self._queue._unless_cancelled(self._take(self.avoided + further))
-        if job is None:
-            return None
-        if job.terms is not None and job.terms.is_suspect:
-            if self._suspect is not None:  # two tasks have asked at once
-                await self._queue.give_back(job.lease, counts=False, timeout=None)
+        if self._is_taking:
+            return await self._be_served()
+        self._is_taking = True
+        try:
+            if (further := await self._wait()) is None:
                 return None
-            self._suspect = job
-        self.jobs[job.lease] = job
-        return job
+            jobs: list[HeldJob] = await self._queue._unless_cancelled(self._take(further))
+            for job in jobs:
+                self.jobs[job.lease] = job
+                if job.terms is not None and job.terms.is_suspect:
+                    self._suspect = job
+            for job in jobs[1:]:
+                if not self._serve(job):
+                    self._give_back(job)
+            return jobs[0] if jobs else None
+        finally:
+            self._is_taking = False
+            self._serve(None)
+
+    async def _be_served(self) -> HeldJob | None:
+        served: asyncio.Future[HeldJob | None] = asyncio.get_running_loop().create_future()
+        self._idle[served] = None
+        try:
+            return await served
+        except asyncio.CancelledError:
+            if not served.cancelled() and (job := served.result()) is not None:
+                self._give_back(job)
+            raise
+
+    def _serve(self, job: HeldJob | None) -> bool:
+        """Return whether a task was idle. Without a job, that one takes the next jobs."""
+        while self._idle:
+            if not (served := self._idle.popitem()[0]).done():
+                served.set_result(job)
+                return True
+        return False
+
+    def _give_back(self, job: HeldJob) -> None:
+        self.release(job)
+        job.give_back_later()
 
     def note_outcome(self, job: HeldJob, *, has_succeeded: bool) -> None:
         was_on = self.brake.is_on
@@ -79,23 +114,22 @@ class Intake:
         else:
             self.brake.note_failure(job.lease if job.terms is None else job.terms.id)
         if self.brake.is_on != was_on:
-            self._end_waits()
+            self._end_wait()
 
     def release(self, job: HeldJob) -> None:
         del self.jobs[job.lease]
         if job is self._suspect:
             self._suspect = None
-            self._end_waits()
+            self._end_wait()
 
     async def _wait(self) -> tuple[str, ...] | None:
         """Return the marks to avoid besides the usual ones; None if what to wait for has changed."""
-        if self._backlog >= _BACKLOG_MIN and not self.brake.is_on:
-            self._backlog -= 1
+        if self._backlog > _BATCH_MAX and not self.brake.is_on:  # a turn would cost a client a round trip
             return ()
         wait = asyncio.timeout(None)
         try:
             async with wait:
-                self._waits[wait] = None
+                self._waiting = wait
                 if self.brake.is_on:
                     return await self.brake.wait(self.avoided)
                 if avoided := self.avoided:
@@ -109,54 +143,71 @@ class Intake:
                 raise
             return None
         finally:
-            self._waits.pop(wait, None)
+            self._waiting = None
 
-    def _end_waits(self) -> None:
-        waits, self._waits = self._waits, {}
-        for wait in waits:
-            wait.reschedule(0)
+    def _end_wait(self) -> None:
+        if self._waiting is not None and not self._waiting.expired():
+            self._waiting.reschedule(0)
 
     def _avoid(self, mark: str, seconds: float) -> None:
         def end() -> None:
             del self._pauses[mark]
-            self._end_waits()
+            self._end_wait()
 
         if mark not in self._pauses:
             self._pauses[mark] = asyncio.get_running_loop().call_later(seconds, end)
 
-    async def _take(self, avoided: tuple[str, ...]) -> HeldJob | None:
+    async def _take(self, further: tuple[str, ...]) -> list[HeldJob]:
+        count, backlog, self._backlog = (
+            1 if self.brake.is_on else min(1 + len(self._idle), _BATCH_MAX),
+            self._backlog,
+            0,
+        )
         stamp = self._queue._home.log.current().generation(self._queue)
-        try:
-            if stamp >= STAMP_MIN or self._is_kept:
-                try:
-                    return await self._take_from_catalog(avoided, stamp)
-                except ConfigError:  # the queue has got a class of the application
-                    self._is_kept, self._backlog = False, 0
-            return await self._take_as_get_does()
-        except UnreadableValueError as error:
-            if error.field not in self._unreadable:
-                self._unreadable.add(error.field)
-                what = f"the queue {self._queue._name!r}"
-                _log.warning("%s leaves items to another build: %s", what, error, extra={"aioraft": {"task": what}})
-            return None
+        if stamp >= STAMP_MIN or self._is_kept:
+            try:
+                return await self._take_from_catalog(self.avoided + further, count, stamp)
+            except ConfigError:  # the queue has got a class of the application
+                self._is_kept = False
+        takes = [self._take_as_get_does() for _ in range(min(count, backlog or 1))]
+        outcomes = await asyncio.gather(*takes, return_exceptions=True)
+        if not (jobs := [it for it in outcomes if isinstance(it, HeldJob)]) and isinstance(outcomes[0], BaseException):
+            raise outcomes[0]
+        return jobs
 
-    async def _take_from_catalog(self, avoided: tuple[str, ...], stamp: int) -> HeldJob | None:
-        asked_at = runtime.steady()
+    async def _take_from_catalog(self, avoided: tuple[str, ...], count: int, stamp: int) -> list[HeldJob]:
+        queue, first, asked_at = self._queue, new_lease(), runtime.steady()
         try:
-            taken = await self._queue._take_without(avoided, self.lease_s, timeout=None)
+            items, terms, self._backlog = await queue._take_without(avoided, first, count, self.lease_s, timeout=None)
         except UnreadableValueError as error:
+            items, terms, self._backlog = error.rest
+            self._note_unreadable(error)
             self._avoid(str(stamp), _REREAD_S)
-            await self._queue._refuse_lease(error.key, stamp, timeout=None)
-            raise
-        self._backlog = 0 if taken is None else taken[1].left
-        return None if taken is None else HeldJob(self._queue, taken[0], taken[1], asked_at, is_kept=True)
+            with contextlib.suppress(AppliedWithoutResultError):
+                await queue._refuse_leases([*error.values], stamp, timeout=None)
+        except AppliedWithoutResultError:
+            await queue._refuse_leases([*range(first, first + count)], None, timeout=None)
+            return []
+        return [HeldJob(queue, Job(it, at), terms[at], asked_at, is_kept=True) for at, it in items.items()]
 
     async def _take_as_get_does(self) -> HeldJob | None:
-        asked_at, terms = runtime.steady(), None
-        if (job := await self._queue._take(self.lease_s, None)) is None:
+        queue, asked_at = self._queue, runtime.steady()
+        try:
+            taken = await queue._take(self.lease_s, None)
+        except UnreadableValueError as error:
+            self._note_unreadable(error)
             return None
-        with contextlib.suppress(ConfigError):  # the host runs a former release
-            terms, self._is_kept = await self._queue._describe_lease(job.lease, stale=True, timeout=None)
-            if terms is None:
-                return None
-        return HeldJob(self._queue, job, terms, asked_at, is_kept=self._is_kept)
+        if not taken:
+            return None
+        try:
+            terms, self._backlog, self._is_kept = await queue._describe_lease(taken[0].lease, stale=True, timeout=None)
+        except ConfigError:  # the host runs a former release: guess that more jobs follow
+            self._backlog = min(self._backlog + 2, _BATCH_MAX)
+            return HeldJob(queue, taken[0], None, asked_at, is_kept=False)
+        return None if terms is None else HeldJob(queue, taken[0], terms, asked_at, is_kept=self._is_kept)
+
+    def _note_unreadable(self, error: UnreadableValueError) -> None:
+        if error.field not in self._unreadable:
+            self._unreadable.add(error.field)
+            what = f"the queue {self._queue._name!r}"
+            _log.warning("%s leaves items to another build: %s", what, error, extra={"aioraft": {"task": what}})

@@ -71,7 +71,8 @@ class ExportedJob:
     failed_at: datetime.datetime | None = None
 
 
-class Terms(NamedTuple):
+@dataclasses.dataclass(slots=True)
+class Terms:
     """What `Queue.consume` learns about a job that it has leased."""
 
     id: str
@@ -79,5 +80,3 @@ class Terms(NamedTuple):
     keeps_result: bool
     is_suspect: bool
     context: str
-    left: int
-    """How many more jobs are ready."""

@@ -24,7 +24,7 @@ from ._growth import decoded_bytes, grows, handles
 from ._job_results import wait_for_result
 from ._jobs import ExportedJob, FailedJob, Job, JobCounts, JobStatus, Terms
 from ._options import Reads, Writes, command, query
-from ._queue_state import NO_RECORD, RETRIED, UNNAMED, JobRecord, QueueState
+from ._queue_state import NO_RECORD, RETRIED, SUSPECT, UNNAMED, JobRecord, QueueState
 from ._value_signature import V, fills
 from ._waiting import current, wait_at
 
@@ -40,6 +40,7 @@ _UNREADABLE_DELAY_S: Final = 5.0
 
 
 _NAME_CHARS_MAX: Final = 1000
+_BATCH_BYTES: Final = 64 << 10
 _PAGE_BYTES: Final = 1 << 20
 
 R = TypeVar("R")
@@ -84,7 +85,7 @@ class Queue(QueueState[V]):
         *QueueState._unlisted,
         *QueueState._job_tables,
         *("submit", "cancel", "retry", "delete", "_submit_exported"),
-        *("_take_without", "_finish_lease", "_fail_lease", "_refuse_lease"),
+        *("_take_without", "_finish_lease", "_finish_leases", "_fail_lease", "_refuse_leases"),
     )
 
     @command(version=2)
@@ -186,8 +187,8 @@ class Queue(QueueState[V]):
         deadline = Deadline(check_timeout(timeout))
         while True:
             await self._until("_has_ready", deadline.seconds(), "there was no item")
-            if (job := await self._unless_cancelled(self._take(lease, DEFAULT_TIMEOUT))) is not None:
-                return job
+            if jobs := await self._unless_cancelled(self._take(lease, DEFAULT_TIMEOUT)):
+                return jobs[0]
 
     async def consume(
         self,
@@ -409,11 +410,29 @@ class Queue(QueueState[V]):
 
     @command
     @grows(3, unless=_has_few_leases)
-    def _take_without(self, avoided: tuple[str, ...], lease: float) -> tuple[Job[V], Terms] | None:
+    def _take_without(
+        self, avoided: tuple[str, ...], first: int, count: int, seconds: float
+    ) -> tuple[dict[int, V], dict[int, Terms], int]:
+        """Lease up to `count` jobs, under the numbers from `first` on. Also return how many more are ready."""
         if not self._is_counting:
             self._is_counting = True
-        job = self._take_next(self.entry.index, lease, avoided)
-        return None if job is None else (job, self._terms_of_lease(job.lease))
+        items, terms, room_bytes = dict[int, V](), dict[int, Terms](), _BATCH_BYTES
+        for lease in range(first, first + count):
+            if room_bytes < 0 or self._ends._rows.has(lease) or not self._count_ready(avoided):
+                break
+            number = self._lease_first_ready(lease, seconds, avoided)
+            items[lease], terms[lease] = self._items[number][1], self._terms_of_job(number)
+            room_bytes -= len(self._items._find(number) or b"")
+            if terms[lease].is_suspect:
+                avoided = *avoided, SUSPECT
+        self._note_taken(len(items), avoided)
+        return items, terms, len(self._ready)
+
+    @command
+    def _finish_leases(self, results: dict[int, bytes | None]) -> None:
+        """The results are shorter than the rows that go."""
+        for lease, result in results.items():
+            self._complete_lease(lease, result)
 
     @command
     @grows(unless=lambda queue, lease, result, must_hold: result in (None, NIL))
@@ -430,15 +449,17 @@ class Queue(QueueState[V]):
         return (job := self._close_lease(lease)) is not None and self._came_back(*job, delay, error, RETRIED)
 
     @command
-    def _refuse_lease(self, lease: int, build: int) -> None:
-        """Give back a job that consumers with this stamp cannot read."""
-        if (job := self._close_lease(lease)) is not None:
-            self._came_back(job[0], job[1]._replace(refusals=job[1].refusals + 1), 0.0, None, str(build))
+    def _refuse_leases(self, leases: list[int], stamp: int | None) -> None:
+        """Give back jobs that no handler has seen. Consumers with this stamp cannot read them."""
+        for number, record in filter(None, map(self._close_lease, leases)):
+            mark = "" if stamp is None else str(stamp)
+            self._came_back(number, record._replace(refusals=record.refusals + 1) if mark else record, 0.0, None, mark)
 
     @query
-    def _describe_lease(self, lease: int) -> tuple[Terms | None, bool]:
-        """Also return whether the queue is in the catalog."""
-        return self._terms_of_lease(lease) if lease in self._leases else None, self._items._kept is not None
+    def _describe_lease(self, lease: int) -> tuple[Terms | None, int, bool]:
+        """Also return how many jobs are ready, and whether the queue is in the catalog."""
+        terms = self._terms_of_job(self._leases[lease]) if lease in self._leases else None
+        return terms, len(self._ready), self._items._kept is not None
 
     @query
     def _cancelled_leases(self) -> list[int]:
@@ -494,15 +515,15 @@ class Queue(QueueState[V]):
             hint = f", as far as is known here: {NO_LEADER}" if lacks_leader else ""
             raise ReadTimeoutError(f"{otherwise} for {seconds:.3g} s{hint}") from error
 
-    async def _take(self, lease: float, timeout: Timeout) -> Job[V] | None:
+    async def _take(self, lease: float, timeout: Timeout) -> list[Job[V]]:
         try:
-            return await self.take(lease, timeout=timeout)
+            return [job] if (job := await self.take(lease, timeout=timeout)) else []
         except UnreadableValueError as error:
             await self.give_back(error.key, _UNREADABLE_DELAY_S, counts=False, timeout=timeout)
             raise
 
     async def _unless_cancelled(self, take: Coroutine[Any, Any, R]) -> R:
-        """Return the job that `take` leases. If this call is cancelled, that job is given back."""
+        """Return the jobs that `take` leases. If this call is cancelled, they are given back."""
         taking = asyncio.create_task(take)
         try:
             return await asyncio.shield(taking)
@@ -521,6 +542,4 @@ class Queue(QueueState[V]):
 
     async def _return(self, taking: asyncio.Future[Any]) -> None:
         with contextlib.suppress(RaftError, TypeError):  # if this fails, the lease ends by itself
-            job = await taking
-            if job is not None:
-                await self.give_back(job.lease, counts=False)
+            await asyncio.gather(*(self.give_back(job.lease, counts=False) for job in await taking))

@@ -21,6 +21,7 @@ from collections.abc import Iterator, Mapping, Sequence
 from typing import Any, ClassVar, Final, Literal, NamedTuple
 
 from .._core import ReadyItems
+from .._runtime import runtime
 from ._collection import Collection
 from ._deadlines import Deadlines
 from ._jobs import Job, JobState, JobStatus, Terms
@@ -29,7 +30,7 @@ from ._table import Table
 from ._turns import Turns
 from ._value_signature import V
 
-__all__ = ["NO_RECORD", "RETRIED", "SUSPECT", "UNNAMED", "JobRecord", "QueueState", "log_set_aside"]
+__all__ = ["NO_RECORD", "RETRIED", "SUSPECT", "UNNAMED", "JobRecord", "QueueState", "log_set_aside", "new_lease"]
 
 UNNAMED: Final = "~"
 """The id of a job from `put` is this, and its number."""
@@ -66,6 +67,13 @@ class JobRecord(NamedTuple):
 
 
 NO_RECORD: Final = JobRecord()
+
+
+def new_lease() -> int:
+    """Return a number for a lease that cannot have the index of its entry. No log is 2^47 entries long, and JavaScript
+    would round a number above 2^53.
+    """
+    return 1 << 52 | 1 << 47 | runtime.random.getrandbits(52)
 
 
 def log_set_aside(queue: str, job: str, attempts: int, error: str | None) -> None:
@@ -176,10 +184,10 @@ class QueueState(Collection[V]):
         ended_at = None if record.ended_at is None else datetime.datetime.fromtimestamp(record.ended_at, datetime.UTC)
         return JobStatus(record.id or f"{UNNAMED}{number}", state, attempts, record.error, ended_at)
 
-    def _terms_of_lease(self, lease: int) -> Terms:
-        record = self._record_of_job(number := self._leases[lease])
+    def _terms_of_job(self, number: int) -> Terms:
+        record = self._record_of_job(number)
         id, attempt = record.id or f"{UNNAMED}{number}", self._count_returns(number) + 1
-        return Terms(id, attempt, record.keep_s > 0, SUSPECT in record.marks, record.context, len(self._ready))
+        return Terms(id, attempt, record.keep_s > 0, SUSPECT in record.marks, record.context)
 
     def _count_returns(self, number: int) -> int:
         return self._returns[number] if self._returns._rows.has(number) else 0
@@ -259,7 +267,8 @@ class QueueState(Collection[V]):
 
     def _offer(self, number: int, priority: int | None = None, record: JobRecord | None = None) -> None:
         """Make a job ready, unless it is in line."""
-        if self._is_in_line(record := record or self._record_of_job(number)):
+        record = record or self._record_of_job(number)
+        if record is not NO_RECORD and self._is_in_line(record):
             return
         if priority is None:
             priority, _ = self._items[number]
@@ -283,18 +292,24 @@ class QueueState(Collection[V]):
             self._ready.discard(number, self._items[number][0])
         self._jobs_ready_at.pop(number, None)
 
-    def _take_next(self, index: int, lease: float, avoided: Sequence[str] = ()) -> Job[V] | None:
-        if not self._count_ready(avoided):
-            if (turns := self._consumers.get(tuple(avoided))) is not None:
-                turns.note_missed()
-            return None
-        self._deadlines.set(index, lease)
-        self._leases[index] = number = self._pop_first_ready(avoided) if self._jobs_marked._rows else self._ready.pop()
+    def _take_next(self, index: int, lease: float) -> Job[V] | None:
+        job = Job(self._items[self._lease_first_ready(index, lease, ())][1], index) if self._count_ready() else None
+        self._note_taken(job is not None, ())
+        return job
+
+    def _lease_first_ready(self, lease: int, seconds: float, avoided: Sequence[str]) -> int:
+        self._deadlines.set(lease, seconds)
+        self._leases[lease] = number = self._pop_first_ready(avoided) if self._jobs_marked._rows else self._ready.pop()
         if self._jobs_ready_at._rows.has(number):
             del self._jobs_ready_at[number]
-        for turns in self._consumers.values():
-            turns.note_used()
-        return Job(self._items[number][1], index)
+        return number
+
+    def _note_taken(self, count: int, avoided: tuple[str, ...]) -> None:
+        for others, turns in self._consumers.items():
+            if count:
+                turns.note_used(count)
+            elif others == avoided:
+                turns.note_missed()
 
     def _pop_first_ready(self, avoided: Sequence[str]) -> int:
         places = {self._jobs_marked[place]: place for _, place in self._first_marked(avoided)}

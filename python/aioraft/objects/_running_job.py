@@ -21,9 +21,37 @@ from .._wire._transactions import RESULT_BYTES_MAX
 from ._jobs import Job, Terms
 from ._queue_state import log_set_aside
 
-__all__ = ["HELD_JOB", "HeldJob", "RunningJob", "current_job", "held_job"]
+__all__ = ["HELD_JOB", "Finishing", "HeldJob", "RunningJob", "current_job", "held_job"]
 
 _ERROR_CHARS_MAX: Final = 500
+_SHORT_BYTES: Final = 64
+
+
+class Finishing:
+    """Ends the jobs that succeed in one turn of the event loop by one entry, which the first of their tasks sends."""
+
+    def __init__(self, queue: Any) -> None:
+        self._queue = queue
+        self._count_max = min(256, queue._home.log.config.max_entry_bytes // (4 * _SHORT_BYTES))
+        self._open: tuple[dict[int, bytes | None], asyncio.Event] | None = None
+
+    async def add(self, lease: int, result: bytes | None) -> bool:
+        """Return False if the job may not have ended."""
+        if self._open is not None and len(self._open[0]) < self._count_max:
+            unconfirmed, is_over = self._open
+            unconfirmed[lease] = result
+            await is_over.wait()
+            return not unconfirmed
+        unconfirmed, is_over = self._open = {lease: result}, asyncio.Event()
+        try:
+            await asyncio.sleep(0)
+            self._open = None
+            with contextlib.suppress(RaftError):  # each task meets that error itself
+                await self._queue._finish_leases(unconfirmed, timeout=None)
+                unconfirmed.clear()
+        finally:
+            is_over.set()
+        return not unconfirmed
 
 
 class HeldJob:
@@ -52,9 +80,17 @@ class HeldJob:
                 return data
         return None
 
-    async def finish(self, result: object) -> None:
+    def give_back_later(self) -> None:
+        """It uses no attempt. The caller may be cancelled meanwhile."""
+        taken: asyncio.Future[list[HeldJob]] = asyncio.get_running_loop().create_future()
+        taken.set_result([self])
+        self.queue._return_later(taken)
+
+    async def finish(self, result: object, together: Finishing) -> None:
         """Repeat the call until it has an answer, so that the job does not run again."""
         data = self.encode_result(result)
+        if self.is_kept and len(data or b"") <= _SHORT_BYTES and await together.add(self.lease, data):
+            return
         for failures in itertools.count(1):
             try:
                 if self.is_kept:

@@ -76,13 +76,15 @@ class Turns:
                 self._timer.cancel()
             self._timer = asyncio.get_running_loop().call_soon(self._give_turns)
 
-    def note_used(self) -> None:
-        """A command has used a unit."""
+    def note_used(self, count: int = 1) -> None:
+        """A command has used units. If it has used the turns of others too, their misses are no collisions."""
         self._lapsed = 0
-        if self._ends:
+        for _ in range(min(count, len(self._ends))):
             self._ends.popleft()
+        if count > 1:
+            self._last_end = -math.inf
         if self._left_to_others is not None:
-            self._left_to_others -= 1
+            self._left_to_others -= count
 
     def note_missed(self) -> None:
         """A command has found no unit."""
