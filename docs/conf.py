@@ -44,6 +44,7 @@ site_map = {
         "docs/objects",
         "docs/transactions",
         "docs/listing",
+        "docs/events",
         "docs/own-objects",
         "docs/changing-types",
         "docs/state-machines",

@@ -28,6 +28,7 @@ RaftError                          `.outcome` says what became of the proposal, 
  ├── LockLostError                 a lock was lost while the code under it ran, or before a call `holding` it
  ├── LockTimeoutError              a lock was not free before its deadline                        (also TimeoutError)
  ├── Compacted                     a reader asked for entries that the log no longer has: continue after `.restart`
+ ├── MissedMessagesError           a topic no longer has messages that a subscriber has yet to get
  ├── ReentrantCallError            the call would have to wait for itself, as inside `apply`   (also RuntimeError)
  └── WrongLoopError                used from another event loop, thread or process             (also RuntimeError)
 
@@ -56,6 +57,7 @@ __all__ = [
     "MembershipError",
     "MembershipTimeoutError",
     "MemoryLimitError",
+    "MissedMessagesError",
     "NodeClosedError",
     "NotCommittedError",
     "Outcome",
@@ -261,7 +263,7 @@ class _AboutValue(RaftError):
 
     @property
     def key(self) -> Any:
-        """The value's key; its position in a list; or the lease of a queue's item."""
+        """The value's key; its position in a list; the lease of a queue's item; or a message's position."""
         return self.args[1]
 
     @property
@@ -425,6 +427,14 @@ class Compacted(RaftError):
     def restart(self) -> int:
         """The index to give to `commits(after=...)` to continue."""
         return int(self.args[1])
+
+
+class MissedMessagesError(RaftError):
+    """A topic cannot continue after a subscriber's position: read the present state, and subscribe anew.
+
+    Messages for that subscriber were dropped. Or the position is from another topic, from a removed group, or from
+    entries that `aioraft recover` or `aioraft restore` has lost.
+    """
 
 
 class ReentrantCallError(RaftError, RuntimeError):

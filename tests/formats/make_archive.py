@@ -15,6 +15,7 @@
     python tests/formats/make_archive.py keys-6
     python tests/formats/make_archive.py catalog-6
     python tests/formats/make_archive.py caches-6
+    python tests/formats/make_archive.py topics-6
     python tests/formats/make_archive.py shapes-export-3
 
 Run it before a release whose files differ in any way from the last archive's, with a name that identifies the format.
@@ -362,6 +363,10 @@ def main() -> None:
             import catalog_archive  # former releases cannot import it
 
             content, expected = "all", asyncio.run(catalog_archive.fill(pathlib.Path(home), node_with))
+        elif sys.argv[1].startswith("topics"):
+            import topics_archive  # former releases cannot import it
+
+            content, expected = "data", asyncio.run(topics_archive.fill(pathlib.Path(home), node_with))
         elif sys.argv[1].startswith("caches"):
             import caches_archive  # former releases cannot run it
 

@@ -21,6 +21,7 @@ from aioraft.objects import Counter, Dict, Queue, Set
 BUILD = sys.argv[1]
 FIELDS = {
     "first": {"count": (int, ...)},
+    "events": {"count": (int, ...)},
     "paid": {"count": (int, ...), "paid": (bool, False)},
     "renamed": {"amount": (int, ...), "paid": (bool, False)},
 }
@@ -51,6 +52,8 @@ objects = {
     "hits": Counter(),
     "tags": Set[str](),
 }
+if BUILD == "events":
+    objects["events"] = aioraft.objects.Topic[Order]()
 
 
 async def add_one(transaction, key):

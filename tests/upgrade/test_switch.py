@@ -70,6 +70,19 @@ async def run(tmp_path):
             await process.communicate()
 
 
+async def test_a_topic_is_refused_until_the_switch_and_leaves_the_way_back_open(run):
+    await run.start(NODES, FORMER)
+    await run.start([1], THIS, "events")
+    [refusal] = await run(1, "await asyncio.gather(events.publish(Order(count=1)), return_exceptions=True)")
+    assert "`aioraft switch` once all members are upgraded" in refusal
+    await run.start([1], FORMER)
+    await run.roll(THIS, "events")
+    await run(2, "await (messages := events.subscribe()).__aenter__()")
+    await run.tool("switch")
+    await run(1, "await events.publish(Order(count=2))")
+    assert await run(2, "(await anext(messages)).value.count") == 2
+
+
 async def test_refused_switches_and_new_groups_leave_the_way_back_open(run):
     await run.start(NODES, FORMER)
     await run(1, "await orders.put('a', Order(count=1)), await stock.put('a', Stock(2)), await tags.add('a')")

@@ -106,6 +106,22 @@ def _queue_put(row: Record) -> Call:
     return "_put_exported" if row.keys() & {"attempts", "failed"} else "put", arguments
 
 
+def _topic_records(stored: Stored) -> Iterator[Record]:
+    for (subject, context, _), value in stored.target._items.values():
+        yield {"value": value, "subject": subject, **({"context": context} if context else {})}
+
+
+def _topic_problem(row: Record) -> str | None:
+    from aioraft.objects._messages import check_context, check_subject
+
+    try:
+        check_subject(row.get("subject", ""))
+        check_context(row.get("context", ""))
+    except ValueError as error:
+        return str(error)
+    return None
+
+
 KINDS: Final = {
     "Counter": Kind(
         keys=("value",),
@@ -158,6 +174,15 @@ KINDS: Final = {
         put_many=lambda items: ("update", {"elements": [value for _, value in items]}),
         typed=("add", {"value": 0}),
         served_with=(str,),
+    ),
+    "Topic": Kind(
+        keys=("value", "subject?", "context?"),
+        records=_topic_records,
+        problem=_topic_problem,
+        put=lambda row: ("publish", row),
+        typed=("publish", {"value": 0}),
+        appends=True,
+        served_with=(Any,),
     ),
 }
 """The classes, by their names in `aioraft.objects`."""

@@ -58,8 +58,8 @@ class Catalog:
             name: limits for name, it in declared.items() if any(limits := getattr(it, "_declared_limits", NO_LIMITS))
         }
         for name in self.own_limits.keys() - self.plain.keys():
-            raise ConfigError(f"objects[{name!r}]: only a Dict with one name and no methods of your own can be a cache")
-        self.limits: dict[int, dict[str, tuple[int, int]]] = {}
+            raise ConfigError(f"objects[{name!r}]: a cache or a Topic must have one name, and no methods of your own")
+        self.limits: dict[int, dict[str, tuple[int, ...]]] = {}
         """`Note.limits` of each member that has some."""
         self.on_change: Callable[[str, bool], None] = lambda name, has_left: None
         self._initial, self._adopt = initial, adopt

@@ -15,8 +15,10 @@ from .._former.errors import to_client
 from .._wire._outcomes import Encoded, of_error, of_result
 from .._wire._questions import RunQuery, Wait, decode_object_question
 from .._wire._transactions import decoder_of
+from ..objects._audience import Listening
 from ..objects._dict import Dict
 from ..objects._queue import Queue
+from ..objects._topic import Topic
 from ..objects._waiting import Cursor
 
 if TYPE_CHECKING:
@@ -81,6 +83,11 @@ class ClientWaits:
             cursor = Cursor(*signature.read_arguments(arguments))
             found = await cast(Any, target)._changes.read(cursor)
             return self._answers.find_query(*asked)[1].write(found)  # it may have values of a shape that is new
+        if kind == "messages" and isinstance(target, Topic):
+            listening = Listening(*signature.read_arguments(arguments))
+            await target._audience.wait(listening)
+            target, signature = self._answers.find_query(*asked)  # it may have values of a shape that is new
+            return signature.write(signature.function(target, *listening))
         if kind == "turn" and isinstance(target, Queue) and not isinstance(detail, bytes):
             await target._turns_for(query).wait(check_timeout(detail))
             return signature.write(True)

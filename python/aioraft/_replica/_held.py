@@ -61,7 +61,7 @@ class Held:
         return getattr(self.target, "_cache_limits", NO_LIMITS)
 
     def set_limits(self, limits: Limits) -> None:
-        if self.kind == "Dict":
+        if self.kind in ("Dict", "Topic"):
             vars(self.target)["_cache_limits"] = limits if any(limits) else NO_LIMITS
 
     @property

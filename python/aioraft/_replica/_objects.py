@@ -38,7 +38,7 @@ from ..objects._methods import Method, Methods
 from ..objects._replicated import Replicated, check_objects, check_target
 from ._agreement import Agreement
 from ._answers import Answers
-from ._catalog import Catalog
+from ._catalog import Catalog, has_rows
 from ._client_waits import ClientWaits
 from ._comparison import Digests, StateComparison
 from ._digests import ObjectDigests
@@ -342,7 +342,9 @@ class Objects(StateMachine[Any]):
             self._ledger.begin_ranges()
         self.catalog.declare(registrations)
         for held in self.catalog.held.values():
-            if any(held.limits):
+            if held.kind == "Topic" and has_rows(held.target):
+                held.target.wake_at(self.entry.timestamp)
+            elif held.kind == "Dict" and any(held.limits):
                 self.upkeep.request(cast("Dict[Any]", held.target))
         if self.agreement is not None and self.catalog.own_limits:  # a note may have come since it was proposed
             asyncio.get_running_loop().call_soon(self.copies.chores.add, self.agreement.registrar.review)

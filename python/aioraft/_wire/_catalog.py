@@ -50,13 +50,15 @@ NEEDS_CATALOG: Final = (
 
 
 class Limits(NamedTuple):
-    """Those of a `Dict` that is a cache. 0 is no limit."""
+    """Those of a `Dict` that is a cache, or of a `Topic`. 0 is no limit."""
 
     maxsize: int
     max_bytes: int
+    max_age_ms: int = 0
 
-    def widened(self, other: tuple[int, int]) -> Limits:
-        return Limits(*(mine and theirs and max(mine, theirs) for mine, theirs in zip(self, other, strict=True)))
+    def widened(self, other: tuple[int, ...]) -> Limits:
+        pairs = zip(self, Limits(*other), strict=True)
+        return Limits(*(mine and theirs and max(mine, theirs) for mine, theirs in pairs))
 
 
 NO_LIMITS: Final = Limits(0, 0)

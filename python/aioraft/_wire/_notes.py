@@ -31,8 +31,8 @@ class Note(_FirstNote, total=False):
     """Former members, whose types no longer count."""
     stamps: dict[str, tuple[int, int]]
     """The stamp and the number of migrations of each object that the catalog can hold. Former releases lack this."""
-    limits: dict[str, tuple[int, int]]
-    """The `Limits` of its caches."""
+    limits: dict[str, tuple[int, ...]]
+    """The `Limits` of its caches and topics."""
     run: int
     """Tells this note from those of the node's earlier runs."""
     compares: int

@@ -133,7 +133,7 @@ class Wait(NamedTuple):
 
     kind: str
     detail: bytes | float | None
-    """For "result", the digest of the last one; for "turn", the timeout; for "changes", None."""
+    """For "result", the digest of the last one; for "turn", the timeout; for "changes" and "messages", None."""
     query: bytes
     """An encoded `RunQuery`. The kinds "drop" and "switch" are orders, with a name in an array. They get a `Plan`."""
 

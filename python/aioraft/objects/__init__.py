@@ -18,6 +18,9 @@ calls. They are built from `_table`, `_history`, `_deadlines` and `_scan`.
 `_waiting` has `Waiters` and `Watch`, and `_query_watch` follows
 the result of any query. `_turns` decides which waiters of a queue are woken, and `_consumer` is its loop.
 
+`_topic` stores `_messages`. Each `_subscription` of a process gets them from one `_feed`, which waits in the
+`_audience` of a replica.
+
 Replicas hold their values encoded (`_kept`), if `_declarations` allows it. `_collection` is their base class,
 `_value_signature` reads their results, and `_caller_steps` does what needs the application's code. `_numbers` is the
 arithmetic of `increment`. In the tables of other classes, `_originals` keeps the fields that a build lacks.
@@ -29,11 +32,14 @@ import typing as _typing
 from .._codec._migrations import migration, rename, retire_migrations
 from ._deadlines import Deadlines
 from ._dict import Dict
+from ._messages import Message
 from ._query_watch import wait_until, watch_query
 from ._queue import Job, Queue
 from ._ready_made import Counter, List, Map, Set
 from ._replicated import Command, Local, Query, QueryCall, Replicated, command, query
+from ._subscription import Subscription
 from ._table import Table
+from ._topic import Topic
 from ._waiting import Update, Waiters, Watch
 
 if _typing.TYPE_CHECKING:
@@ -56,6 +62,7 @@ __all__ = [
     "List",
     "Local",
     "Map",
+    "Message",
     "Objects",
     "ObjectsMismatch",
     "Query",
@@ -63,7 +70,9 @@ __all__ = [
     "Queue",
     "Replicated",
     "Set",
+    "Subscription",
     "Table",
+    "Topic",
     "Update",
     "Waiters",
     "Watch",

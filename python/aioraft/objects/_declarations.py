@@ -22,11 +22,12 @@ from ._queue import Queue
 from ._ready_made import Counter, List, Map, Set
 from ._replicated import Schema, schema_of
 from ._stored_types import types_of
+from ._topic import Topic
 from ._value_signature import K, V
 
 __all__ = ["builtin_hint", "declaration_of", "held_class", "is_plain", "key_hint", "ready_made_base", "value_hint"]
 
-_CLASSES: Final[dict[str, Any]] = {it.__name__: it for it in (Counter, Dict, List, Map, Queue, Set)}
+_CLASSES: Final[dict[str, Any]] = {it.__name__: it for it in (Counter, Dict, List, Map, Queue, Set, Topic)}
 
 
 def _base_of(cls: Any) -> Any:

@@ -404,7 +404,7 @@ class Dict(Collection[V]):
             self._remove(key)
 
     def _remove_excess(self) -> None:
-        rows, (maxsize, max_bytes) = self._items._rows, self._cache_limits
+        rows, (maxsize, max_bytes, _) = self._items._rows, self._cache_limits
         for key in rows.newest(1) if max_bytes else ():
             if len(key.encode()) + len(rows.get(key) or b"") > max_bytes:  # it would push out all others, and then go
                 self._remove(key)

@@ -46,6 +46,7 @@ from ._names import (
     Term,
     Tick,
     Timer,
+    Topic,
     Worker,
     connect,
 )
@@ -77,6 +78,7 @@ __all__ = [
     "Term",
     "Tick",
     "Timer",
+    "Topic",
     "Transaction",
     "Worker",
     "connect",

@@ -92,6 +92,7 @@ __all__ = [
     "Term",
     "Tick",
     "Timer",
+    "Topic",
     "Worker",
     "connect",
     "without_blocking",
@@ -373,6 +374,8 @@ class Calls(Proxy, Returning[R]):
     def object(self, kind: type[objects.Queue[T]], name: str) -> Queue[T]: ...
     @overload
     def object(self, kind: type[objects.Set[S]], name: str) -> Set[S]: ...
+    @overload
+    def object(self, kind: type[objects.Topic[T]], name: str) -> Topic[T]: ...
     @overload
     def object(self, kind: type[Replicated], name: str) -> Any: ...
     def object(self, kind: Any, name: str) -> Any:
@@ -801,6 +804,20 @@ class Set(Blocking, objects.Set[S], Generic[S]):
         self, **options: Unpack[Reads]
     ) -> Steps[S]:
         """See `aioraft.objects.Set.scan`."""
+        raise NotImplementedError
+
+
+class Topic(Blocking, objects.Topic[T], Generic[T]):
+    """As `aioraft.objects.Topic`."""
+
+    def rewrite(self) -> int:  # type: ignore[override]  # pyright: ignore[reportIncompatibleMethodOverride]
+        """See `aioraft.objects.Topic.rewrite`."""
+        raise NotImplementedError
+
+    def subscribe(  # type: ignore[override]  # pyright: ignore[reportIncompatibleMethodOverride]
+        self, subject: str | None = None, *, prefix: str = "", after: str | None = None
+    ) -> Steps[objects.Message[T]]:
+        """See `aioraft.objects.Topic.subscribe`. To begin before the first step, pass `after=topic.position()`."""
         raise NotImplementedError
 
 

@@ -9,6 +9,7 @@ import signal
 import subprocess
 import sys
 
+import pydantic
 import pytest
 from aiohttp import test_utils
 
@@ -19,7 +20,7 @@ from aioraft._cli import main
 from aioraft._cluster._workers import _keeper, _worker
 from aioraft._runtime import runtime
 from aioraft._wire._questions import Operate
-from aioraft.objects import Counter, Dict
+from aioraft.objects import Counter, Dict, Topic
 from machines import Kept
 from processes import DEADLINE_S, reserved_addresses
 from waiting import until
@@ -41,6 +42,16 @@ class Tally(aioraft.Replicated):
     def add(self) -> int:
         self.total += 1
         return self.total
+
+
+def test_threads_subscribe_to_models_also_after_a_restart():
+    event, seen = pydantic.create_model("Event", n=(int, ...)), ""
+    for number in range(2):
+        with aioraft.sync.Node.from_env(objects={"events": Topic[event]()}) as node:
+            events = node.object(Topic[event], "events")
+            node.transact(lambda t, topic, n: t.on(topic).publish(event(n=n), "a"), events, number)
+            value, _, seen, _ = next(events.subscribe("a", after=seen))
+            assert value == event(n=number)
 
 
 @pytest.mark.asyncio

@@ -13,7 +13,7 @@ import pytest
 
 import aioraft
 from aioraft import _core
-from aioraft.objects import Dict, Queue
+from aioraft.objects import Dict, Queue, Topic
 from aioraft.testing import TEST_CONFIG
 from machines import Kept
 from processes import DEADLINE_S, reserved_addresses
@@ -29,13 +29,13 @@ class Member:
     """A node with every kind of state that hands out numbers."""
 
     def __init__(self, number, members, folder):
-        self.keys, self.jobs = Dict[int](), Queue[str]()
+        self.keys, self.jobs, self.events = Dict[int](), Queue[str](), Topic[str]()
         self.node = aioraft.Node(
             id=number,
             members=members,
             data_dir=folder / str(number),
             state_machine=Kept(),
-            objects={"keys": self.keys, "jobs": self.jobs},
+            objects={"keys": self.keys, "jobs": self.jobs, "events": self.events},
             config=CONFIG,
         )
         self.rooms = self.node.groups("rooms", Dict[int], replicas=3)
@@ -222,6 +222,8 @@ async def test_no_number_of_lost_entries_is_used_again(start, tmp_path, disaster
                 one, three = started[1], started[3]
                 client = await stack.enter_async_context(aioraft.connect(members.values(), config=CONFIG))
                 await one.keys.put("kept", 1)
+                await one.events.publish("kept")
+                kept = await first(messages := Topic[str].on(client, "events").subscribe(after=""))
                 await one.node.propose(b"1", key="kept")
                 await (await one.rooms.open("kept")).state.put("a", 1)
                 await (await three.rooms.open("kept")).read_barrier()
@@ -235,6 +237,8 @@ async def test_no_number_of_lost_entries_is_used_again(start, tmp_path, disaster
                 await stack.enter_async_context(running(follow(Dict[int].on(client, "keys"), mirror)))
                 lost = [await rooms.open(f"ann{number}") for number in range(8)]
                 tokens = [await token_of(one.node), await token_of(lost[0]), await token_of(one.rooms["kept"])]
+                await one.events.publish("lost")
+                lost_message = await first(messages)
                 await one.jobs.put("lost")
                 job = await one.jobs.get()
                 await one.keys.put("lost", 2)
@@ -254,6 +258,11 @@ async def test_no_number_of_lost_entries_is_used_again(start, tmp_path, disaster
                 with pytest.raises(aioraft.Compacted):
                     await first(commits)
                 assert client.id != session
+                await three.events.publish("new")
+                assert (await first(three.events.subscribe(after=kept.position))).value == "new"
+                for subscription in messages, three.events.subscribe(after=lost_message.position):
+                    with pytest.raises(aioraft.MissedMessagesError):
+                        await first(subscription)
 
                 # The new log grows beyond the lost one, with a new group at many of its indexes.
                 await asyncio.gather(*(three.rooms.open(f"bob{number}") for number in range(entry.index)))

@@ -14,6 +14,7 @@ import aioraft
 import caches_archive
 import catalog_archive
 import make_archive
+import topics_archive
 import typed_archive
 from aioraft import _cli, _core
 from aioraft.objects import Counter, Dict, List
@@ -313,6 +314,17 @@ async def test_a_stored_catalog_opens_whole(tmp_path: pathlib.Path, way: str) ->
             for name in ("dropped", "dropped in the log"):
                 with pytest.raises(aioraft.ConfigError, match="no object"):
                     await Counter.on(client, name).value()
+
+
+@pytest.mark.asyncio
+async def test_a_stored_topic_opens_with_its_positions(tmp_path: pathlib.Path) -> None:
+    data_dir, expected = unpacked(make_archive.HERE / "topics-6.tar.gz", tmp_path, "data")
+    objects = topics_archive.objects()
+    async with make_archive.node_with(data_dir, **objects):
+        assert await topics_archive.read(objects["events"], "") == expected["kept"]
+        assert (await anext(objects["events"].subscribe("quiet", after=expected["first"]))).value.number == 8
+        with pytest.raises(aioraft.MissedMessagesError):
+            await topics_archive.read(objects["events"], expected["first"])
 
 
 @pytest.mark.asyncio

@@ -11,7 +11,7 @@ import aioraft
 import catalog_archive
 from aioraft import _cli
 from aioraft._cli._command import ExitStatus as Status
-from aioraft.objects import Counter, Dict, Objects, Queue
+from aioraft.objects import Counter, Dict, Objects, Queue, Topic
 from aioraft.testing import Cluster
 from catalog_archive import First, Last, Paid, Renamed
 from certificates import Authority
@@ -47,6 +47,20 @@ async def test_status_tells_of_the_switch_until_every_group_has_it(typed):
         await (await shops.open("later")).state.put("a", First(1))
         await until_unswitched(typed, node, 0)
         assert json.loads(await typed("switch", "--json", "--node", node.address)) == {"switched": 0, "refused": []}
+
+
+async def test_a_topic_is_exported_and_imported_with_new_positions(typed, tmp_path):
+    objects = {"events": Topic[First]()}
+    async with Cluster(1, objects=objects) as source, Cluster(1, objects=objects) as target:
+        old, new = (it.nodes[0].objects["events"] for it in (source, target))
+        await old.publish(First(1), "a", "context")
+        await old.publish(First(2))
+        (file := tmp_path / "lines").write_text(await typed("export", "--node", source.nodes[0].address))
+        await typed("import", str(file), "--node", target.nodes[0].address)
+        assert await typed("export", "--node", target.nodes[0].address) == file.read_text()
+        assert (await anext(new.subscribe("a", after=""))).context == "context"
+        with pytest.raises(aioraft.MissedMessagesError):
+            await anext(new.subscribe(after=await old.position()))
 
 
 async def test_a_new_cluster_never_reports_a_switch():

@@ -43,6 +43,7 @@ SAMPLES = [
     aioraft.LockLostError("m"),
     aioraft.LockTimeoutError("m"),
     aioraft.Compacted("m", 7),
+    aioraft.MissedMessagesError("m"),
     aioraft.ReentrantCallError("m"),
     aioraft.WrongLoopError("m"),
 ]
