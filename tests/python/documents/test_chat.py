@@ -102,12 +102,13 @@ async def test_no_message_is_lost_or_repeated(tmp_path, fault):
         staying, moving = [await Browser(chat).connect(it) for it in others], await Browser(chat).connect(victim)
         await moving.shows_all()
 
-        saying = asyncio.create_task(chat.say(others, 10))
+        working = others if fault == "killed" else nodes  # the workers of a frozen node wait for it
+        saying = asyncio.create_task(chat.say(working, 10))
         await moving.socket.receive()  # which the browser loses with its connection
         os.kill(victim.pid, signal.SIGKILL if fault == "killed" else signal.SIGSTOP)
         await saying
         await moving.connect(others[0])
-        await asyncio.gather(*(it.shows_all() for it in (*staying, moving)))
+        await asyncio.gather(*(it.shows_all() for it in (*staying[: len(working)], moving)))
 
         if fault == "killed":
             await victim.wait()
