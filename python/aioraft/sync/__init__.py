@@ -47,6 +47,7 @@ from ._names import (
     Term,
     Tick,
     Timer,
+    Topic,
     Worker,
     connect,
 )
@@ -78,6 +79,7 @@ __all__ = [
     "Term",
     "Tick",
     "Timer",
+    "Topic",
     "Transaction",
     "Worker",
     "connect",
