@@ -39,6 +39,7 @@ site_map = {
     "How to": [
         "docs/coordination",
         "docs/background",
+        "docs/jobs",
         "docs/sharing",
         "docs/recipes",
         "docs/objects",

@@ -16,6 +16,7 @@
     python tests/formats/make_archive.py catalog-6
     python tests/formats/make_archive.py caches-6
     python tests/formats/make_archive.py topics-6
+    python tests/formats/make_archive.py jobs-6
     python tests/formats/make_archive.py shapes-export-3
 
 Run it before a release whose files differ in any way from the last archive's, with a name that identifies the format.
@@ -27,6 +28,7 @@ from __future__ import annotations
 import asyncio
 import contextlib
 import dataclasses
+import importlib
 import json
 import pathlib
 import shutil
@@ -363,14 +365,9 @@ def main() -> None:
             import catalog_archive  # former releases cannot import it
 
             content, expected = "all", asyncio.run(catalog_archive.fill(pathlib.Path(home), node_with))
-        elif sys.argv[1].startswith("topics"):
-            import topics_archive  # former releases cannot import it
-
-            content, expected = "data", asyncio.run(topics_archive.fill(pathlib.Path(home), node_with))
-        elif sys.argv[1].startswith("caches"):
-            import caches_archive  # former releases cannot run it
-
-            content, expected = "data", asyncio.run(caches_archive.fill(pathlib.Path(home), node_with))
+        elif (kind := sys.argv[1].partition("-")[0]) in ("caches", "topics", "jobs"):
+            maker = importlib.import_module(f"{kind}_archive")  # former releases cannot import it
+            content, expected = "data", asyncio.run(maker.fill(pathlib.Path(home), node_with))
         elif sys.argv[1].startswith("placed"):
             content, expected = "data", asyncio.run(place(pathlib.Path(home)))
         else:

@@ -8,7 +8,7 @@ from typing import Any
 
 import pytest
 
-from aioraft.objects import Counter, Dict, Objects, Queue
+from aioraft.objects import Counter, Dict, Objects
 from aioraft.testing.plugin import RaftCluster
 from documents import ROOT, blocks
 
@@ -29,13 +29,10 @@ def test_the_shop(capsys: pytest.CaptureFixture[str]) -> None:
 
 @pytest.mark.asyncio
 async def test_the_functions(raft_cluster: RaftCluster) -> None:
-    shown, mails, sent, routes = run("\n".join(FUNCTIONS)), Queue[str](), Counter(), Dict[str]()
-    async with raft_cluster(1, lambda: Objects({"mails": mails, "sent": sent, "routes": routes})) as cluster:
-        await mails.put("hello")
-        job = await mails.get()
+    shown, sent, routes = run("\n".join(FUNCTIONS)), Counter(), Dict[str]()
+    async with raft_cluster(1, lambda: Objects({"sent": sent, "routes": routes})) as cluster:
         for _ in range(2):
-            await cluster.nodes[0].transact(shown["finish"], mails, sent, job.lease)
-            assert await shown["next_invoice"](sent, "request") == await sent.value() == 2
+            assert await shown["next_invoice"](sent, "request") == await sent.value() == 1
         await shown["publish"](cluster.nodes[0], routes)
         assert await routes.keys() == ["eu/shop"]
 

@@ -13,6 +13,7 @@ import pytest
 import aioraft
 import caches_archive
 import catalog_archive
+import jobs_archive
 import make_archive
 import topics_archive
 import typed_archive
@@ -325,6 +326,16 @@ async def test_a_stored_topic_opens_with_its_positions(tmp_path: pathlib.Path) -
         assert (await anext(objects["events"].subscribe("quiet", after=expected["first"]))).value.number == 8
         with pytest.raises(aioraft.MissedMessagesError):
             await topics_archive.read(objects["events"], expected["first"])
+
+
+@pytest.mark.asyncio
+async def test_stored_jobs_open_whole(tmp_path: pathlib.Path) -> None:
+    data_dir, expected = unpacked(make_archive.HERE / "jobs-6.tar.gz", tmp_path, "data")
+    jobs = jobs_archive.objects()["jobs"]
+    async with make_archive.node_with(data_dir, jobs=jobs):
+        assert await jobs_archive.describe(jobs) == expected
+        for place in jobs_archive.PLACES:
+            assert (await jobs.take(), await jobs.cancel(f"{place} 2"), (await jobs.take()).item) == (None, True, 4)
 
 
 @pytest.mark.asyncio

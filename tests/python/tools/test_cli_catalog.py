@@ -49,6 +49,21 @@ async def test_status_tells_of_the_switch_until_every_group_has_it(typed):
         assert json.loads(await typed("switch", "--json", "--node", node.address)) == {"switched": 0, "refused": []}
 
 
+async def test_jobs_are_exported_with_their_ids_errors_and_order(typed, tmp_path):
+    objects = {"jobs": Queue[First](attempts=1)}
+    async with Cluster(1, objects=objects) as source, Cluster(1, objects=objects) as target:
+        old, new = (it.nodes[0].objects["jobs"] for it in (source, target))
+        for number in range(3):
+            await old.submit(First(number), id=str(number), ordering_key="k")
+        for _ in range(2):
+            await old.give_back((await old.take()).lease)
+        await old.retry("0")
+        (file := tmp_path / "lines").write_text(await typed("export", "--node", source.nodes[0].address))
+        await typed("import", str(file), "--node", target.nodes[0].address)
+        assert [await new.status(it) for it in "012"] == [await old.status(it) for it in "012"]
+        assert ((await new.take()).item, await new.take()) == (First(2), None)
+
+
 async def test_a_topic_is_exported_and_imported_with_new_positions(typed, tmp_path):
     objects = {"events": Topic[First]()}
     async with Cluster(1, objects=objects) as source, Cluster(1, objects=objects) as target:

@@ -40,6 +40,7 @@ SAMPLES = [
     aioraft.MembershipError("m"),
     aioraft.MembershipTimeoutError("m", None),
     aioraft.RemoteError("m", "shop.OutOfStock"),
+    aioraft.JobError("m", "failed"),
     aioraft.LockLostError("m"),
     aioraft.LockTimeoutError("m"),
     aioraft.Compacted("m", 7),
