@@ -65,6 +65,7 @@ site_map = {
         "docs/security",
         "docs/observability",
         "docs/logging",
+        "docs/tracing",
         "docs/networks",
     ],
     "Reference": [

@@ -10,6 +10,7 @@
 | `aioraft.flask`, `aioraft.django` | errors of aioraft as HTTP responses |
 | `aioraft.sync` | blocking nodes and clients, for programs without an event loop |
 | `aioraft.prometheus` | the metrics of nodes and clients, for Prometheus |
+| `aioraft.opentelemetry` | spans of calls, transactions and handlers |
 | `aioraft.raw` | raft-rs alone, for programs with their own loop, storage and network |
 | `aioraft._cli` | the command `aioraft`, also `python -m aioraft` |
 | `aioraft._web`, `aioraft._patroni` | the dashboard and other HTTP pages; a store for Patroni (PostgreSQL failover) |

@@ -19,6 +19,7 @@ from typing import Any, Final
 from .._errors import ConfigError, describe_type, safe_repr
 from .._runtime import runtime
 from .._runtime._pacing import Body, act_for
+from .._runtime._tracing import Delivery, tracing
 from ._databases import has_databases, own_connections
 
 __all__ = ["Handler", "HandlerCall", "HandlerCounts", "HandlerError", "refuse_unrun", "takes_arguments"]
@@ -97,6 +98,8 @@ class HandlerCall:
         self.error: BaseException | None = None
         """What the handler has raised."""
         self.result: object = None
+        self.delivery: Delivery | None = None
+        """The job, for its span."""
 
     async def run(self, argument: object) -> bool:
         """Return whether the handler has returned, once it has ended. A failure is logged and counted.
@@ -129,7 +132,8 @@ class HandlerCall:
         act_for([supervisor])
         self._body = Body("a handler")
         try:
-            with own_connections() if has_databases() else contextlib.nullcontext():
+            span = tracing.tracer.handler(self._what, self.delivery, is_endless=self._handler.hangs_after is None)
+            with span, own_connections() if has_databases() else contextlib.nullcontext():
                 result = self._handler.function(argument)
                 if inspect.isawaitable(result):
                     result = await result

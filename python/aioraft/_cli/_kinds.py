@@ -87,6 +87,7 @@ def _list_records(stored: Stored) -> Iterator[Record]:
 def _queue_records(stored: Stored) -> Iterator[Record]:
     """Return the items of a queue. Items that a worker has leased are included, since they are not done yet."""
     target = stored.target
+    target._job_records._attach(target._home, target._schema().tables["_job_records"])  # gives its rows their type
     # A job that was retried is behind later ones with its ordering key.
     in_lines = [target._job_lines[place] for place in sorted(target._job_lines)]
     lines = [[*line] for _, line in groupby(in_lines, lambda number: target._job_records[number].ordering_key)]

@@ -7,7 +7,7 @@ import asyncio
 import contextlib
 from collections.abc import Awaitable, Callable, Iterable, Mapping
 from types import TracebackType
-from typing import Any, Generic, Literal, Self, TypeVar, TypeVarTuple, overload
+from typing import Any, Generic, Literal, Self, TypeVar, TypeVarTuple, cast, overload
 
 from .._config import DEFAULT_TIMEOUT, Config, Timeout, check_id, check_timeout, resolve_timeout
 from .._core import Core
@@ -35,6 +35,7 @@ from .._log._route import Route
 from .._replica._replica import Replica
 from .._runtime import runtime
 from .._runtime._pacing import paced_calls, paced_iterator, paces_itself, pause_after_failures
+from .._runtime._tracing import tracing
 from .._state_machine import StateMachine
 from .._transactions._run import Keyed, Run, transact
 from .._transactions._transaction import Transaction
@@ -245,6 +246,9 @@ class Calls(CoordinationCalls, abc.ABC, Generic[R]):
         Cancelling stops the waiting, not the proposal.
         """
         try:
+            if tracing.is_on:
+                with tracing.tracer.call("propose"):
+                    return cast("R", await self._log.propose(data, timeout, key, holding))
             # An annotation, because `cast` would add a function call to each proposal.
             result: R = await self._log.propose(data, timeout, key, holding)
         except Exception:
@@ -277,7 +281,8 @@ class Calls(CoordinationCalls, abc.ABC, Generic[R]):
         `timeout` applies to all items together; errors and cancellation are as with `propose`.
         """
         seconds = resolve_timeout(timeout, self._config.propose_timeout)
-        results = await self._log.propose_many(as_items(items), seconds)
+        with tracing.tracer.call("propose_many"):
+            results = await self._log.propose_many(as_items(items), seconds)
         if not return_exceptions:
             failed = [result for result in results if isinstance(result, RaftError)]
             if failed:
@@ -391,7 +396,8 @@ class Calls(CoordinationCalls, abc.ABC, Generic[R]):
                 f"query({describe_type(question)}): it must be bytes, a bytearray or a memoryview: encode it first"
             )
         log, data = self._log, bytes(question)
-        return await log.read(lambda left: log.route.query_machine(data, stale, left), timeout)
+        with tracing.tracer.call("query"):
+            return await log.read(lambda left: log.route.query_machine(data, stale, left), timeout)
 
     async def read_barrier(self, *, timeout: Timeout = DEFAULT_TIMEOUT) -> int:
         """Wait until this node has applied everything committed before this call; return the read index.
@@ -402,6 +408,9 @@ class Calls(CoordinationCalls, abc.ABC, Generic[R]):
         `timeout`: seconds, by default `Config.read_timeout`; None waits for ever. Raises `ReadTimeoutError`.
         """
         seconds = resolve_timeout(timeout, self._config.read_timeout)
+        if tracing.is_on:
+            with tracing.tracer.call("read_barrier"):
+                return await self._log.barrier(seconds)
         return await self._log.barrier(seconds)
 
     @paced_iterator

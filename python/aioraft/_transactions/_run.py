@@ -30,6 +30,7 @@ from .._log._log import Log
 from .._log._route import Compound
 from .._runtime import runtime
 from .._runtime._pacing import Deadline
+from .._runtime._tracing import tracing
 from .._wire._outcomes import error_of
 from .._wire._transactions import (
     KEY,
@@ -72,20 +73,23 @@ _GIVE_WAY_S: Final = 0.002
 async def transact(run: Run, function: Callable[..., Awaitable[Any]], args: tuple[Any, ...]) -> Any:
     """`aioraft.sync` has the same loop, on the caller's thread."""
     try:
-        while (transaction := await run.begin()) is not None:
-            try:
-                with Inside(transaction):
-                    running = function(transaction, *args)
-                    if not inspect.isawaitable(running):
-                        raise ConfigError(f"the function returned {describe_type(running)}: define it with `async def`")
-                    result = await running
-            except BaseException as error:
-                if not is_conflict(transaction, error):
-                    raise
-            else:
-                if await run.commit(transaction, result):
-                    return result
-        return run.first_result
+        with tracing.tracer.transaction(run.function):
+            while (transaction := await run.begin()) is not None:
+                try:
+                    with Inside(transaction):
+                        running = function(transaction, *args)
+                        if not inspect.isawaitable(running):
+                            raise ConfigError(
+                                f"the function returned {describe_type(running)}: define it with `async def`"
+                            )
+                        result = await running
+                except BaseException as error:
+                    if not is_conflict(transaction, error):
+                        raise
+                else:
+                    if await run.commit(transaction, result):
+                        return result
+            return run.first_result
     except RaftError as error:
         run.name_direct_writes(error)
         raise
@@ -136,14 +140,14 @@ class Run:
         counts: TransactionCounts,
     ) -> None:
         self._log, self._counts = log, counts
-        self._function = function
+        self.function = function
         self._key = key
         self._holding = holding
         self._deadline = Deadline(seconds)
         self._attempt: Transaction | None = None
         self._began = self._longest_s = 0.0
         self._age: tuple[int, int] | None = None
-        self._conflicts = self._direct_writes = 0
+        self._conflicts = self._reruns = self._direct_writes = 0
         self._prefetches = False
         self._causes = Counter[str]()
         self._turn: tuple[Lines, Read, Turn] | None = None
@@ -164,7 +168,7 @@ class Run:
                 [(read, found, _)] = await attempt._read([Ask(RECEIPTS, 0, self._key.digest, self._key.mark, ())])
                 attempt._note_read(read, None)
                 if (receipt := decoder_of(Receipt | None)(found)) is not None:
-                    self.first_result = result_of(receipt, _WHAT, _codec_of(self._function)[1])
+                    self.first_result = result_of(receipt, _WHAT, _codec_of(self.function)[1])
                     return None
             if self._holding is not None:
                 claim_of(self._holding, self._log.id)
@@ -183,6 +187,8 @@ class Run:
             await asyncio.wait([self._turn[2]], timeout=self._deadline.seconds())
         self._check_deadline()
         self._counts.reruns += 1
+        self._reruns += 1
+        tracing.tracer.note_rerun(self._reruns)
         return attempt._asked if self._prefetches else []
 
     async def _after_failed_read(self, attempt: Transaction, call: Wanted) -> None:
@@ -275,7 +281,7 @@ class Run:
         if self._key is not None:
             reads.append(as_read(self._key.mark, self._key.digest))
             key = RequestKey(self._key.digest, await route.key_lifetime(self._deadline))
-            kept = _encode_result(self._function, result, (self._log.config.max_entry_bytes - attempt._step_bytes) // 2)
+            kept = _encode_result(self.function, result, (self._log.config.max_entry_bytes - attempt._step_bytes) // 2)
         commit = Commit(next(self._log.numbers), index, reads, attempt._steps, age, self._favour_s(), key, kept)
         after = index or route.started_core().applied
         record = Compound(_WHAT, commit, attempt._methods)

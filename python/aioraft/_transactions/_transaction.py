@@ -22,6 +22,7 @@ from .._errors import (
 )
 from .._log._log import Log
 from .._log._route import Route, not_sent_error
+from .._runtime._tracing import tracing
 from .._wire._catalog import STAMP_MIN
 from .._wire._ranges import Ranges
 from .._wire._transactions import (
@@ -48,6 +49,7 @@ from ..objects._queue_state import new_lease
 from ..objects._raised import revive
 from ..objects._replicated import DIRECT_WRITE, Command, CommandCall, Replicated
 from ..objects._signature import Signature
+from ..objects._traced import as_submit
 from ._own_steps import OwnSteps
 from ._scopes import may_change, ready_made_methods, scope_of
 
@@ -260,6 +262,8 @@ class Transaction:
             except ProposalTimeoutError:
                 self._raise_if_late(left_s)
                 raise
+        if tracing.is_on and (submit := as_submit((target, command, args, kwargs), self._log)) is not None:
+            return await self._command(target, submit[1], False, *submit[2:])
         data = method.head + method.signature.encode(args, kwargs)
         if len(self._steps) == STEPS_MAX:
             raise _too_large_error(f"more than {STEPS_MAX} commands", "use update() or extend()")

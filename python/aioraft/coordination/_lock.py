@@ -15,6 +15,7 @@ from .._errors import LockLostError, NodeClosedError
 from .._log._claims import Claim, check_name, check_note, check_permits, check_ttl
 from .._log._log import Log
 from .._runtime._pacing import Body, paced_calls, paced_iterator
+from .._runtime._tracing import tracing
 
 __all__ = [
     "Election",
@@ -124,14 +125,15 @@ class Lock:
 
     async def __aenter__(self) -> Grant:
         """Wait in line until the lock is granted; see `Node.lock`."""
-        claim = await self._get_log().claim(
-            f"the {self._kind} {self._name!r}",
-            f"{self._kind}:{self._name}",
-            self._permits,
-            self._ttl,
-            self._timeout,
-            self._note,
-        )
+        with tracing.tracer.lock_wait(self._kind, self._name):
+            claim = await self._get_log().claim(
+                f"the {self._kind} {self._name!r}",
+                f"{self._kind}:{self._name}",
+                self._permits,
+                self._ttl,
+                self._timeout,
+                self._note,
+            )
         grant = self._grant(self._name, claim, Body(claim.what))
         self._grants.append(grant)
         return grant

@@ -8,8 +8,8 @@ async with aioraft.Node(..., objects={"stock": stock}):
 
 Needs `pip install 'aioraft[objects]'`. docs/objects.md has the guarantees, and says how a class may change later.
 
-Inside, `_replicated` reads what a class declares, and passes calls to their `Log`; `_guarded` adds a key or a fence.
-`_signature` has the types of a method,
+Inside, `_replicated` reads what a class declares, and passes calls to their `Log`; `_guarded` adds a key or a fence,
+and `_traced` a span. `_signature` has the types of a method,
 `_methods` the versions of a command, `_growth` estimates its memory, and `_raised` brings its exceptions to
 clients. `_stored_types` and `_builds` compare the types of two builds. `_hidden` is for objects without a copy.
 

@@ -15,6 +15,7 @@ from .._errors import ConfigError, RaftError, safe_repr
 from .._log._claims import check_seconds
 from .._runtime import runtime
 from .._runtime._pacing import Body
+from .._runtime._tracing import Delivery, tracing
 from ._intake import Intake
 from ._query_watch import watch_query
 from ._running_job import HELD_JOB, Finishing, HeldJob
@@ -123,6 +124,8 @@ class Consumer:
             keeping = self.loop.call_later(min(_SHORT_S, job.asked_at + self._renewal_s - runtime.steady()), keep)
             job.interrupt, job.is_handled = body.cancel, True
             HELD_JOB.set(job)
+            if tracing.is_on and job.terms is not None:
+                call.delivery = Delivery(self.queue._name, job.terms.id, job.terms.attempt, job.terms.context)
             await call.run(job.item)
         except (asyncio.CancelledError, HandlerError) as error:
             if body.leave(type(error)):

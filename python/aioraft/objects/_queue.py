@@ -14,6 +14,7 @@ from .._errors import RaftError, ReadTimeoutError, UnreadableValueError
 from .._memory import ROW_BYTES
 from .._runtime import runtime
 from .._runtime._pacing import Deadline
+from .._runtime._tracing import trace_context
 from .._wire._levels import since_level
 from .._wire._outcomes import DeclinedError
 from .._wire._status import NO_LEADER
@@ -105,6 +106,7 @@ class Queue(QueueState[V]):
     @command
     @grows(8, unless=_is_repeat)
     @fills("id", _new_id, is_result=True)
+    @fills("context", trace_context)
     def submit(
         self,
         item: V,

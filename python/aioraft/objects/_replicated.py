@@ -38,14 +38,16 @@ from .._core import Entry
 from .._errors import ConfigError, NodeClosedError, RaftError, describe_type, safe_repr
 from .._log._fences import Holding
 from .._log._log import Log
-from .._log._route import Route
+from .._log._route import Call, Route
 from .._runtime._pacing import raise_paced
+from .._runtime._tracing import traced_call, tracing
 from .._wire._headers import ObjectCommand, command_header
 from ..coordination._calls import CoordinationCalls
 from ._guarded import Guards, call_guarded, call_in_steps
 from ._raised import Raises, check_raises
 from ._signature import Signature
 from ._table import Table, frozen_state_error
+from ._traced import send_traced
 
 if TYPE_CHECKING:
     import asyncio
@@ -426,11 +428,16 @@ class Command(Generic[P, R]):
                     holding = given
                 if key is not None or holding is not None:
                     guards = Guards(key, holding, fingerprint, mark)
-            if may_have_steps and (signature := target._schema().commands[name].get(version)) and signature.steps:
-                return call_in_steps(log, (target, name, args, kwargs), timeout, guards, signature)
-            if guards is not None:
-                return call_guarded(log, (target, name, args, kwargs), timeout, guards)
+            if tracing.is_on and name[0] != "_":
+                return send_traced(what, send, log, (target, name, args, kwargs), timeout, guards)
+            if may_have_steps or guards is not None:
+                return send(log, (target, name, args, kwargs), timeout, guards)
             return log.send((target, name, args, kwargs), timeout)
+
+        def send(log: Log, call: Call, timeout: Timeout, guards: Guards | None) -> Coroutine[Any, Any, Any]:
+            if may_have_steps and (signature := call[0]._schema().commands[name].get(version)) and signature.steps:
+                return call_in_steps(log, call, timeout, guards, signature)
+            return log.send(call, timeout) if guards is None else call_guarded(log, call, timeout, guards)
 
         method: Any = functools.wraps(self.functions[self.version])(call)
         method.made_by, method.before, method.encode = self, self.before, self.encode
@@ -528,6 +535,9 @@ class Query(Generic[P, R]):
                 return raise_paced(target._home.refusal(what))
             if has_own_timeout and timeout is not DEFAULT_TIMEOUT:
                 kwargs["timeout"], timeout = timeout, DEFAULT_TIMEOUT
+            if tracing.is_on and name[0] != "_":
+                ask = functools.partial(log.query, (target, name, args, kwargs), timeout, stale)
+                return traced_call(what, target._name, ask)
             return log.query((target, name, args, kwargs), timeout, stale)
 
         method: Any = functools.wraps(self.function)(call)

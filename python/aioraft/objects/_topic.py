@@ -9,6 +9,7 @@ from typing import Any, ClassVar, Final, Unpack
 
 from .._codec._values import encoder
 from .._errors import ConfigError, safe_repr
+from .._runtime._tracing import trace_context
 from .._wire._catalog import CATALOG_LEVEL, NO_LIMITS, Limits
 from .._wire._levels import since_level
 from ._audience import Audience, Listening
@@ -20,7 +21,7 @@ from ._options import Reads, Writes, command, query
 from ._replicated import Local, Unattached
 from ._subscription import Subscription
 from ._table import Table
-from ._value_signature import V
+from ._value_signature import V, fills
 
 __all__ = ["Topic"]
 
@@ -86,6 +87,7 @@ class Topic(Collection[V]):
     @command
     @since_level(CATALOG_LEVEL)
     @grows(4, unless=_replaces_oldest)
+    @fills("context", trace_context)
     def publish(self, value: V, subject: str = "", context: str = "", **_: Unpack[Writes]) -> None:
         """Add a message. In a transaction it never conflicts, and the transaction's own reads do not see it.
 

@@ -15,6 +15,7 @@ from .._background._databases import clean_up
 from .._background._supervisor import Handler, HandlerError, refuse_unrun
 from .._errors import ConfigError, LockLostError, NodeClosedError, ReadTimeoutError
 from .._runtime._pacing import acted_for
+from .._runtime._tracing import tracing
 from .._transactions._handlers import begin_for_job, finish_in
 from ..objects._running_job import HELD_JOB, held_job
 from ._transaction import Transaction, transact
@@ -106,6 +107,7 @@ class _Threads:
         outcome: _Outcome = asyncio.get_running_loop().create_future()
         context = self._context.copy()
         context.run(HELD_JOB.set, HELD_JOB.get())
+        context.run(tracing.tracer.carry())
         self._calls.put((self._proxy._wrap_result(argument), context, outcome, acted_for()))
         claim = getattr(argument, "_claim", None)
         cancelled: asyncio.CancelledError | None = None

@@ -8,6 +8,7 @@ from collections.abc import Awaitable, Callable, Iterator
 from typing import Any, ParamSpec, TypeVar, cast
 
 from .._errors import ConfigError, RaftError, describe_type
+from .._runtime._tracing import tracing
 from .._transactions import _transaction
 from .._transactions._run import Inside, Run, is_conflict
 from .._transactions._transaction import Conflict, split_command
@@ -73,20 +74,21 @@ def _target_of(proxy: object) -> Any:
 
 def transact(runner: Runner, run: Run, function: Callable[..., Any], args: tuple[Any, ...]) -> Any:
     try:
-        while (attempt := runner.thread.call(run.begin)) is not None:
-            try:
-                with Inside(attempt):
-                    result = function(Transaction(runner, attempt), *args)
-            except BaseException as error:
-                if not is_conflict(attempt, error):
-                    raise
-                continue
-            if inspect.iscoroutine(result):
-                result.close()
-                raise ConfigError("aioraft.sync runs a plain function: define it without `async` and `await`")
-            if runner.thread.call(run.commit, attempt, result):
-                return result
-        return run.first_result
+        with tracing.tracer.transaction(run.function):
+            while (attempt := runner.thread.call(run.begin)) is not None:
+                try:
+                    with Inside(attempt):
+                        result = function(Transaction(runner, attempt), *args)
+                except BaseException as error:
+                    if not is_conflict(attempt, error):
+                        raise
+                    continue
+                if inspect.iscoroutine(result):
+                    result.close()
+                    raise ConfigError("aioraft.sync runs a plain function: define it without `async` and `await`")
+                if runner.thread.call(run.commit, attempt, result):
+                    return result
+            return run.first_result
     except RaftError as error:
         run.name_direct_writes(error)
         raise

@@ -32,6 +32,7 @@ from .._errors import NodeClosedError, RaftError, ReentrantCallError
 from .._log._log import Log
 from .._runtime import runtime
 from .._runtime._pacing import act_for
+from .._runtime._tracing import tracing
 from ..coordination import Grant
 from ..objects._replicated import DIRECT_WRITE
 from ._process import KeyedCache, check_threads, is_process_ending, process_state, register_multiprocessing_exit
@@ -499,7 +500,9 @@ class LoopThread:
         if threading.current_thread() is self._thread:
             return _call_on_loop_thread(function, args)
         if (check := DIRECT_WRITE.get()) is not None:
-            function = functools.partial(_inside_transaction, check, function)
+            function = functools.partial(_in_context, functools.partial(DIRECT_WRITE.set, check), function)
+        if tracing.is_on:
+            function, begin = functools.partial(_in_context, tracing.tracer.carry(), function), None
         call = _PendingCall(self._calls, function, args)
         try:
             if begin is None or not call.begin(begin):
@@ -749,9 +752,9 @@ class _PendingCall:
             del error  # its traceback holds this frame
 
 
-async def _inside_transaction(check: Any, function: Callable[..., Any], *args: Any) -> Any:
-    """Make a call for a thread that runs the function of a transaction. Contexts do not pass between threads."""
-    DIRECT_WRITE.set(check)
+async def _in_context(enter: Callable[[], object], function: Callable[..., Any], *args: Any) -> Any:
+    """Make a call for a thread that is in a transaction or a span. Contexts do not pass between threads."""
+    enter()
     result = function(*args)
     return await result if inspect.iscoroutine(result) else result
 

@@ -1,0 +1,143 @@
+"""Spans for calls, transactions, waits for locks, and handlers. Needs the extra `opentelemetry`.
+
+```python
+aioraft.opentelemetry.instrument()
+```
+
+No key, value or message of an exception enters a span. docs/tracing.md lists what does.
+"""
+
+from __future__ import annotations
+
+import contextlib
+import functools
+from collections.abc import Callable, Generator
+from typing import Any, Final
+
+from ._errors import RaftError
+from ._runtime._tracing import Delivery, Scope, Tracer, tracing
+from .objects import Message
+
+try:
+    from opentelemetry import context as contexts
+    from opentelemetry import trace
+    from opentelemetry.trace import SpanKind
+    from opentelemetry.trace.propagation.tracecontext import TraceContextTextMapPropagator
+except ImportError as error:
+    raise ImportError("aioraft.opentelemetry needs opentelemetry-api: pip install 'aioraft[opentelemetry]'") from error
+
+__all__ = ["instrument", "processing", "uninstrument"]
+
+_SYSTEM: Final = "aioraft"
+_SENDS: Final = frozenset({"Queue.put", "Queue.submit", "Topic.publish"})
+_OF_LEASES: Final = frozenset({"Queue.take", "Queue.renew", "Queue.done", "Queue.give_back", "Queue.attempts"})
+"""`consume` makes these calls between its handlers. They begin no trace."""
+
+_W3C: Final = TraceContextTextMapPropagator()
+"""Not the application's propagator: its baggage may be secret, and would reach disks and backups."""
+_STATE_CHARS_MAX: Final = 512
+
+
+def instrument(tracer_provider: trace.TracerProvider | None = None) -> None:
+    """Trace all nodes and clients of this process, by default with the global provider. May be called at any time."""
+    tracing.tracer, tracing.is_on = _Spans(trace.get_tracer(_SYSTEM, tracer_provider=tracer_provider)), True
+
+
+def uninstrument() -> None:
+    """Begin no further spans."""
+    tracing.tracer, tracing.is_on = Tracer(), False
+
+
+def processing(message: Message[Any], topic: str = "") -> contextlib.AbstractContextManager[object, None]:
+    """Return a span in the trace of a message's publisher: `with processing(message, "events"):`."""
+    return tracing.tracer.handler("", Delivery(topic, message.position, 0, message.context), is_endless=False)
+
+
+class _Spans(Tracer):
+    def __init__(self, tracer: trace.Tracer) -> None:
+        self._tracer = tracer
+
+    def call(self, operation: str, target: str = "") -> Scope:
+        if operation in _SENDS:
+            return self._span(f"send {target}", SpanKind.PRODUCER, _messaging("send", target))
+        if operation in _OF_LEASES and not trace.get_current_span().get_span_context().is_valid:
+            return super().call(operation)
+        collection = {"db.collection.name": target} if target else {}
+        return self._span(f"{operation} {target}", SpanKind.CLIENT, _database(operation) | collection)
+
+    def transaction(self, function: object) -> Scope:
+        name = getattr(getattr(function, "func", function), "__name__", "")  # also of a `functools.partial`
+        attributes = _database("transact") | {"code.function.name": name, "aioraft.transaction.reruns": 0}
+        return self._span(f"transact {name}", SpanKind.CLIENT, attributes)
+
+    def note_rerun(self, count: int) -> None:
+        span = trace.get_current_span()
+        span.add_event("aioraft.transaction.rerun")
+        span.set_attribute("aioraft.transaction.reruns", count)
+
+    def lock_wait(self, kind: str, name: str) -> Scope:
+        return self._span(f"acquire {kind}", SpanKind.CLIENT, _database("acquire") | {"aioraft.lock.name": name})
+
+    def handler(self, what: str, delivery: Delivery | None, *, is_endless: bool) -> Scope:
+        if delivery is None:
+            return self._span(f"run {what}", SpanKind.INTERNAL, {}, contexts.Context(), has_children=not is_endless)
+        parent, _, state = delivery.context.partition(" ")
+        producer = _W3C.extract({"traceparent": parent, "tracestate": state}, contexts.Context())
+        attributes = _messaging("process", delivery.source) | {"messaging.message.id": delivery.id}
+        attributes |= {"aioraft.job.attempt": delivery.attempt} if delivery.attempt else {}
+        return self._span(f"process {delivery.source}", SpanKind.CONSUMER, attributes, producer)
+
+    def context(self) -> str:
+        headers: dict[str, str] = {}
+        _W3C.inject(headers)
+        parent, state = headers.get("traceparent", ""), headers.get("tracestate", "")
+        return f"{parent} {state}" if 0 < len(state) <= _STATE_CHARS_MAX else parent
+
+    def carry(self) -> Callable[[], object]:
+        return functools.partial(contexts.attach, contexts.get_current())
+
+    @contextlib.contextmanager
+    def _span(
+        self,
+        name: str,
+        kind: SpanKind,
+        attributes: dict[str, Any],
+        parent: contexts.Context | None = None,
+        *,
+        has_children: bool = True,
+    ) -> Generator[None, None, None]:
+        """The SDK would record the message of an exception, which often quotes a value."""
+        span = self._tracer.start_span(name.strip(), parent, kind, attributes)
+        token = contexts.attach(trace.set_span_in_context(span if has_children else trace.INVALID_SPAN, parent))
+        is_abandoned = False
+        try:
+            yield
+        except BaseException as error:
+            is_abandoned = isinstance(error, GeneratorExit)  # its coroutine is closed in another context
+            if isinstance(error, Exception) or kind is SpanKind.CONSUMER:
+                _mark_failed(span, error)
+            raise
+        finally:
+            if not is_abandoned:
+                contexts.detach(token)
+            span.end()
+
+
+def _mark_failed(span: trace.Span, error: BaseException) -> None:
+    span.set_status(trace.StatusCode.ERROR)
+    span.set_attribute("error.type", f"{type(error).__module__}.{type(error).__qualname__}".removeprefix("builtins."))
+    if isinstance(error, RaftError) and error.outcome is not None:
+        span.set_attribute("aioraft.outcome", error.outcome.name)
+
+
+def _database(operation: str) -> dict[str, Any]:
+    return {"db.system.name": _SYSTEM, "db.operation.name": operation}
+
+
+def _messaging(operation: str, destination: str) -> dict[str, Any]:
+    named = {"messaging.destination.name": destination} if destination else {}
+    return {
+        "messaging.system": _SYSTEM,
+        "messaging.operation.name": operation,
+        "messaging.operation.type": operation,
+    } | named
