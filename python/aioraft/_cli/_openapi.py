@@ -11,7 +11,7 @@ import msgspec
 
 import aioraft
 from aioraft._codec._values import plain_types
-from aioraft.objects import Job, Replicated
+from aioraft.objects import Replicated
 from aioraft.objects._signature import Signature
 
 __all__ = [
@@ -243,11 +243,17 @@ def _url_argument_schema(hint: Any) -> Any:
 
 def _schema(hint: Any) -> Any:
     """Return the schema of a type, with the range of its whole numbers."""
-    if any(part is Job or typing.get_origin(part) is Job for part in (hint, *typing.get_args(hint))):
-        lease = {"type": "integer", "description": "For `done`, `renew` and `give_back`."}
-        job = {"type": "object", "properties": {"item": {}, "lease": lease}, "required": ["item", "lease"]}
-        return {"anyOf": [job, {"type": "null"}]}
+    kind, parts = typing.get_origin(hint) or hint, typing.get_args(hint)
+    if _has_named_fields(hint):  # it is sent as an object
+        fields = {name: _schema(it) for name, it in typing.get_type_hints(kind).items()}
+        return {"type": "object", "properties": fields, "required": [*fields]}
+    if any(map(_has_named_fields, parts)):
+        return {"type": "array", "items": _schema(parts[0])} if kind is list else {"anyOf": [*map(_schema, parts)]}
     return _with_integer_bounds(msgspec.json.schema(hint))
+
+
+def _has_named_fields(hint: Any) -> bool:
+    return hasattr(typing.get_origin(hint) or hint, "_fields")
 
 
 def _with_integer_bounds(schema: Any) -> Any:

@@ -59,8 +59,11 @@ def steps(monkeypatch: pytest.MonkeyPatch) -> list[int]:
 
 async def until_waiting(cluster: Cluster[Any], count: int) -> None:
     queues = [Queue[int].on(node, "jobs") for node in cluster.nodes]
-    lines = [turns._waiters.waiting for it in queues for turns in (*it._consumers.values(), it._producers)]
-    await until(lambda: sum(map(len, lines)) == count, f"{count} wait")
+
+    def count_waiting() -> int:
+        return sum(len(turns._waiters.waiting) for it in queues for turns in (*it._consumers.values(), it._producers))
+
+    await until(lambda: count_waiting() == count, f"{count} wait")
 
 
 async def entries_for_an_item(cluster: Cluster[Any], consumers: list[aioraft.Calls[Any]]) -> float:
