@@ -61,6 +61,8 @@ class Catalog:
             raise ConfigError(f"objects[{name!r}]: a cache or a Topic must have one name, and no methods of your own")
         self.limits: dict[int, dict[str, tuple[int, ...]]] = {}
         """`Note.limits` of each member that has some."""
+        self.noted_at = 0
+        """The index of the last note of a member, once the catalog is in use."""
         self.on_change: Callable[[str, bool], None] = lambda name, has_left: None
         self._initial, self._adopt = initial, adopt
 
@@ -106,7 +108,7 @@ class Catalog:
     def declare(self, registrations: list[Registration]) -> None:
         """Raises `TypeChanged` if this build cannot take part in a switch."""
         self.is_in_use = True
-        for name, declarations, fields, takes_rows, limits in registrations:
+        for name, declarations, fields, takes_rows, limits, noted_at in registrations:
             own = declarations[-1]
             if (held := self.held.get(name)) is not None:
                 if held.matches(own):
@@ -117,7 +119,8 @@ class Catalog:
             elif fields is not None:
                 self._add(name, own, fields, takes_rows=takes_rows)
             if limits is not None and name in self.held:
-                self.held[name].set_limits(limits)
+                is_outdated = noted_at is not None and noted_at < self.noted_at  # its proposer reviews it again
+                self.held[name].set_limits(limits.widened(self.held[name].limits) if is_outdated else limits)
 
     def _add(self, name: str, declaration: Declaration, fields: dict[str, bytes], *, takes_rows: bool) -> None:
         if name in self.declared and has_rows(self.declared[name]):
@@ -188,7 +191,8 @@ class Catalog:
             caches = {name: it.limits for name, it in sorted(self.held.items()) if any(it.limits)}
             saved |= {"limits": dict(sorted(self.limits.items())), "caches": caches}
         held = {name: it.save() for name, it in sorted(self.held.items())}
-        return {**saved, "held": held, "dropped": sorted(self.dropped)} if self.is_in_use else saved
+        in_use = {"held": held, "dropped": sorted(self.dropped), "noted_at": self.noted_at}
+        return saved | in_use if self.is_in_use else saved
 
     def stage(self, saved: Mapping[str, Any]) -> dict[str, Held]:
         """Return the objects of a snapshot, and change nothing yet."""
@@ -197,7 +201,7 @@ class Catalog:
     def restore(self, saved: Mapping[str, Any], held: dict[str, Held]) -> None:
         before, changed = dict(self.targets), {*self.held, *held, *self.dropped, *saved.get("dropped", ())}
         self.is_new, self.is_in_use, self.stamps = saved.get("is_new", False), "held" in saved, saved.get("stamps", {})
-        self.limits = saved.get("limits", {})
+        self.limits, self.noted_at = saved.get("limits", {}), saved.get("noted_at", 0)
         for name, it in (*self.held.items(), *held.items()):
             it.set_limits(Limits(*saved.get("caches", {}).get(name, NO_LIMITS)))
         self.held, self.dropped = held, set(saved.get("dropped", ()))

@@ -450,6 +450,8 @@ class Objects(StateMachine[Any]):
             raise ObjectsMismatch(str(error)) from None
         if "state" in note:
             return self.copies.receive(entry, note["node"], note["state"], self._digests_for_comparison)
+        if self.catalog.is_in_use:
+            self.catalog.noted_at = entry.index
         if (agreement := self.agreement) is None or self.orders is None:
             return
         if note["asks"]:

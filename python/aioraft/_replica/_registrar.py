@@ -211,7 +211,7 @@ class Registrar:
                 if held.own is not None and held.own.stamp not in held.lineage.numbers:
                     registrations.append(Registration(name, self._lookup.path(held, held.own), fields))
                 elif held.own is not None and (limits := self._limits(name)) not in (None, held.limits):
-                    registrations.append(Registration(name, [held.own], None, limits=limits))
+                    registrations.append(Registration(name, [held.own], None, limits=limits, noted_at=catalog.noted_at))
                 if (held.own is None or name not in catalog.plain) and not self._still_plain(name):
                     self._release(name, held)
         return self._propose(DECLARE, registrations) if registrations else None

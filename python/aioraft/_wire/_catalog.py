@@ -96,3 +96,5 @@ class Registration(NamedTuple):
     """Whether the members have compared their copies, so that an object with rows may be added."""
     limits: Limits | None = None
     """The widest that any member declares."""
+    noted_at: int | None = None
+    """`Catalog.noted_at` of its proposer. A later note may have wider limits."""

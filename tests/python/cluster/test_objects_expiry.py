@@ -162,6 +162,19 @@ async def test_e11_a_limit_holds_once_all_members_have_it_and_ends_with_the_firs
         assert await cluster[1].keys() == ["b", "c", "d"]
 
 
+async def test_e11_a_narrower_limit_that_a_rollback_overtakes_drops_nothing(tmp_path, monkeypatch):
+    async with Deployment(tmp_path, it=cache()) as cluster:
+        await cluster[1].update(dict.fromkeys("abc", ""))
+        with monkeypatch.context() as patch:
+            late = asyncio.Queue()
+            patch.setattr("aioraft._replica._registrar.Registrar._propose", lambda _, *entry: late.put_nowait(entry))
+            await cluster.deploy(1, it=cache(maxsize=1))
+            entry = await late.get()
+        await (await cluster.deploy(1, it=cache(maxsize=9))).put("d", "")
+        await cluster[1]._home.agreement.registrar._propose(*entry)
+        assert await cluster[1].size() == 4
+
+
 async def test_a_cache_leaves_room_for_other_objects():
     def make():
         return Objects({"pages": Dict[bytes](max_bytes=50_000), "jobs": Queue[str]()})
