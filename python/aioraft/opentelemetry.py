@@ -48,7 +48,7 @@ def uninstrument() -> None:
     tracing.tracer, tracing.is_on = Tracer(), False
 
 
-def processing(message: Message[Any], topic: str = "") -> contextlib.AbstractContextManager[object, None]:
+def processing(message: Message[Any], topic: str = "") -> contextlib.AbstractContextManager[object]:
     """Return a span in the trace of a message's publisher: `with processing(message, "events"):`."""
     return tracing.tracer.handler("", Delivery(topic, message.position, 0, message.context), is_endless=False)
 

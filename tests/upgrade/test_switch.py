@@ -70,6 +70,21 @@ async def run(tmp_path):
             await process.communicate()
 
 
+async def test_a_consumer_runs_beside_the_former_release_and_keeps_results_after_the_switch(run):
+    consume = "(worker := asyncio.create_task(jobs.consume(lambda it: 6 // it.count, retry_after=600))).done()"
+    await run.start(NODES, FORMER)
+    await run.start([1], THIS)
+    await run(1, consume)
+    await run(2, "await jobs.put(Order(count=0)), await jobs.put(Order(count=1))")
+    await run(1, "await anext(it async for it in aioraft.objects.watch_query(jobs.counts) if it[:3] == (0, 0, 1))")
+    await run.start([1], FORMER)
+    assert await run(1, "await jobs.size()") == 1
+    await run.roll(THIS)
+    await run(1, consume)
+    await run.tool("switch")
+    assert await run(2, "await jobs.result(await jobs.submit(Order(count=2)))") == 3
+
+
 async def test_a_topic_is_refused_until_the_switch_and_leaves_the_way_back_open(run):
     await run.start(NODES, FORMER)
     await run.start([1], THIS, "events")

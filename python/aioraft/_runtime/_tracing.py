@@ -13,7 +13,7 @@ __all__ = ["Delivery", "Scope", "Tracer", "trace_context", "traced_call", "traci
 
 T = TypeVar("T")
 
-Scope: TypeAlias = contextlib.AbstractContextManager[object, None]
+Scope: TypeAlias = contextlib.AbstractContextManager[object]
 
 _NOTHING: Final = contextlib.nullcontext()
 

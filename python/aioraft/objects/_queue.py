@@ -55,6 +55,10 @@ def _is_repeat(queue: Queue[Any], _item: object, id: str | None, *_: object) -> 
     return id in queue._job_numbers
 
 
+def _has_no_result(_queue: object, _lease: int, result: bytes | None, *_: object) -> bool:
+    return result in (None, NIL)
+
+
 def _new_id() -> str:
     return runtime.random.randbytes(12).hex()
 
@@ -154,7 +158,7 @@ class Queue(QueueState[V]):
         if job.id or job.keep or job.ordering_key is not None:
             _check_job(record, delay)
         if failed:
-            record = record._replace(ending="failed", ended_at=job.failed_at and job.failed_at.timestamp())
+            record = record._replace(ending="failed", ended_at=job.failed_at.timestamp() if job.failed_at else None)
         if job.id not in self._job_numbers:
             self._import_job(item, priority, delay, attempts, record, has_failed=failed)
 
@@ -437,7 +441,7 @@ class Queue(QueueState[V]):
             self._complete_lease(lease, result)
 
     @command
-    @grows(unless=lambda queue, lease, result, must_hold: result in (None, NIL))
+    @grows(unless=_has_no_result)
     def _finish_lease(self, lease: int, result: bytes | None, must_hold: bool = False) -> None:
         if must_hold and (lease not in self._leases or lease in self._jobs_cancelled):
             raise LookupError("the job was cancelled, or its lease has ended")

@@ -510,7 +510,7 @@ async def test_a_cancelled_get_takes_nothing(cluster: Cluster[Any]) -> None:
     waiting.cancel()
     await two.put("work")
     while not one._ready:
-        await one._consumers.wait()
+        await one._turns_for("_has_ready").wait()
     taking = asyncio.create_task(one.get(lease=LONG_S))
     await asyncio.sleep(0)  # its command is under way
     taking.cancel()
