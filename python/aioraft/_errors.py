@@ -25,9 +25,11 @@ RaftError                          `.outcome` says what became of the proposal, 
  ├── MembershipError               this change of the members failed, and says why; the node continues
  │    └── MembershipTimeoutError        its deadline passed                                      (also TimeoutError)
  ├── RemoteError                   a node raised an exception of a class that clients do not have
+ ├── JobError                      a job has no result: it was set aside, cancelled or forgotten
  ├── LockLostError                 a lock was lost while the code under it ran, or before a call `holding` it
  ├── LockTimeoutError              a lock was not free before its deadline                        (also TimeoutError)
  ├── Compacted                     a reader asked for entries that the log no longer has: continue after `.restart`
+ ├── MissedMessagesError           a topic no longer has messages that a subscriber has yet to get
  ├── ReentrantCallError            the call would have to wait for itself, as inside `apply`   (also RuntimeError)
  └── WrongLoopError                used from another event loop, thread or process             (also RuntimeError)
 
@@ -50,12 +52,14 @@ __all__ = [
     "Compacted",
     "ConfigError",
     "FatalError",
+    "JobError",
     "KeyReusedError",
     "LockLostError",
     "LockTimeoutError",
     "MembershipError",
     "MembershipTimeoutError",
     "MemoryLimitError",
+    "MissedMessagesError",
     "NodeClosedError",
     "NotCommittedError",
     "Outcome",
@@ -261,7 +265,7 @@ class _AboutValue(RaftError):
 
     @property
     def key(self) -> Any:
-        """The value's key; its position in a list; or the lease of a queue's item."""
+        """The value's key; its position in a list; the lease of a queue's item; or a message's position."""
         return self.args[1]
 
     @property
@@ -286,6 +290,18 @@ class UnreadableValueError(_AboutValue, TypeError):
     """All values of the result that could not be read, as builtin types, by their keys."""
     rest: Any = None
     """The result without them, if it has several values."""
+
+
+class JobError(RaftError):
+    """`Queue.result` has no result to return. `Queue.status` has the job's last error."""
+
+    def __init__(self, message: str, state: str | None = None) -> None:
+        super().__init__(message, state)
+
+    @property
+    def state(self) -> str | None:
+        """Either "failed" or "cancelled"; "done" if the result was not kept; None if the job is not known."""
+        return None if self.args[1] is None else str(self.args[1])
 
 
 class KeyReusedError(ProposalError):
@@ -425,6 +441,14 @@ class Compacted(RaftError):
     def restart(self) -> int:
         """The index to give to `commits(after=...)` to continue."""
         return int(self.args[1])
+
+
+class MissedMessagesError(RaftError):
+    """A topic cannot continue after a subscriber's position: read the present state, and subscribe anew.
+
+    Messages for that subscriber were dropped. Or the position is from another topic, from a removed group, or from
+    entries that `aioraft recover` or `aioraft restore` has lost.
+    """
 
 
 class ReentrantCallError(RaftError, RuntimeError):

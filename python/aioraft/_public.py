@@ -14,12 +14,14 @@ from ._errors import (
     Compacted,
     ConfigError,
     FatalError,
+    JobError,
     KeyReusedError,
     LockLostError,
     LockTimeoutError,
     MembershipError,
     MembershipTimeoutError,
     MemoryLimitError,
+    MissedMessagesError,
     NodeClosedError,
     NotCommittedError,
     Outcome,
@@ -46,6 +48,7 @@ from ._log._commits import Commits
 from ._log._fences import Holding
 from ._log._leadership import Leadership, LeadershipChanges, Leading, Term
 from ._state_machine import SnapshotData, StateMachine
+from ._transactions._handlers import transactional
 from ._transactions._transaction import Transaction
 from ._transactions._using import using
 from ._wire._entries import Data
@@ -108,6 +111,7 @@ __all__ = [
     "Groups",
     "Histogram",
     "Holding",
+    "JobError",
     "KeyReusedError",
     "Leadership",
     "LeadershipChanges",
@@ -122,6 +126,7 @@ __all__ = [
     "MemoryLimitError",
     "MemoryStatus",
     "Metrics",
+    "MissedMessagesError",
     "Node",
     "NodeClosedError",
     "NotCommittedError",
@@ -172,6 +177,7 @@ __all__ = [
     "query",
     "rename",
     "retire_migrations",
+    "transactional",
     "using",
 ]
 

@@ -22,7 +22,7 @@ from .._errors import (
 )
 from .._log._log import Log
 from .._log._route import Route, not_sent_error
-from .._runtime import runtime
+from .._runtime._tracing import tracing
 from .._wire._catalog import STAMP_MIN
 from .._wire._ranges import Ranges
 from .._wire._transactions import (
@@ -45,9 +45,11 @@ from .._wire._transactions import (
 from ..objects._declarations import ready_made_base
 from ..objects._methods import Method
 from ..objects._queue import Queue
+from ..objects._queue_state import new_lease
 from ..objects._raised import revive
 from ..objects._replicated import DIRECT_WRITE, Command, CommandCall, Replicated
 from ..objects._signature import Signature
+from ..objects._traced import as_submit
 from ._own_steps import OwnSteps
 from ._scopes import may_change, ready_made_methods, scope_of
 
@@ -196,7 +198,7 @@ class Transaction:
         for target, method, args, kwargs in self._unfinished if self._calls else ():
             schema = target._schema()
             signature = schema.queries.get(method) or next(iter(schema.commands[method].values()))
-            if signature.hint is not type(None):
+            if signature.hint is not type(None) and signature.result_at is None:
                 yield (target._name, scope_of(target, method), None), _subject(signature, args, kwargs)
 
     def _follow(self, earlier: Transaction) -> None:
@@ -253,9 +255,7 @@ class Transaction:
         if self._check_in_outer is not None:
             self._check_in_outer(target, command, args, kwargs)
         if command == "take" and ready_made_base(target.__class__) is Queue:
-            # A lease is usually numbered by its entry, whose index is not known yet. No log is 2^47 entries
-            # long, and JavaScript would round a number above 2^53.
-            command, args = "_take_as", (1 << 52 | 1 << 47 | runtime.random.getrandbits(52), *args)
+            command, args = "_take_as", (new_lease(), *args)  # the index of the entry is not known yet
         if (method := self._route.agreed(target, command)) is None:
             left_s = self._deadline.seconds()
             try:
@@ -263,13 +263,17 @@ class Transaction:
             except ProposalTimeoutError:
                 self._raise_if_late(left_s)
                 raise
+        if tracing.is_on and (submit := as_submit((target, command, args, kwargs), self._log)) is not None:
+            return await self._command(target, submit[1], False, *submit[2:])
         data = method.head + method.signature.encode(args, kwargs)
         if len(self._steps) == STEPS_MAX:
             raise _too_large_error(f"more than {STEPS_MAX} commands", "use update() or extend()")
         if self._step_bytes + len(data) > (limit := self._log.config.max_entry_bytes):
             raise _too_large_error(f"more bytes than Config.max_entry_bytes = {limit}", "raise that on every node")
         result, subject = None, _subject(method.signature, args, kwargs)
-        if wants_result and method.signature.hint is not type(None):
+        if wants_result and (at := method.signature.result_at) is not None:
+            result = method.signature.decode(data[len(method.head) :])[at]
+        elif wants_result and method.signature.hint is not type(None):
             signature = target._schema().commands[command][method.declared_version]
             try:
                 result = await self._result(Wanted(target, command, subject, data, False), signature)

@@ -40,9 +40,11 @@ SAMPLES = [
     aioraft.MembershipError("m"),
     aioraft.MembershipTimeoutError("m", None),
     aioraft.RemoteError("m", "shop.OutOfStock"),
+    aioraft.JobError("m", "failed"),
     aioraft.LockLostError("m"),
     aioraft.LockTimeoutError("m"),
     aioraft.Compacted("m", 7),
+    aioraft.MissedMessagesError("m"),
     aioraft.ReentrantCallError("m"),
     aioraft.WrongLoopError("m"),
 ]
