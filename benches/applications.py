@@ -25,7 +25,7 @@ CALLS = {
     "put_model": "put a model",
     "get_model": "get a model",
     "add": "`Counter.add`",
-    "queue": "`Queue`: put, take, done",
+    "queue": "job",
     "lock": "lock, release",
     "transfer": "transfer",
     "hot": "hot key",

@@ -8,13 +8,33 @@ from __future__ import annotations
 
 import asyncio
 import sys
+from collections import deque
 from typing import Any
 
 import aioraft
 from aioraft.objects import Counter, Dict, Queue
 from load import Call, acquire_and_release, run_loads, send, transaction_calls
 
-MANY = 256  # values in each call of `propose_many`
+MANY = 256  # values in each call of `propose_many`, and concurrent handlers of jobs
+
+
+class Jobs:
+    """A producer and a consumer in one process."""
+
+    def __init__(self, queue: Queue[bytes]) -> None:
+        self._queue, self._loop = queue, asyncio.get_running_loop()
+        self._waiting = deque[asyncio.Future[None]]()
+        self._consumer: asyncio.Task[None] | None = None
+
+    async def run_one(self, value: bytes) -> None:
+        """Put an item, and wait until the handler has got one."""
+        self._consumer = self._consumer or asyncio.create_task(self._queue.consume(self._handle, concurrency=MANY))
+        self._waiting.append(handled := self._loop.create_future())
+        await self._queue.put(value)
+        await handled
+
+    async def _handle(self, _: bytes) -> None:
+        self._waiting.popleft().set_result(None)
 
 
 def new_objects() -> dict[str, aioraft.Replicated]:
@@ -46,12 +66,6 @@ async def make_calls(cluster: aioraft.Calls[Any], keys: int) -> dict[str, list[C
     queue, orders = Queue[bytes].on(cluster, "queue"), Dict[Order].on(cluster, "orders")
     calls |= await store_calls(Store(dictionary.put, dictionary.get), Store(orders.put, orders.get), keys)
 
-    async def put_and_take(value: bytes) -> None:
-        await queue.put(value)
-        job = await queue.take()
-        assert job is not None, "each task puts an item before it takes one"
-        await queue.done(job.lease)
-
     accounts = Dict[int].on(cluster, "accounts")
 
     async def add(t: aioraft.Transaction, amounts: dict[str, int]) -> None:
@@ -59,7 +73,7 @@ async def make_calls(cluster: aioraft.Calls[Any], keys: int) -> dict[str, list[C
             await t.on(accounts).put(key, (await t.on(accounts).get(key) or 0) + amount)
 
     calls |= transaction_calls(lambda amounts: cluster.transact(add, amounts), keys)
-    return calls | {"add": [lambda _: counter.add(1)], "queue": [put_and_take]}
+    return calls | {"add": [lambda _: counter.add(1)], "queue": [Jobs(queue).run_one]}
 
 
 async def main(address: str, keys: int) -> None:

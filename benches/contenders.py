@@ -133,7 +133,7 @@ def aioraft_worker(keys: int, *, runs_node: bool) -> Contender:
             yield Cluster([caller], [*{*nodes.children.values(), caller}])
 
     name = "`from_env`, the node's process" if runs_node else "`from_env`, another worker"
-    return Contender(f"aioraft, {name}", FSYNCED, start, kinds=(*PUTS_AND_GETS, "transfer"))
+    return Contender(f"aioraft, {name}", FSYNCED, start, kinds=(*PUTS_AND_GETS, "queue", "transfer"))
 
 
 def _kinds(keys: int) -> Sequence[str]:
@@ -273,7 +273,7 @@ def redis(keys: int) -> Contender:
 
 
 def glide(keys: int) -> Contender:
-    return _redis_with("valkey-glide", "glide", keys, PUTS_AND_GETS)
+    return _redis_with("valkey-glide", "glide", keys, (*PUTS_AND_GETS, "queue"))
 
 
 def _redis_with(library: str, module: str, keys: int, kinds: Sequence[str]) -> Contender:

@@ -9,7 +9,7 @@ import asyncio
 import sys
 from typing import Any
 
-from glide import GlideClient, GlideClientConfiguration, NodeAddress
+from glide import GlideClient, GlideClientConfiguration, ListDirection, NodeAddress
 
 from load import run_loads, send
 from stores import Store, as_json, store_calls
@@ -25,10 +25,15 @@ async def connect(address: str) -> Any:
 
 async def main(address: str, keys: int) -> None:
     client = await connect(address)
+
+    async def put_and_take(value: bytes) -> None:
+        await client.lpush("queue", [value])
+        await client.lrem("taken", -1, await client.lmove("queue", "taken", ListDirection.RIGHT, ListDirection.LEFT))
+
     store = Store[bytes](client.set, client.get)
     calls = await store_calls(store, as_json(store), keys)
     send({"ready": True})
-    await run_loads(calls)
+    await run_loads(calls | {"queue": [put_and_take]})
 
 
 if __name__ == "__main__":

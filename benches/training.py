@@ -38,7 +38,9 @@ async def main(folder: str) -> None:
         groups, *_ = [node.groups("training", make_state) for node in cluster.nodes]
         callers = [*cluster.nodes, client, *[await groups.open(name) for name in "ab"]]
         for caller, in_flight in itertools.product(callers, (1, 64)):
-            for [call] in (await make_calls(caller, KEYS)).values():
+            calls = await make_calls(caller, KEYS)
+            del calls["queue"]  # the consumer of one caller would take the items of the next
+            for [call] in calls.values():
                 await asyncio.gather(*(repeat(call, time.monotonic() + SECONDS) for _ in range(in_flight)))
 
 
