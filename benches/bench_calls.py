@@ -59,8 +59,8 @@ async def make_calls(cluster: aioraft.Calls[Any], keys: int) -> dict[str, list[C
     }
     if not keys:
         return calls
+    from key_values import Store, store_calls
     from orders import Order
-    from stores import Store, store_calls
 
     dictionary, counter = Dict[bytes].on(cluster, "dict"), Counter.on(cluster, "counter")
     queue, orders = Queue[bytes].on(cluster, "queue"), Dict[Order].on(cluster, "orders")

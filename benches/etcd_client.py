@@ -16,8 +16,8 @@ from typing import Any
 
 import aetcd
 
+from key_values import Store, as_json, store_calls
 from load import Call, acquire_and_release, run_loads, send, transaction_calls
-from stores import Store, as_json, store_calls
 
 TIMEOUT_S = 30.0
 KEY = b"bench"

@@ -11,8 +11,8 @@ from typing import Any
 
 from glide import GlideClient, GlideClientConfiguration, ListDirection, NodeAddress
 
+from key_values import Store, as_json, store_calls
 from load import run_loads, send
-from stores import Store, as_json, store_calls
 
 TIMEOUT_MS = 10_000  # the default of aioraft
 

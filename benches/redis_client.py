@@ -11,8 +11,8 @@ from typing import Any
 
 from redis.asyncio import Redis
 
+from key_values import Store, as_json, store_calls
 from load import Call, acquire_and_release, run_loads, send, transaction_calls
-from stores import Store, as_json, store_calls
 
 LOCK_TTL_S = 10  # the default of aioraft's locks
 CONNECTIONS_MAX = 4096  # redis-py needs one for each call in flight

@@ -11,9 +11,9 @@ import random
 import re
 import sys
 
+from key_values import READ_KEYS
 from load import Call, run_loads, send
 from orders import ORDER
-from stores import READ_KEYS
 
 LENGTH = re.compile(rb"HTTP/1.1 200 .*?Content-Length: (\d+)", re.DOTALL)
 Connection = tuple[asyncio.StreamReader, asyncio.StreamWriter]

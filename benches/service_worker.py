@@ -18,9 +18,9 @@ import aioraft
 import aioraft.aiohttp
 from aioraft.objects import Dict
 from bench_node import report_leader
+from key_values import Store, as_json
 from load import send
 from orders import Order
-from stores import Store, as_json
 
 
 def application(orders: Store[Order]) -> web.Application:
