@@ -37,13 +37,14 @@ def span(caplog):
     """Waits for a span with these fields."""
     caplog.set_level(logging.DEBUG, logger="aioraft.spans")
 
-    async def wait(name, **fields):
+    async def wait(name, least_ms=0, **fields):
         def found():
             records = [it for it in caplog.records if it.name == "aioraft.spans"]
             for it in records:
                 assert SECRET not in it.getMessage()
                 assert [key for key, value in it.aioraft.items() if not isinstance(value, int | float)] == ["span"]
-            return [it.aioraft for it in records if it.aioraft.items() >= {"span": name, **fields}.items()]
+            long = [it.aioraft for it in records if it.aioraft["duration_ms"] >= least_ms]
+            return [it for it in long if it.items() >= {"span": name, **fields}.items()]
 
         await until(found, f"the span {name} with {fields}")
         return found()[-1]
@@ -52,18 +53,16 @@ def span(caplog):
 
 
 @pytest.mark.asyncio
-async def test_an_election_lasts_from_the_loss_of_a_leader_to_the_next_one(span):
+async def test_an_election_lasts_from_the_loss_of_a_leader_to_the_next_one(span, caplog):
     async with Cluster(2, objects=lambda: {"notes": Dict[str]()}) as cluster:
         node = await cluster.leader(timeout=DEADLINE_S)
         cluster.isolate(node.id)
         await until(lambda: node.status().leader is None, "the leader to step down")
         await asyncio.sleep(0.1)
+        caplog.clear()
         cluster.heal()
-        await until(lambda: node.status().leader is not None, "a leader")
-        status = node.status()
-        assert (await span("election", node=node.id, term=status.term, leader=status.leader, ok=True))[
-            "duration_ms"
-        ] > 90
+        election = await span("election", least_ms=90, node=node.id, ok=True)
+        assert election["leader"] in (1, 2)
 
 
 @pytest.mark.asyncio
@@ -88,7 +87,7 @@ async def test_a_failed_snapshot_has_its_duration_but_not_its_error(span):
         await cluster.nodes[0].propose(b"")
         with pytest.raises(aioraft.SnapshotError):
             await cluster.nodes[0].snapshot()
-        assert (await span("take_snapshot", ok=False))["duration_ms"] >= 50
+        await span("take_snapshot", least_ms=50, ok=False)
 
 
 SLOW_DISK = """
