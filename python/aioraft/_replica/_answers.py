@@ -69,8 +69,6 @@ class Answers:
         match question:
             case RunQuery():
                 return self.run_query(*question)
-            case ReadTogether() if agreement is not None:
-                return self.read_together(question)
             case AdmitCall() | TryCall():
                 return self._admit(question, agreement)
             case Introduce():
@@ -89,6 +87,8 @@ class Answers:
                 return self.admission.admit(entry)
             case WasApplied():
                 return self.reader.was_applied(*question)
+            case ReadTogether():
+                return self.read_together(question)
 
     def run_query(self, name: str, query: str, arguments: bytes, generation: int) -> Any:
         found, signature = self.find_query(name, query, arguments, generation)

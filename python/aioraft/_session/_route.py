@@ -389,7 +389,7 @@ class RemoteRoute(Route):
             reading = answers.read_together(question)
         else:
             reading = await self.ask(question, Reading, deadline.seconds(), stale=index is not None)
-        return reading and (reading[0], [it if it[2] is None else (*it[:2], error_of(it[2])) for it in reading[1]])
+        return reading and (reading[0], [(read, data, error and error_of(error)) for read, data, error in reading[1]])
 
     async def was_applied(self, number: int, after: int, deadline: Deadline) -> bool | None:
         verdict: bool | None = await self.ask(WasApplied(number, after), bool | None, deadline.seconds(), stale=False)
