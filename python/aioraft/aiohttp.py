@@ -130,7 +130,9 @@ def setup(
     return node_key
 
 
-def admin(node: Calls[Any], *, token: str | None = None, origins: Iterable[str] = ()) -> web.Application:
+def admin(
+    node: Calls[Any], *, token: str | None = None, origins: Iterable[str] = (), shows_values: bool = False
+) -> web.Application:
     """Return an application with the dashboard of `node`: `app.add_subapp("/raft", aioraft.aiohttp.admin(node))`.
 
     | path | what |
@@ -140,8 +142,10 @@ def admin(node: Calls[Any], *, token: str | None = None, origins: Iterable[str] 
     | `/status`, `/events` | the fields of `Status`; these and more every second, as server-sent events |
     | `/locks` | who holds which lock; `?search=` finds them by a part of their name, kind or note |
     | `/groups` | the groups that this node knows; takes `?kind=`, `?search=` and `?order=` |
+    | `/objects` | the names and figures of objects, queues and timers, and the builds; takes `?search=` |
     | `/metrics` | for Prometheus; needs the extra `aioraft[prometheus]` |
-    | `/leader`, `/members`, `/snapshot` | POST, with `token` as bearer token; disabled if `token` is None |
+    | `/leader`, `/members`, `/snapshot`, `/retry` | POST, with `token` as bearer token; disabled if `token` is None |
+    | `/rows` | likewise, and only with `shows_values`: keys, values, and the errors of failed jobs |
 
     The dashboard also reads the events of the other members. It finds a member's dashboard at the URL under the key
     `admin` in that member's metadata. Without that key, it appends its own path to the URL under the key `http`, as in
@@ -149,7 +153,7 @@ def admin(node: Calls[Any], *, token: str | None = None, origins: Iterable[str] 
     "https://raft.example.org", can read the answers. `node` may be a client, and need not be started yet. Raises
     `ConfigError`.
     """
-    endpoints = Admin(node, token, origins)
+    endpoints = Admin(node, token, origins, shows_values)
     app = web.Application()
 
     async def answer(request: web.Request) -> web.StreamResponse:

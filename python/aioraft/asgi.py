@@ -83,12 +83,14 @@ def lifespan(
     return run_node
 
 
-def admin(node: Calls[Any], *, token: str | None = None, origins: Iterable[str] = ()) -> Application:
+def admin(
+    node: Calls[Any], *, token: str | None = None, origins: Iterable[str] = (), shows_values: bool = False
+) -> Application:
     """Return an ASGI application with the dashboard of `node`: `app.mount("/raft", aioraft.asgi.admin(node))`.
 
     See `aioraft.aiohttp.admin` for its paths and arguments.
     """
-    endpoints = Admin(node, token, origins)
+    endpoints = Admin(node, token, origins, shows_values)
 
     async def app(scope: Scope, receive: Receive, send: Send) -> None:
         if scope["type"] == "websocket":

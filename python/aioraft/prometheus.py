@@ -17,6 +17,8 @@ from typing import Any, Final, TypeAlias
 
 from ._cluster._calls import Calls
 from ._cluster._client import Client
+from ._cluster._node import Node
+from ._cluster._series import SERIES, samples_of
 from ._cluster._workers import Worker
 from ._errors import RaftError
 from ._wire._metrics import Histogram, Metrics
@@ -51,7 +53,8 @@ class RaftCollector(Collector):
     clients). For a `Worker` it is "client-pid" with the id of its process.
 
     Any thread may scrape, and never waits for the event loop. A node has no series before its start; after its end it
-    has the last values, and `aioraft_up` is 0.
+    has the last values, and `aioraft_up` is 0. Objects and timers can only be read on the event loop: each scrape asks
+    for them, and has the figures that the previous one has asked for.
     """
 
     def __init__(self, *nodes: Calls[Any]) -> None:
@@ -62,6 +65,7 @@ class RaftCollector(Collector):
         """Yield all metrics that `collect` may yield, without samples."""
         for family in _FAMILIES:
             yield family.empty()
+        yield from _content_families().values()
 
     def collect(self) -> Iterator[Metric]:
         """Yield all metrics with their current values."""
@@ -71,6 +75,17 @@ class RaftCollector(Collector):
             for labels, status, metrics in readings:
                 family.fill(metric, labels, status, metrics)
             yield metric
+        yield from self._collect_contents()
+
+    def _collect_contents(self) -> Iterable[Metric]:
+        families = _content_families()
+        for node in dict.fromkeys(it._node_or_self() for it in self._nodes):
+            if isinstance(node, Node) and _is_running(node):
+                contents = node._inventory.latest
+                node._inventory.renew_soon()
+                for (name, *labels), value in samples_of(contents).items() if contents else ():
+                    families[name].add_metric([node.cluster, str(node.id), *labels], value)
+        return families.values()
 
     def _read_nodes(self) -> Iterator[tuple[list[str], Status, Metrics]]:
         clients = 0
@@ -86,6 +101,17 @@ class RaftCollector(Collector):
             except RaftError:  # it is not started, or belongs to the parent of this forked process
                 continue
             yield [node.cluster, name or str(status.id)], status, metrics
+
+
+def _is_running(node: Node[Any]) -> bool:
+    try:
+        return node.status().role not in ("closed", "stopped")
+    except RaftError:
+        return False
+
+
+def _content_families() -> dict[str, GaugeMetricFamily]:
+    return {name: GaugeMetricFamily(name, it.text, labels=[*_COMMON_LABELS, *it.labels]) for name, it in SERIES.items()}
 
 
 @dataclasses.dataclass(frozen=True, slots=True)

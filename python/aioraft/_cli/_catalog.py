@@ -9,25 +9,22 @@ import sys
 from collections.abc import Iterator
 from typing import TYPE_CHECKING, Any, Final, TypeAlias
 
-from aioraft._config import Config
 from aioraft._errors import ConfigError, RaftError
 from aioraft._wire._status import group_info_from_core
 
 from ._command import CommandError, ExitStatus, Subcommand, require_modules
 from ._connect import (
-    add_cluster_arguments,
+    add_client_arguments,
     add_group_argument,
     add_node_arguments,
     call_cluster,
-    client_addresses,
+    client_config,
     connect_client,
     exit_status_of,
     open_group,
-    tls_from_arguments,
 )
 from ._files import progress
 from ._output import printable
-from ._parser import seconds
 
 if TYPE_CHECKING:
     from aioraft._cluster._calls import Calls
@@ -40,10 +37,6 @@ _GROUPS_AT_ONCE: Final = 16
 
 _Log: TypeAlias = tuple[str, str] | None
 """The kind and name of a group, or None for the cluster's own log."""
-
-
-def _config(arguments: argparse.Namespace) -> Config:
-    return Config(tls=tls_from_arguments(arguments), propose_timeout=arguments.timeout, read_timeout=arguments.timeout)
 
 
 async def _open(client: Client, log: _Log) -> Calls[Any]:
@@ -62,7 +55,7 @@ class _Switch:
 
     async def run(self) -> None:
         groups = await self._list_groups()  # first, so that a caller who is no operator changes nothing
-        async with connect_client(self._arguments, _config(self._arguments), self._arguments.timeout) as client:
+        async with connect_client(self._arguments, client_config(self._arguments), self._arguments.timeout) as client:
             await self._switch_each(client, iter([None]))
             await self._switch_groups(client, groups)
             # Groups that are created from here on need no switch.
@@ -142,14 +135,7 @@ separately, if their copies are equal. Repeating the command is harmless.
 def _drop_arguments(parser: argparse.ArgumentParser) -> None:
     parser.add_argument("name", metavar="NAME", help="the name of the object")
     parser.add_argument("--yes", action="store_true", help="do it; without this, nothing is changed")
-    add_cluster_arguments(parser, role="client", addresses=client_addresses)
-    parser.add_argument(
-        "--timeout",
-        metavar="SECONDS",
-        type=seconds,
-        default=30.0,
-        help="give up after this time (default: %(default)g)",
-    )
+    add_client_arguments(parser, timeout=30)
     add_group_argument(parser)
 
 
@@ -163,7 +149,7 @@ def _run_drop(arguments: argparse.Namespace) -> ExitStatus:
         )
 
     async def drop() -> bool:
-        async with connect_client(arguments, _config(arguments), arguments.timeout) as client:
+        async with connect_client(arguments, client_config(arguments), arguments.timeout) as client:
             return await (await _open(client, arguments.group)).drop_object(arguments.name)
 
     try:

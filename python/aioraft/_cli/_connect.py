@@ -10,7 +10,7 @@ from collections.abc import AsyncGenerator, Callable, Sequence
 from typing import TYPE_CHECKING, Any, TypeVar
 
 from aioraft import _core
-from aioraft._config import TLS, check_cluster
+from aioraft._config import TLS, Config, check_cluster
 from aioraft._errors import ConfigError, NodeClosedError, Outcome, RaftError
 from aioraft._wire._admin import AdminError
 
@@ -20,15 +20,16 @@ from ._parser import Parser, check_argument, node_address, seconds
 if TYPE_CHECKING:
     from aioraft._cluster._client import Client
     from aioraft._cluster._groups import Group
-    from aioraft._config import Config
 
 __all__ = [
+    "add_client_arguments",
     "add_cluster_arguments",
     "add_group_argument",
     "add_node_arguments",
     "admin_client_factory",
     "call_cluster",
     "client_addresses",
+    "client_config",
     "connect_client",
     "exit_status_of",
     "open_group",
@@ -122,6 +123,22 @@ def add_node_arguments(parser: argparse.ArgumentParser, *, timeout: float, json:
         parser.add_argument(
             "--json", action="store_true", help="print one JSON object, whose keys are in docs/reference/json.md"
         )
+
+
+def add_client_arguments(parser: argparse.ArgumentParser, *, timeout: float) -> None:
+    """Add the options of commands that connect as a client: `--timeout`, and those of `add_cluster_arguments`."""
+    parser.add_argument(
+        "--timeout",
+        metavar="SECONDS",
+        type=seconds,
+        default=timeout,
+        help="give up after this time (default: %(default)g)",
+    )
+    add_cluster_arguments(parser, role="client", addresses=client_addresses)
+
+
+def client_config(arguments: argparse.Namespace) -> Config:
+    return Config(tls=tls_from_arguments(arguments), propose_timeout=arguments.timeout, read_timeout=arguments.timeout)
 
 
 def call_cluster(arguments: argparse.Namespace, call: Callable[[_core.AdminClient, float], T], *, changes: bool) -> T:

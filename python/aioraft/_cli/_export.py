@@ -9,12 +9,13 @@ from collections.abc import Iterator
 from typing import TYPE_CHECKING, Any
 
 from aioraft import _core
+from aioraft._codec._json import to_json
 from aioraft._errors import RaftError
 
 from ._backup import describe_download
 from ._command import CommandError, ExitStatus, Subcommand, require_modules
 from ._connect import add_group_argument, add_node_arguments, call_cluster
-from ._content import Record, to_json
+from ._content import Record
 from ._files import progress, temporary_path
 from ._import_types import exported_types
 from ._kinds import KINDS, Stored, ready_made_class

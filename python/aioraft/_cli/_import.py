@@ -18,12 +18,13 @@ from collections.abc import AsyncGenerator, Callable, Iterable, Iterator
 from typing import Any, Final, cast
 
 from aioraft._cluster import _client
+from aioraft._codec._json import from_json, to_hashable
 from aioraft._config import Config
 from aioraft._errors import AppliedWithoutResultError, ConfigError, Outcome, ProposalTooLargeError, RaftError
 
 from ._command import CommandError, ExitStatus, Subcommand, require_modules
 from ._connect import add_cluster_arguments, add_group_argument, client_addresses, exit_status_of, tls_from_arguments
-from ._content import Record, from_json, records, to_hashable
+from ._content import Record, records
 from ._files import LineError, progress
 from ._import_types import Choices, TypedLine, check_types, convert_lines, share_lineages
 from ._kinds import KINDS, Call, is_whole, ready_made_class

@@ -24,6 +24,8 @@ MODULES: Final = {
     "_clients": ("clients",),
     "_bench": ("bench",),
     "_serve": ("serve",),
+    "_objects": ("objects",),
+    "_rows": ("show", "failed"),
     "_keys": ("get", "put", "delete", "watch"),
     "_export": ("export",),
     "_import": ("import",),

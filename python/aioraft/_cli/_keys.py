@@ -12,20 +12,18 @@ import sys
 from collections.abc import Awaitable, Callable, Mapping
 from typing import TYPE_CHECKING, Any
 
-from aioraft._config import Config
+from aioraft._codec._json import from_json, to_json
 from aioraft._errors import ApplyError, RaftError
 
 from ._command import CommandError, ExitStatus, Subcommand, require_modules
 from ._connect import (
-    add_cluster_arguments,
+    add_client_arguments,
     add_group_argument,
-    client_addresses,
+    client_config,
     connect_client,
     exit_status_of,
     open_group,
-    tls_from_arguments,
 )
-from ._content import from_json, to_json
 from ._files import LineError, decode_text
 from ._output import printable
 from ._parser import seconds
@@ -49,14 +47,7 @@ def _key_arguments(parser: argparse.ArgumentParser) -> None:
         default="keys",
         help="the Dict to use, by its name in objects= of the nodes (default: keys, as `aioraft serve` has it)",
     )
-    parser.add_argument(
-        "--timeout",
-        metavar="SECONDS",
-        type=seconds,
-        default=10.0,
-        help="give up after this time (default: %(default)g)",
-    )
-    add_cluster_arguments(parser, role="client", addresses=client_addresses)
+    add_client_arguments(parser, timeout=10)
 
 
 def _with_keys(
@@ -67,10 +58,8 @@ def _with_keys(
     from aioraft.objects import Dict  # most commands do not need it
 
     async def main() -> ExitStatus:
-        tls, seconds = tls_from_arguments(arguments), arguments.timeout
-        config = Config(tls=tls, propose_timeout=seconds, read_timeout=seconds)
         is_stale = getattr(arguments, "stale", False) and arguments.group is None  # opening a group needs a majority
-        async with connect_client(arguments, config, seconds, is_stale=is_stale) as client:
+        async with connect_client(arguments, client_config(arguments), arguments.timeout, is_stale=is_stale) as client:
             if arguments.group is None:
                 return await action(Dict[Any].on(client, arguments.object), arguments)
             group = await open_group(client, arguments.group, Dict[Any], creates=action is _put)

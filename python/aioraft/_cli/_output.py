@@ -4,9 +4,10 @@ from __future__ import annotations
 
 import contextlib
 import sys
+import time
 from collections.abc import Iterable, Sequence
 
-__all__ = ["NOT_EXECUTABLE", "columns", "printable", "report_not_run", "sections", "write_notice"]
+__all__ = ["NOT_EXECUTABLE", "columns", "local_time", "printable", "report_not_run", "sections", "write_notice"]
 
 
 def columns(rows: Iterable[Sequence[object]]) -> list[str]:
@@ -32,6 +33,10 @@ def sections(parts: Iterable[tuple[str, Sequence[str]]]) -> str:
         for number, line in enumerate(lines):
             text += f"{title if number == 0 else '':{width}}  {printable(line)}\n"
     return text
+
+
+def local_time(unix_s: float | None) -> str:
+    return "-" if unix_s is None else time.strftime("%Y-%m-%d %H:%M:%S", time.localtime(unix_s))
 
 
 def printable(text: str) -> str:

@@ -10,13 +10,13 @@ from typing import Any, Final, cast
 import msgspec
 from aiohttp import web
 
+from aioraft._codec._json import to_json
 from aioraft._codec._values import plain_types
 from aioraft._core import weigh_json
 from aioraft._memory import check_spare
 from aioraft.objects import Dict, Replicated
 from aioraft.objects._signature import Signature
 
-from ._content import to_json
 from ._kinds import make_served
 from ._openapi import INT_MAX, INT_MIN, duration_arguments, public_methods
 from ._serve_requests import bool_parameter, check_parameter_names, int_parameter, read_body

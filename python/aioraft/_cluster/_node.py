@@ -42,12 +42,13 @@ from .._state_machine import (
     read_durable_applied,
 )
 from .._wire._metrics import Metrics
-from .._wire._questions import NodeQuestion, Operate
+from .._wire._questions import ListContents, NodeQuestion, Operate
 from .._wire._status import GroupInfo, GroupOrder
 from ._calls import ReplicaCalls
 from ._changes import ChangesMembers, check_metadata
 from ._groups import Groups, NodeGroups
 from ._groups._arrival import wait_for_copies
+from ._inventory import Inventory
 from ._policy import PolicySettings, check_policy, hand_over
 from ._start import (
     Place,
@@ -251,6 +252,7 @@ class Node(ReplicaCalls[R], ChangesMembers):
         else:
             self._state_machine = Objects(objects or {}, state_machine)
         self._groups = NodeGroups(self)
+        self._inventory = Inventory(self._groups)
         if state_machine is not None:
             claim(state_machine)  # last, so that the state machine stays usable after a wrong argument
         self._begin_log()
@@ -336,6 +338,7 @@ class Node(ReplicaCalls[R], ChangesMembers):
     def _reset_state(self, blueprint: Blueprint) -> None:
         self._state_machine = Objects(blueprint.reset())
         former, self._groups = self._groups, NodeGroups(self)
+        self._inventory = Inventory(self._groups)
         self._groups.inherit(former)
         self._checks = None
 
@@ -527,6 +530,7 @@ class Node(ReplicaCalls[R], ChangesMembers):
             self._address = await core.start()
             replica.attach()
             self._groups.attach(replica)
+            self._inventory.attach()
             if replica.replay is not None:
                 await replica.replay.wait()
             await replica.check_types()
@@ -538,6 +542,8 @@ class Node(ReplicaCalls[R], ChangesMembers):
             raise
 
     def _answer(self, question: NodeQuestion) -> object:
+        if isinstance(question, ListContents):
+            return self._inventory.answer(question.ticket)
         return self._operate(question) if isinstance(question, Operate) else self._groups.answer(question)
 
     def _close_core(self, seconds: float) -> asyncio.Future[None] | None:

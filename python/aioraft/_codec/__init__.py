@@ -4,7 +4,8 @@
 values for it, `_validation` checks arguments, `_mirrors` and `_composite` decode, and `_records` makes the instances.
 `_scalars` and `_offsets` have single types, and `_weights` the memory of models. When types change, `_conversion`
 refuses the values or runs their `_migrations`. `_losses` says what another build cannot hold, by its `_traits`.
-`_derived` updates the fields that a hook computes, if `_determinism` accepts the hook.
+`_derived` updates the fields that a hook computes, if `_determinism` accepts the hook. For operators,
+`_json` converts values, and `_masking` hides their secrets.
 
 Ready-made objects store each value with the shape that wrote it: begin with `_lineage`. `_descent` identifies fields
 through the shapes, `_translation` shows a value in another one, `_migrating` adds a reader's functions, and `_merging`

@@ -21,8 +21,10 @@ from .._core import Core
 from .._errors import ApplyError, ConfigError, NodeClosedError, Outcome, ProposalTimeoutError, RaftError
 from .._memory import Budget
 from .._runtime._pacing import Deadline
+from .._wire._contents import Page
 from .._wire._entries import APPLICATION, Data
 from .._wire._moved import CopyMovedError
+from .._wire._questions import Browse
 from .._wire._transactions import (
     RECEIPTS,
     Ask,
@@ -234,6 +236,10 @@ class Route(abc.ABC):
     @abc.abstractmethod
     async def order(self, kind: Literal["drop", "switch"], name: str) -> list[str]:
         """See `Orders.run`."""
+
+    @abc.abstractmethod
+    async def browse(self, asked: Browse) -> Page:
+        """Return rows of an object for an operator, as a stale query would."""
 
     def announce_watch(self, target: Target) -> asyncio.Future[Any] | None:
         """See `WatchAnnouncer.announce`. For a client, its node does that."""

@@ -17,6 +17,7 @@
 | `_ledger`, `_receipts`, `_draft`, `_reader` | apply transactions, remember keys, try steps, answer reads |
 | `_past`, `_overlay`, `_favour` | show earlier states; lay changes over rows; give the right of way |
 | `_upkeep`, `_state` | removes keys by their dates, and from caches; what such parts see of `Objects` |
+| `_browsing`, `_waiting_commands` | show objects, and the calls that wait for a build, to operators |
 | `_snapshots`, `_snapshot_codec`, `_staged_snapshot` | take and restore snapshots |
 | `_comparison`, `_doubt`, `_replay`, `_digests` | compare the copies; check that a replay gives the same state |
 """

@@ -58,8 +58,10 @@ class Admission:
         steps = [(self._method(data), data) for data in steps_of(record)]
         for method, data in steps:
             if lacking := self._agreement.lacking(method):
+                self._agreement.note_wait(method, lacking)
                 return self._agreement.explain_wait(method, lacking)
             if (loss := self._agreement.loss(method, data)) is not None:
+                self._agreement.note_wait(method, *loss)
                 return loss[1]
         for name, _, _ in record.reads if isinstance(record, Commit) else ():
             if name != RECEIPTS and (lacking := self._agreement.lacking_object(self._lookup.target(name))):

@@ -37,6 +37,7 @@ from ._lookup import Lookup
 from ._registrar import Registrar
 from ._shared_watches import WatchAnnouncer
 from ._site import CopySite
+from ._waiting_commands import WaitingCommands
 
 if TYPE_CHECKING:
     from collections.abc import Container
@@ -68,6 +69,7 @@ class Agreement:
         self.gate = Gate(site, known_commands.catalog.targets, receipts)
         self.registrar = Registrar(site, known_commands, lookup, lambda: self._serving(None)[0])
         self.watches = WatchAnnouncer(site, lambda it: known_commands.note(site.id, asks=False, more={"watches": it}))
+        self.waiting = WaitingCommands()
         self.run = runtime.random.getrandbits(63)
         """Marks the notes of this run."""
         self._loop = asyncio.get_running_loop()
@@ -130,6 +132,7 @@ class Agreement:
                                 call = method.encode(args, kwargs)
                                 if (loss := self.loss(method, call)) is None:
                                     return method, call
+                    self.note_wait(newest, lacking, loss and loss[1])
                     with contextlib.suppress(TimeoutError):
                         # Wait for the next entry, which may be a note. The wait is limited, because `_serving` can
                         # also change without an entry, when a connection is lost.
@@ -141,6 +144,15 @@ class Agreement:
         except (FatalError, NodeClosedError) as error:  # the command has not been proposed yet
             error.outcome = Outcome.NOT_COMMITTED
             raise
+
+    def note_wait(self, method: Method, lacking: list[int], reason: str | None = None) -> None:
+        """Show to operators that a call has to wait. Without a `reason`, it is that of `explain_wait`."""
+        self.waiting.note(method, lambda: reason or self.explain_wait(method, lacking))
+
+    def build_of(self, node: int) -> dict[str, str] | None:
+        """Return a digest for each object in a member's note. A group keeps the outdated notes of its former hosts."""
+        known = self._known_commands
+        return known.digests(node) if node in known.nodes and node in self.members() else None
 
     def explain_wait(self, method: Method, lacking: list[int]) -> str:
         """Return why a command waits for the members in `lacking`. A problem of the whole cluster takes precedence."""

@@ -8,7 +8,7 @@ a node has no memory.
 from __future__ import annotations
 
 from collections import defaultdict
-from typing import Any
+from typing import Any, Final
 
 from .._errors import MemoryLimitError, NodeClosedError
 from .._former.errors import to_client
@@ -20,11 +20,13 @@ from .._wire._questions import (
     AdmitEntries,
     AdmitRecord,
     Admitted,
+    Browse,
     Convert,
     Introduce,
     ListBuilds,
     ObjectQuestion,
     ReadTogether,
+    ReportWait,
     RunQuery,
     TryCall,
     TryEntries,
@@ -38,6 +40,7 @@ from ..objects._replicated import Replicated
 from ..objects._signature import Signature
 from ._admission import Admission
 from ._agreement import Agreement
+from ._browsing import browse
 from ._imported import convert_exported
 from ._ledger import Ledger
 from ._lookup import Lookup, unknown_method_error
@@ -45,6 +48,8 @@ from ._past import Past
 from ._reader import Reader
 
 __all__ = ["Answers"]
+
+_REASON_CHARS_MAX: Final = 1000
 
 
 class Answers:
@@ -80,6 +85,12 @@ class Answers:
                 return [] if agreement is None or method is None else [*agreement.holders(method).items()]
             case Convert(target, exported):
                 return convert_exported(self.lookup.target(target), self.lookup.held(target), exported)
+            case Browse(target):
+                return browse(self.lookup.target(target), self.lookup.held(target), question)
+            case ReportWait(head, reason):
+                if agreement is not None and (method := self.lookup.command(head)) is not None:
+                    agreement.note_wait(method, [], reason[:_REASON_CHARS_MAX])
+                return None
             case AdmitEntries(entries) | TryEntries(entries):
                 is_trial = isinstance(question, TryEntries)
                 return agreement is not None and self.admits_all(entries, agreement, is_trial=is_trial)
@@ -164,10 +175,12 @@ class Answers:
                     return 0, []  # the client asks again
                 method.signature.read_arguments(arguments)
                 if (loss := agreement.loss(method, method.head + arguments)) is not None:
+                    agreement.note_wait(method, *loss)
                     return 0, loss[0]
                 if isinstance(question, AdmitCall):
                     agreement.gate.budget.promise([method.head + arguments], [size_bytes])
                 return method.version, []
+        agreement.note_wait(known[0][0], lacking[0])
         return 0, lacking[0]
 
     def find_query(self, name: str, query: str, arguments: bytes, generation: int = 0) -> tuple[Replicated, Signature]:

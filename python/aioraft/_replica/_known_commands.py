@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import zlib
 from collections.abc import Container, Iterable, Mapping, Sequence
 from typing import Any
 
@@ -74,6 +75,13 @@ class KnownCommands:
         versions = self.nodes.get(node, {}).get(method.target._name, {}).get(method.command, {})
         # A different number of arguments means that the command was changed without a new version.
         return versions.get(method.version) == method.signature.count
+
+    def digests(self, node: int) -> dict[str, str]:
+        """Return a digest of the commands and types of each object of a member."""
+        return {
+            name: f"{zlib.crc32(encoder()((sorted(commands.items()), self.types.form_on(node, name)))):08x}"
+            for name, commands in sorted(self.nodes[node].items())
+        }
 
     def forget_others(self, members: Container[int]) -> None:
         self.nodes = {node: known for node, known in self.nodes.items() if node in members}

@@ -99,7 +99,7 @@ class LoggedTypes:
 
     def lacks_own_note(self, name: str) -> bool:
         """Whether the log does not say yet that this node runs this build of an object."""
-        return self.node is not None and self.node not in self._builds.get(name, {}).get(self.announced[name], ())
+        return self.node is not None and self.node not in self._builds.get(name, {}).get(self.announced.get(name), ())
 
     def needs_note(self, members: Callable[[], Container[int]]) -> bool:
         """Whether commands may wait for another note of this node. A snapshot without types loses the first."""
@@ -128,6 +128,10 @@ class LoggedTypes:
         builds = {it: nodes for it, nodes in self._builds.get(name, {}).items() if nodes}
         running = {it: [node for node in nodes if node in members] for it, nodes in builds.items()}
         return {it: nodes for it, nodes in running.items() if nodes and can_follow(next(iter(builds)), it)}
+
+    def form_on(self, node: int, name: str) -> bytes:
+        """Return the `StoredTypes.form` of an object on a member."""
+        return stored_types(next((it for it, nodes in self._builds.get(name, {}).items() if node in nodes), None)).form
 
     def of_former_release(self, name: str) -> list[int]:
         """Return the nodes that run an object with a former release of aioraft."""

@@ -11,15 +11,17 @@ from .._errors import ConfigError, ReadTimeoutError
 from .._log._route import NO_FENCE, Call, Compound, Outgoing, Plain, Request, Route, pause_for_admission
 from .._runtime._pacing import Deadline
 from .._state_machine import StateMachine
+from .._wire._contents import Page
 from .._wire._entries import OBJECT
 from .._wire._moved import CopyMovedError
-from .._wire._questions import RunQuery
+from .._wire._questions import Browse, RunQuery
 from .._wire._transactions import Ask, Read, Reading, entry_of
 from ..objects._methods import Method
 from ..objects._replicated import Replicated
 from ..objects._signature import Signature
 from ._agreement import Agreement
 from ._answers import Answers
+from ._browsing import browse
 from ._objects import Objects
 from ._replay import ReplayCheck
 from ._results import OWN
@@ -149,6 +151,12 @@ class LocalRoute(Route):
         if (orders := self._objects.orders) is None:
             raise self._objects.refusal(kind)
         return await orders.run(kind, name)
+
+    async def browse(self, asked: Browse) -> Page:
+        self.running_core()
+        await self._wait_until_readable(True, None)
+        lookup = self._objects.lookup
+        return browse(lookup.target(asked.target), lookup.held(asked.target), asked)
 
     async def query_machine(self, question: bytes, stale: bool, seconds: float | None) -> Any:
         self.running_core()

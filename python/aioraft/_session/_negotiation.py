@@ -16,7 +16,17 @@ from .._former.errors import from_node
 from .._log._route import CHECK_AGAIN_S, not_sent_error
 from .._runtime._pacing import Deadline
 from .._wire._catalog import STAMP_MIN
-from .._wire._questions import AdmitCall, AdmitEntries, Admitted, ListBuilds, TryCall, TryEntries, encode_question
+from .._wire._entries import OBJECT
+from .._wire._questions import (
+    AdmitCall,
+    AdmitEntries,
+    Admitted,
+    ListBuilds,
+    ReportWait,
+    TryCall,
+    TryEntries,
+    encode_question,
+)
 from .._wire._transactions import decoder_of
 from ..objects._builds import describe_unknown_version, why_not_held
 from ..objects._methods import Method
@@ -38,6 +48,7 @@ class Negotiation:
         self._admission, self._trial = AdmissionBatcher(core, AdmitEntries), AdmissionBatcher(core, TryEntries)
         self._turns = asyncio.Semaphore(_TURNS)
         self._time = asyncio.get_running_loop().time
+        self._next_reports: dict[Method, float] = {}
         self._checked_until = 0.0
         """Until then, the host counts as one that declines the offsets which a member would drop."""
 
@@ -70,6 +81,8 @@ class Negotiation:
             poll, reason, what = Poll(self._core, CHECK_AGAIN_S), None, method.signature.what
             while method not in known or (reason := why_not_held(method, arguments, known[method])) is not None:
                 try:
+                    if reason is not None:
+                        self._report_wait(method, reason)
                     _, answer = await poll.next(encode_question(ListBuilds(method.head)), deadline)
                 except ConfigError:  # the node runs a former release
                     method.drops_offsets, known[method] = method.may_use_offsets, []
@@ -83,6 +96,13 @@ class Negotiation:
                 has_former = any(not stored_types(it).has_all_arguments for it, _ in known[method])
                 method.drops_offsets = method.may_use_offsets and has_former
                 self._checked_until = 0.0 if has_former else self._time() + _CHECKED_S
+
+    def _report_wait(self, method: Method, reason: str) -> None:
+        """The answer does not matter: a host of a former release refuses this."""
+        if self._time() >= self._next_reports.get(method, 0.0):
+            self._next_reports[method] = self._time() + CHECK_AGAIN_S
+            asked = self._core.query(encode_question(ReportWait(method.head, reason)), OBJECT, True, CHECK_AGAIN_S)
+            asked.add_done_callback(lambda it: it.cancelled() or it.exception())
 
     async def _wait_for_admission(
         self, kind: type[AdmitCall | TryCall], calls: dict[Method, bytes], deadline: Deadline, *, has_turn: bool = False

@@ -30,11 +30,13 @@ from .._log._remote_wait import RemoteWait
 from .._log._route import NO_FENCE, Call, Compound, Outgoing, Plain, Request, Route, not_sent_error, pause_for_admission
 from .._runtime._pacing import Deadline
 from .._wire._catalog import Plan
+from .._wire._contents import Page
 from .._wire._entries import APPLICATION, OBJECT
 from .._wire._headers import split_header
 from .._wire._outcomes import DeclinedError, await_query, digest_of, error_of
 from .._wire._questions import (
     AdmitRecord,
+    Browse,
     Convert,
     Converted,
     Exported,
@@ -266,6 +268,10 @@ class RemoteRoute(Route):
                 await self.follow_generation(target, generation, error, Deadline(None))
             else:
                 return index, signature.read_answer(encoded)
+
+    async def browse(self, asked: Browse) -> Page:
+        page: Page = await self.ask(asked, Any, self.config.read_timeout, stale=True)
+        return page
 
     async def query_machine(self, question: bytes, stale: bool, seconds: float | None) -> Any:
         return await await_query(self.running_core().query(question, APPLICATION, stale, seconds))

@@ -3,5 +3,5 @@
 `_admin` checks whether an HTTP request is allowed (`_origins`), and passes it on: to `_commands`, `_lists`, `_report`,
 `_recorder`, or `_files` for the dashboard in `page/`. `_messages` has requests and answers. `_refusals` makes the
 answers for errors that the application's handlers do not catch. `_shutdown` shuts down a web server and its node in the
-right order. `_relay` passes requests to the worker that runs the node.
+right order. `_relay` passes requests to the worker that runs the node. `_contents` shows the application's data.
 """

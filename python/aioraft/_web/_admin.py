@@ -17,6 +17,7 @@ from .._errors import (
     safe_repr,
 )
 from ._commands import COMMANDS, answer_command, check_token, has_token
+from ._contents import answer_objects
 from ._files import FILES, answer_file, answer_page
 from ._lists import answer_groups, answer_locks, answer_metrics
 from ._messages import Answer, Request, json_answer, text_answer
@@ -27,7 +28,7 @@ from ._report import report, why_not_ready
 
 __all__ = ["Admin"]
 
-_OF_NODE: Final = ("", "status", "locks", "groups", "events")
+_OF_NODE: Final = ("", "status", "locks", "groups", "objects", "events")
 """The paths that are read from the worker that runs the node. The probes are about each process itself."""
 _RELAY_S: Final = 2.0
 
@@ -35,12 +36,17 @@ _RELAY_S: Final = 2.0
 class Admin:
     """Answers requests about one node. It never raises: whatever the node's state is, there is an answer."""
 
-    def __init__(self, node: Calls[Any], token: str | None, origins: Iterable[str]) -> None:
+    def __init__(self, node: Calls[Any], token: str | None, origins: Iterable[str], shows_values: bool = False) -> None:
         """`token` enables commands, and pages from `origins` may read the answers. Raises `ConfigError`."""
         if not isinstance(node, Calls):
             raise ConfigError(f"node = {safe_repr(node)}: it must be an aioraft.Node, or a client")
         self._given = node
         self._token = check_token(token)
+        if not isinstance(shows_values, bool):
+            raise ConfigError(f"shows_values = {safe_repr(shows_values)}: it must be True or False")
+        if shows_values and token is None:
+            raise ConfigError("shows_values=True needs a token=: without one, every visitor could read the data")
+        self._shows_values = shows_values
         self._origins = frozenset(_check_origin(one) for one in origins)
         if isinstance(node, Worker):
             node._beside_node = functools.partial(serving, answer=self._answer_other_worker)
@@ -60,21 +66,27 @@ class Admin:
         worker = self._given
         if not isinstance(worker, Worker) or worker._node is not None or worker._environment.node is None:
             return None
-        path, settings = worker._environment.node["client_socket"], [self._token, sorted(self._origins)]
+        path = worker._environment.node["client_socket"]
+        settings = [self._token, sorted(self._origins), self._shows_values]
         return await relay(path, request, settings, timeout, lambda: Recorder.of(worker)._has_ended)
 
-    async def _answer_other_worker(self, request: Request, settings: tuple[str | None, list[str]]) -> Answer:
+    async def _answer_other_worker(self, request: Request, settings: list[Any]) -> Answer:
         """A program may have several admin applications, so the `settings` are those of the one that was asked."""
         if request.path == "metrics":
-            return text_answer(503, "no node runs") if self._node is self._given else answer_metrics(self._node, "")
+            if self._node is self._given:
+                return text_answer(503, "no node runs")
+            return await answer_metrics(self._node, "")
         asked = copy.copy(self)
         asked._token, asked._origins = settings[0], frozenset(settings[1])
+        asked._shows_values = settings[2:3] == [True]
         return await asked._answer_here(request)
 
     async def _answer_here(self, request: Request) -> Answer:
         if request.path in COMMANDS:
             if request.method != "POST":
-                return text_answer(405, "this path changes something: use POST", Allow="POST")
+                return text_answer(405, "this path is a command: use POST", Allow="POST")
+            if request.path == "rows" and not self._shows_values:
+                return text_answer(403, "values are off here: give the admin application shows_values=True")
             return await answer_command(self._node, request, self._token)
         if request.method not in ("GET", "HEAD"):
             return text_answer(405, "this path is read-only: use GET", Allow="GET, HEAD")
@@ -102,18 +114,23 @@ class Admin:
                 return self._status()
             case "metrics":
                 of_node = await self._relay(request, _RELAY_S)
-                return answer_metrics(self._given, request.headers.get("accept", ""), of_node)
+                return await answer_metrics(self._given, request.headers.get("accept", ""), of_node)
             case "locks":
                 return await answer_locks(self._node, request.query.get("search", ""))
             case "groups":
                 return await answer_groups(self._node, request.query)
+            case "objects":
+                search = request.query.get("search", "")
+                return await answer_objects(self._node, search, shows_values=self._shows_values)
             case "events":
                 headers = {"Content-Type": "text/event-stream", "Cache-Control": "no-store", "X-Accel-Buffering": "no"}
                 return Answer(200, b"" if request.method == "HEAD" else Recorder.of(self._given).events(), headers)
             case name if name in FILES:
                 return answer_file(name)
             case _:
-                known = ", ".join(["healthz", "readyz", "status", "metrics", "locks", "groups", "events", *COMMANDS])
+                known = ", ".join(
+                    ["healthz", "readyz", "status", "metrics", "locks", "groups", "objects", "events", *COMMANDS]
+                )
                 return text_answer(404, f"the paths are {known}, and the dashboard is at {request.mount}")
 
     async def _readiness(self) -> Answer:

@@ -1,6 +1,6 @@
-"""*Commands* are the requests that change the leader or the members, or take a snapshot. They need the secret `token`
-of `Admin`. It is sent in a header that no browser adds by itself, and is not accepted in a cookie. So a page of another
-site, open in the same browser, cannot send commands.
+"""*Commands* are the requests that change the leader or the members, take a snapshot, retry a job, or read values.
+They need the secret `token` of `Admin`. It is sent in a header that no browser adds by itself, and is not accepted in a
+cookie. So a page of another site, open in the same browser, cannot send commands.
 """
 
 from __future__ import annotations
@@ -23,6 +23,7 @@ from .._errors import (
     TransferError,
     safe_repr,
 )
+from ._contents import read_rows, retry_job
 from ._messages import IS_CLIENT_MESSAGE, Answer, Request, json_answer, text_answer
 
 __all__ = ["BODY_MAX", "COMMANDS", "answer_command", "check_token", "has_token", "strip_token"]
@@ -92,8 +93,10 @@ COMMANDS: Final[Mapping[str, Callable[[Node[Any], dict[str, Any]], Awaitable[dic
     "leader": _transfer,
     "members": _change_members,
     "snapshot": _snapshot,
+    "rows": lambda node, it: read_rows(node, _allow_only(it, "object", "group", "part", "prefix", "start", "limit")),
+    "retry": lambda node, it: retry_job(node, _allow_only(it, "object", "group", "id")),
 }
-"""Requests that change something, by their paths. They need POST."""
+"""The commands, by their paths. They need POST, which also keeps keys out of caches and access logs."""
 
 
 def _parse_change(change: Any) -> Change:

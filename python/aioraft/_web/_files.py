@@ -16,12 +16,14 @@ __all__ = ["FILES", "answer_file", "answer_page"]
 _ICONS: Final = ("icon.svg", "icon-bad.svg", "icon-late.svg", "icon-well.svg")
 _SCRIPTS: Final = (
     "choices",
+    "contents",
     "dashboard",
     "format",
     "groups",
     "locks",
     "names",
     "plot",
+    "rows",
     "series",
     "streams",
     "tables",

@@ -2,6 +2,8 @@
 
 from __future__ import annotations
 
+import asyncio
+import contextlib
 import dataclasses
 import types
 from collections.abc import Mapping
@@ -23,6 +25,7 @@ __all__ = ["answer_groups", "answer_locks", "answer_metrics"]
 _SEARCHED_MAX: Final = 10_000
 """The maximum number of locks that one search reads. Reading that many blocks the event loop for some milliseconds."""
 _SHOWN_MAX: Final = 100
+_INVENTORY_S: Final = 1.0
 
 
 async def answer_locks(node: Calls[Any], search: str) -> Answer:
@@ -58,7 +61,7 @@ async def answer_groups(node: Calls[Any], query: Mapping[str, str]) -> Answer:
     return json_answer(200, {"groups": listed, "found": found})
 
 
-def answer_metrics(node: Calls[Any], accept: str, relayed: Answer | None = None) -> Answer:
+async def answer_metrics(node: Calls[Any], accept: str, relayed: Answer | None = None) -> Answer:
     """Return the metrics in a format that the scraper accepts, or an error that says what to install.
 
     `relayed` has those of the node, if another worker runs it.
@@ -70,6 +73,10 @@ def answer_metrics(node: Calls[Any], accept: str, relayed: Answer | None = None)
     from prometheus_client.exposition import choose_encoder
     from prometheus_client.parser import text_string_to_metric_families
 
+    if isinstance(running := node._node_or_self(), Node):
+        with contextlib.suppress(RaftError, TimeoutError):  # the other figures say why
+            async with asyncio.timeout(_INVENTORY_S):
+                await running._inventory.take()
     families = {family.name: family for family in RaftCollector(node).collect()}
     if relayed is not None and relayed.status == 200 and isinstance(relayed.body, bytes):
         for family in text_string_to_metric_families(relayed.body.decode()):

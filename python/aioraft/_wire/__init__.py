@@ -7,5 +7,6 @@
 | `_catalog`, `_expiry`, `_ranges` | the entries of the catalog; dates as a `ttl`; the ranges that reads cover |
 | `_questions`, `_outcomes` | what a client asks its host; results and errors for clients |
 | `_status`, `_members`, `_metrics` | the core's raw data, as the results of methods |
+| `_contents` | objects, timers, builds and rows, as operators see them |
 | `_admin`, `_moved` | the errors of operators' requests, and of a copy that has moved |
 """

@@ -128,6 +128,23 @@ class WasApplied(NamedTuple):
     after: int
 
 
+class Browse(NamedTuple):
+    """Answered by a `Page`. Empty texts stand for the first part, all keys, and the first row."""
+
+    target: str
+    part: str
+    prefix: str
+    start: str
+    limit: int
+
+
+class ReportWait(NamedTuple):
+    """The client holds back a command with this header. The host only shows that to operators."""
+
+    head: bytes
+    reason: str
+
+
 class Wait(NamedTuple):
     """A question that is answered only when there is news. It has no tag."""
 
@@ -160,6 +177,14 @@ class LifetimeOfKeys(NamedTuple):
     """Answered by the node's `Config.key_lifetime`; in a group of a former release, by None."""
 
 
+class ListContents(NamedTuple):
+    """Answered by `Contents`, or by the ticket with which to ask again, because a listing takes several turns of the
+    event loop. The first ticket is 0.
+    """
+
+    ticket: int
+
+
 class Operate(NamedTuple):
     """A worker's call of a method of its node: see `_workers/_operations.py`."""
 
@@ -178,8 +203,10 @@ ObjectQuestion: TypeAlias = (
     | AdmitRecord
     | ReadTogether
     | WasApplied
+    | Browse
+    | ReportWait
 )
-NodeQuestion: TypeAlias = WhyStopped | HasGroup | HasCopies | LifetimeOfKeys | Operate
+NodeQuestion: TypeAlias = WhyStopped | HasGroup | HasCopies | LifetimeOfKeys | ListContents | Operate
 
 _TAGS: Final[dict[type, tuple[str, ...]]] = {
     RunQuery: ("query",),
@@ -193,6 +220,8 @@ _TAGS: Final[dict[type, tuple[str, ...]]] = {
     AdmitRecord: ("transaction", "admit"),
     ReadTogether: ("transaction", "read"),
     WasApplied: ("transaction", "verdict"),
+    Browse: ("browse",),
+    ReportWait: ("waiting",),
 }
 
 ABOUT_NODE: Final = b"\xc1"
@@ -210,6 +239,8 @@ def encode_question(question: ObjectQuestion | NodeQuestion) -> bytes:
             return ABOUT_NODE + b"!"
         case LifetimeOfKeys():
             return ABOUT_NODE + b"k"
+        case ListContents(ticket):
+            return ABOUT_NODE + b"c%d" % ticket
         case Operate(call):
             return ABOUT_NODE + b"o" + call.encode()
         case _:
@@ -246,6 +277,8 @@ def decode_node_question(data: bytes) -> NodeQuestion:
     text = data.removeprefix(ABOUT_NODE).decode()
     if text.startswith("o"):
         return Operate(text[1:])
+    if text.startswith("c"):
+        return ListContents(int(text[1:]))
     if text.startswith("?"):
         kind, _, name = text[1:].partition("/")
         return HasGroup(kind, name)

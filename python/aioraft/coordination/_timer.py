@@ -26,6 +26,7 @@ from .._log._claims import CLAIM_ENDED, Claim, default_note
 from .._log._log import Log
 from .._runtime import runtime
 from .._runtime._pacing import Body, paced_calls
+from ._last_ticks import interval_ns, keep_ns, mark_of
 from ._schedules import MILLISECOND_NS, SECOND_NS, Schedule
 
 __all__ = ["Missed", "Tick", "Timer"]
@@ -37,13 +38,6 @@ Missed: TypeAlias = Literal["skip", "run"]
 # The longest sleep before the clock is read again: the loop's clock stops while the machine sleeps, and the wall clock
 # can be set.
 _LOOK_INTERVAL_S: Final = 5.0
-
-# When no node waits for a timer any more, the cluster remembers its last tick for this long, plus one interval. If the
-# cluster forgot the tick earlier, the next one could come too early.
-_KEEP_S: Final = 60.0
-# Replaces `_KEEP_S` for `cron`, and for `missed="run"`, where missed ticks run later. Two intervals are added to it.
-_KEEP_LONG_S: Final = 30 * 86_400.0
-
 
 # If the last tick is ahead of the wall clock by no more than this, the timer waits for the clock to reach the tick.
 # Small differences between clocks, and small corrections, are normal.
@@ -141,7 +135,7 @@ class Timer(AsyncIterator[Tick]):
         self._schedule = schedule
         self._runs_missed = missed == "run"
         self._ttl = ttl
-        self._keep_ns = _keep_ns(schedule, runs_missed=self._runs_missed)
+        self._keep_ns = keep_ns(schedule, runs_missed=self._runs_missed)
         # Empty unless this node holds the timer's lock. Each record has a lock, and the first record's is the timer's.
         self._records: list[_Record] = []
         self._is_lost = asyncio.Event()
@@ -174,7 +168,7 @@ class Timer(AsyncIterator[Tick]):
 
         Raises `ConfigError`, `FatalError`, and `NodeClosedError` if the node is not running at first.
         """
-        checked = Handler(handler, "the tick", time_limit, max(self._ttl, _interval_ns(self._schedule) / 1e9))
+        checked = Handler(handler, "the tick", time_limit, max(self._ttl, interval_ns(self._schedule) / 1e9))
         if self._has_waiter or self._body is not None:
             raise ReentrantCallError(f"another task uses the timer {self._name!r}: make one for each task")
 
@@ -278,14 +272,17 @@ class Timer(AsyncIterator[Tick]):
         """
         claim = record.claim
         while not claim.is_lost:
+            expected = max(at, record.last)
+            mark = mark_of(self._schedule, expected)
             try:
                 record.last, token, was_done, now, _ = await claim.claims.table.tick(
-                    claim.number, at, self._schedule.is_replicated, is_done, self._keep_ns
+                    claim.number, at, self._schedule.is_replicated, is_done, self._keep_ns + mark
                 )
             except AppliedWithoutResultError:
                 continue  # no other node can have claimed the tick, so a repeated command only returns the result
             self._now = (now, runtime.steady_ns())
-            return token, was_done
+            if record.last == expected or mark == mark_of(self._schedule, record.last):
+                return token, was_done  # otherwise this is a new holder, which has only now learnt the last tick
         raise self._lost_error()
 
     def _next_due(self) -> tuple[_Record, int]:
@@ -449,20 +446,3 @@ def _call_weak(method: weakref.WeakMethod[Callable[[], None]]) -> None:
     bound = method()
     if bound is not None:
         bound()
-
-
-def _interval_ns(schedule: Schedule) -> int:
-    due = schedule.after(runtime.wall_ns())
-    return schedule.after(due) - due
-
-
-def _keep_ns(schedule: Schedule, *, runs_missed: bool) -> int:
-    """Return how long the cluster remembers the last tick of a timer for which no node waits any more.
-
-    One interval after its last tick, an `every` timer ticks at once when a node waits for it again, whether or not the
-    cluster remembers that tick. So the cluster may forget the tick then, unless missed ticks must run later.
-    """
-    interval = _interval_ns(schedule)
-    if schedule.ticks_at_once and not runs_missed:
-        return int(_KEEP_S * 1e9) + interval
-    return int(_KEEP_LONG_S * 1e9) + 2 * interval

@@ -15,7 +15,7 @@ import pytest
 
 import aioraft
 from aioraft._log._claims import Claims
-from aioraft.coordination import Missed, Tick, _timer
+from aioraft.coordination import Missed, Tick, _last_ticks, _timer
 from aioraft.coordination._schedules import Interval
 from aioraft.testing.plugin import RaftCluster
 from beside import beside, for_ever
@@ -143,7 +143,7 @@ async def test_the_last_tick_is_remembered_until_the_next_one_is_due() -> None:
     """If the cluster forgot the last tick sooner, the timer would count as new and tick early."""
     for seconds in (0.001, 3600.0, 1e9):
         interval_ns = round(seconds * 1e9)
-        keep_ns = _timer._keep_ns(Interval(seconds), runs_missed=False)
+        keep_ns = _last_ticks.keep_ns(Interval(seconds), runs_missed=False)
         assert interval_ns < keep_ns <= interval_ns + 60 * 10**9
 
 

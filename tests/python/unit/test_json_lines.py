@@ -9,8 +9,9 @@ from typing import Any
 
 import pytest
 
-from aioraft._cli._content import from_json, records, to_json
+from aioraft._cli._content import records
 from aioraft._cli._files import LineError
+from aioraft._codec._json import from_json, to_json
 
 LINE = {"object": "prices", "kind": "Dict", "key": "Schrauße €", "value": "a\u2028b\r\n"}
 

@@ -16,6 +16,7 @@ from ..._errors import (
     ConfigError,
     FatalError,
     NodeClosedError,
+    ReadTimeoutError,
     safe_repr,
 )
 from ..._log._claims import Leftovers
@@ -432,6 +433,21 @@ class NodeGroups:
             groups, name = self._kinds[found[0]], found[1]
             groups._forget(name)
             self._make_states([groups._add_copy(group_id, name)])
+
+    def copies(self) -> list[tuple[tuple[str, str], Replica]]:
+        """Return this node's copies, each with the kind and name of its group."""
+        return [((kind, name), copy) for kind, groups in self._kinds.items() for name, copy in groups._open.items()]
+
+    async def find(self, path: str) -> Group[Any] | None:
+        """As `Groups.open` for KIND/NAME, but it creates no group."""
+        for kind, groups in self._kinds.items():
+            if path.startswith(f"{kind}/") and (name := path[len(kind) + 1 :]) in groups:
+                try:
+                    async with asyncio.timeout(self.node.config.read_timeout):
+                        return await groups._find(name)
+                except TimeoutError as error:
+                    raise ReadTimeoutError(f"no node with a copy of {path!r} has answered in time") from error
+        return None
 
     def copy_of(self, group_id: int) -> Replica | None:
         found = self.routes.name_of(group_id)

@@ -1,0 +1,152 @@
+"""`Inventory`: lists the objects, timers and builds in a node's copies.
+
+It reads each copy as it is. So it needs no majority, sends no message, and wakes no resting group.
+"""
+
+from __future__ import annotations
+
+import asyncio
+import contextlib
+import re
+import zlib
+from typing import Final
+
+from .._replica._browsing import describe_object
+from .._replica._objects import Objects
+from .._replica._replica import Replica
+from .._runtime import runtime
+from .._wire._contents import Contents, InGroup, ListedBuild, ListedMember
+from ..coordination._last_ticks import last_and_next
+from ._groups import NodeGroups
+
+__all__ = ["Inventory"]
+
+_NEW_S: Final = 1.0
+_TIMERS_MAX: Final = 20_000
+_ROWS_PER_TURN: Final = 32
+"""Other tasks run after this many objects or timers: about half a millisecond."""
+
+_FURTHER_RECORD: Final = re.compile(r"cron:.*@[0-9a-f]{16}", re.DOTALL)
+"""The lock under which a timer continues after its clock was set back."""
+
+
+class Inventory:
+    def __init__(self, groups: NodeGroups) -> None:
+        self._groups = groups
+        self.latest: Contents | None = None
+        """Any thread may read it: it is replaced, and never changed."""
+        self._loop: asyncio.AbstractEventLoop | None = None
+        self._task: asyncio.Task[Contents] | None = None
+        self._begun = self._finished = 0
+
+    def attach(self) -> None:
+        """Called by the node once it runs."""
+        self._loop = asyncio.get_running_loop()
+
+    async def take(self) -> Contents:
+        """Calls at the same time share one listing. Raises `NodeClosedError` and `FatalError`."""
+        return await asyncio.shield(self._begin())
+
+    def renew_soon(self) -> None:
+        """Have `latest` replaced, unless it is new. Any thread may call this."""
+        is_new = self.latest is not None and abs(runtime.wall_ns() / 1e9 - self.latest["at"]) < _NEW_S
+        if self._loop is not None and not is_new:
+            with contextlib.suppress(RuntimeError):  # the loop is closed
+                self._loop.call_soon_threadsafe(self._begin)
+
+    def answer(self, ticket: int) -> Contents | int:
+        """See `ListContents`."""
+        if self.latest is not None and 0 < ticket <= self._finished:
+            return self.latest
+        self._begin()
+        return self._begun
+
+    def _begin(self) -> asyncio.Task[Contents]:
+        if self._task is None or self._task.done():
+            self._begun += 1
+            self._task = asyncio.create_task(self._list())
+            self._task.add_done_callback(lambda it: it.cancelled() or it.exception())
+        return self._task
+
+    async def _list(self) -> Contents:
+        self.latest = contents = await _Listing(self._groups).run()
+        self._finished = self._begun
+        return contents
+
+
+class _Listing:
+    def __init__(self, groups: NodeGroups) -> None:
+        self._groups, self._core, site = groups, groups.core, groups.first.site
+        members = [ListedMember(id=id, address=it.address, connected=it.connected) for id, it in site.members().items()]
+        self._found = Contents(
+            node=site.id,
+            at=runtime.wall_ns() / 1e9,
+            members=members,
+            led=[],
+            objects=[],
+            timers=[],
+            builds=[],
+            waiting=[],
+        )
+        self._with_build: set[tuple[str | None, int]] = set()
+        self._rows = 0
+
+    async def run(self) -> Contents:
+        await self._add_timers()
+        await self._add_copy(self._groups.first, _place(None))
+        for group, copy in self._groups.copies():
+            await self._add_copy(copy, _place(group))
+        return self._found
+
+    async def _pace(self) -> None:
+        self._rows += 1
+        if self._rows % _ROWS_PER_TURN == 0:
+            await asyncio.sleep(0)
+
+    async def _add_timers(self) -> None:
+        for group_id, lock, at_ns, is_done, keep_ns, holder, now_ns in await self._core.timers(_TIMERS_MAX):
+            await self._pace()
+            group = self._groups.routes.name_of(group_id)
+            if (group_id and group is None) or (holder is None and _FURTHER_RECORD.fullmatch(lock)):
+                continue
+            kind, _, name = lock.partition(":")
+            epoch_s = self._found["at"] - now_ns / 1e9 if kind == "every" else 0.0
+            last_at, next_at = (it and epoch_s + it / 1e9 for it in last_and_next(kind, at_ns, keep_ns))
+            self._found["timers"].append(
+                {
+                    **_place(group),
+                    "name": name,
+                    "kind": kind,
+                    "last_at": last_at,
+                    "next_at": next_at,
+                    "is_running": holder is not None and last_at is not None and not is_done,
+                    "holder": holder,
+                }
+            )
+
+    async def _add_copy(self, copy: Replica, place: InGroup) -> None:
+        await self._pace()
+        found, objects, core = self._found, copy.machine, copy.site.core
+        if core.leads:
+            found["led"].append(place["group"])
+        if not isinstance(objects, Objects) or (agreement := objects.agreement) is None:
+            return
+        for name, target in list(objects.targets.items()):
+            await self._pace()
+            if core.stopped is not None:  # it has failed, or has just moved away
+                return
+            found["objects"].append(describe_object(name, target, place))
+        for command, waited_s, reason in agreement.waiting:
+            found["waiting"].append(
+                {**place, "node": found["node"], "command": command, "waited_s": waited_s, "reason": reason}
+            )
+        kind = place["group_kind"]  # a node runs one build for all groups of a kind
+        for node in (it["id"] for it in found["members"] if (kind, it["id"]) not in self._with_build):
+            if (digests := agreement.build_of(node)) is not None:
+                self._with_build.add((kind, node))
+                build = f"{zlib.crc32(ascii(digests).encode()):08x}"
+                found["builds"].append(ListedBuild(node=node, group_kind=kind, build=build, objects=digests))
+
+
+def _place(group: tuple[str, str] | None) -> InGroup:
+    return InGroup(group=group and "/".join(group), group_kind=group and group[0])

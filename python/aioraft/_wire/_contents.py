@@ -1,0 +1,121 @@
+"""What a node shows of the application, to the dashboard, the command line and Prometheus. Times are Unix times."""
+
+from __future__ import annotations
+
+from typing import Any, Final, NotRequired, TypedDict
+
+FAILED: Final = "failed"
+"""The part of a queue with the jobs that were set aside."""
+
+
+class InGroup(TypedDict):
+    group: str | None
+    """KIND/NAME, or None for the cluster's own log."""
+    group_kind: str | None
+
+
+class ListedJobs(TypedDict):
+    """The jobs of a queue."""
+
+    waiting: int
+    running: int
+    delayed: int
+    failed: int
+    oldest_s: float | None
+    """The age of the oldest job."""
+
+
+class ListedObject(InGroup):
+    """A replicated object."""
+
+    name: str
+    kind: str
+    """The name of its class."""
+    entries: int
+    size_bytes: int | None
+    """The keys and encoded values in its tables. None if it has only plain fields."""
+    jobs: ListedJobs | None
+
+
+class ListedTimer(InGroup):
+    """A timer of `every` or `cron`."""
+
+    name: str
+    kind: str
+    last_at: float | None
+    """When its last tick was due."""
+    next_at: float | None
+    """When the tick after that is due. This is in the past if the timer has stopped."""
+    is_running: bool
+    """Whether the work of its last tick goes on."""
+    holder: str | None
+    """The process that gets its ticks."""
+
+
+class ListedBuild(TypedDict):
+    """What a member has last reported of its objects."""
+
+    node: int
+    group_kind: str | None
+    build: str
+    """A digest of `objects`."""
+    objects: dict[str, str]
+    """A digest of the commands and types of each."""
+
+
+class WaitingCommand(InGroup):
+    """Calls that are not sent, because some member could not apply them."""
+
+    node: int
+    """The caller, or the host of the calling client."""
+    command: str
+    waited_s: float
+    reason: str
+    """Names the members that it waits for."""
+
+
+class ListedMember(TypedDict):
+    id: int
+    address: str
+    connected: bool
+
+
+class Contents(TypedDict):
+    """All that a node's copies contain."""
+
+    node: int
+    at: float
+    members: list[ListedMember]
+    led: list[str | None]
+    """The groups that the node leads."""
+    objects: list[ListedObject]
+    timers: list[ListedTimer]
+    builds: list[ListedBuild]
+    waiting: list[WaitingCommand]
+
+
+class Row(TypedDict):
+    """An entry of an object. Its key and value are JSON, without secrets."""
+
+    start: str
+    """Asks for a page that begins with this row."""
+    key: Any
+    size_bytes: int
+    value: NotRequired[Any]
+    """Missing if it is too large."""
+    error: NotRequired[str | None]
+    """Only a failed job has this, and the next two."""
+    attempts: NotRequired[int]
+    failed_at: NotRequired[float | None]
+
+
+class Page(TypedDict):
+    """Some rows of one *part* of an object: a table, its plain fields, or its failed jobs."""
+
+    part: str
+    parts: list[str]
+    is_sorted: bool
+    """Whether its keys are sorted text, so that a prefix selects some."""
+    rows: list[Row]
+    next: str | None
+    """The `start` of the next page."""
