@@ -62,3 +62,13 @@ groups:
       - alert: RaftLimitIsMet
         expr: sum by (cluster, node, limit) (increase(aioraft_limit_refusals_total[15m])) > 100
         annotations: {summary: "docs/observability.md says what each limit is for."}
+      - alert: RaftBacklogGrows
+        expr: >
+          deriv((sum by (cluster, group_kind, object) (aioraft_jobs{state="waiting"}))[15m:]) > 0
+          and max by (cluster, group_kind, object) (aioraft_oldest_job_age_seconds) > 300
+        for: 5m
+        annotations: {summary: "Jobs arrive faster than they are done: start more workers, or look for their errors in their logs."}
+      - alert: RaftTimerHasStopped # last_over_time: the cluster forgets a timer that no process runs
+        expr: time() - last_over_time((min by (cluster, group_kind, timer) (aioraft_timer_next_tick_timestamp_seconds))[1h:]) > 300
+        for: 1m
+        annotations: {summary: "No process runs this timer, or its handler hangs. `aioraft objects` says which."}

@@ -24,7 +24,7 @@ from processes import reserved_addresses
 DEADLINE_S = 90.0
 PROGRAM = pathlib.Path(__file__).with_name("watched_node.py")
 RULES = (ROOT / "examples/prometheus/aioraft.yaml").read_text()
-RULES = re.sub(r"\[\d+[mh]\]", "[5s]", re.sub(r"for: \w+", "for: 1s", RULES))
+RULES = re.sub(r"\[\d+[mh](:?)\]", r"[5s\1]", re.sub(r"for: \w+", "for: 1s", RULES)).replace("> 300", "> 8")
 """The example's rules, with shorter delays before an alert fires."""
 CONFIGURATION = """\
 global: {scrape_interval: 500ms, scrape_timeout: 400ms, evaluation_interval: 500ms}
@@ -108,6 +108,8 @@ def test_each_alert_fires_for_its_fault(tmp_path: pathlib.Path, addresses: list[
         prometheus.wait("all nodes to be well", all_voters_connected)
         time.sleep(10)  # long enough for any alert to fire
         not_yet_fired = {
+            "RaftBacklogGrows",
+            "RaftTimerHasStopped",
             "RaftNodeIsLost",
             "RaftNodeStandsStill",
             "RaftStateDiffers",
@@ -125,6 +127,10 @@ def test_each_alert_fires_for_its_fault(tmp_path: pathlib.Path, addresses: list[
             not_yet_fired.remove(name)
             assert not not_yet_fired & prometheus.firing().keys()
 
+        inject(nodes[1], "stop the worker")
+        expect_alert("RaftBacklogGrows", object="mails")
+        inject(nodes[1], "stop the timer")
+        expect_alert("RaftTimerHasStopped", timer="report")
         inject(nodes[1], "break a group")
         expect_alert("RaftGroupHasFailed", cluster="alerts")
         inject(nodes[1], "fill the disk")

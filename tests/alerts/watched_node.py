@@ -18,6 +18,7 @@ import prometheus_client
 import aioraft
 from aioraft._memory import _system
 from aioraft._replica import _comparison
+from aioraft.objects import Queue
 from aioraft.prometheus import RaftCollector
 
 
@@ -58,7 +59,7 @@ class Broken(Faulty):
 async def main() -> None:
     number, folder = int(sys.argv[1]), sys.argv[4]
     members = {int(id): address for id, address in json.loads(sys.argv[2]).items()}
-    volume, machine = Volume(), Faulty()
+    volume, machine, mails = Volume(), Faulty(), Queue[float]()
     shutil.disk_usage = lambda _: volume  # type: ignore[assignment, return-value]
     _comparison.PERIOD_NS = 1_000_000_000  # type: ignore[misc]
     tls = aioraft.TLS(cert=f"{folder}/{number}.pem", key=f"{folder}/{number}.key", ca=f"{folder}/ca.pem")
@@ -67,6 +68,7 @@ async def main() -> None:
         members=members,
         data_dir=f"{folder}/data-{number}",
         state_machine=machine,
+        objects={"mails": mails},
         cluster="alerts",
         config=aioraft.Config(tls=tls, propose_timeout=1),
     )
@@ -74,9 +76,16 @@ async def main() -> None:
     prometheus_client.start_http_server(int(sys.argv[3]), "127.0.0.1")
     groups = node.groups("sums", Broken, replicas=1)
     async with node:
-        working = asyncio.create_task(work(node))
+        working = asyncio.create_task(work(node, mails))
+        if number == 1:
+            worker = asyncio.create_task(mails.consume(asyncio.sleep, concurrency=8))
+            timer = asyncio.create_task(node.every(1, name="report").run(lambda _: asyncio.sleep(0)))
         while fault := (await asyncio.to_thread(sys.stdin.readline)).strip():
             match fault:
+                case "stop the worker":
+                    worker.cancel()
+                case "stop the timer":
+                    timer.cancel()
                 case "fill the disk":
                     volume = Volume(free=1 << 30)
                 case "fill the memory":
@@ -92,10 +101,11 @@ async def main() -> None:
         working.cancel()
 
 
-async def work(node: aioraft.Node[Any]) -> None:
+async def work(node: aioraft.Node[Any], mails: Queue[float]) -> None:
     while True:
         with contextlib.suppress(aioraft.RaftError):
             await node.propose(b"1")
+            await mails.put(0)
         await asyncio.sleep(0.1)
 
 

@@ -115,7 +115,7 @@ def _queues(listing: Listing) -> Iterator[tuple[object, ...]]:
     yield "queue", "waiting", "running", "delayed", "failed", "oldest"
     for it in listing["objects"]:
         if (jobs := it["jobs"]) is not None:
-            age = "-" if jobs["oldest_s"] is None else f"{jobs['oldest_s']:.0f} s"
+            age = "-" if not jobs["oldest_s"] else f"{jobs['oldest_s']:.0f} s"
             yield (
                 _in_group(it["name"], it["group"]),
                 jobs["waiting"],
@@ -146,8 +146,12 @@ def _builds(listing: Listing) -> Iterator[tuple[object, ...]]:
     for kind, builds in kinds.items():
         each = [members[0]["objects"] for members in builds.values()]
         names = sorted({name for one in each for name in one if any(it.get(name) != one[name] for it in each)})
-        for build, members in builds.items() if names else ():
-            yield build, ",".join(str(it["node"]) for it in members), _in_group(", ".join(names), kind)
+        for build, members in builds.items() if len(builds) > 1 else ():
+            yield (
+                build,
+                ",".join(str(it["node"]) for it in members),
+                _in_group(", ".join(names) or "no command or type", kind),
+            )
 
 
 def _waiting(listing: Listing) -> Iterator[tuple[object, ...]]:

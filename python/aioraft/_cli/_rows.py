@@ -113,7 +113,10 @@ def _run_failed(arguments: argparse.Namespace) -> ExitStatus:
         from aioraft.objects import Queue
 
         queue = Queue[Any].on(calls, arguments.name)
-        return await (queue.delete_failed(job) if arguments.retry is None else queue.retry(job))
+        if arguments.retry is not None:
+            return await queue.retry(job)
+        status = await queue.status(job)  # `delete` would also take the result of a job that is done
+        return status is not None and status.state == "failed" and await queue.delete(job)
 
     if not _call(arguments, change, is_stale=False):
         raise CommandError(f"{arguments.name!r} has no failed job {job!r}", ExitStatus.REFUSED)

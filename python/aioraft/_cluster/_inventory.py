@@ -77,7 +77,8 @@ class Inventory:
 class _Listing:
     def __init__(self, groups: NodeGroups) -> None:
         self._groups, self._core, site = groups, groups.core, groups.first.site
-        members = [ListedMember(id=id, address=it.address, connected=it.connected) for id, it in site.members().items()]
+        known = site.members()
+        members = [ListedMember(id=id, address=it.address, connected=it.connected) for id, it in known.items()]
         self._found = Contents(
             node=site.id,
             at=runtime.wall_ns() / 1e9,
@@ -89,6 +90,7 @@ class _Listing:
             waiting=[],
         )
         self._with_build: set[tuple[str | None, int]] = set()
+        self._labels = {id: it.metadata.get("build", "") for id, it in known.items()}
         self._rows = 0
 
     async def run(self) -> Contents:
@@ -144,7 +146,7 @@ class _Listing:
         for node in (it["id"] for it in found["members"] if (kind, it["id"]) not in self._with_build):
             if (digests := agreement.build_of(node)) is not None:
                 self._with_build.add((kind, node))
-                build = f"{zlib.crc32(ascii(digests).encode()):08x}"
+                build = f"{self._labels[node]} {zlib.crc32(ascii(digests).encode()):08x}".lstrip()
                 found["builds"].append(ListedBuild(node=node, group_kind=kind, build=build, objects=digests))
 
 

@@ -36,7 +36,7 @@ SERIES: Final = {
     "aioraft_object_entries": Series("Keys, items or jobs in a replicated object.", (*_OBJECT, "kind")),
     "aioraft_object_bytes": Series("Keys and encoded values in the tables of an object.", (*_OBJECT, "kind")),
     "aioraft_jobs": Series("Jobs of a queue: waiting, running, delayed or failed.", (*_OBJECT, "state")),
-    "aioraft_oldest_job_age_seconds": Series("Age of the oldest job of a queue; 0 without one.", _OBJECT, max),
+    "aioraft_oldest_job_age_seconds": Series("The longest that a job has waited for a worker.", _OBJECT, max),
     "aioraft_timer_last_tick_timestamp_seconds": Series("When a timer's last tick was due.", _TIMER, min),
     "aioraft_timer_next_tick_timestamp_seconds": Series("When the tick after that is due.", _TIMER, min),
     "aioraft_builds": Series("Different builds that the members have reported.", ("group_kind",)),
@@ -63,7 +63,7 @@ def _figures(contents: Contents) -> Iterator[tuple[tuple[str, ...], float | None
         if (jobs := it["jobs"]) is not None:
             for state in ("waiting", "running", "delayed", "failed"):
                 yield ("aioraft_jobs", *labels, state), jobs[state]
-            yield ("aioraft_oldest_job_age_seconds", *labels), jobs["oldest_s"] or 0
+            yield ("aioraft_oldest_job_age_seconds", *labels), jobs["oldest_s"]
     for labels, timer in _labelled([it for it in contents["timers"] if it["group"] in led]):
         if timer["holder"] is not None or contents["at"] < (timer["next_at"] or 0) + _ABANDONED_S:
             yield ("aioraft_timer_last_tick_timestamp_seconds", *labels), timer["last_at"]

@@ -22,7 +22,7 @@ class Mask:
         self._roots = [*stored, *([] if declared is None else [declared])]
         self._declared = set(() if declared is None else declared.walk())
         self._current = set(self._roots[-1].walk())
-        self._has_secrets = any(
+        self.has_secrets = any(
             _is_secret(it) or (declared is None and _is_doubtful(it)) for root in self._roots for it in root.walk()
         )
         self._found: list[object] = []
@@ -30,7 +30,7 @@ class Mask:
     def value(self, value: Any, *, needs_migration: bool = False) -> Any:
         """Return a value of builtin types without its secrets. A migration may move any part into a secret."""
         self._found.clear()
-        return self._hide(value) if needs_migration and self._has_secrets else self._mask(value, self._roots)
+        return self._hide(value) if needs_migration and self.has_secrets else self._mask(value, self._roots)
 
     def text(self, text: str) -> str:
         """Return a text, such as an error, without the secrets of the last `value`."""
@@ -46,7 +46,7 @@ class Mask:
         shapes = list(dict.fromkeys(member for it in candidates for member in it.members))
         if value is None:
             return None
-        if any(map(_is_secret, shapes)) or (self._has_secrets and self._current.isdisjoint(shapes)):
+        if any(map(_is_secret, shapes)) or (self.has_secrets and self._current.isdisjoint(shapes)):
             return self._hide(value)
         if self._declared.isdisjoint(shapes) and any(map(_is_doubtful, shapes)):
             return self._hide(value)

@@ -15,6 +15,7 @@ from .._errors import ConfigError, safe_repr
 from .._wire._contents import InGroup, ListedJobs, ListedObject, Page, Row
 from .._wire._questions import Browse
 from ..objects._declarations import key_hint, ready_made_base, value_hint
+from ..objects._jobs import JobStatus
 from ..objects._queue import Queue
 from ..objects._ready_made import List, Map
 from ..objects._replicated import Replicated, schema_of
@@ -46,14 +47,8 @@ def describe_object(name: str, target: Replicated, place: InGroup) -> ListedObje
     }
 
 
-def _count_jobs(queue: Any) -> ListedJobs:
-    return ListedJobs(
-        waiting=len(queue._ready),
-        running=len(queue._leases),
-        delayed=len(queue._delayed),
-        failed=len(queue._failed),
-        oldest_s=None,
-    )
+def _count_jobs(queue: Replicated) -> ListedJobs:
+    return ListedJobs(**schema_of(Queue).queries["counts"].function(queue)._asdict())  # a subclass may hide this query
 
 
 def _is_shown(target: Replicated, attribute: str) -> bool:
@@ -152,4 +147,16 @@ class _TableRows:
             tag, data = split(data)
             links = self._held.lineage.links
             needs_migration = links[tag[0]].generation != max(it.generation for it in (*links, self._held.usual))
-        return _row(start, key, data, self._mask, most_bytes, needs_migration=needs_migration)
+        row = _row(start, key, data, self._mask, most_bytes, needs_migration=needs_migration)
+        if self._base is Queue:
+            self._add_job(row, cast("Queue[Any]", self._target)._status_of_job(key))
+        return row
+
+    def _add_job(self, row: Row, job: JobStatus) -> None:
+        row["key"] = job.id
+        if job.state == "failed":
+            is_safe = (
+                "value" in row or not self._mask.has_secrets
+            )  # the secrets of an item are known once it is decoded
+            row["error"] = self._mask.text(job.error) if job.error and is_safe else None
+            row["attempts"], row["failed_at"] = job.attempts, job.ended_at and job.ended_at.timestamp()

@@ -61,9 +61,7 @@ async def read_rows(node: Node[Any], arguments: dict[str, Any]) -> dict[str, Any
 
 
 async def retry_job(node: Node[Any], arguments: dict[str, Any]) -> dict[str, Any]:
-    name, job = _text(arguments, "object"), arguments.get("id")
-    if type(job) is not int or not 0 <= job < 2**64:
-        raise ConfigError(f"id = {safe_repr(job)}: it must be the key of a failed job")
+    name, job = _text(arguments, "object"), _text(arguments, "id")
     if not isinstance(queue := (await _log_of(node, arguments)).objects.get(name), Queue):
         raise ConfigError(f"this build declares no queue {safe_repr(name)}: `aioraft failed --retry` needs none")
     return {"retried": await queue.retry(job)}

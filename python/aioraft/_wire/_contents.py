@@ -21,8 +21,8 @@ class ListedJobs(TypedDict):
     running: int
     delayed: int
     failed: int
-    oldest_s: float | None
-    """The age of the oldest job."""
+    oldest_s: float
+    """As in `aioraft.objects.JobCounts`."""
 
 
 class ListedObject(InGroup):
@@ -58,7 +58,7 @@ class ListedBuild(TypedDict):
     node: int
     group_kind: str | None
     build: str
-    """A digest of `objects`."""
+    """The member's metadata "build", if it has some, and a digest of `objects`."""
     objects: dict[str, str]
     """A digest of the commands and types of each."""
 

@@ -111,12 +111,12 @@ def check_query(title: str, expression: str, legend: str) -> set[str]:
     known = series()
     names = set(re.findall(r"\baioraft_\w+", expression))
     assert names, title
-    labels = re.findall(r"(\w+)\s*=~?", " ".join(re.findall(r"\{([^}]*)\}", expression)))
-    labels += re.findall(r"\w+", " ".join(re.findall(r"(?:by|on) \(([^)]*)\)", expression)))
+    labels = re.findall(r"\w+", " ".join(re.findall(r"(?:by|on) \(([^)]*)\)", expression)))
     labels += re.findall(r"\{\{(\w+)\}\}", legend)
     for name in names:
         assert name in known, f"{title}: there is no {name}"
-        assert set(labels) <= known[name], f"{title}: {name} has the labels {known[name]} only"
+        selected = re.findall(r"(\w+)\s*=~?", " ".join(re.findall(name + r"\{([^}]*)\}", expression)))
+        assert {*labels, *selected} <= known[name], f"{title}: {name} has the labels {known[name]} only"
     return names
 
 

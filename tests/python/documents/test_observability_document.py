@@ -77,7 +77,7 @@ def test_every_alert_uses_series_that_exist() -> None:
 async def test_every_series_and_every_limit_has_its_row() -> None:
     text = (ROOT / DOCUMENT).read_text()
     table = text.partition("## What each figure means")[2].partition("## Limits")[0]
-    documented = {name.partition("{")[0] for name in re.findall(r"`(aioraft_\w+(?:\{\w+\})?)`", table)}
+    documented = {name.partition("{")[0] for name in re.findall(r"`(aioraft_\w+(?:\{[\w,]+\})?)`", table)}
     known = {name for name in series() if not name.endswith(("_count", "_sum"))}
     assert documented == {name.removesuffix("_bucket") for name in known}
     rows = "".join(re.findall(r"^\| (`.*?) \|", text.partition("## Limits")[2], re.MULTILINE))

@@ -1,6 +1,7 @@
 // The page: receives the states of the nodes, and shows them a few times a second at most.
 
 import { choose } from "./choices.js";
+import { Contents } from "./contents.js";
 import { clock, count, duration, latency, moment, perSecond } from "./format.js";
 import { Groups } from "./groups.js";
 import { Locks } from "./locks.js";
@@ -49,6 +50,7 @@ function show() {
   text(byId("changes"), shown.changes && `Under way: ${shown.changes}`);
   for (const table of [showNodes, showMembers, showLeaderships, showLocks]) table(shown);
   groups.show(shown.groups, shown.names, shown.hasFailedGroups);
+  contents.show(shown);
 
   const data = series(streams.received, span_s, now_s());
   const marks = shown.leaderships.map(({ at, leader }) => ({ at, name: shown.names.short(leader).slice(0, 8) }));
@@ -136,6 +138,7 @@ const streams = new Streams(document.documentElement.dataset.mount, () => {
 });
 const search = new Locks(byId("search"), () => streams.page, () => show());
 const groups = new Groups(byId("groups"), () => streams.pages);
+const contents = new Contents(() => streams.pages);
 choose(byId("theme"), (value) => { document.documentElement.dataset.theme = value; });
 choose(byId("span"), (value) => { span_s = Number(value); show(); });
 setInterval(show, 1000); // durations grow even while no node sends anything

@@ -4,8 +4,8 @@ export function text(element, value) {
   if (element.textContent !== value) element.textContent = value;
 }
 
-// `rows` are lists of cells: a text, or {text, note, title, className, href}. A note is shown faintly after the text.
-// `none` is shown if there are no rows.
+// `rows` are lists of cells: a text, or {text, note, title, className, href, onClick}. A note is shown faintly after the
+// text. `none` is shown if there are no rows.
 export function fill(table, rows, none = "") {
   const heads = [...table.tHead.rows[0].cells];
   const body = table.tBodies[0];
@@ -24,7 +24,7 @@ export function fill(table, rows, none = "") {
 }
 
 function fillCell(cell, value, head) {
-  const { text: shown, note, title = "", className = "", href, colSpan = 1 } = typeof value === "object" ? value : { text: value };
+  const { text: shown, note, title = "", className = "", href, onClick, colSpan = 1 } = typeof value === "object" ? value : { text: value };
   const name = `${head.className} ${className}`.trim();
   if (cell.className !== name) cell.className = name;
   if (cell.title !== title) cell.title = title;
@@ -37,7 +37,15 @@ function fillCell(cell, value, head) {
     text(small, note);
     return;
   }
+  if (onClick) {
+    let button = cell.querySelector("button");
+    if (!button) cell.replaceChildren((button = document.createElement("button")));
+    button.onclick = onClick;
+    text(button, shown);
+    return;
+  }
   if (!href) {
+    cell.querySelector("button")?.remove();
     text(cell, String(shown));
     return;
   }
