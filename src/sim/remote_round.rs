@@ -57,6 +57,7 @@ impl World {
             addresses,
             silence_timeout: Duration::from_nanos(timeout),
             session_ttl: Duration::from_nanos(self.plan.session_ttl),
+            keeps_host: false,
             group,
             max_unapplied_bytes: if rng.bool() { 0 } else { 1 << 20 },
         };

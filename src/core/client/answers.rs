@@ -283,7 +283,7 @@ impl<C: Connection> Client<C> {
         let is_other_node = leader.is_some_and(|leader| leader != host.id) && !address.is_empty();
         // A client that is connected through a local socket keeps its host.
         let is_tcp = matches!(host.address, Address::Tcp(_));
-        let target = leader.filter(|_| is_other_node && is_tcp);
+        let target = leader.filter(|_| is_other_node && is_tcp && !self.settings.keeps_host);
         let target = target.map(|leader| (leader, Address::Tcp(printable(address))));
         self.hosts.set_leader(target, self.now);
     }

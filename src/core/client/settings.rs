@@ -15,6 +15,8 @@ pub struct ClientSettings {
     /// After this time without a connection, the client's session expires: the outcome of its pending calls is unknown,
     /// and its locks are lost.
     pub session_ttl: Duration,
+    /// The client does not move to the leader, because it asks about its host.
+    pub keeps_host: bool,
     /// The group to use; `None` for the first group, the cluster's own log.
     pub group: Option<GroupId>,
     /// While the application has more bytes of results than this to process, the client reads nothing from its host.

@@ -200,11 +200,13 @@ impl Core {
     ///
     /// With `group`, the client uses a group other than the first one. The tuple is (a node or client, the group's id,
     /// the group's name in errors). The new client runs on the thread of that node or client, and ends with it.
+    /// With `keeps_host`, the client does not move to the leader.
     #[staticmethod]
     #[pyo3(signature = (
         *, r#loop, addresses: "list[str]", cluster: "str", session_ttl: "float", config, state_machine,
-        group: "tuple[Core, int, str] | None" = None
+        group: "tuple[Core, int, str] | None" = None, keeps_host: "bool" = false
     ))]
+    #[allow(clippy::too_many_arguments)] // Python passes all of them by name
     fn connect(
         r#loop: EventLoop<'_, '_>,
         addresses: Vec<String>,
@@ -213,6 +215,7 @@ impl Core {
         config: &Bound<'_, PyAny>,
         state_machine: &Bound<'_, PyAny>,
         group: Option<(Py<Self>, GroupId, String)>,
+        keeps_host: bool,
     ) -> PyResult<Self> {
         let host = group.as_ref().map(|(host, ..)| (host.clone_ref(r#loop.0.py()), groups::next_number()));
         let waker = match &host {
@@ -248,6 +251,7 @@ impl Core {
                 ..ClientDialer::new(cluster, core.settings.tls.clone())
             },
             session_ttl,
+            keeps_host,
             max_unapplied_bytes: tuning.max_unapplied_bytes,
             dispatch: tracing::Dispatch::new(Subscriber(Arc::clone(&core.logs.queue))),
             group: None,

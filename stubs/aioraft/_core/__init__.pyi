@@ -378,7 +378,7 @@ class Core:
         seconds the node applies no more entries. If `apply` calls this with 0, the current entry is the last one.
         """
     @staticmethod
-    def connect(*, loop: AbstractEventLoop, addresses: "list[str]", cluster: "str", session_ttl: "float", config: Any, state_machine: Any, group: "tuple[Core, int, str] | None" = None) -> Core:
+    def connect(*, loop: AbstractEventLoop, addresses: "list[str]", cluster: "str", session_ttl: "float", config: Any, state_machine: Any, group: "tuple[Core, int, str] | None" = None, keeps_host: "bool" = False) -> Core:
         """
         Create a client. It connects to one of the nodes at `addresses` ("host:port", or "unix:" and a path), and to
         another one when that fails. The future of `start` resolves when the cluster has opened the client's session.
@@ -389,6 +389,7 @@ class Core:
 
         With `group`, the client uses a group other than the first one. The tuple is (a node or client, the group's id,
         the group's name in errors). The new client runs on the thread of that node or client, and ends with it.
+        With `keeps_host`, the client does not move to the leader.
         """
     @property
     def full(self, /) -> bool:

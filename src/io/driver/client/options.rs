@@ -17,6 +17,8 @@ pub struct ClientOptions {
     /// After this time without a connection, the client's session expires: the outcome of its pending calls is unknown,
     /// and its locks are lost.
     pub session_ttl: Duration,
+    /// The client does not move to the leader, because it asks about its host.
+    pub keeps_host: bool,
     /// The group to use; `None` for the first group, the cluster's own log.
     pub group: Option<GroupId>,
     /// While the application has more bytes of results than this to process, the client reads nothing from its host.
@@ -39,8 +41,8 @@ impl ClientOptions {
 
     /// Returns the options on which the client's decisions depend.
     pub fn settings(&self) -> ClientSettings {
-        let Self { session_ttl, group, max_unapplied_bytes, .. } = *self;
+        let Self { session_ttl, keeps_host, group, max_unapplied_bytes, .. } = *self;
         let (addresses, silence_timeout) = (self.addresses.clone(), self.dialling.silence_timeout);
-        ClientSettings { addresses, silence_timeout, session_ttl, group, max_unapplied_bytes }
+        ClientSettings { addresses, silence_timeout, session_ttl, keeps_host, group, max_unapplied_bytes }
     }
 }

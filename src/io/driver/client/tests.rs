@@ -62,6 +62,7 @@ fn options(addresses: Vec<Address>) -> ClientOptions {
             sends_process_mark: true,
         },
         session_ttl: Duration::from_secs(30),
+        keeps_host: false,
         max_unapplied_bytes: 1 << 20,
         group: None,
         dispatch: tracing::Dispatch::none(),

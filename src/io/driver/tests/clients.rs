@@ -9,6 +9,7 @@ fn client(members: &BTreeMap<u64, String>) -> TestNode {
         addresses: members.values().cloned().map(Address::Tcp).collect(),
         dialling: ClientDialer::new("test".into(), None),
         session_ttl: DEADLINE,
+        keeps_host: false,
         max_unapplied_bytes: 1 << 20,
         group: None,
         dispatch: tracing::Dispatch::none(),
