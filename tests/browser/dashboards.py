@@ -57,21 +57,26 @@ class Cluster:
             time.sleep(0.05)
         raise AssertionError("there is no leader")
 
+    def sign_up(self, *names: str) -> None:
+        """Store customers. The mail to each fails unless its name has an @, until the postmaster signs up."""
+        url = f"{self.urls[self.leader()]}/customers"
+        urllib.request.urlopen(url, json.dumps(names).encode(), timeout=DEADLINE_S).close()
+
     def kill(self, number: int) -> None:
         self._processes[number].kill()
         assert self._processes[number].wait(DEADLINE_S) == -signal.SIGKILL
 
-    def restart(self, number: int) -> None:
+    def restart(self, number: int, *build: str) -> None:
         assert self._processes[number].returncode is not None
-        self._processes[number] = self._start(number)
+        self._processes[number] = self._start(number, *build)
 
     def kill_all(self) -> None:
         for process in self._processes.values():
             process.kill()
             process.wait(DEADLINE_S)
 
-    def _start(self, number: int) -> subprocess.Popen[bytes]:
-        return subprocess.Popen([sys.executable, str(PROGRAM), str(number), *self._arguments])
+    def _start(self, number: int, *build: str) -> subprocess.Popen[bytes]:
+        return subprocess.Popen([sys.executable, str(PROGRAM), str(number), *self._arguments, *build])
 
 
 @pytest.fixture

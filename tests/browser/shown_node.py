@@ -1,4 +1,4 @@
-"""A replica with something to show on its dashboard: python shown_node.py ID MEMBERS URLS DATA_DIR."""
+"""A replica with something to show on its dashboard: python shown_node.py ID MEMBERS URLS DATA_DIR [next]."""
 
 from __future__ import annotations
 
@@ -11,13 +11,29 @@ import urllib.parse
 from collections.abc import AsyncIterator, Awaitable, Callable
 from typing import Any
 
+import pydantic
 from aiohttp import web
 
 import aioraft
 import aioraft.aiohttp
-from aioraft.objects import Counter
+from aioraft.objects import Counter, Dict, Queue
 
 ZONES = ("north", "south", "west")
+TOKEN = "the token of the tests"
+
+
+class Customer(pydantic.BaseModel):
+    id: int
+    name: str
+    password: pydantic.SecretStr
+
+
+class Audit(aioraft.Replicated):
+    """Only the next release has it."""
+
+    @aioraft.command
+    def begin(self) -> None:
+        pass
 
 
 class Cart(aioraft.StateMachine[int]):
@@ -40,12 +56,13 @@ class Cart(aioraft.StateMachine[int]):
 def main() -> None:
     number = int(sys.argv[1])
     members, urls = ({int(one): address for one, address in json.loads(given).items()} for given in sys.argv[2:4])
-    orders = Counter()
+    orders, customers, mails = Counter(), Dict[Customer](), Queue[Customer](attempts=2)
+    added = {"audit": Audit()} if sys.argv[5:] == ["next"] else {}
     node = aioraft.Node(
         id=number,
         members=members,
         data_dir=f"{sys.argv[4]}/{number}",
-        objects={"orders": orders},
+        objects={"orders": orders, "customers": customers, "mails": mails, **added},
         metadata={"http": urls[number], "name": f"orders-{'abc'[number - 1]}", "zone": ZONES[number - 1]},
         cluster="orders",
     )
@@ -56,8 +73,31 @@ def main() -> None:
         cart = await carts.open(request.match_info["name"])
         return web.Response(text=str(await cart.propose(b"bolt")))
 
+    async def sign_up(request: web.Request) -> web.Response:
+        for place, name in enumerate(await request.json()):
+            customer = Customer(id=2**60 + place, name=name, password=pydantic.SecretStr("hunter2"))
+            await customers.put(name[:40], customer)
+            await mails.put(customer)
+        return web.Response()
+
+    async def report() -> None:
+        while not await customers.size():
+            await asyncio.sleep(0.1)
+        await node.every(600, name="report").run(lambda _: asyncio.sleep(0))
+
+    async def send(customer: Customer) -> None:
+        if "@" not in customer.name and await customers.get("postmaster@example.org") is None:
+            raise ValueError(f"{customer.name} is no address")
+
     async def work(_: web.Application) -> AsyncIterator[None]:
-        jobs = (lambda: sell(orders), lambda: hold_lock(node), lambda: lead_election(node))
+        jobs = (
+            lambda: sell(orders),
+            lambda: hold_lock(node),
+            lambda: lead_election(node),
+            lambda: mails.consume(send, retry_after=0.01),
+            report,
+            *(it.begin for it in added.values()),
+        )
         tasks = [asyncio.create_task(repeat(one)) for one in jobs]
         yield
         for task in tasks:
@@ -68,7 +108,8 @@ def main() -> None:
     aioraft.aiohttp.setup(app, node)
     app.cleanup_ctx.append(work)
     app.router.add_post("/carts/{name}", fill_cart)
-    app.add_subapp("/raft", aioraft.aiohttp.admin(node))
+    app.router.add_post("/customers", sign_up)
+    app.add_subapp("/raft", aioraft.aiohttp.admin(node, token=TOKEN, shows_values=number != 3))
     url = urllib.parse.urlsplit(urls[number])
     web.run_app(app, host=url.hostname, port=url.port, print=None)
 

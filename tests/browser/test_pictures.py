@@ -11,6 +11,7 @@ from PIL import Image
 from playwright.sync_api import expect
 
 from processes import DEADLINE_S
+from shown_node import TOKEN
 
 if TYPE_CHECKING:
     from dashboards import Cluster, OpenPage
@@ -22,11 +23,12 @@ PICTURES = {"dashboard": (1120, "light"), "dashboard-dark": (1120, "dark"), "das
 """Each picture's width in CSS pixels, and its colour scheme."""
 PLOT_WAIT_MS = 28_000
 """The time to wait before the leader is killed, and again afterwards. The plots show one minute."""
-BYTES_MAX = 400_000
+BYTES_MAX = 500_000
 
 
 @pytest.mark.timeout(200)
 def test_the_pictures(cluster: Cluster, open_page: OpenPage) -> None:
+    cluster.sign_up(*(f"{number}@example.org" for number in range(240)), "ann.example.org", "Bob Miller")
     # Open all pages first: opening one takes CPU time from the nodes, and the plots would show that.
     pages = {
         name: open_page(
@@ -47,4 +49,11 @@ def test_the_pictures(cluster: Cluster, open_page: OpenPage) -> None:
         picture = Image.open(io.BytesIO(page.screenshot(full_page=True))).convert("RGB")
         picture = picture.crop((0, 0, picture.width, picture.height - 2))  # a page's last row may be partial
         picture.quantize(256, dither=Image.Dither.NONE).save(DOCS / f"{name}.png", optimize=True)
+    page = pages["dashboard"]
+    page.locator("#queues td button").click()
+    page.get_by_label("The admin token").fill(TOKEN)
+    page.keyboard.press("Enter")
+    expect(page.locator("dialog li")).to_have_count(2)
+    picture = Image.open(io.BytesIO(page.locator("dialog").screenshot())).convert("RGB")
+    picture.quantize(256, dither=Image.Dither.NONE).save(DOCS / "dashboard-failed.png", optimize=True)
     assert sum((DOCS / f"{name}.png").stat().st_size for name in PICTURES) < BYTES_MAX

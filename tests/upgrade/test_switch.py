@@ -70,6 +70,21 @@ async def run(tmp_path):
             await process.communicate()
 
 
+async def test_objects_are_shown_beside_the_former_release(run):
+    await run.start(NODES, FORMER)
+    await run(1, "await orders.put('a', Order(count=1)), await jobs.put(Order(count=2))")
+    assert "upgrade" in await run.tool("objects", status=REFUSED)
+    assert "upgrade" in await run.tool("show", "orders", status=REFUSED)
+    await run.start([1], THIS, "paid")
+    listing = json.loads(await run.tool("objects", "--json"))
+    assert [it["jobs"]["waiting"] for it in listing["objects"] if it["jobs"]] == [1]
+    one, two, three = (it["build"] for it in listing["builds"])
+    assert one != two == three
+    assert len(listing["troubles"]) == 2
+    assert 'a = {"count": 1' in await run.tool("show", "orders")
+    assert '{"count": 2' in await run.tool("show", "jobs")
+
+
 async def test_refused_switches_and_new_groups_leave_the_way_back_open(run):
     await run.start(NODES, FORMER)
     await run(1, "await orders.put('a', Order(count=1)), await stock.put('a', Stock(2)), await tags.add('a')")

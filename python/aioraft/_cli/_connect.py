@@ -241,7 +241,8 @@ async def connect_client(
 ) -> AsyncGenerator[Client]:
     """Connect to the cluster as a client. Raises CommandError if no node accepts it within `seconds`.
 
-    With `is_stale`, the client only makes stale queries, and does not wait for a session, which needs a majority.
+    With `is_stale`, the client only makes stale queries of the node that it reaches. It does not wait for a session,
+    which needs a majority.
     """
     import asyncio  # only clients need it
 
@@ -249,7 +250,7 @@ async def connect_client(
 
     client = connect(arguments.nodes, cluster=arguments.cluster, config=config)
     if is_stale:
-        started = client._start_for_stale_queries()
+        started = client._start_for_stale_queries(keeps_host=True)
         try:
             yield client
         except RaftError as error:

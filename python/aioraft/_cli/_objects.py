@@ -92,12 +92,10 @@ def _merge(answers: Iterable[tuple[list[Named], set[str | None]]], text: str) ->
     merged: dict[tuple[str, ...], Named] = {}
     for rows, led in answers:
         for row in rows:
-            key = row["group"] or "", row["name"], row["kind"] if "holder" in row else ""
-            if text.casefold() in " ".join([*key, row["kind"]]).casefold() and (
-                key not in merged or row["group"] in led
-            ):
+            key = row["group"] or "", row["name"], row["kind"]
+            if text.casefold() in " ".join(key).casefold() and (key not in merged or row["group"] in led):
                 merged[key] = row
-    return [merged[key] for key in sorted(merged)]
+    return [merged[it] for it in sorted(merged)]
 
 
 def _in_group(name: str, group: str | None) -> str:

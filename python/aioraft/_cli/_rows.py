@@ -84,7 +84,7 @@ def _lines_of(row: Row) -> list[str]:
     if "value" in row:
         lines = [f"{key} = {json.dumps(row['value'], ensure_ascii=False)}"]
     else:
-        lines = [f"{key} has {format_bytes(row['size_bytes'])}, at --start={shlex.quote(row['start'])}"]
+        lines = [f"{key} has {format_bytes(row['size_bytes'])}: try --limit 1 --start={shlex.quote(row['start'])}"]
     if "error" in row:
         lines.append(f"    failed at {local_time(row.get('failed_at'))}, attempts: {row.get('attempts') or '-'}")
         lines += [f"    {line}" for line in (row["error"] or "").splitlines()]

@@ -137,12 +137,12 @@ class Client(Calls[Any]):
         for groups in self._groups:
             groups._begin(self._addresses)
 
-    def _start_for_stale_queries(self) -> asyncio.Future[str]:
+    def _start_for_stale_queries(self, *, keeps_host: bool = False) -> asyncio.Future[str]:
         """Begin to connect, and allow stale queries of objects at once: a node answers them without a majority.
 
         The returned future ends when the client has a session, or cannot get one.
         """
-        core = self._session.make_core(self._addresses, self._cluster)
+        core = self._session.make_core(self._addresses, self._cluster, keeps_host=keeps_host)
         started = core.start()
         started.add_done_callback(lambda done: done.cancelled() or done.exception())
         self._session.attach()

@@ -22,8 +22,10 @@ from ._groups import NodeGroups
 __all__ = ["Inventory"]
 
 _NEW_S: Final = 1.0
+_ROWS_PER_S: Final = 500
+"""A listing is reused for one second per this many rows, so that open dashboards take little of the event loop."""
 _TIMERS_MAX: Final = 20_000
-_ROWS_PER_TURN: Final = 32
+_ROWS_PER_TURN: Final = 16
 """Other tasks run after this many objects or timers: about half a millisecond."""
 
 _FURTHER_RECORD: Final = re.compile(r"cron:.*@[0-9a-f]{16}", re.DOTALL)
@@ -44,12 +46,14 @@ class Inventory:
         self._loop = asyncio.get_running_loop()
 
     async def take(self) -> Contents:
-        """Calls at the same time share one listing. Raises `NodeClosedError` and `FatalError`."""
+        """Calls at about the same time share one listing. Raises `NodeClosedError` and `FatalError`."""
+        if self.latest is not None and _is_recent(self.latest, 0):
+            return self.latest
         return await asyncio.shield(self._begin())
 
     def renew_soon(self) -> None:
         """Have `latest` replaced, unless it is new. Any thread may call this."""
-        is_new = self.latest is not None and abs(runtime.wall_ns() / 1e9 - self.latest["at"]) < _NEW_S
+        is_new = self.latest is not None and _is_recent(self.latest, _NEW_S)
         if self._loop is not None and not is_new:
             with contextlib.suppress(RuntimeError):  # the loop is closed
                 self._loop.call_soon_threadsafe(self._begin)
@@ -58,7 +62,7 @@ class Inventory:
         """See `ListContents`."""
         if self.latest is not None and 0 < ticket <= self._finished:
             return self.latest
-        self._begin()
+        _ = self._begin()
         return self._begun
 
     def _begin(self) -> asyncio.Task[Contents]:
@@ -72,6 +76,11 @@ class Inventory:
         self.latest = contents = await _Listing(self._groups).run()
         self._finished = self._begun
         return contents
+
+
+def _is_recent(contents: Contents, least_s: float) -> bool:
+    rows = len(contents["objects"]) + len(contents["timers"])
+    return abs(runtime.wall_ns() / 1e9 - contents["at"]) < max(least_s, rows // _ROWS_PER_S)
 
 
 class _Listing:

@@ -55,7 +55,7 @@ class Mask:
         if isinstance(value, list | tuple):
             items = enumerate(cast("Sequence[Any]", value))
             return tuple(self._mask(item, [part for it in shapes for part in _at(it, at)]) for at, item in items)
-        return self._mask_map(cast("dict[Any, Any]", value), shapes) if isinstance(value, dict) else value
+        return self._mask_map(cast("dict[object, Any]", value), shapes) if isinstance(value, dict) else value
 
     def _mask_map(self, value: dict[Any, Any], shapes: list[Shape]) -> Any:
         keys = [it.parts["0"] for it in shapes if it.kind == "dict"]
@@ -98,7 +98,7 @@ def _spellings(value: object) -> Iterable[str]:
         case bytes():
             return value.decode(errors="replace"), repr(value)[2:-1]
         case dict():
-            return _spellings([*cast("dict[Any, Any]", value).values()])
+            return _spellings([*cast("dict[object, Any]", value).values()])
         case list() | tuple():
             return [text for item in cast("Sequence[Any]", value) for text in _spellings(item)]
         case _:

@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import contextlib
+import functools
 from typing import Any, Final, cast
 
 from .._codec._conversion import builtin
@@ -18,7 +19,7 @@ from ..objects._declarations import key_hint, ready_made_base, value_hint
 from ..objects._jobs import JobStatus
 from ..objects._queue import Queue
 from ..objects._ready_made import List, Map
-from ..objects._replicated import Replicated, schema_of
+from ..objects._replicated import Replicated, Schema, schema_of
 from ..objects._table import Table
 from ._held import Held
 
@@ -33,9 +34,10 @@ _FIELDS: Final = "(fields)"
 
 def describe_object(name: str, target: Replicated, place: InGroup) -> ListedObject:
     """Its time does not depend on the size of the object."""
-    sizes = [getattr(target, table)._size()[1] for table in target._schema().tables]
-    entries = sum(len(getattr(target, table)) for table in _tables(target).values())
-    fields: list[Any] = [getattr(target, field, None) for field in _fields(target)]
+    schema = target._schema()
+    sizes = [getattr(target, table)._size()[1] for table in schema.tables]
+    entries = sum(len(getattr(target, table)) for table in _tables(schema).values())
+    fields: list[Any] = [getattr(target, field, None) for field in _fields(schema)]
     entries += sum(len(it) if it.__class__ in (list, dict, set) else 1 for it in fields)
     return {
         **place,
@@ -48,30 +50,32 @@ def describe_object(name: str, target: Replicated, place: InGroup) -> ListedObje
 
 
 def _count_jobs(queue: Replicated) -> ListedJobs:
-    return ListedJobs(**schema_of(Queue).queries["counts"].function(queue)._asdict())  # a subclass may hide this query
+    counts = schema_of(Queue).queries["counts"].function(queue)  # a subclass may have its own of this name
+    return cast("ListedJobs", counts._asdict())
 
 
-def _is_shown(target: Replicated, attribute: str) -> bool:
+def _is_shown(schema: Schema, attribute: str) -> bool:
     """The private state of a ready-made class is bookkeeping, apart from its values."""
-    base = ready_made_base(type(target))
-    is_private = base is not None and attribute.startswith("_") and attribute in schema_of(base).state
-    return not is_private or attribute in getattr(target, "_value_tables", ())
+    is_private = attribute.startswith("_") and not schema.is_own(attribute)
+    return not is_private or attribute in getattr(schema.cls, "_value_tables", ())
 
 
-def _tables(target: Replicated) -> dict[str, str]:
+@functools.cache
+def _tables(schema: Schema) -> dict[str, str]:
     """Return the attributes, by the names of their parts."""
-    tables, of_values = target._schema().tables, getattr(target, "_value_tables", ())
-    return {it[1:] if it in of_values and it[1:] not in tables else it: it for it in tables if _is_shown(target, it)}
+    shown = [it for it in schema.tables if _is_shown(schema, it)]
+    return {it if it.lstrip("_") in shown else it.removeprefix("_"): it for it in shown}
 
 
-def _fields(target: Replicated) -> list[str]:
-    return [it for it in target._schema().fields if _is_shown(target, it)]
+@functools.cache
+def _fields(schema: Schema) -> list[str]:
+    return [it for it in schema.fields if _is_shown(schema, it)]
 
 
 def browse(target: Replicated, held: Held | None, asked: Browse) -> Page:
     """Raises `ConfigError`."""
-    tables = _tables(target)
-    parts = [*tables, *([_FIELDS] if _fields(target) or not tables else [])]
+    tables = _tables(schema := target._schema())
+    parts = [*tables, *([_FIELDS] if _fields(schema) or not tables else [])]
     if (part := asked.part or parts[0]) not in parts:
         raise ConfigError(f"{asked.target!r} has no part {safe_repr(part)}: it has {', '.join(map(repr, parts))}")
     if not 1 <= asked.limit <= _ROWS_MAX:
@@ -100,7 +104,7 @@ class _FieldRows:
         self._target = target
 
     def find(self, prefix: str, start: str, limit: int) -> list[tuple[str, Any]]:
-        return [(it, it) for it in sorted(_fields(self._target)) if it >= start and it.startswith(prefix)][:limit]
+        return [(it, it) for it in sorted(_fields(self._target._schema())) if it >= start and it.startswith(prefix)][:limit]
 
     def row(self, start: str, key: str, most_bytes: int) -> Row:
         schema = self._target._schema()
@@ -159,4 +163,4 @@ class _TableRows:
                 "value" in row or not self._mask.has_secrets
             )  # the secrets of an item are known once it is decoded
             row["error"] = self._mask.text(job.error) if job.error and is_safe else None
-            row["attempts"], row["failed_at"] = job.attempts, job.ended_at and job.ended_at.timestamp()
+            row["attempts"], row["failed_at"] = job.attempts, job.ended_at.timestamp() if job.ended_at else None

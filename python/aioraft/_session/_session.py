@@ -74,7 +74,9 @@ class Session(RemoteRoute):
         for key, target in objects.items():
             self._adopt(key, target, self._home_of_given)
 
-    def make_core(self, addresses: list[str], cluster: str, shared: Core | None = None) -> Core:
+    def make_core(
+        self, addresses: list[str], cluster: str, shared: Core | None = None, *, keeps_host: bool = False
+    ) -> Core:
         """Return a core that uses the nodes at `addresses` once it is started.
 
         A session in a group has the thread and credentials of the core `shared`.
@@ -87,6 +89,7 @@ class Session(RemoteRoute):
             config=self.config,
             state_machine=ResultDecoder(),
             group=None if shared is None else (shared, self.log_id.group, self.name),
+            keeps_host=keeps_host,
         )
         self._use(core)
         return core

@@ -227,13 +227,18 @@ async def test_the_admin_application_of_each_worker_shows_the_node() -> None:
     host, worker, token = aioraft.Node.from_env(), aioraft.Node.from_env(), "sixteen characters"
     rooms = [it.groups("rooms", Counter) for it in (host, worker)]
     aioraft.aiohttp.admin(host, token="that of another application")
-    server = test_utils.TestServer(aioraft.aiohttp.admin(worker, token=token))
+    server = test_utils.TestServer(aioraft.aiohttp.admin(worker, token=token, shows_values=True))
     async with host, worker, test_utils.TestClient(server, headers={"Authorization": f"Bearer {token}"}) as http:
         await rooms[1].open("lobby")
         assert worker._node is None
         assert (await (await http.get("/status")).json())["role"] == "leader"
         assert (await (await http.get("/groups?search=lob")).json())["found"] == 1
+        listed = await (await http.get("/objects")).json()
+        assert (listed["objects"][0]["group"], listed["shows_values"]) == ("rooms/lobby", True)
+        page = await (await http.post("/rows", json={"object": "state", "group": "rooms/lobby"})).json()
+        assert page["rows"][0]["key"] == "total"
         metrics = await (await http.get("/metrics")).text()
+        assert len(re.findall(r'aioraft_object_entries{.*group_kind="rooms"', metrics)) == 1
         for series in ("aioraft_up", "aioraft_locks_lost_total"):
             assert re.findall(rf'{series}{{.*node="(.*)"', metrics) == [f"client-pid{os.getpid()}", "1"]
         assert (await http.post("/snapshot", headers={"Authorization": "Bearer wrong"})).status == 401

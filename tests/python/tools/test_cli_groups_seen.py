@@ -41,7 +41,9 @@ async def assert_trouble(node: aioraft.Node[Any], capsys: Capture, text: str, me
     assert await asyncio.to_thread(_cli.main, ["status", "--json", "--node", node.address, *CLUSTER]) == 1
     assert text in json.loads(capsys.readouterr().out)["trouble"]
     assert text in report(node)["trouble"]
-    assert re.search(rf"^{metric}\{{.*\}} 1.0$", cast(bytes, answer_metrics(node, "").body).decode(), re.MULTILINE)
+    assert re.search(
+        rf"^{metric}\{{.*\}} 1.0$", cast(bytes, (await answer_metrics(node, "")).body).decode(), re.MULTILINE
+    )
 
 
 async def test_the_weakest_group_decides(raft_cluster: RaftCluster, capsys: Capture) -> None:
