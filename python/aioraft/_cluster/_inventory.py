@@ -24,6 +24,8 @@ __all__ = ["Inventory"]
 _NEW_S: Final = 1.0
 _ROWS_PER_S: Final = 500
 """A listing is reused for one second per this many rows, so that open dashboards take little of the event loop."""
+_FIRST_GROUP: Final = 1
+"""The id that the core gives the cluster's own log."""
 _TIMERS_MAX: Final = 20_000
 _ROWS_PER_TURN: Final = 16
 """Other tasks run after this many objects or timers: about half a millisecond."""
@@ -118,7 +120,7 @@ class _Listing:
         for group_id, lock, at_ns, is_done, keep_ns, holder, now_ns in await self._core.timers(_TIMERS_MAX):
             await self._pace()
             group = self._groups.routes.name_of(group_id)
-            if (group_id and group is None) or (holder is None and _FURTHER_RECORD.fullmatch(lock)):
+            if (group is None and group_id != _FIRST_GROUP) or (holder is None and _FURTHER_RECORD.fullmatch(lock)):
                 continue
             kind, _, name = lock.partition(":")
             epoch_s = self._found["at"] - now_ns / 1e9 if kind == "every" else 0.0
