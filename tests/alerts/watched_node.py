@@ -42,6 +42,9 @@ class Faulty(aioraft.StateMachine[int]):
         self.total += self.factor * int(entry.data)
         return self.total
 
+    def state_digest(self) -> bytes:
+        return self.snapshot()
+
     def snapshot(self) -> bytes:
         return str(self.total).encode()
 

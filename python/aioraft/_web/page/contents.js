@@ -49,6 +49,7 @@ export class Contents {
     const lacksSome = !answers.length || hasFailedGroups || groups?.copies < groups?.known;
     const mayWait = () => answers[0].builds.length % members.length || deployment(answers).length;
     if (lacksSome || mayWait()) answers.push(...await ask(urls.slice(1)));
+    document.body.classList.remove("awaits-contents");
     if (request < this.answered || !answers.length) return; // the last answer stays
     Object.assign(this, { answers, answered: request });
     this.fill();
