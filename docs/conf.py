@@ -39,11 +39,13 @@ site_map = {
     "How to": [
         "docs/coordination",
         "docs/background",
+        "docs/jobs",
         "docs/sharing",
         "docs/recipes",
         "docs/objects",
         "docs/transactions",
         "docs/listing",
+        "docs/events",
         "docs/own-objects",
         "docs/changing-types",
         "docs/state-machines",
@@ -63,6 +65,7 @@ site_map = {
         "docs/security",
         "docs/observability",
         "docs/logging",
+        "docs/tracing",
         "docs/networks",
     ],
     "Reference": [

@@ -87,6 +87,7 @@ def _list_records(stored: Stored) -> Iterator[Record]:
 def _queue_records(stored: Stored) -> Iterator[Record]:
     """Return the items of a queue. Items that a worker has leased are included, since they are not done yet."""
     target = stored.target
+    target._job_records._attach(target._home, target._schema().tables["_job_records"])  # gives its rows their type
     # A job that was retried is behind later ones with its ordering key.
     in_lines = [target._job_lines[place] for place in sorted(target._job_lines)]
     lines = [[*line] for _, line in groupby(in_lines, lambda number: target._job_records[number].ordering_key)]
@@ -121,6 +122,22 @@ def _queue_put(row: Record) -> Call:
     if "job" in row:
         return "_submit_exported", arguments
     return "_put_exported" if row.keys() & {"attempts", "failed"} else "put", arguments
+
+
+def _topic_records(stored: Stored) -> Iterator[Record]:
+    for (subject, context, _), value in stored.target._items.values():
+        yield {"value": value, "subject": subject, **({"context": context} if context else {})}
+
+
+def _topic_problem(row: Record) -> str | None:
+    from aioraft.objects._messages import check_context, check_subject
+
+    try:
+        check_subject(row.get("subject", ""))
+        check_context(row.get("context", ""))
+    except ValueError as error:
+        return str(error)
+    return None
 
 
 KINDS: Final = {
@@ -175,6 +192,15 @@ KINDS: Final = {
         put_many=lambda items: ("update", {"elements": [value for _, value in items]}),
         typed=("add", {"value": 0}),
         served_with=(str,),
+    ),
+    "Topic": Kind(
+        keys=("value", "subject?", "context?"),
+        records=_topic_records,
+        problem=_topic_problem,
+        put=lambda row: ("publish", row),
+        typed=("publish", {"value": 0}),
+        appends=True,
+        served_with=(Any,),
     ),
 }
 """The classes, by their names in `aioraft.objects`."""

@@ -8,8 +8,8 @@ async with aioraft.Node(..., objects={"stock": stock}):
 
 Needs `pip install 'aioraft[objects]'`. docs/objects.md has the guarantees, and says how a class may change later.
 
-Inside, `_replicated` reads what a class declares, and passes calls to their `Log`; `_guarded` adds a key or a fence.
-`_signature` has the types of a method,
+Inside, `_replicated` reads what a class declares, and passes calls to their `Log`; `_guarded` adds a key or a fence,
+and `_traced` a span. `_signature` has the types of a method,
 `_methods` the versions of a command, `_growth` estimates its memory, and `_raised` brings its exceptions to
 clients. `_stored_types` and `_builds` compare the types of two builds. `_hidden` is for objects without a copy.
 
@@ -21,6 +21,9 @@ the result of any query.
 A queue has its tables in `_queue_state`, and the types of its results in `_jobs`. `_turns` decides which of its waiters
 are woken, and `_job_results` waits for one job. `_consumer` is its loop, which leases jobs through `_intake` and
 `_brake`, and ends them through `_running_job`.
+
+`_topic` stores `_messages`. Each `_subscription` of a process gets them from one `_feed`, which waits in the
+`_audience` of a replica.
 
 Replicas hold their values encoded (`_kept`), if `_declarations` allows it. `_collection` is their base class,
 `_value_signature` reads their results, and `_caller_steps` does what needs the application's code. `_numbers` is the
@@ -34,12 +37,15 @@ from .._codec._migrations import migration, rename, retire_migrations
 from ._deadlines import Deadlines
 from ._dict import Dict
 from ._jobs import FailedJob, Job, JobCounts, JobStatus
+from ._messages import Message
 from ._query_watch import wait_until, watch_query
 from ._queue import Queue
 from ._ready_made import Counter, List, Map, Set
 from ._replicated import Command, Local, Query, QueryCall, Replicated, command, query
 from ._running_job import RunningJob, current_job
+from ._subscription import Subscription
 from ._table import Table
+from ._topic import Topic
 from ._waiting import Update, Waiters, Watch
 
 if _typing.TYPE_CHECKING:
@@ -65,6 +71,7 @@ __all__ = [
     "List",
     "Local",
     "Map",
+    "Message",
     "Objects",
     "ObjectsMismatch",
     "Query",
@@ -73,7 +80,9 @@ __all__ = [
     "Replicated",
     "RunningJob",
     "Set",
+    "Subscription",
     "Table",
+    "Topic",
     "Update",
     "Waiters",
     "Watch",
