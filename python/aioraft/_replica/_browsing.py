@@ -21,6 +21,7 @@ from ..objects._queue import Queue
 from ..objects._ready_made import List, Map
 from ..objects._replicated import Replicated, Schema, schema_of
 from ..objects._table import Table
+from ..objects._topic import Topic
 from ._held import Held
 
 __all__ = ["browse", "describe_object"]
@@ -104,7 +105,9 @@ class _FieldRows:
         self._target = target
 
     def find(self, prefix: str, start: str, limit: int) -> list[tuple[str, Any]]:
-        return [(it, it) for it in sorted(_fields(self._target._schema())) if it >= start and it.startswith(prefix)][:limit]
+        return [(it, it) for it in sorted(_fields(self._target._schema())) if it >= start and it.startswith(prefix)][
+            :limit
+        ]
 
     def row(self, start: str, key: str, most_bytes: int) -> Row:
         schema = self._target._schema()
@@ -145,6 +148,8 @@ class _TableRows:
             first, data = map(bytes, decoder(cast("Any", list)[raw()])(data))
             if self._base is Map:
                 key = Mask(shape_of(key_hint(self._target._schema()))).value(builtin(first))
+            elif self._base is Topic:
+                key = f"{key} {builtin(first)[0]}".rstrip()  # the position and the subject
         if self._base is List:
             key -= next(iter(self._table))
         if self._held is not None:

@@ -13,7 +13,7 @@ from aioraft._cluster._series import samples_of
 from aioraft._wire._questions import Browse
 from aioraft.coordination._last_ticks import keep_ns, last_and_next
 from aioraft.coordination._schedules import Interval
-from aioraft.objects import Counter, Dict, List, Map, Queue, Set, Table
+from aioraft.objects import Counter, Dict, List, Map, Queue, Set, Table, Topic
 from aioraft.testing import Cluster
 from deployments import Deployment
 from processes import DEADLINE_S
@@ -49,7 +49,7 @@ class Vault(aioraft.Replicated):
 
 async def test_pages_of_every_kind():
     kinds = {"d": Dict[int], "l": List[bytes], "m": Map[tuple[int, SecretStr], int], "s": Set[int], "v": Vault}
-    async with Deployment(None, **kinds, c=Counter) as cluster:
+    async with Deployment(None, **kinds, c=Counter, t=lambda: Topic[int](keep=9)) as cluster:
         it, hidden = (node := await cluster.leader()).objects, "*" * 10
         await it["d"].update({"b2": 2, "": 0, "b1": 1, "c": 4, "b3": 3})
         await it["l"].extend([b"gone", b"", b"a", b"b"])
@@ -66,8 +66,10 @@ async def test_pages_of_every_kind():
         assert await all_rows(node, "v") == [(it, ["ann", hidden]) for it in range(3)]
         assert await all_rows(node, "v", "(fields)") == [("last", hidden)]
         assert await all_rows(node, "c") == [("total", 0)]
+        await it["t"].publish(5, subject="room/7")
+        assert [(key.split()[1], value) for key, value in await all_rows(node, "t")] == [("room/7", 5)]
         entries = {it["kind"]: it["entries"] for it in await listed(node, "objects")}
-        assert entries == {"Counter": 1, "Dict": 5, "List": 3, "Map": 3, "Set": 3, "Vault": 4}
+        assert entries == {"Counter": 1, "Dict": 5, "List": 3, "Map": 3, "Set": 3, "Topic": 1, "Vault": 4}
 
 
 @pytest.mark.real_time
