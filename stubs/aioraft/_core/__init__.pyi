@@ -378,7 +378,7 @@ class Core:
         seconds the node applies no more entries. If `apply` calls this with 0, the current entry is the last one.
         """
     @staticmethod
-    def connect(*, loop: AbstractEventLoop, addresses: "list[str]", cluster: "str", session_ttl: "float", config: Any, state_machine: Any, group: "tuple[Core, int, str] | None" = None) -> Core:
+    def connect(*, loop: AbstractEventLoop, addresses: "list[str]", cluster: "str", session_ttl: "float", config: Any, state_machine: Any, group: "tuple[Core, int, str] | None" = None, keeps_host: "bool" = False) -> Core:
         """
         Create a client. It connects to one of the nodes at `addresses` ("host:port", or "unix:" and a path), and to
         another one when that fails. The future of `start` resolves when the cluster has opened the client's session.
@@ -389,6 +389,7 @@ class Core:
 
         With `group`, the client uses a group other than the first one. The tuple is (a node or client, the group's id,
         the group's name in errors). The new client runs on the thread of that node or client, and ends with it.
+        With `keeps_host`, the client does not move to the leader.
         """
     @property
     def full(self, /) -> bool:
@@ -771,6 +772,11 @@ class Groups:
         List the groups of this kind whose names contain `name`; empty strings match all. The future resolves with at
         most `most` rows, like those of `AdminClient.groups`, and the total number of matches. `order` is "name",
         "size" or "rate": the largest or busiest groups come first.
+        """
+    def timers(self, /, most: "int") -> Future[list[tuple[int, str, int, bool, int, str | None, int]]]:
+        """
+        List at most `most` timers of this node's replicas, without waking any. Each is (id of the group, name of the
+        lock, `at` of the last tick, whether that is done, `keep`, the holder's note or None, replicated time now).
         """
     def wait_removed(self, /, kind: "str", name: "str") -> Future[int]:
         """
