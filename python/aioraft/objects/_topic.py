@@ -201,11 +201,11 @@ class Topic(Collection[V]):
 
     def _trim(self) -> None:
         """The newest message goes only by its age: its subscribers get it, however large it is."""
-        rows, (keep, max_bytes, _) = self._items._rows, self._cache_limits
+        rows, (keep, max_bytes, max_age_ms) = self._items._rows, self._cache_limits
         for _ in range(_TRIMMED_MAX):
             if not (0 < keep < len(rows) or (0 < max_bytes < rows.size()[1] and len(rows) > 1)):
-                if self._alarm is None and (end := self._first_end()) < math.inf:
-                    self.wake_at(max(end, self.now + _AGE_STEP_S))
+                if max_age_ms and rows and self._alarm is None:
+                    self.wake_at(max(self._first_end(), self.now + _AGE_STEP_S))
                 return
             self._drop_oldest()
         self.wake_at(self.now)
@@ -218,13 +218,15 @@ class Topic(Collection[V]):
         return published_at + self._cache_limits.max_age_ms / 1000
 
     def _drop_oldest(self) -> None:
-        position = next(iter(self._items))
-        (subject, _, _), _ = self._items.pop(position)
-        del self._by_subject[subject + END + position]
-        self._dropped[subject + END] = position
-        self._dropped._move_to_end(subject + END)
-        if len(self._dropped) > _DROPPED_SUBJECTS_MAX:
-            _, self._horizon = self._dropped.popitem()
+        items, dropped = self._items, self._dropped
+        [position], _ = items._rows.page(0, 1)
+        (subject, _, _), _ = items[position]
+        del items[position], self._by_subject[(pattern := subject + END) + position]
+        if dropped._rows.has(pattern):
+            del dropped[pattern]  # so that it becomes the last
+        dropped[pattern] = position
+        if len(dropped._rows) > _DROPPED_SUBJECTS_MAX:
+            _, self._horizon = dropped.popitem()
 
     def wake(self) -> None:
         """Drop the messages that are too old, or beyond a limit that has become narrower."""
