@@ -257,6 +257,7 @@ bench-peers: $(BENCH_TOOLS) optimised ## Compare aioraft with etcd and PySyncObj
 
 bench-calls: $(BENCH_TOOLS) optimised ## Compare objects, locks and clients with Redis, etcd and PySyncObj, in alternating runs (ARGS="--rounds 5 --publish")
 	@$(BIN)/python benches/applications.py $(ARGS)
+	@$(BIN)/python benches/events.py $(ARGS)
 
 bench-raw: optimised ## Compare aioraft.raw with raft-rs without Python, in alternating runs (ARGS="--rounds 5 --seconds 2")
 	cargo build --quiet --release --package aioraft-benches --bin raw_pump
