@@ -2,11 +2,14 @@
 
 CACHES = {"default": {"BACKEND": "django_cache.ClusterCache", "LOCATION": "node-1:7400,node-2:7400,node-3:7400"}}
 
-The nodes need a dictionary for it: `Node(..., objects={"django": Dict[bytes]()})`.
+The nodes need a dictionary for it, which evicts what was written longest ago:
+`Node(..., objects={"django": Dict[bytes](max_bytes=256 << 20)})`.
 """
 
+import contextlib
 import functools
 import pickle
+from collections.abc import Iterable
 from typing import Any
 
 from asgiref.sync import sync_to_async
@@ -49,20 +52,31 @@ class ClusterCache(BaseCache):  # type: ignore[misc]  # Django has no types
         else:
             self._items.put(name, dumps(value), ttl)
 
+    def has_key(self, key: str, version: int | None = None) -> bool:
+        return self._items.ttl(self.make_and_validate_key(key, version)) is not None
+
+    def get_many(self, keys: Iterable[str], version: int | None = None) -> dict[str, Any]:
+        by_name = {self.make_and_validate_key(key, version): key for key in keys}
+        return {by_name[name]: loads(found) for name, found in self._items.get_many([*by_name]).items()}
+
+    def set_many(self, data: dict[str, Any], timeout: Any = DEFAULT_TIMEOUT, version: int | None = None) -> list[str]:
+        if (ttl := self._ttl(timeout)) is None or ttl > 0:
+            with contextlib.suppress(aioraft.ProposalTooLargeError):  # then one by one
+                self._items.update({self.make_and_validate_key(key, version): dumps(data[key]) for key in data}, ttl)
+                return []
+        return list(super().set_many(data, timeout, version))
+
     def add(self, key: str, value: Any, timeout: Any = DEFAULT_TIMEOUT, version: int | None = None) -> bool:
         name, ttl = self.make_and_validate_key(key, version), self._ttl(timeout)
         if ttl is not None and ttl <= 0:
-            return self._items.get(name) is None
+            return not self.has_key(key, version)
         return self._items.compare_and_set(name, None, dumps(value), ttl)
 
     def touch(self, key: str, timeout: Any = DEFAULT_TIMEOUT, version: int | None = None) -> bool:
         name, ttl = self.make_and_validate_key(key, version), self._ttl(timeout)
         if ttl is not None and ttl <= 0:
             return self._items.delete(name)
-        while (found := self._items.get(name)) is not None:
-            if self._items.compare_and_set(name, found, found, ttl):
-                return True
-        return False
+        return self._items.expire(name, ttl)
 
     def incr(self, key: str, delta: int = 1, version: int | None = None) -> int:
         """Add to a whole number. No worker's addition is lost, and the number keeps its expiry."""

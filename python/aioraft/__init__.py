@@ -7,6 +7,7 @@
 | `aioraft.coordination` | locks, elections and timers, as `Node` returns them |
 | `aioraft.testing` | a cluster of real nodes in one process, a simulated one, and their pytest fixtures |
 | `aioraft.aiohttp`, `aioraft.asgi` | a node that starts and closes with a web application |
+| `aioraft.aiohttp_session`, `aioraft.limits`, `aioraft.socketio` | back ends for these libraries |
 | `aioraft.flask`, `aioraft.django` | errors of aioraft as HTTP responses |
 | `aioraft.sync` | blocking nodes and clients, for programs without an event loop |
 | `aioraft.prometheus` | the metrics of nodes and clients, for Prometheus |

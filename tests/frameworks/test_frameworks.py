@@ -39,7 +39,7 @@ pytestmark = pytest.mark.timeout(4 * LONG_DEADLINE_S)
 
 @pytest.fixture
 def node() -> Iterator[aioraft.sync.Node[Never]]:
-    objects = {"django": Dict[bytes](), "beats": List[int]()}
+    objects = {"django": Dict[bytes](max_bytes=4 << 20), "beats": List[int]()}
     with (
         reserved_addresses(1) as members,
         aioraft.sync.Node(id=1, members=members, data_dir=None, objects=objects, config=TEST_CONFIG) as node,
@@ -98,6 +98,15 @@ def test_django_under_gunicorn_with_preload(tmp_path: pathlib.Path, node: aioraf
             assert len({one["worker"] for one in found}) > 1
             cached = node.object(Dict[bytes], "django").items()
             assert cached[":1:under a lock"] == cached[":1:added"]
+
+
+def test_the_cache_evicts_and_takes_many_keys(node: aioraft.sync.Node[Never], monkeypatch: pytest.MonkeyPatch) -> None:
+    monkeypatch.syspath_prepend(EXAMPLES)
+    cache = importlib.import_module("django_cache").ClusterCache(node.address, {})
+    assert cache.set_many({"a": 1, "b": None}) == []
+    assert cache.get_many("abc") == {"a": 1, "b": None}
+    cache.set_many(dict.fromkeys("cdefghijk", bytes(500_000)))
+    assert [key for key in "abcdk" if cache.has_key(key)] == ["d", "k"]
 
 
 def test_what_django_expects_of_a_cache(node: aioraft.sync.Node[Never], monkeypatch: pytest.MonkeyPatch) -> None:

@@ -7,6 +7,7 @@ import contextlib
 import functools
 import logging
 import math
+import weakref
 from collections.abc import Callable
 from typing import Any, Final, TypeAlias
 
@@ -22,7 +23,7 @@ from ._hosting import Hosting
 from ._seat import Seat
 from ._socket import prepare_socket
 
-__all__ = ["Beside", "Keeper"]
+__all__ = ["Beside", "Keeper", "may_run_node_here"]
 
 Beside: TypeAlias = contextlib.AbstractAsyncContextManager[object]
 
@@ -39,6 +40,17 @@ _EXIT_S: Final = 2.0
 """How long the application has to close its worker after a failure of the disk."""
 
 _log: Final = logging.getLogger("aioraft.node")
+
+_counts: Final = weakref.WeakKeyDictionary[asyncio.AbstractEventLoop, int]()
+"""How many keepers each loop has."""
+
+
+def may_run_node_here() -> bool:
+    """Whether this thread's event loop runs a machine's node, or may take it over."""
+    try:
+        return bool(_counts.get(asyncio.get_running_loop()))
+    except RuntimeError:
+        return False
 
 
 class Keeper:
@@ -69,6 +81,7 @@ class Keeper:
         """Done once the node runs where it should, or has failed here."""
         self.task = asyncio.create_task(self._keep())
         self.task.add_done_callback(self._on_end)
+        _counts[self._loop] = _counts.get(self._loop, 0) + 1
 
     @property
     def node(self) -> Node[Any] | None:
@@ -205,6 +218,7 @@ class Keeper:
             self.settled.set_result(None)
 
     def _on_end(self, _: asyncio.Task[None]) -> None:
+        _counts[self._loop] -= 1
         self._hosting = None
         self._seat.close()
         self._settle()

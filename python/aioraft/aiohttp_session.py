@@ -1,0 +1,65 @@
+"""A storage for aiohttp-session, in a `Dict`. Needs `pip install 'aioraft[aiohttp-session]'`.
+
+```python
+sessions = Dict[str]()  # one of the node's objects
+aiohttp_session.setup(app, aioraft.aiohttp_session.Storage(sessions, max_age=86400))
+```
+"""
+
+from __future__ import annotations
+
+import contextlib
+import hashlib
+import secrets
+from collections.abc import Callable
+from typing import Any
+
+from aiohttp import web
+from aiohttp_session import AbstractStorage, Session
+
+from ._errors import AppliedWithoutResultError, describe_type
+from .objects import Dict
+
+__all__ = ["Storage"]
+
+
+class Storage(AbstractStorage):
+    """Every worker sees a session once the response that has changed it is sent.
+
+    The keys of `sessions` are digests, so a backup or a list of keys reveals no cookie. `key_factory` returns the
+    cookie of a new session. The other arguments are those of `aiohttp_session.AbstractStorage`.
+    """
+
+    def __init__(
+        self, sessions: Dict[str], *, key_factory: Callable[[], str] = secrets.token_hex, **options: Any
+    ) -> None:
+        if not isinstance(sessions, Dict):
+            raise TypeError(f"Storage({describe_type(sessions)}): it takes a Dict[str] of the node or client")
+        super().__init__(**options)
+        self._sessions, self._key_factory = sessions, key_factory
+
+    async def load_session(self, request: web.Request) -> Session:
+        """Return the request's session, or a new one. Raises the errors of a query."""
+        cookie = self.load_cookie(request)
+        if cookie is None or (stored := await self._sessions.get(self._key_of(cookie))) is None:
+            return await self.new_session()  # with a new cookie: a visitor must not choose one
+        try:
+            data = self._decoder(stored)
+        except ValueError:
+            data = None
+        return Session(cookie, data=data, new=False, max_age=self.max_age)
+
+    async def save_session(self, request: web.Request, response: web.StreamResponse, session: Session) -> None:
+        """Store a session for its `max_age`, or delete it if it is empty. Raises the errors of a command."""
+        cookie = self._key_factory() if session.identity is None else str(session.identity)
+        has_ended = session.empty or (session.max_age is not None and session.max_age <= 0)
+        with contextlib.suppress(AppliedWithoutResultError):
+            if not has_ended:
+                stored = self._encoder(self._get_session_data(session))
+                await self._sessions.put(self._key_of(cookie), stored, session.max_age)
+            elif session.identity is not None:
+                await self._sessions.delete(self._key_of(cookie))
+        self.save_cookie(response, "" if has_ended else cookie, max_age=session.max_age)
+
+    def _key_of(self, cookie: str) -> str:
+        return f"{self.cookie_name}_{hashlib.sha256(cookie.encode(errors='surrogatepass')).hexdigest()}"

@@ -1,0 +1,242 @@
+"""Storages for the library limits, and so for Flask-Limiter and slowapi. Needs `pip install 'aioraft[limits]'`.
+
+```python
+node = aioraft.sync.Node.from_env(objects={"limits": Dict[int]()})
+limiter = Limiter(get_remote_address, storage_uri="aioraft://limits", storage_options={"node": node})
+```
+
+Importing this module registers the schemes. The rest of the URI names the `Dict`. Windows end by the expiry of its
+keys, so the workers' clocks need not agree.
+"""
+
+# The library documents the methods.
+# ruff: noqa: D102
+
+from __future__ import annotations
+
+import contextlib
+import math
+import time
+from collections.abc import Callable, Generator
+from typing import Any, TypeAlias, TypeVar, cast
+
+from limits import storage as blocking
+from limits.aio import storage as awaited
+
+from . import sync
+from ._cluster._calls import Calls
+from ._cluster._workers._keeper import may_run_node_here
+from ._errors import ConfigError, RaftError, ReentrantCallError
+from ._transactions._transaction import Transaction
+from .objects import Dict
+
+__all__ = ["AsyncStorage", "Storage"]
+
+T = TypeVar("T")
+
+_Steps: TypeAlias = Generator[Any, Any, T]
+"""The body of a transaction for both storages. It yields each call of the `Dict`, and gets its result."""
+
+
+def _number_of(key: str) -> int:
+    return int(key[-16:], 16)
+
+
+def _hits(counts: Any, prefix: str) -> _Steps[tuple[str | None, int, int]]:
+    """Return the oldest key of a moving window, the cost of its hits, and the running total.
+
+    Each hit is a key with its cost, numbered by the total before it. So the first and the last one give the sum.
+    """
+    for oldest in (yield counts.keys(prefix, limit=1)):
+        [(newest, cost)] = (yield counts.items(prefix, limit=1, reverse=True)).items()
+        total = _number_of(newest) + cost
+        return oldest, total - _number_of(oldest), total
+    return None, 0, 0
+
+
+def _moving_window(counts: Any, key: str, expiry: int) -> _Steps[tuple[float, int]]:
+    oldest, used, _ = yield from _hits(counts, key + "\0m")
+    age_s = 0.0 if oldest is None else expiry - (yield counts.ttl(oldest))
+    return time.time() - age_s, used
+
+
+def _acquire_moving(counts: Any, key: str, limit: int, expiry: int, amount: int) -> _Steps[bool]:
+    _, used, total = yield from _hits(counts, key + "\0m")
+    if (fits := used + amount <= limit) and amount > 0:
+        yield counts.put(f"{key}\0m{total:016x}", amount, expiry)
+    return fits
+
+
+def _sliding_window(counts: Any, key: str, expiry: int) -> _Steps[tuple[tuple[int, float, int, float], int]]:
+    """Return the count and ttl of the previous and of the current window, and the number of the latter.
+
+    Each window is a numbered key, which expires at the end of the next one.
+    """
+    if not (windows := (yield counts.items(key + "\0s", limit=2, reverse=True))):
+        return (0, 0.0, 0, 0.0), 0
+    newest, (count, *before) = max(windows), windows.values()
+    if (ttl := (yield counts.ttl(newest))) < expiry:
+        return (count, ttl, 0, ttl + expiry), _number_of(newest) + 1
+    return (sum(before), ttl - expiry if before else 0.0, count, ttl), _number_of(newest)
+
+
+def _acquire_sliding(counts: Any, key: str, limit: int, expiry: int, amount: int) -> _Steps[bool]:
+    (previous, previous_ttl, current, ttl), number = yield from _sliding_window(counts, key, expiry)
+    if fits := math.floor(previous * previous_ttl / expiry) + current + amount <= limit:
+        yield counts.increment(f"{key}\0s{number:016x}", amount, ttl or 2 * expiry)
+    return fits
+
+
+def _clear(counts: Any, key: str) -> _Steps[None]:
+    yield counts.delete(key)
+    yield counts.delete_prefix(key + "\0")
+
+
+class _Keys:
+    _prefix: str
+
+    @property
+    def base_exceptions(self) -> type[Exception]:
+        return RaftError
+
+    def _key(self, key: str) -> str:
+        """A visitor may choose a part of the key. Escaped, it has no NUL, and so is no part of another's window."""
+        return self._prefix + key.encode("unicode_escape").decode()
+
+
+def _name_in(uri: str) -> str:
+    return uri.partition("://")[2] or "limits"
+
+
+class Storage(_Keys, blocking.Storage, blocking.MovingWindowSupport, blocking.SlidingWindowCounterSupport):
+    """`aioraft://NAME`, for a `node` of `aioraft.sync`, which may also be a client or a group.
+
+    Its methods raise the errors of aioraft; with `wrap_exceptions`, inside of a `limits.errors.StorageError`.
+    """
+
+    STORAGE_SCHEME = ["aioraft"]  # noqa: RUF012
+
+    def __init__(
+        self, uri: str, node: sync.Calls[Any] | None = None, key_prefix: str = "LIMITS", wrap_exceptions: bool = False
+    ) -> None:
+        if not isinstance(node, sync.Calls):
+            raise ConfigError('aioraft:// blocks, and needs storage_options={"node": aioraft.sync.Node.from_env(...)}')
+        super().__init__(uri, wrap_exceptions)
+        self._node, self._dict, self._prefix = node, node.object(Dict[int], _name_in(uri)), f"{key_prefix}:"
+
+    @property
+    def _counts(self) -> sync.Dict[int]:
+        if may_run_node_here():
+            raise ReentrantCallError(
+                "aioraft:// would block the event loop that must answer it: put slowapi's decorator on a plain `def`, "
+                "which may be a dependency of the route (docs/fastapi.md), or use async+aioraft://"
+            )
+        return self._dict
+
+    def incr(self, key: str, expiry: int, amount: int = 1) -> int:
+        return self._counts.increment(self._key(key), amount, expiry)
+
+    def get(self, key: str) -> int:
+        return self._counts.get(self._key(key)) or 0
+
+    def get_expiry(self, key: str) -> float:
+        return (self._counts.ttl(self._key(key)) or 0) + time.time()
+
+    def acquire_entry(self, key: str, limit: int, expiry: int, amount: int = 1) -> bool:
+        return self._transact(_acquire_moving, key, limit, expiry, amount)
+
+    def get_moving_window(self, key: str, limit: int, expiry: int) -> tuple[float, int]:
+        return self._transact(_moving_window, key, expiry)
+
+    def acquire_sliding_window_entry(self, key: str, limit: int, expiry: int, amount: int = 1) -> bool:
+        return self._transact(_acquire_sliding, key, limit, expiry, amount)
+
+    def get_sliding_window(self, key: str, expiry: int) -> tuple[int, float, int, float]:
+        return self._transact(_sliding_window, key, expiry)[0]
+
+    def clear_sliding_window(self, key: str, expiry: int) -> None:
+        self.clear(key)
+
+    def clear(self, key: str) -> None:
+        self._transact(_clear, key)
+
+    def reset(self) -> int:
+        return self._counts.delete_prefix(self._prefix)
+
+    def check(self) -> bool:
+        with contextlib.suppress(RaftError):
+            self._counts.size()
+            return True
+        return False
+
+    def _transact(self, body: Callable[..., _Steps[T]], key: str, *args: int) -> T:
+        def rate_limit(t: sync.Transaction, counts: sync.Dict[int]) -> T:
+            steps, result = body(t.on(counts), self._key(key), *args), None
+            try:
+                while True:
+                    result = steps.send(result)
+            except StopIteration as end:
+                return cast("T", end.value)
+
+        return self._node.transact(rate_limit, self._counts)
+
+
+class AsyncStorage(_Keys, awaited.Storage, awaited.MovingWindowSupport, awaited.SlidingWindowCounterSupport):
+    """`async+aioraft://NAME`: as `Storage`, for `limits.aio` and an asynchronous `node`."""
+
+    STORAGE_SCHEME = ["async+aioraft"]  # noqa: RUF012
+
+    def __init__(
+        self, uri: str, node: Calls[Any] | None = None, key_prefix: str = "LIMITS", wrap_exceptions: bool = False
+    ) -> None:
+        if not isinstance(node, Calls):
+            raise ConfigError("async+aioraft:// needs the option node=, with an asynchronous node, client or group")
+        super().__init__(uri, wrap_exceptions)
+        self._node, self._counts, self._prefix = node, Dict[int].on(node, _name_in(uri)), f"{key_prefix}:"
+
+    async def incr(self, key: str, expiry: int, amount: int = 1) -> int:
+        return await self._counts.increment(self._key(key), amount, expiry)
+
+    async def get(self, key: str) -> int:
+        return await self._counts.get(self._key(key)) or 0
+
+    async def get_expiry(self, key: str) -> float:
+        return (await self._counts.ttl(self._key(key)) or 0) + time.time()
+
+    async def acquire_entry(self, key: str, limit: int, expiry: int, amount: int = 1) -> bool:
+        return await self._transact(_acquire_moving, key, limit, expiry, amount)
+
+    async def get_moving_window(self, key: str, limit: int, expiry: int) -> tuple[float, int]:
+        return await self._transact(_moving_window, key, expiry)
+
+    async def acquire_sliding_window_entry(self, key: str, limit: int, expiry: int, amount: int = 1) -> bool:
+        return await self._transact(_acquire_sliding, key, limit, expiry, amount)
+
+    async def get_sliding_window(self, key: str, expiry: int) -> tuple[int, float, int, float]:
+        return (await self._transact(_sliding_window, key, expiry))[0]
+
+    async def clear_sliding_window(self, key: str, expiry: int) -> None:
+        await self.clear(key)
+
+    async def clear(self, key: str) -> None:
+        await self._transact(_clear, key)
+
+    async def reset(self) -> int:
+        return await self._counts.delete_prefix(self._prefix)
+
+    async def check(self) -> bool:
+        with contextlib.suppress(RaftError):
+            await self._counts.size()
+            return True
+        return False
+
+    async def _transact(self, body: Callable[..., _Steps[T]], key: str, *args: int) -> T:
+        async def rate_limit(t: Transaction) -> T:
+            steps, result = body(t.on(self._counts), self._key(key), *args), None
+            try:
+                while True:
+                    result = await steps.send(result)
+            except StopIteration as end:
+                return cast("T", end.value)
+
+        return await self._node.transact(rate_limit)

@@ -1,0 +1,124 @@
+"""Client managers for python-socketio, on a `Topic`. Needs `pip install 'aioraft[socketio]'`.
+
+```python
+emitted = Topic[str](max_age=600)  # one of the node's objects
+server = socketio.AsyncServer(client_manager=aioraft.socketio.AsyncManager(emitted))
+```
+
+A server gets what the others emit once and in order, also through a failover. `emit` raises the errors of a command.
+A server that falls behind what the topic keeps logs an error, and continues with new messages.
+"""
+
+from __future__ import annotations
+
+import asyncio
+import contextlib
+import logging
+import threading
+import time
+from collections.abc import AsyncIterator, Generator, Iterator
+from typing import TYPE_CHECKING, Any, Final
+
+from ._errors import AppliedWithoutResultError, MissedMessagesError, NodeClosedError, RaftError
+
+if TYPE_CHECKING:
+    from . import objects, sync
+
+    class PubSubManager:
+        """What is used of the library's classes, which have no types."""
+
+        channel: str
+        write_only: bool
+        json: Any
+        pre_connect: Any
+
+        def __init__(self, **options: Any) -> None: ...
+
+    AsyncPubSubManager = PubSubManager
+else:
+    from socketio.async_pubsub_manager import AsyncPubSubManager
+    from socketio.pubsub_manager import PubSubManager
+
+__all__ = ["AsyncManager", "Manager"]
+
+_log: Final = logging.getLogger("aioraft.objects")
+
+_RETRY_S: Final = 1.0
+
+
+class _Cursor:
+    position: str | None = None
+
+    @contextlib.contextmanager
+    def despite_errors(self) -> Generator[None]:
+        """The library would listen again without a pause."""
+        try:
+            yield
+        except NodeClosedError:  # it may be started again
+            pass
+        except RaftError as error:
+            _log.error("this Socket.IO server does not get what the others emit: %s", error)
+            if isinstance(error, MissedMessagesError):
+                self.position = None
+
+
+class AsyncManager(AsyncPubSubManager):
+    """For `socketio.AsyncServer`. It also takes `channel`, which is the subject, `write_only`, `logger` and `json`."""
+
+    name = "aioraft"
+    """For the library's log."""
+
+    def __init__(self, topic: objects.Topic[str], **options: Any) -> None:
+        super().__init__(**options)
+        self._topic, self._cursor, self._listens = topic, _Cursor(), asyncio.Event()
+
+    async def pre_connect(self, eio_sid: str, namespace: str) -> Any:
+        """Let the first client wait until the server listens, so that it misses nothing."""
+        if not self.write_only:
+            await self._listens.wait()
+        return await super().pre_connect(eio_sid, namespace)
+
+    async def _publish(self, data: object) -> None:
+        with contextlib.suppress(AppliedWithoutResultError):
+            await self._topic.publish(self.json.dumps(data), self.channel)
+
+    async def _listen(self) -> AsyncIterator[str]:
+        while True:
+            with self._cursor.despite_errors():
+                self._cursor.position = self._cursor.position or await self._topic.position()
+                self._listens.set()
+                async for message in self._topic.subscribe(self.channel, after=self._cursor.position):
+                    self._cursor.position = message.position
+                    yield message.value
+            await asyncio.sleep(_RETRY_S)
+
+
+class Manager(PubSubManager):
+    """As `AsyncManager`, with a topic of `aioraft.sync`: for `socketio.Server` with threads, and for scripts."""
+
+    name = "aioraft"
+    """For the library's log."""
+
+    def __init__(self, topic: sync.Topic[str], **options: Any) -> None:
+        super().__init__(**options)
+        self._topic, self._cursor, self._listens = topic, _Cursor(), threading.Event()
+
+    def pre_connect(self, eio_sid: str, namespace: str) -> Any:
+        """See `AsyncManager.pre_connect`."""
+        if not self.write_only:
+            self._listens.wait()
+        return super().pre_connect(eio_sid, namespace)
+
+    def _publish(self, data: object) -> None:
+        with contextlib.suppress(AppliedWithoutResultError):
+            self._topic.publish(self.json.dumps(data), self.channel)
+
+    def _listen(self) -> Iterator[str]:
+        while True:
+            with self._cursor.despite_errors():
+                self._cursor.position = self._cursor.position or self._topic.position()
+                self._listens.set()
+                for message in self._topic.subscribe(self.channel, after=self._cursor.position):
+                    self._cursor.position = message.position
+                    yield message.value
+            time.sleep(_RETRY_S)

@@ -1,0 +1,110 @@
+# mypy: ignore-errors
+"""The back ends for aiohttp-session, limits and python-socketio. tests/frameworks has them in real services."""
+
+import asyncio
+import json
+from unittest import mock
+
+import limits
+import pytest
+from aiohttp import web
+
+import aioraft.aiohttp_session
+import aioraft.limits
+import aioraft.socketio
+import aioraft.sync
+from aioraft.objects import Dict, Topic
+from aioraft.testing import Cluster
+from deployments import Deployment
+from waiting import until
+
+pytestmark = pytest.mark.asyncio
+FIVE = limits.parse("5/hour")
+
+
+@pytest.mark.virtual
+async def test_a_session_expires_is_deleted_and_has_no_cookie_of_the_visitors_choice():
+    async with Deployment(None, it=Dict[str]) as cluster:
+        storage = aioraft.aiohttp_session.Storage(cluster[1], cookie_name="s", max_age=3600)
+
+        async def visit(cookie, change):
+            session, response = await storage.load_session(mock.Mock(cookies={"s": cookie})), web.Response()
+            before = {**session}
+            change(session)
+            await storage.save_session(None, response, session)
+            return before, response.cookies["s"].value
+
+        _, cookie = await visit("chosen\udcff", lambda it: it.update(user="ann"))
+        assert cookie.isalnum()
+        assert cookie not in str(await cluster[1].items())
+        assert await visit(cookie, lambda it: it.invalidate()) == ({"user": "ann"}, "")
+        assert await cluster[1].size() == 0
+        await visit(cookie, lambda it: it.update(user="bob"))
+        await cluster.advance(3601)
+        assert await cluster[1].size() == 0
+
+
+@pytest.mark.virtual
+@pytest.mark.parametrize(
+    ("strategy", "later"), [("fixed-window", 5), ("moving-window", 2), ("sliding-window-counter", 1)]
+)
+async def test_a_limit_holds_for_all_nodes_together(strategy, later):
+    async with Cluster(2, objects={"limits": Dict[int]()}) as cluster:
+        storages = [limits.storage.storage_from_string("async+aioraft://", node=it) for it in cluster.nodes]
+        one, two = map(limits.aio.strategies.STRATEGIES[strategy], storages)
+
+        async def allowed():
+            return sum(await asyncio.gather(*(it.hit(FIVE, "ann") for it in (one, two) * 4)))
+
+        assert await one.hit(FIVE, "ann/5/1/hour\0m\udcff")
+        assert await one.hit(FIVE, "ann", cost=2)
+        await cluster.advance(1800)
+        assert await allowed() == 3
+        await cluster.advance(2000)
+        assert (await two.get_window_stats(FIVE, "ann")).remaining == later
+        assert await allowed() == later
+        await two.clear(FIVE, "ann")
+        assert await allowed() == 5
+        await cluster.advance(7201)
+        assert await storages[0].reset() == 0
+    assert not await storages[0].check()
+
+
+async def test_the_blocking_storage_works_on_threads_and_refuses_the_nodes_loop(tmp_path, monkeypatch):
+    monkeypatch.chdir(tmp_path)
+    blocking = aioraft.sync.Node.from_env(objects={"limits": Dict[int]()})
+    async with aioraft.Node.from_env() as node:
+        with pytest.raises(aioraft.ConfigError, match="sync"):
+            limits.storage.storage_from_string("aioraft://", node=node)
+        storage = limits.storage.storage_from_string("aioraft://limits", node=blocking)
+        try:
+            for limiter in (it(storage) for it in limits.strategies.STRATEGIES.values()):
+                assert [await asyncio.to_thread(limiter.hit, FIVE, cost=3) for _ in range(2)] == [True, False]
+                with pytest.raises(aioraft.ReentrantCallError):
+                    limiter.hit(FIVE)
+        finally:
+            await asyncio.to_thread(blocking.close)
+
+
+@pytest.mark.virtual
+async def test_a_manager_listens_before_its_first_client_and_reports_a_gap(caplog):
+    async with Deployment(None, it=lambda: Topic[str](keep=2)) as cluster:
+        manager, got = aioraft.socketio.AsyncManager(cluster[1]), asyncio.Queue()
+        manager.set_server(mock.Mock(start_background_task=lambda run: asyncio.create_task(run())))
+        manager.json, manager._handle_emit = json, got.put
+        script = aioraft.socketio.AsyncManager(cluster[1], write_only=True)
+        await script.emit("too early", 0)
+        manager.initialize()
+        await manager.pre_connect("a", "/")
+        assert manager._cursor.position
+        await script.emit("first", 1)
+        assert (await got.get())["event"] == "first"
+
+        await cluster.nodes[0].transact(
+            lambda t: asyncio.gather(*(t.on(cluster[1]).publish("{}", "socketio") for _ in range(3)))
+        )
+        await until(lambda: "does not get" in caplog.text and manager._cursor.position, "it listens again")
+        await script.emit("later", 2)
+        assert (await got.get())["event"] == "later"
+        manager.thread.cancel()
+        await manager.thread
