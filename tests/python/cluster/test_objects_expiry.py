@@ -125,7 +125,7 @@ async def test_mistakes_say_what_to_do_and_change_nothing():
                 await own.put("a", 1, ttl="keep")
             assert "aioraft switch" in str(raised.value.__cause__)
             assert (await own.size(), await cluster[1].size()) == (0, 0)
-    with pytest.raises(aioraft.ConfigError, match="can be a cache"):
+    with pytest.raises(aioraft.ConfigError, match="a cache"):
         Objects({"it": OwnDict[int](maxsize=1)})
     with pytest.raises(aioraft.ConfigError, match="0 for no limit"):
         Dict[int](maxsize=-1)

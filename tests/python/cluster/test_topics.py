@@ -126,6 +126,30 @@ async def test_a_burst_beyond_the_limit_fails_only_its_subscribers(reader):
         assert await take(quiet) == [9]
 
 
+@pytest.mark.parametrize("late", ["feed", "page"])
+async def test_a_subscriber_joins_the_feed_without_a_gap_or_repeat(late, monkeypatch):
+    opened, is_held, may_go = _feed._opened, asyncio.Event(), asyncio.Event()
+
+    async def delayed(answer):
+        found = await opened(answer)
+        if found[1] and (asyncio.current_task() is topic._feed._listening) == (late == "feed"):
+            is_held.set()
+            await may_go.wait()
+        return found
+
+    monkeypatch.setattr(_feed, "_opened", delayed)
+    async with topics() as (_, topic, _), topic.subscribe() as live:
+        await topic.publish(0)
+        first = asyncio.create_task(take(joining := topic.subscribe(after="")))
+        await is_held.wait()
+        await topic.publish(1)
+        await (first if late == "feed" else take(live, 2))
+        may_go.set()
+        assert await first == [0]
+        await topic.publish(2)
+        assert await take(joining, 2) == [1, 2]
+
+
 async def test_a_quiet_subject_outlasts_the_trimming_of_others_and_a_failover(monkeypatch):
     monkeypatch.setattr(_topic, "_DROPPED_SUBJECTS_MAX", 10)
     monkeypatch.setattr(_audience, "_REPORTED_EVERY", 4)

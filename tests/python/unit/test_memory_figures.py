@@ -19,7 +19,7 @@ import aioraft
 from aioraft._core import weigh_json, weigh_msgpack
 from aioraft._memory import _process, _system, fit_to_memory
 from aioraft._memory._system import Limit, cgroup_limits
-from aioraft.objects import Dict, List, Map, Objects, Queue, Set
+from aioraft.objects import Dict, List, Map, Objects, Queue, Set, Topic
 from aioraft.objects._growth import SMALL_BYTES, growth_of
 from heap import kept_bytes
 
@@ -234,7 +234,7 @@ ADD_NOTHING = {
 }
 
 
-@pytest.mark.parametrize("kind", [Dict, List, Map, Queue, Set])
+@pytest.mark.parametrize("kind", [Dict, List, Map, Queue, Set, Topic])
 def test_every_other_ready_made_command_is_marked(kind: type[aioraft.Replicated]) -> None:
     for command, versions in kind()._schema().commands.items():
         for signature in versions.values():
