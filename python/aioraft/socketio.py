@@ -9,6 +9,10 @@ A server gets what the others emit once and in order, also through a failover. `
 A server that falls behind what the topic keeps logs an error, and continues with new messages.
 """
 
+# The library has no types.
+# pyright: reportMissingTypeStubs=false, reportUnknownMemberType=false, reportUnknownArgumentType=false
+# pyright: reportUnknownVariableType=false, reportIncompatibleMethodOverride=false
+
 from __future__ import annotations
 
 import asyncio
@@ -19,25 +23,13 @@ import time
 from collections.abc import AsyncIterator, Generator, Iterator
 from typing import TYPE_CHECKING, Any, Final
 
+from socketio.async_pubsub_manager import AsyncPubSubManager
+from socketio.pubsub_manager import PubSubManager
+
 from ._errors import AppliedWithoutResultError, MissedMessagesError, NodeClosedError, RaftError
 
 if TYPE_CHECKING:
     from . import objects, sync
-
-    class PubSubManager:
-        """What is used of the library's classes, which have no types."""
-
-        channel: str
-        write_only: bool
-        json: Any
-        pre_connect: Any
-
-        def __init__(self, **options: Any) -> None: ...
-
-    AsyncPubSubManager = PubSubManager
-else:
-    from socketio.async_pubsub_manager import AsyncPubSubManager
-    from socketio.pubsub_manager import PubSubManager
 
 __all__ = ["AsyncManager", "Manager"]
 
@@ -62,7 +54,7 @@ class _Cursor:
                 self.position = None
 
 
-class AsyncManager(AsyncPubSubManager):
+class AsyncManager(AsyncPubSubManager):  # type: ignore[misc]
     """For `socketio.AsyncServer`. It also takes `channel`, which is the subject, `write_only`, `logger` and `json`."""
 
     name = "aioraft"
@@ -93,7 +85,7 @@ class AsyncManager(AsyncPubSubManager):
             await asyncio.sleep(_RETRY_S)
 
 
-class Manager(PubSubManager):
+class Manager(PubSubManager):  # type: ignore[misc]
     """As `AsyncManager`, with a topic of `aioraft.sync`: for `socketio.Server` with threads, and for scripts."""
 
     name = "aioraft"
