@@ -161,12 +161,12 @@ async def test_a_quiet_subject_outlasts_the_trimming_of_others_and_a_failover(mo
             seen = (await anext(connected := topic.subscribe("quiet", after=""))).position
             await publish(topic, range(20), "busy")
             await begun(topic.subscribe("quiet", after=seen))
-            await is_refused(topic.subscribe(prefix="b", after=seen))
+            await is_refused(cluster[1].subscribe(prefix="b", after=seen))
             await publish(topic, range(20), "other/{}")
-            await is_refused(topic.subscribe("busy", after=seen))
             await cluster.crash(host.id)
             await topic.publish(1, "quiet")
             assert await take(connected) == [1]
+            await is_refused(topic.subscribe("busy", after=seen))
 
 
 async def test_a_node_that_catches_up_by_a_snapshot_skips_nothing():
