@@ -21,6 +21,7 @@ from collections.abc import Callable, Generator, Iterable, Iterator
 import aioraft
 
 MEMBERS = {1: f"127.0.0.1:{os.environ.get('PORT', '7400')}"}
+BRACKETS_MAX = 50  # deep nesting would raise RecursionError, which stops every node, and again at each start
 SCHEMA = """
 CREATE TABLE IF NOT EXISTS account (name TEXT PRIMARY KEY, balance INTEGER NOT NULL);
 CREATE TABLE IF NOT EXISTS position (entry_index INTEGER NOT NULL, entry_term INTEGER NOT NULL);
@@ -51,6 +52,8 @@ class Accounts(aioraft.StateMachine[int]):
 
     def apply(self, entry: aioraft.Entry) -> int:
         # An invalid command raises an exception here: on every replica, and before anything has changed.
+        if entry.data.count(b"[") + entry.data.count(b"{") > BRACKETS_MAX:
+            raise ValueError(f'a command is ["name", amount], with at most {BRACKETS_MAX} brackets')
         name, amount = json.loads(entry.data)
         name, amount = str(name), int(amount)
         try:

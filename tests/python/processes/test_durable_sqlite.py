@@ -35,6 +35,13 @@ def balances(path: pathlib.Path) -> dict[str, int]:
         return dict(db.execute("SELECT name, balance FROM account"))
 
 
+@pytest.mark.parametrize("command", [b"[" * 100_000, b'{"a":' * 100_000, ("[" * 100_000).encode("utf-16")], ids=len)
+def test_a_deeply_nested_command_is_refused(tmp_path: pathlib.Path, command: bytes) -> None:
+    accounts = Accounts(tmp_path / "db")
+    with contextlib.closing(accounts.db), pytest.raises(ValueError, match="brackets"):
+        accounts.apply(aioraft.Entry(1, 1, command))
+
+
 def test_effect_and_position_are_stored_together(tmp_path: pathlib.Path) -> None:
     accounts = Accounts(tmp_path / "db")
     assert accounts.durable_applied() is None
