@@ -6,7 +6,10 @@ import asyncio
 import contextlib
 import contextvars
 import inspect
+import logging
 import queue
+import signal
+import sys
 import threading
 from collections.abc import Awaitable, Callable, Collection
 from typing import Any, Final, TypeAlias, TypeVar, TypeVarTuple
@@ -60,9 +63,14 @@ def run_loop(
     if inspect.iscoroutinefunction(handler):
         raise ConfigError("aioraft.sync runs a plain function: define it without `async` and `await`")
     thread, threads = proxy._per_process.runner().thread, _Threads(proxy, handler)
-    was_closed = thread.is_over
+    was_closed, is_main = thread.is_over, threading.current_thread() is threading.main_thread()
 
     async def run(target: Any) -> None:
+        if is_main and sys.platform != "win32" and signal.getsignal(signal.SIGTERM) is signal.SIG_DFL:
+            logging.getLogger("aioraft.tasks").warning(
+                "SIGTERM would end this process in the middle of a handler, and its job would run again. To let it "
+                "finish, call signal.signal(signal.SIGTERM, signal.default_int_handler) first"
+            )
         try:
             await start(target, threads)
         finally:

@@ -14,7 +14,7 @@ from ..._core import recorded
 from ..._errors import RaftError
 from ..._runtime import runtime
 from ..._system import files
-from .._notice import FOLDER, LOCK_FILE, Notice
+from .._notice import DEFAULT_DIR, FOLDER, LOCK_FILE, Notice
 from .._settings import VARIABLE_PREFIX
 from ._environment import Environment
 from ._held_file import try_lock
@@ -26,6 +26,12 @@ _log: Final = logging.getLogger("aioraft.node")
 
 def prepare_directory(data_dir: str, environment: Environment) -> None:
     """Raises OSError."""
+    if os.path.isdir(data_dir) and _is_under_test() and os.path.abspath(data_dir) == os.path.abspath(DEFAULT_DIR):
+        _log.warning(
+            "this test uses the application's own data in %s: set %sNODE_DATA_DIR to a temporary directory",
+            data_dir,
+            VARIABLE_PREFIX,
+        )
     if _create_durably(pathlib.Path(data_dir)) and not environment.names_directory:
         _log.warning(
             "aioraft has created a new, empty store in %s. To use another one, set %sNODE_DATA_DIR to its whole path",
@@ -33,6 +39,12 @@ def prepare_directory(data_dir: str, environment: Environment) -> None:
             VARIABLE_PREFIX,
         )
     pathlib.Path(data_dir, FOLDER).mkdir(0o700, exist_ok=True)
+
+
+def _is_under_test() -> bool:
+    """Django's test runner gives its mail module an outbox."""
+    is_pytest = "pytest" in sys.modules and "PYTEST_CURRENT_TEST" in runtime.environment()
+    return is_pytest or hasattr(sys.modules.get("django.core.mail"), "outbox")
 
 
 def _create_durably(folder: pathlib.Path, mode: int = 0o700) -> bool:

@@ -1,0 +1,28 @@
+# mypy: ignore-errors
+"""Ordinary use that could lose data, or run a job twice, is warned of."""
+
+import signal
+
+import pytest
+
+import aioraft.sync
+from aioraft.objects import Queue
+from test_loops import ALONE
+
+
+@pytest.mark.asyncio
+@pytest.mark.parametrize("folder", ["aioraft-data/app", "temporary"])
+async def test_a_test_on_the_applications_own_data(folder, tmp_path, monkeypatch, caplog):
+    monkeypatch.chdir(tmp_path)
+    (tmp_path / folder).mkdir(parents=True)
+    async with aioraft.Node.from_env(data_dir=folder):
+        assert ("own data" in caplog.text) == (folder != "temporary")
+
+
+@pytest.mark.parametrize("handler", [signal.SIG_DFL, signal.default_int_handler], ids=["default", "handled"])
+def test_a_blocking_worker_that_sigterm_would_cut_short(handler, monkeypatch, caplog):
+    with aioraft.sync.Node(**ALONE, objects={"jobs": Queue[int]()}) as node, monkeypatch.context() as patch:
+        patch.setattr(signal, "getsignal", lambda _: handler)
+        (jobs := node.object(Queue[int], "jobs")).put(1)
+        jobs.consume(lambda _: node.close())
+    assert ("SIGTERM" in caplog.text) == (handler is signal.SIG_DFL)
