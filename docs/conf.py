@@ -59,7 +59,9 @@ site_map = {
         "docs/sync",
         "docs/patroni",
         "docs/testing",
+        "docs/deploying",
         "docs/operations",
+        "docs/upgrading",
         "docs/scaling",
         "docs/kubernetes",
         "docs/security",
@@ -69,6 +71,7 @@ site_map = {
         "docs/networks",
     ],
     "Reference": [
+        "docs/other-ways",
         "docs/errors",
         "docs/platforms",
         "docs/raw",

@@ -13,11 +13,10 @@ from collections.abc import Iterator
 import pytest
 
 from consoles import Console, console, fetch, run, wait_until
-from documents import blocks, files
+from documents import ROOT, blocks, files
 from processes import reserved_addresses
 
-PROGRAMS = blocks("README.md", "python")
-[SHOP], [REPORT] = ([it for it in PROGRAMS if ("web.run_app" in it) == is_web] for is_web in (True, False))
+SHOP, REPORT = ((ROOT / f"examples/{name}.py").read_text() for name in ("shop", "one_of_three"))
 
 
 @contextlib.contextmanager

@@ -180,8 +180,17 @@ def test_every_example_is_listed() -> None:
     assert programs == set(re.findall(r"\]\(([\w/]+\.py)\)", text))
 
 
-def test_links_lead_to_files() -> None:
-    for document in DOCUMENTS:
-        prose = re.sub(r"(`+).+?\1", "", (ROOT / document).read_text(), flags=re.DOTALL)  # `Queue[str](...)` is no link
-        for link in re.findall(r"\]\(([^)#:]+)(?:#[^)]*)?\)", prose):
-            assert (ROOT / document).parent.joinpath(link).exists(), f"{document}: {link}"
+def anchors_of(page: pathlib.Path) -> list[str]:
+    headings = re.findall(r"^#+ (.*)", page.read_text(), re.MULTILINE)
+    return [re.sub(r"[^\w -]", "", it.lower()).replace(" ", "-") for it in headings]
+
+
+def test_links_lead_to_files_and_headings() -> None:
+    broken = []
+    for page in map(ROOT.joinpath, DOCUMENTS):
+        prose = re.sub(r"(`+).+?\1", "", page.read_text(), flags=re.DOTALL)  # `Queue[str](...)` is no link
+        for link, anchor in re.findall(r"\]\(([^)#:]*)(?:#([^)]*))?\)", prose):
+            target = page.parent / link if link else page
+            if not target.exists() or (anchor and anchor not in anchors_of(target)):
+                broken.append(f"{page.name}: {link}#{anchor}")
+    assert not broken, broken

@@ -20,11 +20,9 @@ TEXT = (ROOT / "docs/groups.md").read_text(encoding="utf-8")
 
 @pytest.mark.asyncio
 async def test_the_program(tmp_path: pathlib.Path) -> None:
-    program = PROGRAM.replace("127.0.0.1:7401", "127.0.0.1:0")
-    assert program != PROGRAM
     (said,) = re.findall(r"and prints `([^`]+)`", TEXT)
     process = await asyncio.create_subprocess_exec(
-        sys.executable, "-c", program, cwd=tmp_path, stdout=subprocess.PIPE, stderr=subprocess.PIPE
+        sys.executable, "-c", PROGRAM, cwd=tmp_path, stdout=subprocess.PIPE, stderr=subprocess.PIPE
     )
     output, errors = await asyncio.wait_for(process.communicate(), DEADLINE_S)
     assert (process.returncode, output.decode()) == (0, f"{said}\n"), errors.decode()

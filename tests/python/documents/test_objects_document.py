@@ -43,6 +43,6 @@ async def test_models_and_exceptions(raft_cluster: RaftCluster, capsys: pytest.C
         raft_cluster(1, lambda: Objects({"jobs": Queue[job](), "tickets": shown["Tickets"]()})) as cluster,
         cluster.connect() as client,
     ):
-        await shown["work"](client)
+        await shown["work"](Queue[job].on(client, "jobs"))
         await shown["buy"](shown["Tickets"].on(client, "tickets"))
     assert capsys.readouterr().out == "Report(month=3)\nonly 2\n"

@@ -16,9 +16,7 @@ from collections.abc import Iterator
 
 import pytest
 
-import aioraft
 from aioraft import _core
-from documents import blocks
 from processes import reserved_addresses
 from test_cli import OPERATIONS
 
@@ -122,9 +120,9 @@ def walk(tmp_path: pathlib.Path) -> Iterator[Walk]:
             node.communicate()
 
 
-def chapters(title: str) -> list[list[str]]:
+def chapters(title: str, page: str = OPERATIONS.name) -> list[list[str]]:
     """Return the commands below a heading, block by block."""
-    _, _, section = f"\n{OPERATIONS.read_text()}".partition(f"\n{title}\n")
+    _, _, section = f"\n{OPERATIONS.with_name(page).read_text()}".partition(f"\n{title}\n")
     section = re.split(r"^#{2,3} ", section, flags=re.MULTILINE)[0]
     blocks = re.findall(r"(?:^    .+\n)+", section, re.MULTILINE)
     return [[line.strip() for line in block.splitlines()] for block in blocks]
@@ -212,7 +210,7 @@ def test_the_crontab_line_makes_a_backup(walk: Walk) -> None:
 
 @pytest.mark.timeout(300)
 def test_a_rolling_upgrade_and_a_rollback(three: Walk) -> None:
-    ((backup, *upgrade),) = chapters("## Upgrades")
+    ((_variables, backup, *upgrade),) = chapters("## A state machine", "deploying.md")
     back = [line.replace("upgraded", "operated") for line in upgrade]
     assert back != upgrade
     three.run_all([backup])
@@ -223,10 +221,3 @@ def test_a_rolling_upgrade_and_a_rollback(three: Walk) -> None:
             total += 1
             assert three.add(restarted, 1) == total, chapter
     assert [three.add(number, "*2") for number in (1, 2, 3)] == [2 * total, 4 * total, 8 * total]
-
-
-def test_a_node_is_known_by_its_name() -> None:
-    (program,) = blocks("docs/operations.md", "python")
-    shown: dict[str, aioraft.Node[int]] = {}
-    exec(program, shown)
-    assert "app-3" in repr(shown["node"])

@@ -1,4 +1,4 @@
-"""README.md: its programs do what it says, and its commands are tested."""
+"""README.md, and that of the examples: their programs do what they say, and their commands are tested."""
 
 from __future__ import annotations
 
@@ -11,12 +11,12 @@ import shutil
 import pytest
 from aiohttp import ClientSession
 
-from documents import ROOT, blocks, commands
+from documents import ROOT, commands
 from processes import DEADLINE_S, reserved_addresses
 from terminals import interrupt, read, running
 
-SHOP, REPORT = blocks("README.md", "python")
-COMMANDS = commands("README.md")
+SHOP, REPORT = ((ROOT / f"examples/{name}.py").read_text() for name in ("shop", "one_of_three"))
+COMMANDS = commands("README.md") + commands("examples/README.md")
 PUT, GET = (command for command in COMMANDS if command.startswith("curl "))
 
 
@@ -31,16 +31,9 @@ def test_every_command_is_known_and_tested() -> None:
     assert processes == [f".venv/bin/python examples/{name}.py {number}" for name in examples for number in (1, 2, 3)]
 
 
-@pytest.mark.parametrize(("name", "shown"), [("one_of_three", REPORT), ("shop", SHOP)])
-def test_its_programs_are_the_examples(name: str, shown: str) -> None:
-    _, docstring, program = (ROOT / f"examples/{name}.py").read_text().split('"""', 2)
-    assert docstring
-    assert program.lstrip("\n") == shown
-
-
 @pytest.mark.asyncio
 async def test_another_process_takes_over_the_job_when_its_process_ends(tmp_path: pathlib.Path) -> None:
-    async with running("README.md", REPORT, "examples/one_of_three.py", tmp_path) as processes:
+    async with running("examples/README.md", REPORT, "examples/one_of_three.py", tmp_path) as processes:
         reading = {asyncio.create_task(read(process, 2)): process for process in processes}
         for _ in range(2):  # the third one alone is no majority
             [first], _ = await asyncio.wait(reading, return_when=asyncio.FIRST_COMPLETED)
@@ -77,12 +70,12 @@ async def test_the_shop_example_serves_a_price_and_the_dashboard(tmp_path: pathl
         def here(text: str) -> str:
             return re.sub(r"127\.0\.0\.1:808(\d)", lambda found: web[int(found[1])], text)
 
-        async with running("README.md", program, "examples/shop.py", tmp_path) as processes:
+        async with running("examples/README.md", program, "examples/shop.py", tmp_path) as processes:
             for [said] in await asyncio.gather(*(read(process, 1) for process in processes)):
                 assert "Running on" in said
             assert await run(here(PUT)) == "done\n"
             assert await run(here(GET)) == '{"bolt": 0.25}'
-            (page,) = re.findall(r"<(http://127\.\S+)>", (ROOT / "README.md").read_text())
+            (page,) = re.findall(r"<(http://127\.\S+)>", (ROOT / "examples/README.md").read_text())
             async with ClientSession() as session, session.get(here(page)) as response:
                 assert response.status == 200
                 assert '<table id="nodes">' in await response.text()

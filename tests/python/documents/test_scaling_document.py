@@ -2,13 +2,17 @@
 
 from __future__ import annotations
 
-from typing import Any
+import pytest
 
+import aioraft
+from aioraft._cluster._workers._environment import read_environment
 from documents import blocks
 
 
-def test_the_node_can_be_made() -> None:
-    (block,) = blocks("docs/scaling.md", "python")
-    names: dict[str, Any] = {}
-    exec(block, names)
-    assert "app-7" in repr(names["node"])
+def test_the_node_can_be_made(monkeypatch: pytest.MonkeyPatch) -> None:
+    (block,) = blocks("docs/scaling.md", "ini")
+    for line in block.splitlines():
+        monkeypatch.setenv(*line.split("="))
+    settings = read_environment({}).node or {}
+    assert (settings["voters"], settings["bootstrap_expect"]) == (3, 3)
+    assert "app-7" in repr(aioraft.Node(**settings, objects={}))

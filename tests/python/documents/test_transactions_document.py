@@ -8,12 +8,12 @@ from typing import Any
 
 import pytest
 
-from aioraft.objects import Counter, Dict, Objects
+from aioraft.objects import Dict, Objects
 from aioraft.testing.plugin import RaftCluster
 from documents import ROOT, blocks
 
 DOCUMENT = "docs/transactions.md"
-SHOP, *FUNCTIONS = blocks(DOCUMENT, "python")
+FUNCTIONS = blocks(DOCUMENT, "python")
 
 
 def run(program: str) -> dict[str, Any]:
@@ -22,17 +22,10 @@ def run(program: str) -> dict[str, Any]:
     return shown
 
 
-def test_the_shop(capsys: pytest.CaptureFixture[str]) -> None:
-    run(SHOP)
-    assert [capsys.readouterr().out] == blocks(DOCUMENT, "text")
-
-
 @pytest.mark.asyncio
 async def test_the_functions(raft_cluster: RaftCluster) -> None:
-    shown, sent, routes = run("\n".join(FUNCTIONS)), Counter(), Dict[str]()
-    async with raft_cluster(1, lambda: Objects({"sent": sent, "routes": routes})) as cluster:
-        for _ in range(2):
-            assert await shown["next_invoice"](sent, "request") == await sent.value() == 1
+    shown, routes = run("\n".join(FUNCTIONS)), Dict[str]()
+    async with raft_cluster(1, lambda: Objects({"routes": routes})) as cluster:
         await shown["publish"](cluster.nodes[0], routes)
         assert await routes.keys() == ["eu/shop"]
 
