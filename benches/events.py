@@ -19,7 +19,7 @@ import sys
 import tempfile
 import time
 from collections import defaultdict
-from collections.abc import AsyncIterator, Awaitable, Callable
+from collections.abc import Awaitable, Callable
 from typing import Any, NamedTuple
 
 import aioraft
@@ -93,33 +93,6 @@ async def on_topic(topic: Topic[bytes], case: Case, seconds: float) -> float:
         return await measure(Bus(functools.partial(topic.publish, VALUE), subscribe), case, seconds)
 
 
-@functools.cache
-def redis_client(address: str) -> Any:
-    """It is used again after it was closed, because making its 1,000 connections takes seconds."""
-    library = importlib.import_module("redis.asyncio")
-    return library.from_url(f"redis://{address}", max_connections=2000, protocol=2, socket_timeout=None)
-
-
-async def on_own_streams(address: str, case: Case, seconds: float) -> float:
-    """A stream for each subject, and a blocking XREAD for each subscriber."""
-
-    async def messages(subject: str) -> AsyncIterator[object]:
-        last = b"0"
-        while True:
-            [(_, entries)] = await redis.xread({subject: last}, block=0)
-            last = entries[-1][0]
-            for entry in entries:
-                yield entry
-
-    async def subscribe(subject: str) -> Callable[[], Awaitable[object]]:
-        await redis.ping()  # opens its connection
-        return messages(subject).__anext__
-
-    async with redis_client(address) as redis:
-        await redis.flushall()
-        return await measure(Bus(lambda it: redis.xadd(it, {"v": VALUE}, maxlen=KEPT), subscribe), case, seconds)
-
-
 async def on_shared_stream(address: str, case: Case, seconds: float) -> float:
     """One stream and one XREAD, whose messages the process hands out through unbounded queues."""
 
@@ -178,15 +151,11 @@ async def run_rounds(folder: pathlib.Path, rounds: int, seconds: float) -> dict[
             ("aioraft, on the leader", functools.partial(in_child, leader), DELIVERIES | PUBLISHES),
             ("aioraft, on a client", functools.partial(on_topic, topic), DELIVERIES | PUBLISHES),
         ]
-        for peer, way, run in (
-            (contenders.redis(0), "an XREAD for each subscriber", on_own_streams),
-            (contenders.glide(0), "one XREAD and local queues", on_shared_stream),
-        ):
-            if (missing := peer.missing_dependency()) is not None:
-                print(f"{peer.name} is left out: {missing}", file=sys.stderr)
-                continue
-            _, address = await stack.enter_async_context(contenders.redis_server(folder / run.__name__))
-            systems.append((f"{peer.name}, {way}", functools.partial(run, address), DELIVERIES))
+        if (missing := (peer := contenders.glide(0)).missing_dependency()) is not None:
+            print(f"{peer.name} is left out: {missing}", file=sys.stderr)
+        else:
+            _, address = await stack.enter_async_context(contenders.redis_server(folder / "redis"))
+            systems.append((f"{peer.name}, one shared XREAD", functools.partial(on_shared_stream, address), DELIVERIES))
         rates: dict[str, dict[str, list[float]]] = {who: {it: [] for it in cases} for who, _, cases in systems}
         for _, (who, measured, cases) in itertools.product(range(rounds), systems):
             for name, case in cases.items():
