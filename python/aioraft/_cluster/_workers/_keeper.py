@@ -90,7 +90,10 @@ class Keeper:
         return hosting.node if hosting is not None and self._seat.card.has_started else None
 
     def offer_kinds(self) -> None:
-        if self._hosting is not None:
+        """Any thread may call this. On the node's own, an `open` can follow before the loop's next turn."""
+        if asyncio._get_running_loop() is not self._loop:
+            self._loop.call_soon_threadsafe(self.offer_kinds)
+        elif self._hosting is not None:
             self._hosting.offer_kinds()
 
     async def aclose(self) -> None:

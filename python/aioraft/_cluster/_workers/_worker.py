@@ -167,7 +167,7 @@ class Worker(Client, ChangesMembers):
         """Return the groups of this kind, as with `Node.groups`. Call it in every process, best at import time."""
         self._declaration.add_kind(kind, make, replicas)
         if (keeper := self._keeper) is not None and not keeper.task.done():
-            keeper.task.get_loop().call_soon_threadsafe(keeper.offer_kinds)  # `aioraft.sync` is on another thread
+            keeper.offer_kinds()
         return super().groups(kind, make)
 
     # Methods of the machine's node
