@@ -32,7 +32,7 @@ from ._value_signature import V
 
 __all__ = ["NO_RECORD", "RETRIED", "SUSPECT", "UNNAMED", "JobRecord", "QueueState", "log_set_aside", "new_lease"]
 
-UNNAMED: Final = "~"
+UNNAMED: Final = "put:"
 """The id of a job from `put` is this, and its number."""
 
 RETRIED: Final = "retried"
@@ -165,7 +165,7 @@ class QueueState(Collection[V]):
         if not id.startswith(UNNAMED):
             return self._job_numbers.get(id)
         with contextlib.suppress(ValueError):
-            if 0 < (number := int(id[1:])) < 2**64 and (number in self._items or number in self._failed):
+            if 0 < (number := int(id.removeprefix(UNNAMED))) < 2**64 and (number in self._items or number in self._failed):
                 return None if self._record_of_job(number).id else number
         return None
 
