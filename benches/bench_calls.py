@@ -8,20 +8,48 @@ from __future__ import annotations
 
 import asyncio
 import sys
+from collections import deque
 from typing import Any
 
 import aioraft
 from aioraft.objects import Counter, Dict, Queue
-from load import Call, acquire_and_release, put_to_keys, run_loads, send, transaction_calls
+from load import Call, acquire_and_release, run_loads, send, transaction_calls
 
-MANY = 256  # values in each call of `propose_many`
+MANY = 256  # values in each call of `propose_many`, and concurrent handlers of jobs
+
+
+class Jobs:
+    """A producer and a consumer in one process."""
+
+    def __init__(self, queue: Queue[bytes]) -> None:
+        self._queue, self._loop = queue, asyncio.get_running_loop()
+        self._waiting = deque[asyncio.Future[None]]()
+        self._consumer: asyncio.Task[None] | None = None
+
+    async def run_one(self, value: bytes) -> None:
+        """Put an item, and wait until the handler has got one."""
+        self._consumer = self._consumer or asyncio.create_task(self._queue.consume(self._handle, concurrency=MANY))
+        self._waiting.append(handled := self._loop.create_future())
+        await self._queue.put(value)
+        await handled
+
+    async def _handle(self, _: bytes) -> None:
+        self._waiting.popleft().set_result(None)
 
 
 def new_objects() -> dict[str, aioraft.Replicated]:
-    return {"dict": Dict[bytes](), "counter": Counter(), "queue": Queue[bytes](), "accounts": Dict[int]()}
+    from orders import Order  # pydantic would count in the memory of nodes without objects
+
+    return {
+        "dict": Dict[bytes](),
+        "orders": Dict[Order](),
+        "counter": Counter(),
+        "queue": Queue[bytes](),
+        "accounts": Dict[int](),
+    }
 
 
-def make_calls(cluster: aioraft.Calls[Any], keys: int) -> dict[str, list[Call]]:
+async def make_calls(cluster: aioraft.Calls[Any], keys: int) -> dict[str, list[Call]]:
     """Return the calls by their names in `Load.what`. Calls of objects need `keys`, the size of the `Dict`."""
     calls: dict[str, list[Call]] = {
         "propose": [cluster.propose],
@@ -31,14 +59,12 @@ def make_calls(cluster: aioraft.Calls[Any], keys: int) -> dict[str, list[Call]]:
     }
     if not keys:
         return calls
-    dictionary, counter = Dict[bytes].on(cluster, "dict"), Counter.on(cluster, "counter")
-    queue = Queue[bytes].on(cluster, "queue")
+    from key_values import Store, store_calls
+    from orders import Order
 
-    async def put_and_take(value: bytes) -> None:
-        await queue.put(value)
-        job = await queue.take()
-        assert job is not None, "each task puts an item before it takes one"
-        await queue.done(job.lease)
+    dictionary, counter = Dict[bytes].on(cluster, "dict"), Counter.on(cluster, "counter")
+    queue, orders = Queue[bytes].on(cluster, "queue"), Dict[Order].on(cluster, "orders")
+    calls |= await store_calls(Store(dictionary.put, dictionary.get), Store(orders.put, orders.get), keys)
 
     accounts = Dict[int].on(cluster, "accounts")
 
@@ -47,16 +73,12 @@ def make_calls(cluster: aioraft.Calls[Any], keys: int) -> dict[str, list[Call]]:
             await t.on(accounts).put(key, (await t.on(accounts).get(key) or 0) + amount)
 
     calls |= transaction_calls(lambda amounts: cluster.transact(add, amounts), keys)
-    return calls | {
-        "put": [put_to_keys(dictionary.put, keys)],
-        "add": [lambda _: counter.add(1)],
-        "queue": [put_and_take],
-    }
+    return calls | {"add": [lambda _: counter.add(1)], "queue": [Jobs(queue).run_one]}
 
 
 async def main(address: str, keys: int) -> None:
     async with aioraft.connect(address, objects=new_objects() if keys else None) as client:
-        calls = make_calls(client, keys)
+        calls = await make_calls(client, keys)
         send({"ready": True})
         await run_loads(calls)
 

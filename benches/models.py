@@ -1,14 +1,12 @@
 """Measures how long pydantic models take to encode and decode, relative to pydantic's own JSON.
 
-python benches/models.py
+python benches/models.py [--publish]
 """
 
-import datetime
-import decimal
 import statistics
+import sys
 import time
 import timeit
-import uuid
 from collections.abc import Callable
 from functools import partial
 from typing import Literal
@@ -16,21 +14,8 @@ from typing import Literal
 import pydantic
 
 from aioraft._codec._values import argument_writer, decoder, writer
-
-
-class Line(pydantic.BaseModel):
-    item: str
-    count: int
-    price: decimal.Decimal
-    weight: float
-
-
-class Order(pydantic.BaseModel):
-    id: uuid.UUID
-    customer: str
-    at: datetime.datetime
-    lines: list[Line]
-    note: str | None = None
+from orders import order
+from report import PAGE, publish, table
 
 
 class User(pydantic.BaseModel):
@@ -46,11 +31,6 @@ class Mail(pydantic.BaseModel):
 
 class Batch(pydantic.BaseModel):
     jobs: list[Mail | User]
-
-
-def order(count: int, at: str = "2027-01-01T00:00:00Z") -> Order:
-    lines = [Line(item=f"item-{n}", count=n, price=decimal.Decimal("9.90"), weight=0.5) for n in range(count)]
-    return Order(id=uuid.UUID(int=7), customer="customer-7", at=datetime.datetime.fromisoformat(at), lines=lines)
 
 
 def compare(ours: Callable[[], object], theirs: Callable[[], object]) -> str:
@@ -69,12 +49,15 @@ def main() -> None:
         "an order with 100 lines": order(100),
         "10 members of a union": Batch(jobs=[user, Mail(kind="mail", to="bob")] * 5),
     }
-    print("| model | write | check and write an argument | read |\n|---|--:|--:|--:|")
+    rows = []
     for name, value in values.items():
         cls, dump = type(value), value.model_dump_json
         writes = [compare(partial(make(cls), value), dump) for make in (writer, argument_writer)]
         read = compare(partial(decoder(cls), writer(cls)(value)), partial(cls.model_validate_json, dump()))
-        print(f"| {' | '.join([name, *writes, read])} |")
+        rows.append([name, *writes, read])
+    print(text := table(["model", "write", "check and write an argument", "read"], rows))
+    if "--publish" in sys.argv:
+        publish("models", text, PAGE)
 
 
 if __name__ == "__main__":

@@ -23,8 +23,8 @@ try:
     from opentelemetry import trace
     from opentelemetry.trace import SpanKind
     from opentelemetry.trace.propagation.tracecontext import TraceContextTextMapPropagator
-except ImportError as error:
-    raise ImportError("aioraft.opentelemetry needs opentelemetry-api: pip install 'aioraft[opentelemetry]'") from error
+except ImportError:
+    raise ImportError("aioraft.opentelemetry needs opentelemetry-api: pip install 'aioraft[opentelemetry]'") from None
 
 __all__ = ["instrument", "processing", "uninstrument"]
 

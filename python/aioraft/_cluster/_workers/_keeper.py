@@ -13,6 +13,7 @@ from typing import Any, Final, TypeAlias
 
 from ..._errors import ConfigError, FatalError, RemovedError
 from ..._runtime import runtime
+from ..._session._session import Session
 from ..._system.serving import listener_of
 from .._node import Node
 from ._choice import Card, chosen
@@ -55,7 +56,12 @@ def may_run_node_here() -> bool:
 
 class Keeper:
     def __init__(
-        self, build: Build, environment: Environment, settings: dict[str, Any], beside: Callable[[str], Beside]
+        self,
+        build: Build,
+        environment: Environment,
+        settings: dict[str, Any],
+        beside: Callable[[str], Beside],
+        session: Session,
     ) -> None:
         """Begin in the running loop. `beside(client_socket)` is entered with the node. Raises `ConfigError`."""
         self._build, self._settings, self._has_peers = build, settings, environment.has_peers
@@ -68,6 +74,7 @@ class Keeper:
         except OSError as error:
             raise ConfigError(f"data_dir = {data_dir!r} cannot be used ({error}): name a writable directory") from error
         self._beside = functools.partial(beside, settings["client_socket"])
+        self._session = session
         self._loop = asyncio.get_running_loop()
         self._hosting: Hosting | None = None
         self._is_closing = False
@@ -115,7 +122,7 @@ class Keeper:
                 if isinstance(error, FatalError) and self._blocks_log(error):
                     await self._end_process(error)
                 self._report(error)
-            self._hosting = None
+            self._hosting = self._session.log_here = None
             self._seat.leave()
             await asyncio.sleep(2 * _POLL_S)  # the worker that has asked comes first
 
@@ -174,6 +181,7 @@ class Keeper:
     def _on_running(self) -> None:
         self.trouble = None
         if self.node is not None:
+            self._session.log_here = self.node._log
             self._failed_at = -math.inf
             self._seat.publish(has_failed=False)
         if self.failure.done():
@@ -222,6 +230,6 @@ class Keeper:
 
     def _on_end(self, _: asyncio.Task[None]) -> None:
         _counts[self._loop] -= 1
-        self._hosting = None
+        self._hosting = self._session.log_here = None
         self._seat.close()
         self._settle()
