@@ -7,6 +7,7 @@ import contextlib
 import functools
 import logging
 import math
+import weakref
 from collections.abc import Callable
 from typing import Any, Final, TypeAlias
 
@@ -23,7 +24,7 @@ from ._hosting import Hosting
 from ._seat import Seat
 from ._socket import prepare_socket
 
-__all__ = ["Beside", "Keeper"]
+__all__ = ["Beside", "Keeper", "may_run_node_here"]
 
 Beside: TypeAlias = contextlib.AbstractAsyncContextManager[object]
 
@@ -40,6 +41,17 @@ _EXIT_S: Final = 2.0
 """How long the application has to close its worker after a failure of the disk."""
 
 _log: Final = logging.getLogger("aioraft.node")
+
+_counts: Final = weakref.WeakKeyDictionary[asyncio.AbstractEventLoop, int]()
+"""How many keepers each loop has."""
+
+
+def may_run_node_here() -> bool:
+    """Whether this thread's event loop runs a machine's node, or may take it over."""
+    try:
+        return bool(_counts.get(asyncio.get_running_loop()))
+    except RuntimeError:
+        return False
 
 
 class Keeper:
@@ -76,6 +88,7 @@ class Keeper:
         """Done once the node runs where it should, or has failed here."""
         self.task = asyncio.create_task(self._keep())
         self.task.add_done_callback(self._on_end)
+        _counts[self._loop] = _counts.get(self._loop, 0) + 1
 
     @property
     def node(self) -> Node[Any] | None:
@@ -84,7 +97,10 @@ class Keeper:
         return hosting.node if hosting is not None and self._seat.card.has_started else None
 
     def offer_kinds(self) -> None:
-        if self._hosting is not None:
+        """Any thread may call this. On the node's own, an `open` can follow before the loop's next turn."""
+        if asyncio._get_running_loop() is not self._loop:
+            self._loop.call_soon_threadsafe(self.offer_kinds)
+        elif self._hosting is not None:
             self._hosting.offer_kinds()
 
     async def aclose(self) -> None:
@@ -213,6 +229,7 @@ class Keeper:
             self.settled.set_result(None)
 
     def _on_end(self, _: asyncio.Task[None]) -> None:
+        _counts[self._loop] -= 1
         self._hosting = self._session.log_here = None
         self._seat.close()
         self._settle()
