@@ -15,7 +15,7 @@ from typing import Any
 
 from contenders import Contender, aioraft, aioraft_client, aioraft_worker, etcd, glide, pysyncobj, redis
 from load import Load
-from report import PAGE, RESULTS, Cell, describe_run, machine_info, medians, publish, remarks, table, write_json
+from report import PAGE, README, RESULTS, Cell, describe_run, machine_info, medians, publish, remarks, table, write_json
 from rounds import Plan, run_rounds
 
 NAME = "applications"
@@ -102,6 +102,19 @@ def by_call(title: str, figures: Mapping[tuple[str, str], Any]) -> str:
     return table((title, *(CALLS[what] for what in calls)), rows)
 
 
+def headline(cells: Sequence[Cell]) -> str | None:
+    """Return the README's sentence, if its calls were measured."""
+    rates = {(it.who, it.load.what): it.found.get("rate") for it in cells if it.load.in_flight == 256}
+    found = [rates.get((who, what)) for who in (WORKER, glide(0).name) for what in ("put_model", "get_model")]
+    if None in found:
+        return None
+    return (
+        "Through `from_env`, with three durable nodes and 256 calls in flight, the leader's process stores {:,.0f} "
+        "pydantic models a second, and reads {:,.0f}.\nOne durable Redis through valkey-glide stores {:,.0f}, and "
+        "reads {:,.0f}. With one write at a time, Redis is faster.\n"
+    ).format(*(round(it, -2) for it in found if it))
+
+
 async def main(options: argparse.Namespace) -> None:
     systems = [system for system in contenders(options.keys) if any(part in system.name for part in options.only)]
     left_out = {system.name: reason for system in systems if (reason := system.missing_dependency())}
@@ -116,6 +129,8 @@ async def main(options: argparse.Namespace) -> None:
     print(f"written: {write_json(NAME, result, options.out)}", file=sys.stderr)
     if options.publish:
         publish(NAME, f"{describe_run(machine, options.rounds, options.seconds)}\n\n{tables(median_cells)}", PAGE)
+        if (sentence := headline(median_cells)) is not None:
+            publish(NAME, sentence, README)
 
 
 if __name__ == "__main__":

@@ -110,7 +110,7 @@ def test_every_logger_is_documented() -> None:
     assert rust - {"aioraft.bridge"} <= rows, "the first folder of a module is its logger's name"
     others = {"aioraft.node", "aioraft.apply", "aioraft.copies", "aioraft.locks", "aioraft.snapshot", "aioraft.serve"}
     others.add("aioraft.tasks")
-    others |= {"aioraft.raft", "aioraft.raw", "aioraft.web"}
+    others |= {"aioraft.raft", "aioraft.raw", "aioraft.spans", "aioraft.web"}
     assert rows - rust == others
     assert says(ROOT / "python", "*.py", r'getLogger\("aioraft\.node"\)')
     assert says(ROOT / "python", "*.py", r'getLogger\("aioraft\.locks"\)')
