@@ -48,4 +48,7 @@ def _why_no_result(status: JobStatus | None) -> str:
         return f"was set aside after {status.attempts} attempts: see status() for its error, and retry()"
     if status.state == "cancelled":
         return "was cancelled"
-    return f"is done, but its result was not kept: return a value that objects can store in {RESULT_BYTES_MAX} bytes"
+    return (
+        f"is done, but its result was not kept: return a value that objects can store in {RESULT_BYTES_MAX} bytes, "
+        "within half of Config.max_entry_bytes and the nodes' memory limit"
+    )

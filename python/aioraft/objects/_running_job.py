@@ -16,7 +16,7 @@ from typing import Any, Final, cast
 from .._background._loops import is_passing, retry_delay_s
 from .._codec._lineage import NIL
 from .._codec._values import writer
-from .._errors import ConfigError, MemoryLimitError, RaftError
+from .._errors import ConfigError, MemoryLimitError, ProposalTooLargeError, RaftError
 from .._wire._transactions import RESULT_BYTES_MAX
 from ._jobs import Job, Terms
 from ._queue_state import log_set_aside
@@ -101,7 +101,7 @@ class HeldJob:
             except RaftError as error:
                 if not is_passing(error):
                     raise
-                data = None if isinstance(error, MemoryLimitError) else data
+                data = None if isinstance(error, MemoryLimitError | ProposalTooLargeError) else data
                 await asyncio.sleep(retry_delay_s(failures))
             else:
                 return

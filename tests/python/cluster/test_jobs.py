@@ -44,6 +44,16 @@ async def shop(where="node", kind=Queue[int], **limits):
         yield cluster, home, kind.on(home, "jobs")
 
 
+@contextlib.asynccontextmanager
+async def short_entries(kind=Queue[int], of_client=Queue[int]):
+    """Yield the queue of a node with the lowest limit, and that of a client which does not know the limit."""
+    async with (
+        Cluster(1, objects={"jobs": kind(attempts=1)}, config=aioraft.Config(max_entry_bytes=1024)) as cluster,
+        cluster.connect(config=aioraft.Config()) as client,
+    ):
+        yield cluster.nodes[0].objects["jobs"], of_client.on(client, "jobs")
+
+
 async def drain(jobs):
     """Lease all that is ready."""
     leases = {}
@@ -263,6 +273,14 @@ async def test_a_class_of_the_application_keeps_its_names_and_is_told_what_it_la
         assert not any(getattr(jobs, table) for table in jobs._job_tables), "a former release could not read them"
         with pytest.raises(aioraft.ConfigError, match="methods of your own"):
             await jobs.submit(1)
+
+
+@virtual
+@pytest.mark.asyncio
+async def test_a_result_that_the_node_refuses_does_not_stop_its_worker():
+    async with short_entries() as (_, jobs), beside(jobs.consume(bytes)):
+        with pytest.raises(aioraft.JobError, match="not kept"):
+            await jobs.result(await jobs.submit(5000), timeout=10)
 
 
 def test_jobs_without_an_event_loop():
