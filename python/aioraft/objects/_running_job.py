@@ -23,7 +23,9 @@ from ._queue_state import log_set_aside
 
 __all__ = ["HELD_JOB", "Finishing", "HeldJob", "RunningJob", "current_job", "held_job"]
 
-_ERROR_CHARS_MAX: Final = 500
+_ERROR_BYTES_MAX: Final = 500
+"""It fits into an entry, whatever `Config.max_entry_bytes` is."""
+
 _SHORT_BYTES: Final = 64
 
 
@@ -127,7 +129,7 @@ def _describe(error: BaseException) -> str:
     while isinstance(error, BaseExceptionGroup):  # that of a task group says nothing itself
         error = cast("BaseException", error.exceptions[0])
     text = "".join(traceback.format_exception_only(error)).strip()
-    return text[:_ERROR_CHARS_MAX].encode(errors="replace").decode()
+    return text.encode(errors="replace")[:_ERROR_BYTES_MAX].decode(errors="ignore")
 
 
 HELD_JOB: Final[ContextVar[HeldJob | None]] = ContextVar("aioraft: job", default=None)

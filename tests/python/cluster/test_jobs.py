@@ -283,6 +283,18 @@ async def test_a_result_that_the_node_refuses_does_not_stop_its_worker():
             await jobs.result(await jobs.submit(5000), timeout=10)
 
 
+@virtual
+@pytest.mark.asyncio
+async def test_a_long_error_fits_into_the_shortest_entry():
+    async def fail(count):
+        raise ValueError("漢" * count)
+
+    async with short_entries() as (jobs, _), beside(jobs.consume(fail)):
+        await jobs.put(600)
+        [job] = await wait_until(jobs.failed_jobs)
+        assert job.error.rstrip("漢") == "ValueError: "
+
+
 def test_jobs_without_an_event_loop():
     @aioraft.sync.transactional
     def credit(t, invoice):
