@@ -27,6 +27,8 @@ _REREAD_S: Final = 60.0
 """After this time it tries one of the items again that its type could not read: a migration may have been corrected."""
 
 _BATCH_MAX: Final = 128
+_REFUSED_MAX: Final = 64
+"""This many leases fit into an entry, whatever `Config.max_entry_bytes` is."""
 
 _log: Final = logging.getLogger("aioraft.tasks")
 
@@ -183,12 +185,16 @@ class Intake:
             items, terms, self._backlog = error.rest
             self._note_unreadable(error)
             self._avoid(str(stamp), _REREAD_S)
-            with contextlib.suppress(AppliedWithoutResultError):
-                await queue._refuse_leases([*error.values], stamp, timeout=None)
+            await self._refuse([*error.values], stamp)
         except AppliedWithoutResultError:
-            await queue._refuse_leases([*range(first, first + count)], None, timeout=None)
+            await self._refuse([*range(first, first + count)], None)
             return []
         return [HeldJob(queue, Job(it, at), terms[at], asked_at, is_kept=True) for at, it in items.items()]
+
+    async def _refuse(self, leases: list[int], stamp: int | None) -> None:
+        for at in range(0, len(leases), _REFUSED_MAX):
+            with contextlib.suppress(AppliedWithoutResultError):
+                await self._queue._refuse_leases(leases[at : at + _REFUSED_MAX], stamp, timeout=None)
 
     async def _take_as_get_does(self) -> HeldJob | None:
         queue, asked_at = self._queue, runtime.steady()

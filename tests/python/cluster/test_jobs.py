@@ -295,6 +295,17 @@ async def test_a_long_error_fits_into_the_shortest_entry():
         assert job.error.rstrip("漢") == "ValueError: "
 
 
+@virtual
+@pytest.mark.asyncio
+async def test_j3_a_full_batch_of_unreadable_items_uses_no_attempt():
+    async with short_entries(Queue[Invoice | int]) as (jobs, former):
+        await asyncio.gather(*(jobs.put(Invoice(total=it)) for it in range(130)))
+        id = await jobs.submit(-1)
+        async with beside(former.consume(abs, concurrency=130)):
+            assert await jobs.result(id) == 1
+        assert (await jobs.counts())[:4] == (130, 0, 0, 0)
+
+
 def test_jobs_without_an_event_loop():
     @aioraft.sync.transactional
     def credit(t, invoice):
