@@ -59,6 +59,8 @@ def begin_for_job(job: HeldJob, function: Callable[..., Any], count: int) -> Run
         raise ConfigError("an earlier transactional function has ended this job: call only one, as the last step")
     if not _takes(function, 1 + count):
         raise HandlerError(f"transactional({describe_type(function)}): it must take the transaction, and the item")
+    if count > 1 and inspect.isfunction(function) and function.__code__.co_varnames[:1] in (("self",), ("cls",)):
+        raise HandlerError("transactional cannot decorate a method: pass the bound method, transactional(self.f)")
     log = job.queue._home.log
     return Run(log, function, None, None, None, log.id.home.transactions)
 

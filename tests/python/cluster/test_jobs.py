@@ -306,6 +306,23 @@ async def test_j3_a_full_batch_of_unreadable_items_uses_no_attempt():
         assert (await jobs.counts())[:4] == (130, 0, 0, 0)
 
 
+@virtual
+@pytest.mark.asyncio
+async def test_transactional_on_a_method_is_refused_and_uses_no_attempt():
+    class Bank:
+        async def credit(self, t, amount):
+            return await t.on(home.objects["total"]).add(amount)
+
+        decorated = aioraft.transactional(credit)
+
+    async with shop(attempts=1) as (_, home, jobs):
+        id = await jobs.submit(30)
+        with pytest.raises(aioraft.ConfigError, match="bound method"):
+            await asyncio.wait_for(jobs.consume(Bank().decorated), 10)
+        async with beside(jobs.consume(aioraft.transactional(Bank().credit))):
+            assert await jobs.result(id) == 30
+
+
 def test_jobs_without_an_event_loop():
     @aioraft.sync.transactional
     def credit(t, invoice):
