@@ -26,6 +26,7 @@ from ._job_results import wait_for_result
 from ._jobs import ExportedJob, FailedJob, Job, JobCounts, JobStatus, Terms
 from ._options import Reads, Writes, command, query
 from ._queue_state import NO_RECORD, RETRIED, SUSPECT, UNNAMED, JobRecord, QueueState
+from ._running_job import SHORT_RESULT_BYTES
 from ._value_signature import V, fills
 from ._waiting import current, wait_at
 
@@ -55,8 +56,8 @@ def _is_repeat(queue: Queue[Any], _item: object, id: str | None, *_: object) -> 
     return id in queue._job_numbers
 
 
-def _has_no_result(_queue: object, _lease: int, result: bytes | None, *_: object) -> bool:
-    return result in (None, NIL)
+def _has_short_result(_queue: object, _lease: int, result: bytes | None, *_: object) -> bool:
+    return len(result or b"") <= SHORT_RESULT_BYTES
 
 
 def _new_id() -> str:
@@ -441,7 +442,7 @@ class Queue(QueueState[V]):
             self._complete_lease(lease, result)
 
     @command
-    @grows(unless=_has_no_result)
+    @grows(unless=_has_short_result)
     def _finish_lease(self, lease: int, result: bytes | None, must_hold: bool = False) -> None:
         if must_hold and (lease not in self._leases or lease in self._jobs_cancelled):
             raise LookupError("the job was cancelled, or its lease has ended")

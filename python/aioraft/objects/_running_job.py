@@ -21,12 +21,13 @@ from .._wire._transactions import RESULT_BYTES_MAX
 from ._jobs import Job, Terms
 from ._queue_state import log_set_aside
 
-__all__ = ["HELD_JOB", "Finishing", "HeldJob", "RunningJob", "current_job", "held_job"]
+__all__ = ["HELD_JOB", "SHORT_RESULT_BYTES", "Finishing", "HeldJob", "RunningJob", "current_job", "held_job"]
 
 _ERROR_BYTES_MAX: Final = 500
 """It fits into an entry, whatever `Config.max_entry_bytes` is."""
 
-_SHORT_BYTES: Final = 64
+SHORT_RESULT_BYTES: Final = 64
+"""Such a result takes less memory than the end of its job frees."""
 
 
 class Finishing:
@@ -34,7 +35,7 @@ class Finishing:
 
     def __init__(self, queue: Any) -> None:
         self._queue = queue
-        self._count_max = min(256, queue._home.log.config.max_entry_bytes // (4 * _SHORT_BYTES))
+        self._count_max = min(256, queue._home.log.config.max_entry_bytes // (4 * SHORT_RESULT_BYTES))
         self._open: tuple[dict[int, bytes | None], asyncio.Event] | None = None
 
     async def add(self, lease: int, result: bytes | None) -> bool:
@@ -91,7 +92,7 @@ class HeldJob:
     async def finish(self, result: object, together: Finishing) -> None:
         """Repeat the call until it has an answer, so that the job does not run again."""
         data = self.encode_result(result)
-        if self.is_kept and len(data or b"") <= _SHORT_BYTES and await together.add(self.lease, data):
+        if self.is_kept and len(data or b"") <= SHORT_RESULT_BYTES and await together.add(self.lease, data):
             return
         for failures in itertools.count(1):
             try:

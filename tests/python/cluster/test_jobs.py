@@ -323,6 +323,26 @@ async def test_transactional_on_a_method_is_refused_and_uses_no_attempt():
             assert await jobs.result(id) == 30
 
 
+@virtual
+@pytest.mark.asyncio
+async def test_a_transactional_handler_with_a_short_result_works_at_the_memory_limit():
+    @aioraft.transactional
+    async def credit(t, amount):
+        return await t.on(total).add(amount)
+
+    objects = {"jobs": Queue[int](attempts=1), "total": Counter(), "filler": Queue[bytes]()}
+    async with Cluster(1, objects=objects, config=aioraft.Config(max_state_bytes=1 << 20)) as cluster:
+        jobs, total, filler = (cluster.nodes[0].objects[name] for name in objects)
+        id = await jobs.submit(30)
+        for size in (100_000, 10_000, 1000, 1):
+            with contextlib.suppress(aioraft.MemoryLimitError):
+                while True:
+                    await filler.put(bytes(size))
+        await asyncio.gather(*(filler.take() for _ in range(20)))  # leases may pass the limit
+        async with beside(jobs.consume(credit)):
+            assert await jobs.result(id) == 30
+
+
 def test_jobs_without_an_event_loop():
     @aioraft.sync.transactional
     def credit(t, invoice):
