@@ -16,15 +16,18 @@ from typing import Any, Final, cast
 from .._background._loops import is_passing, retry_delay_s
 from .._codec._lineage import NIL
 from .._codec._values import writer
-from .._errors import ConfigError, MemoryLimitError, RaftError
+from .._errors import ConfigError, MemoryLimitError, ProposalTooLargeError, RaftError
 from .._wire._transactions import RESULT_BYTES_MAX
 from ._jobs import Job, Terms
 from ._queue_state import log_set_aside
 
-__all__ = ["HELD_JOB", "Finishing", "HeldJob", "RunningJob", "current_job", "held_job"]
+__all__ = ["HELD_JOB", "SHORT_RESULT_BYTES", "Finishing", "HeldJob", "RunningJob", "current_job", "held_job"]
 
-_ERROR_CHARS_MAX: Final = 500
-_SHORT_BYTES: Final = 64
+_ERROR_BYTES_MAX: Final = 500
+"""It fits into an entry, whatever `Config.max_entry_bytes` is."""
+
+SHORT_RESULT_BYTES: Final = 64
+"""Such a result takes less memory than the end of its job frees."""
 
 
 class Finishing:
@@ -32,7 +35,7 @@ class Finishing:
 
     def __init__(self, queue: Any) -> None:
         self._queue = queue
-        self._count_max = min(256, queue._home.log.config.max_entry_bytes // (4 * _SHORT_BYTES))
+        self._count_max = min(256, queue._home.log.config.max_entry_bytes // (4 * SHORT_RESULT_BYTES))
         self._open: tuple[dict[int, bytes | None], asyncio.Event] | None = None
 
     async def add(self, lease: int, result: bytes | None) -> bool:
@@ -89,7 +92,7 @@ class HeldJob:
     async def finish(self, result: object, together: Finishing) -> None:
         """Repeat the call until it has an answer, so that the job does not run again."""
         data = self.encode_result(result)
-        if self.is_kept and len(data or b"") <= _SHORT_BYTES and await together.add(self.lease, data):
+        if self.is_kept and len(data or b"") <= SHORT_RESULT_BYTES and await together.add(self.lease, data):
             return
         for failures in itertools.count(1):
             try:
@@ -101,7 +104,7 @@ class HeldJob:
             except RaftError as error:
                 if not is_passing(error):
                     raise
-                data = None if isinstance(error, MemoryLimitError) else data
+                data = None if isinstance(error, MemoryLimitError | ProposalTooLargeError) else data
                 await asyncio.sleep(retry_delay_s(failures))
             else:
                 return
@@ -127,7 +130,7 @@ def _describe(error: BaseException) -> str:
     while isinstance(error, BaseExceptionGroup):  # that of a task group says nothing itself
         error = cast("BaseException", error.exceptions[0])
     text = "".join(traceback.format_exception_only(error)).strip()
-    return text[:_ERROR_CHARS_MAX].encode(errors="replace").decode()
+    return text.encode(errors="replace")[:_ERROR_BYTES_MAX].decode(errors="ignore")
 
 
 HELD_JOB: Final[ContextVar[HeldJob | None]] = ContextVar("aioraft: job", default=None)

@@ -44,6 +44,16 @@ async def shop(where="node", kind=Queue[int], **limits):
         yield cluster, home, kind.on(home, "jobs")
 
 
+@contextlib.asynccontextmanager
+async def short_entries(kind=Queue[int], of_client=Queue[int]):
+    """Yield the queue of a node with the lowest limit, and that of a client which does not know the limit."""
+    async with (
+        Cluster(1, objects={"jobs": kind(attempts=1)}, config=aioraft.Config(max_entry_bytes=1024)) as cluster,
+        cluster.connect(config=aioraft.Config()) as client,
+    ):
+        yield cluster.nodes[0].objects["jobs"], of_client.on(client, "jobs")
+
+
 async def drain(jobs):
     """Lease all that is ready."""
     leases = {}
@@ -263,6 +273,74 @@ async def test_a_class_of_the_application_keeps_its_names_and_is_told_what_it_la
         assert not any(getattr(jobs, table) for table in jobs._job_tables), "a former release could not read them"
         with pytest.raises(aioraft.ConfigError, match="methods of your own"):
             await jobs.submit(1)
+
+
+@virtual
+@pytest.mark.asyncio
+async def test_a_result_that_the_node_refuses_does_not_stop_its_worker():
+    async with short_entries() as (_, jobs), beside(jobs.consume(bytes)):
+        with pytest.raises(aioraft.JobError, match="not kept"):
+            await jobs.result(await jobs.submit(5000), timeout=10)
+
+
+@virtual
+@pytest.mark.asyncio
+async def test_a_long_error_fits_into_the_shortest_entry():
+    async def fail(count):
+        raise ValueError("漢" * count)
+
+    async with short_entries() as (jobs, _), beside(jobs.consume(fail)):
+        await jobs.put(600)
+        [job] = await wait_until(jobs.failed_jobs)
+        assert job.error.rstrip("漢") == "ValueError: "
+
+
+@virtual
+@pytest.mark.asyncio
+async def test_j3_a_full_batch_of_unreadable_items_uses_no_attempt():
+    async with short_entries(Queue[Invoice | int]) as (jobs, former):
+        await asyncio.gather(*(jobs.put(Invoice(total=it)) for it in range(130)))
+        id = await jobs.submit(-1)
+        async with beside(former.consume(abs, concurrency=130)):
+            assert await jobs.result(id) == 1
+        assert (await jobs.counts())[:4] == (130, 0, 0, 0)
+
+
+@virtual
+@pytest.mark.asyncio
+async def test_transactional_on_a_method_is_refused_and_uses_no_attempt():
+    class Bank:
+        async def credit(self, t, amount):
+            return await t.on(home.objects["total"]).add(amount)
+
+        decorated = aioraft.transactional(credit)
+
+    async with shop(attempts=1) as (_, home, jobs):
+        id = await jobs.submit(30)
+        with pytest.raises(aioraft.ConfigError, match="bound method"):
+            await asyncio.wait_for(jobs.consume(Bank().decorated), 10)
+        async with beside(jobs.consume(aioraft.transactional(Bank().credit))):
+            assert await jobs.result(id) == 30
+
+
+@virtual
+@pytest.mark.asyncio
+async def test_a_transactional_handler_with_a_short_result_works_at_the_memory_limit():
+    @aioraft.transactional
+    async def credit(t, amount):
+        return await t.on(total).add(amount)
+
+    objects = {"jobs": Queue[int](attempts=1), "total": Counter(), "filler": Queue[bytes]()}
+    async with Cluster(1, objects=objects, config=aioraft.Config(max_state_bytes=1 << 20)) as cluster:
+        jobs, total, filler = (cluster.nodes[0].objects[name] for name in objects)
+        id = await jobs.submit(30)
+        for size in (100_000, 10_000, 1000, 1):
+            with contextlib.suppress(aioraft.MemoryLimitError):
+                while True:
+                    await filler.put(bytes(size))
+        await asyncio.gather(*(filler.take() for _ in range(20)))  # leases may pass the limit
+        async with beside(jobs.consume(credit)):
+            assert await jobs.result(id) == 30
 
 
 def test_jobs_without_an_event_loop():
