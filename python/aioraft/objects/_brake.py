@@ -1,21 +1,22 @@
 """`Brake`: lets a consumer whose handler keeps failing leave the jobs to others (rule J3).
 
 Failures in a row have two causes that look alike: a broken worker, and a run of bad jobs. A fixed pause would make good
-jobs wait for hours behind the second. So a failing consumer holds back only while another one is at work.
+jobs wait for hours behind the second. So a failing consumer holds back only while a sound one is at work.
+Beside others that fail too, it takes new jobs, which costs each of them one attempt at most.
 """
 
 from __future__ import annotations
 
 import asyncio
 import logging
-from collections.abc import Callable
+from collections.abc import Collection
 from typing import Any, Final
 
 from .._background._loops import retry_delay_s
 from .._errors import ConfigError
 from .._runtime import runtime
 from ._query_watch import wait_until
-from ._queue_state import RETRIED
+from ._queue_state import FAILING_LEASES, RETRIED
 
 __all__ = ["Brake"]
 
@@ -32,15 +33,16 @@ _RETRY_TRIAL_S: Final = 300.0
 """If there are no new jobs, it tries one that has failed before after this time. That may be its last attempt."""
 
 _BURST_MAX: Final = 16
-"""A consumer that is alone takes twice as many jobs after each head start, up to this many."""
+"""A consumer that need not wait takes twice as many jobs after each head start, up to this many."""
 
 _log: Final = logging.getLogger("aioraft.tasks")
 
 
 class Brake:
-    def __init__(self, queue: Any, count_own: Callable[[], int]) -> None:
-        """`count_own` returns how many leases this consumer has."""
-        self._queue, self._count_own = queue, count_own
+    def __init__(self, queue: Any, leases: Collection[int]) -> None:
+        """`leases` are those that this consumer has, at any time."""
+        self._queue, self._leases = queue, leases
+        self._further: tuple[str, ...] = ()
         self._jobs: set[object] = set()
         self._failures = self._trials = self._burst = self._allowed = 0
         self._tried_at = 0.0
@@ -50,6 +52,10 @@ class Brake:
     @property
     def is_on(self) -> bool:
         return self._failures >= _FAILURES_MIN
+
+    @property
+    def keeps_failing(self) -> bool:
+        return len(self._jobs) == _JOBS_MIN
 
     def note_success(self) -> None:
         self._failures = self._trials = self._burst = self._allowed = 0
@@ -71,25 +77,27 @@ class Brake:
             return ()
 
     async def _wait(self, avoided: tuple[str, ...]) -> tuple[str, ...]:
-        if self._allowed and await self._has_job(avoided):
+        if self._allowed and await self._has_job(avoided + self._further):
             self._allowed -= 1
-            return ()
+            return self._further
         self._allowed = 0
         while True:
             await wait_until(self._queue._has_ready_without, avoided)  # it takes no turn from another waiter
-            before = await self._count_foreign()
+            before = await self._look_at_others()
             await asyncio.sleep(_HEAD_START_S)
-            self.is_yielding = len(self._jobs) == _JOBS_MIN and max(before, await self._count_foreign()) > 0
-            if not self.is_yielding and await self._has_job(avoided):
-                self._allowed, self._burst = self._burst, min(2 * self._burst + 1, _BURST_MAX - 1)
-                return ()
-            self._burst, paused_s = 0, runtime.monotonic() - self._tried_at
-            further = () if paused_s > _RETRY_TRIAL_S else (RETRIED,)
-            if paused_s > retry_delay_s(self._trials + 2, max_s=_TRIAL_MAX_S) and await self._has_job(
-                avoided + further
-            ):
-                self._begin_trial()
-                return further
+            has_sound, has_others = max(before, await self._look_at_others())
+            self.is_yielding = has_sound or has_others
+            paused_s = runtime.monotonic() - self._tried_at
+            self._further = (RETRIED,) if self.is_yielding and paused_s < _RETRY_TRIAL_S else ()
+            is_due = not has_sound or paused_s > retry_delay_s(self._trials + 2, max_s=_TRIAL_MAX_S)
+            if is_due and await self._has_job(avoided + self._further):
+                break
+            self._burst = 0
+        if has_sound:
+            self._begin_trial()
+        else:
+            self._allowed, self._burst = self._burst, min(2 * self._burst + 1, _BURST_MAX - 1)
+        return self._further
 
     def _begin_trial(self) -> None:
         self._trials, self._tried_at = self._trials + 1, runtime.monotonic()
@@ -101,5 +109,9 @@ class Brake:
     async def _has_job(self, avoided: tuple[str, ...]) -> bool:
         return bool(await self._queue._has_ready_without(avoided, stale=True, timeout=None))
 
-    async def _count_foreign(self) -> int:
-        return int(await self._queue._count_leases(stale=True, timeout=None)) - self._count_own()
+    async def _look_at_others(self) -> tuple[bool, bool]:
+        """Return whether to wait for a sound consumer that is at work; and whether any other one is."""
+        if not self.keeps_failing:
+            return False, False
+        count, failing = await self._queue._count_leases(stale=True, timeout=None)
+        return count - failing > sum(it < FAILING_LEASES for it in self._leases), count > len(self._leases)

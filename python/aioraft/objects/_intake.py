@@ -43,7 +43,7 @@ class Intake:
         self.lease_s = lease_s
         self.jobs: dict[int, HeldJob] = {}
         """By their leases, from `next` until `release`."""
-        self.brake = Brake(queue, self.jobs.__len__)
+        self.brake = Brake(queue, self.jobs)
         self._suspect: HeldJob | None = None
         self._pauses: dict[str, asyncio.TimerHandle] = {}
         """The marks that are avoided for some time."""
@@ -178,7 +178,7 @@ class Intake:
         return jobs
 
     async def _take_from_catalog(self, avoided: tuple[str, ...], count: int, stamp: int) -> list[HeldJob]:
-        queue, first, asked_at = self._queue, new_lease(), runtime.steady()
+        queue, first, asked_at = self._queue, new_lease(is_failing=self.brake.keeps_failing), runtime.steady()
         try:
             items, terms, self._backlog = await queue._take_without(avoided, first, count, self.lease_s, timeout=None)
         except UnreadableValueError as error:

@@ -25,7 +25,7 @@ from ._growth import decoded_bytes, grows, handles
 from ._job_results import wait_for_result
 from ._jobs import ExportedJob, FailedJob, Job, JobCounts, JobStatus, Terms
 from ._options import Reads, Writes, command, query
-from ._queue_state import NO_RECORD, RETRIED, SUSPECT, UNNAMED, JobRecord, QueueState
+from ._queue_state import FAILING_LEASES, NO_RECORD, RETRIED, SUSPECT, UNNAMED, JobRecord, QueueState
 from ._running_job import SHORT_RESULT_BYTES
 from ._value_signature import V, fills
 from ._waiting import current, wait_at
@@ -473,8 +473,9 @@ class Queue(QueueState[V]):
         return list(self._jobs_cancelled)
 
     @query
-    def _count_leases(self) -> int:
-        return len(self._leases)
+    def _count_leases(self) -> tuple[int, int]:
+        """Also return how many of them belong to consumers that keep failing."""
+        return len(self._leases), len(self._leases._sorted_keys("", FAILING_LEASES))
 
     # Waiting
 

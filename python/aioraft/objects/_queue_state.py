@@ -30,7 +30,17 @@ from ._table import Table
 from ._turns import Turns
 from ._value_signature import V
 
-__all__ = ["NO_RECORD", "RETRIED", "SUSPECT", "UNNAMED", "JobRecord", "QueueState", "log_set_aside", "new_lease"]
+__all__ = [
+    "FAILING_LEASES",
+    "NO_RECORD",
+    "RETRIED",
+    "SUSPECT",
+    "UNNAMED",
+    "JobRecord",
+    "QueueState",
+    "log_set_aside",
+    "new_lease",
+]
 
 UNNAMED: Final = "put:"
 """The id of a job from `put` is this, and its number."""
@@ -38,6 +48,9 @@ UNNAMED: Final = "put:"
 RETRIED: Final = "retried"
 SUSPECT: Final = "suspect"
 """The marks of a job whose handler has raised, and of one that may kill its process. Others name a build."""
+
+FAILING_LEASES: Final = 3 << 51
+"""The leases of consumers that keep failing have higher numbers than this, so that others can count them."""
 
 _LOST: Final = "its lease has ended: its worker has died, hangs, or has lost contact"
 
@@ -69,11 +82,11 @@ class JobRecord(NamedTuple):
 NO_RECORD: Final = JobRecord()
 
 
-def new_lease() -> int:
+def new_lease(*, is_failing: bool = False) -> int:
     """Return a number for a lease that cannot have the index of its entry. No log is 2^47 entries long, and JavaScript
     would round a number above 2^53.
     """
-    return 1 << 52 | 1 << 47 | runtime.random.getrandbits(52)
+    return (FAILING_LEASES if is_failing else 1 << 52) | 1 << 47 | runtime.random.getrandbits(51)
 
 
 def log_set_aside(queue: str, job: str, attempts: int, error: str | None) -> None:

@@ -6,6 +6,7 @@ from __future__ import annotations
 
 import asyncio
 import contextlib
+import dataclasses
 import functools
 import itertools
 import traceback
@@ -14,6 +15,7 @@ from contextvars import ContextVar
 from typing import Any, Final, cast
 
 from .._background._loops import is_passing, retry_delay_s
+from .._codec._hints import is_model
 from .._codec._lineage import NIL
 from .._codec._values import writer
 from .._errors import ConfigError, MemoryLimitError, ProposalTooLargeError, RaftError
@@ -78,7 +80,7 @@ class HeldJob:
         if result is None:
             return NIL
         with contextlib.suppress(Exception):  # a result may be any object
-            data = _result_writer()(result)
+            data = _result_writer(cast("Any", result).__class__)(result)
             if len(data) <= min(RESULT_BYTES_MAX, self.queue._home.log.config.max_entry_bytes // 2):
                 return data
         return None
@@ -121,9 +123,10 @@ class HeldJob:
             await queue.give_back(self.lease, delay_s(attempt), timeout=None)
 
 
-@functools.cache
-def _result_writer() -> Callable[[object], bytes]:
-    return writer(Any)
+@functools.lru_cache(256)
+def _result_writer(kind: Any) -> Callable[[object], bytes]:
+    """A model needs its type for secrets, offsets and unions."""
+    return writer(kind if is_model(kind) or dataclasses.is_dataclass(kind) else Any)
 
 
 def _describe(error: BaseException) -> str:

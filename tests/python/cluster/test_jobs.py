@@ -24,6 +24,7 @@ virtual = pytest.mark.virtual
 class Invoice(pydantic.BaseModel):
     total: int
     due: datetime.date = datetime.date(2030, 1, 1)
+    link: pydantic.SecretStr = pydantic.SecretStr("secret")
 
 
 class OwnQueue(Queue[int]):

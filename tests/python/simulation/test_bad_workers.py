@@ -4,6 +4,7 @@
 import asyncio
 import dataclasses
 import logging
+import random
 import time
 
 import pytest
@@ -54,7 +55,7 @@ async def broken(_):
     raise PermissionError("the password is wrong")
 
 
-@pytest.mark.parametrize(("work_s", "concurrency"), [(0.25, 1), (3, 8)])
+@pytest.mark.parametrize(("work_s", "concurrency"), [(0.25, 1), pytest.param(3, 8, marks=pytest.mark.nightly)])
 def test_j3_a_broken_worker_leaves_the_jobs_to_a_sound_one(work_s, concurrency):
     async def script(ask, *_):
         await asyncio.sleep(5 + 21 * work_s)
@@ -67,17 +68,19 @@ def test_j3_a_broken_worker_leaves_the_jobs_to_a_sound_one(work_s, concurrency):
     play(script, sound, consuming(broken, concurrency=concurrency), items=range(20))
 
 
-def test_j3_a_run_of_bad_jobs_does_not_stop_sound_workers():
+@pytest.mark.parametrize(("work_s", "bad", "seconds"), [(0, 60, 15), (2, 20, 45)])
+def test_j3_a_run_of_bad_jobs_does_not_stop_sound_workers(work_s, bad, seconds):
     done = []
 
     async def work(item):
+        await asyncio.sleep(work_s * random.uniform(0.5, 1.5))
         done.append(1 / item)
 
     async def script(*_):
-        await asyncio.sleep(15)
+        await asyncio.sleep(seconds)
         assert done == [1]
 
-    play(script, consuming(work), consuming(work), items=[0] * 60 + [1])
+    play(script, *[consuming(work)] * 3, items=[0] * bad + [1])
 
 
 @pytest.mark.parametrize("attempts", [2, 4])

@@ -116,7 +116,7 @@ def test_a_key_expires_after_its_ttl(served: list[Served]) -> None:
     [
         ("GET", "/nowhere", 404, "there is no GET /nowhere: keys are at /keys/KEY"),
         ("GET", "/objects/none/size", 404, "there is no GET /objects/none/size: the objects are keys, hits, jobs"),
-        ("GET", "/objects/jobs/get", 404, "jobs, a Queue, has GET failed, attempts, size, and POST put, take"),
+        ("GET", "/objects/jobs/get", 404, "jobs, a Queue, has GET failed, attempts, size, counts"),
         ("GET", "/objects/hits/add", 405, "hits, a Counter, has GET value, and POST add, set"),
         ("GET", "/raft/nowhere", 404, "the paths are healthz, readyz"),
         ("GET", "/keys?limit=0", 400, "limit=0: it must be a whole number from 1 to 10000"),
