@@ -104,6 +104,17 @@ def test_j3_a_job_that_kills_its_process_is_set_aside_alone(attempts):
     play(script, consuming(work, concurrency=8, lease=3), queue=lambda: Queue[int](attempts=attempts), items=range(8))
 
 
+def test_j3_a_worker_that_keeps_crashing_uses_no_last_attempt():
+    async def script(ask, worker):
+        for _ in range(10):
+            await asyncio.sleep(2)
+            worker.cut_power()
+            worker.start()
+        assert (await ask(Queue.counts))[:4] == (1, 0, 0, 0)
+
+    play(script, consuming(lambda _: asyncio.sleep(60), lease=3), items=[0])
+
+
 def test_j3_unreadable_items_wait_for_a_build_that_can_read_them():
     done = []
 
