@@ -305,3 +305,14 @@ def test_another_thread_may_call_a_function_while_it_is_redirected():
     finally:
         done.set()
         thread.join()
+
+
+def test_a_node_that_all_processes_share_is_named_as_the_mistake(raft_world):
+    node = aioraft.Node.from_env()
+
+    async def main():
+        async with node:
+            await node.wait_stopped()
+
+    with pytest.raises(SimulationError, match=r"(?s)no process fails.*make it inside `main`"):
+        raft_world(processes=3, main=main).run(seconds=5)

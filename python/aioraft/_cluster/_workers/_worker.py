@@ -12,7 +12,6 @@ from ..._errors import (
     ConfigError,
     MembershipTimeoutError,
     NodeClosedError,
-    RaftError,
     ReadTimeoutError,
     SnapshotTimeoutError,
     TransferTimeoutError,
@@ -71,7 +70,10 @@ class Worker(Client, ChangesMembers):
         (docs/workers.md). If it fails or is cancelled, it leaves nothing open.
         """
         if not self._closing and (self._running is not None or self._keeper is not None):
-            raise RaftError(f"{self._display_name} has been started already: start it once, or use `async with` alone")
+            raise ConfigError(
+                f"{self._display_name} has been started already: start it once, or use `async with` alone. "
+                "For `raft_world`, make it inside `main`"
+            )
         found, declaration, deadline = self._declaration.environment(), self._declaration, Deadline(_START_S)
         data_dir, addresses, cluster = found.data_dir, found.addresses, found.cluster
         unfit = None if data_dir is None else why_unfit(data_dir, found, is_main=declaration.is_main)
