@@ -13,7 +13,7 @@ from ._migrations import renames_of
 from ._shapes import Shape, Traits, shape_of
 from ._values import writer
 
-__all__ = ["add_traits", "traits_in"]
+__all__ = ["add_traits", "former_keys", "traits_in"]
 
 _LIMITS: Final = ("gt", "ge", "lt", "le", "multiple_of", "pattern", "min_length", "max_length")
 
@@ -29,7 +29,7 @@ def _traits_of(shape: Shape) -> Traits:
         traits["defaults"] = {
             it.key: _encode(it.hint, it.default()) for it in shape.fields if it.default and not it.is_fresh
         }
-        if renames := _former_keys(shape):
+        if renames := former_keys(shape):
             traits["renames"] = renames
         if shape.style != "model" and hook_of(shape.cls):
             traits["derives"] = True
@@ -47,7 +47,7 @@ def _traits_of(shape: Shape) -> Traits:
     return traits
 
 
-def _former_keys(record: Shape) -> dict[str, list[str]]:
+def former_keys(record: Shape) -> dict[str, list[str]]:
     former = {new: old for old, new in renames_of(record.cls).items()}
     found: dict[str, list[str]] = {}
     for field in record.fields:

@@ -12,7 +12,8 @@ from collections.abc import Awaitable, Callable
 from typing import TYPE_CHECKING, Any, Final, Literal, NamedTuple
 
 from .._codec._hints import hints_of
-from .._codec._values import decoder, writer
+from .._codec._results import result_decoder
+from .._codec._values import writer
 from .._errors import (
     AppliedWithoutResultError,
     ConfigError,
@@ -360,4 +361,4 @@ def _resolved(annotation: str, module: str) -> Any:
 
 @functools.lru_cache(1024)
 def _codec(hint: Any) -> tuple[Callable[[object], bytes], Callable[[bytes], Any]]:
-    return writer(hint), decoder(hint)
+    return writer(hint), result_decoder(hint)

@@ -5,8 +5,9 @@ from __future__ import annotations
 import asyncio
 from typing import Any
 
+from .._codec._results import result_decoder
 from .._errors import JobError, ReadTimeoutError, safe_repr
-from .._wire._transactions import RESULT_BYTES_MAX, decoder_of
+from .._wire._transactions import RESULT_BYTES_MAX
 from ._jobs import JobStatus
 from ._query_watch import wait_until
 
@@ -14,7 +15,7 @@ __all__ = ["wait_for_result"]
 
 
 async def wait_for_result(queue: Any, id: str, kind: Any, seconds: float | None) -> Any:
-    read, what = decoder_of(kind), f"the job {safe_repr(id)} of {queue._name!r}"
+    read, what = result_decoder(kind), f"the job {safe_repr(id)} of {queue._name!r}"
     limit, ending = asyncio.timeout(seconds or None), None
     try:
         async with limit:
