@@ -75,6 +75,12 @@ class Machine:
         command = SERVERS[self.kind].replace("PORT", self.address.rpartition(":")[2])
         self.server = self.spawn(*command.split(), *options.split())
 
+    def listens(self):
+        with contextlib.suppress(ConnectionError), contextlib.closing(http.client.HTTPConnection(self.address)) as it:
+            it.connect()
+            return True
+        return False
+
     def script(self):
         script = self.spawn("python", "-uc", "import shop, signal; shop.till.host(); print('called'); signal.pause()")
         wait_for(lambda: "called\n" in self.log.read_text(), "the script has made a call")
@@ -173,6 +179,7 @@ def test_kill(machine):
     assert machine.is_worker(machine.charge(lambda it: it["host"] != host)["host"])
     token = machine.get("/lock")["token"]
     machine.kill(machine.server)
+    wait_for(lambda: not machine.listens(), "the killed workers have closed the port")
     machine.serve()
     assert machine.get("/lock")["token"] > token
     machine.charge()

@@ -44,10 +44,8 @@ def main(path, part):
     for index in range(part * PART_ENTRIES + 1, (part + 1) * PART_ENTRIES + 1):
         print(machine.apply(aioraft.Entry(index, 1, random_command(rng, index), index // 50, kind=OBJECT)))
         for target in machine.targets.values():
-            print(
-                target._alarm,
-                [getattr(target, table)._digest() for table in target._schema().tables if table != "_end_dates"],
-            )
+            tables = {name: getattr(target, name) for name in target._schema().tables}
+            print(target._alarm, {name: table._digest() for name, table in tables.items() if table})
     print(list(machine.targets["keys"]._items), list(machine.targets["jobs"]._failed))
     path.write_bytes(pickle.dumps(list(machine.snapshot())))
 
