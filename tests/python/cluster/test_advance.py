@@ -58,7 +58,9 @@ async def test_objects_groups_and_time_outlast_restarts(raft_cluster: RaftCluste
 
 
 def test_a_simulation_takes_objects() -> None:
-    assert Simulation(1, 3, objects={"hits": Counter()}, command=[Counter.add.encode("hits", 5)]).run().entries
+    assert (
+        Simulation(1, 3, objects={"hits": Counter()}, command=[Counter.add.encode("hits", 5)]).run(seconds=10).entries
+    )
 
 
 @pytest.mark.asyncio

@@ -38,6 +38,7 @@ USER_TEST = """
 @pytest.mark.parametrize(
     ("mode", "mark"), [("strict", "import pytest\n    @pytest.mark.asyncio"), ("auto", "")], ids=["strict", "auto"]
 )
+@pytest.mark.nightly  # the tests on the pages use both modes too
 def test_the_fixture_works_in_both_modes(pytester: pytest.Pytester, mode: str, mark: str) -> None:
     pytester.makepyfile(USER_TEST.format(mark=mark))
     result = pytester.runpytest_subprocess(f"--asyncio-mode={mode}", "-p", "no:cacheprovider")

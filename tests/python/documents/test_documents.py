@@ -5,6 +5,8 @@ A block that nothing runs or checks fails `test_every_block_is_run_or_checked`.
 
 from __future__ import annotations
 
+import functools
+import os
 import pathlib
 import re
 import shlex
@@ -41,9 +43,12 @@ def make_target(command: str) -> None:
     assert done.returncode == 0, done.stderr.decode()
 
 
+shared_parser = functools.cache(lambda variables: _cli._parser())
+
+
 def own_command(command: str) -> None:
     typed, _, _ = command.partition(" > ")
-    _cli._parser().parse_args(shlex.split(typed)[1:])
+    shared_parser(os.environ.get("AIORAFT_NODE")).parse_args(shlex.split(typed)[1:])
 
 
 def inner_command(command: str) -> None:

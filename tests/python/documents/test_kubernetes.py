@@ -274,6 +274,7 @@ async def test_pods_without_a_quorum_are_alive_and_not_ready(pods: Pods) -> None
 
 
 @pytest.mark.asyncio
+@pytest.mark.nightly
 async def test_a_rolling_update_beside_a_pod_that_is_not_ready_stops_writes_and_loses_none(pods: Pods) -> None:
     await pods.scale(3)
     async with pods.session.put(f"{pods[1].url}/keys/a", data="1") as response:

@@ -5,6 +5,7 @@ from __future__ import annotations
 import argparse
 import contextlib
 import dataclasses
+import functools
 import io
 import os
 import pathlib
@@ -29,10 +30,13 @@ def command(*arguments: str) -> subprocess.CompletedProcess[str]:
     return subprocess.run([sys.executable, "-m", "aioraft", *arguments], capture_output=True, text=True, timeout=60)
 
 
+shared_parser = functools.cache(_cli._parser)
+
+
 def help_of(*arguments: str) -> str:
     """Return what `--help` prints, without starting a process."""
     with contextlib.redirect_stdout(io.StringIO()) as said, pytest.raises(SystemExit) as ended:
-        _cli._parser().parse_args([*arguments, "--help"])
+        shared_parser().parse_args([*arguments, "--help"])
     assert not ended.value.code
     return said.getvalue()
 
