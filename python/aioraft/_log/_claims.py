@@ -791,7 +791,7 @@ def default_note() -> str:
 
 
 JOINING: Final = "joining"
-"""The kind of the presence that the newest process of a share has for a while. Lists of all holders leave it out."""
+"""The kind of the presence that the newest process of a share has for a while. `Node.locks` leaves it out."""
 
 DEFAULT_TTL: Final = 10.0
 """Default `ttl` of a lock, in seconds. Several times `Config.election_timeout`, so that locks survive a change of

@@ -160,11 +160,8 @@ class Intake:
             self._pauses[mark] = asyncio.get_running_loop().call_later(seconds, end)
 
     async def _take(self, further: tuple[str, ...]) -> list[HeldJob]:
-        count, backlog, self._backlog = (
-            1 if self.brake.is_on else min(1 + len(self._idle), _BATCH_MAX),
-            self._backlog,
-            0,
-        )
+        count = 1 if self.brake.is_on else min(1 + len(self._idle), _BATCH_MAX)
+        backlog, self._backlog = self._backlog, 0
         stamp = self._queue._home.log.current().generation(self._queue)
         if stamp >= STAMP_MIN or self._is_kept:
             try:
