@@ -45,7 +45,7 @@ def _records(value: Any, shape: Shape) -> Iterator[tuple[dict[str, Any], Shape]]
                 if part := member.parts.get(key if member.kind == "record" else "1"):
                     yield from _records(item, part)
     elif isinstance(value, list):
-        items = cast("list[Any]", value)
+        items = cast("list[object]", value)
         for member in _members(shape):
             if member.kind in ("list", "tuple", "row"):
                 parts = [*member.parts.values()] * (len(items) if member.kind == "list" else 1)

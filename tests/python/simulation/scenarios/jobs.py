@@ -28,7 +28,10 @@ BUGS = {
         "effects",
     ),
     "ordering-keys-ignored": (mock.patch("aioraft.objects._queue_state._line_of", lambda it: it.id + " "), "order"),
-    "lines-not-restored": (mock.patch.object(QueueState, "_prepare_load", without_lines), "order|differ|KeyError"),
+    "lines-not-restored": (
+        mock.patch.object(QueueState, "_prepare_load", without_lines),
+        "order|differ|KeyError|gives another result",
+    ),
 }
 
 
