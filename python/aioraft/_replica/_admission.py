@@ -29,6 +29,7 @@ from .._wire._transactions import (
 )
 from ..objects._builds import has_unknown_fields
 from ..objects._growth import check_decodable
+from ._draft import NoSuchStateError
 from ._lookup import Lookup
 
 if TYPE_CHECKING:
@@ -123,6 +124,13 @@ class Admission:
         method, _ = step = self._decode(data)
         if method.command not in ready_made_methods(method.target.__class__):
             raise own_command_error(method.signature.what)
+        return step
+
+    def check_trial(self, data: bytes) -> Step:
+        """As `check_step`, before it runs on a draft. Its client may have agreed on it before the last upgrade."""
+        method, _ = step = self.check_step(data)
+        if self._agreement.registrar.request_mends(method):
+            raise NoSuchStateError  # the transaction runs again
         return step
 
     def _decode(self, data: bytes) -> Step:

@@ -161,7 +161,9 @@ class Agreement:
             return f"there was no leader: {why_no_leader(status)}"
         if self.site.id in lacking and self._known_commands.types.lacks_own_note(method.target._name):
             return self._note_error or "a majority did not answer in time"
-        if lacking == [self.site.id] and (method.is_kept or self.registrar.is_awaited(method.target._name)):
+        if lacking == [self.site.id] and (
+            method.is_kept or method.is_mended or self.registrar.is_awaited(method.target._name)
+        ):
             return self._note_error or "a majority did not answer in time"
         if not method.is_kept and (conflict := self._known_commands.types.conflict(method)) is not None:
             return conflict
@@ -185,9 +187,12 @@ class Agreement:
 
     def lacking(self, method: Method) -> list[int]:
         """Return the serving members that do not know this version of a command. May be called inside `apply`."""
-        key, known = (method.target._name, method.command), self._known_commands
-        if self.agreed.get(key) is method:
+        if self.agreed.get(key := (method.target._name, method.command)) is method:
             return []
+        return self._lacking_version(key, method) or ([self.site.id] if self.registrar.request_mends(method) else [])
+
+    def _lacking_version(self, key: tuple[str, str], method: Method) -> list[int]:
+        known = self._known_commands
         if (awaited := self.registrar.lacking(method)) is not None:
             if awaited:
                 self._loop.call_soon(self._request_notes, self._serving(method)[0])
@@ -238,6 +243,8 @@ class Agreement:
         return lacking
 
     def _agree(self, key: tuple[str, str], method: Method, *, is_lasting: bool) -> None:
+        if self.registrar.lacks_mends(method):  # the very next call may have to begin them
+            return
         self.agreed[key] = method
         if not is_lasting:  # an absent learner with another build may return without a note
             self._loop.call_later(CHECK_AGAIN_S, self.agreed.pop, key, None)

@@ -61,7 +61,7 @@ class Answers:
 
     def attach(self, agreement: Agreement, past: Past) -> None:
         self.admission = Admission(self._ledger, self.lookup, agreement)
-        self.reader = Reader(self._ledger, self.lookup, past, self.admission.check_step)
+        self.reader = Reader(self._ledger, self.lookup, past, self.admission.check_trial)
 
     def answer(self, question: bytes, agreement: Agreement | None) -> Any:
         """Return the answer. Exceptions are sent to the client. `agreement` is None before the node has started."""

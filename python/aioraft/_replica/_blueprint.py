@@ -2,12 +2,15 @@
 
 from __future__ import annotations
 
+import logging
 from collections.abc import Mapping
 from typing import Any
 
 from ..objects._replicated import UNATTACHED, Replicated, check_objects, check_target
 
 __all__ = ["Blueprint"]
+
+_log = logging.getLogger("aioraft.objects")
 
 
 class Blueprint:
@@ -40,9 +43,13 @@ class Blueprint:
         siblings = {id(original): targets[name] for name, original in self._originals.items()}
         for name, target in targets.items():
             vars(target).clear()
-            target._begin_unused(self._originals[name]._made_with)
+            target._begin_unused(self._originals[name]._made_with, is_remade=True)
         for name, target in targets.items():
             kind, args, kwargs = target._made_with
+            if kind.__new__ is not Replicated.__new__:
+                _log.warning(
+                    "%s.__new__ does not run for the copy of %r: move its work to __init__", kind.__name__, name
+                )
             named: dict[str, Any] = {key: siblings.get(id(it), it) for key, it in kwargs.items()}
             kind.__init__(target, *(siblings.get(id(it), it) for it in args), **named)
             if hasattr(self._originals[name], "__orig_class__"):

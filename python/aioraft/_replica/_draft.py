@@ -43,10 +43,11 @@ class Draft:
             if self._base is not List:
                 table.__class__ = _DraftTable
         draft._home, draft.__orig_class__ = self._home, getattr(target, "__orig_class__", target.__class__)
+        object.__setattr__(draft, "_is_remade", target._is_remade)
 
     def at(self, entry: Entry, moment: Moment | None = None) -> Draft:
         """Without a `moment` it lies on the present state, which must not change meanwhile."""
-        self._home.entry, self._moment = entry, moment
+        self._home.entry, self._home.has_mends, self._moment = entry, self._target._home.has_mends, moment
         return self
 
     def begin(self) -> Any:

@@ -31,7 +31,12 @@ class KnownCommands:
         self.agreed: dict[tuple[str, str], Method] = {}
         """Caches each command's newest version once every serving member knows it, with the same types. Cleared when a
         node's commands change."""
+        self.has_mends = False
+        """Whether the log has had the entry `BEGIN_MENDS`."""
         self._own = own
+
+    def begin_mends(self) -> None:
+        self.has_mends = True
 
     def note(
         self, node: int, *, asks: bool, gone: Sequence[int] = (), more: Mapping[str, object] | None = None

@@ -31,6 +31,7 @@ from .._state_machine import (
 from .._wire._catalog import DECLARE, DROP, RELEASE, Registration
 from .._wire._entries import OBJECT, TIME
 from .._wire._headers import split_header
+from .._wire._levels import BEGIN_MENDS
 from .._wire._outcomes import Encoded
 from .._wire._transactions import COMMIT, GUARDED, UNLIMITED, Commit, Guarded, Receipt, decoder_of
 from ..objects._dict import Dict
@@ -156,10 +157,11 @@ class Objects(StateMachine[Any]):
             )
         self._dispatch_info[COMMIT] = self._ledger.apply_commit, decoder_of(tuple[Commit]), (bool, tuple), None
         self._dispatch_info[GUARDED] = self._ledger.apply_guarded, decoder_of(tuple[Guarded]), (Receipt, str), None
-        self._dispatch_info[UNLIMITED] = self._ledger.lift_limit, decoder_of(tuple[()]), (type(None),), None
         self._known_commands = KnownCommands(
             self._methods.versions(), initial_fields, LoggedTypes(self.declared), catalog
         )
+        for head, begin in (UNLIMITED, self._ledger.lift_limit), (BEGIN_MENDS, self._known_commands.begin_mends):
+            self._dispatch_info[head] = begin, decoder_of(tuple[()]), (type(None),), None
         self.copies = StateComparison(_describe(self.targets), self._known_commands.encode_report, self._find_key)
         self._known_commands.types.on_change = self._update_decoders
         self.answers = Answers(self.lookup, self._ledger)
@@ -195,6 +197,11 @@ class Objects(StateMachine[Any]):
     def parts(self) -> list[object]:
         """The objects, and the application's state machine if there is one."""
         return [*self.targets.values(), *([] if self.own is None else [self.own])]
+
+    @property
+    def has_mends(self) -> bool:
+        """See `Home`. Without a node, as in a `Simulation`, there are no entries of former releases."""
+        return self._known_commands.has_mends or self.route is None
 
     # What the core calls
 

@@ -16,6 +16,7 @@ from .._errors import FatalError, NodeClosedError, ProposalTooLargeError
 from .._runtime import runtime
 from .._wire._catalog import CATALOG_LEVEL, DECLARE, RELEASE, STAMP_MIN, UNCHECKED, Limits, Registration
 from .._wire._entries import OBJECT
+from .._wire._levels import BEGIN_MENDS, MENDS_LEVEL
 from ..objects._methods import Method
 from ..objects._replicated import Replicated
 from ._catalog import has_rows
@@ -160,6 +161,29 @@ class Registrar:
         elif (declaration := self._lookup.declaration(name, stamp)) is not None:
             loop.call_soon(self._propose, DECLARE, [Registration(name, self._lookup.path(held, declaration), None)])
 
+    # Mended commands (rule R2)
+
+    def lacks_mends(self, method: Method) -> bool:
+        """Whether a command would do what it did in format 6. In a group, that is the same: no `Blueprint` makes its
+        objects.
+        """
+        return method.is_mended and not self._known.has_mends and not self._site.is_group
+
+    def request_mends(self, method: Method) -> bool:
+        """Begin the mends if this command lacks them, and all members have them. Return whether it should wait.
+
+        That ends the way back to format 6, so it is not done before a command needs it.
+        """
+        if not self.lacks_mends(method):
+            return False
+        # A learner that has never run must not keep the command failing. If it starts with format 6, it stops.
+        if unseen := set(self._site.nodes_below(1)):
+            unseen -= {*self._serving(), *self._known.nodes}
+        if not unseen.issuperset(self._site.nodes_below(MENDS_LEVEL)):
+            return False
+        asyncio.get_running_loop().call_soon(self._propose, BEGIN_MENDS)
+        return True
+
     # This build's declarations
 
     def refusal(self, name: str) -> str | None:
@@ -234,17 +258,17 @@ class Registrar:
         users = [node for node in self._site.members() if name in self._known.nodes.get(node, ())]
         return self._catalog.widest_limits(name, users)
 
-    def _propose(self, head: bytes, content: Any) -> asyncio.Future[Any] | None:
+    def _propose(self, head: bytes, *content: Any) -> asyncio.Future[Any] | None:
         """Not without a leader: the entry would delay the closing of the node. A call that waits asks again."""
-        data, core = head + encoder()((content,)), self._site.core
+        data, core = head + encoder()(content), self._site.core
         if data in self._proposed or core.leadership[2] is None:
             return None
         with contextlib.suppress(NodeClosedError, FatalError):
             try:
                 proposed = self._proposed[data] = core.propose(data, self._site.config.propose_timeout, OBJECT)
             except ProposalTooLargeError as error:
-                if head == DECLARE and len(content) > 1:
-                    return [self._propose(head, [it]) for it in content][-1]
+                if head == DECLARE and len(content[0]) > 1:
+                    return [self._propose(head, [it]) for it in content[0]][-1]
                 self._too_large = error
                 return None
             proposed.add_done_callback(lambda it: (self._proposed.pop(data), it.cancelled() or it.exception()))

@@ -45,6 +45,7 @@ class StagedSnapshot:
         self._readers: dict[int, _ObjectReader] = {}
         """By `id(object)`, since an object can have several names."""
         self.ledger = SavedLedger()
+        self.has_mends = False
         self.head: dict[str, Any] | None = None
         """None if the snapshot is from a node without objects."""
         self.machine: Iterator[bytes] | None = None
@@ -134,6 +135,8 @@ class StagedSnapshot:
                     yield
                 case ["unlimited keys"]:
                     self.ledger.receipts.is_limited = False
+                case ["format 7"]:
+                    self.has_mends = True
                 case ["migrated" | "catalog"]:
                     pass
                 case ["machine", is_single_value]:

@@ -1,20 +1,26 @@
-"""Which release of aioraft has added a command of a ready-made object: its level (`engine/level.rs`, rule R1)."""
+"""Which release of aioraft has added or mended a command of a ready-made object: its level (`engine/level.rs`)."""
 
 from __future__ import annotations
 
 import inspect
 from collections.abc import Callable
-from typing import TypeVar
+from typing import Final, TypeVar
 
-__all__ = ["level_of", "since_level"]
+__all__ = ["BEGIN_MENDS", "MENDS_LEVEL", "is_mended", "level_of", "mended", "since_level"]
+
+MENDS_LEVEL: Final = 7
+BEGIN_MENDS: Final = b"\x08format 7"
+"""The header of the entry after which the `mended` commands do what this level says (rule R2). Former releases stop at
+it. A new version of each command would not do: in the catalog, format 6 skips the versions that it does not know."""
 
 F = TypeVar("F", bound=Callable[..., object])
 
 _levels: dict[Callable[..., object], int] = {}
+_mended: set[Callable[..., object]] = set()
 
 
 def since_level(level: int) -> Callable[[F], F]:
-    """Mark a command, below its `@command`. No node proposes it while a member's release has a lower level."""
+    """Mark a command, below its `@command`. No node proposes it while a member has a lower level (rule R1)."""
 
     def mark(function: F) -> F:
         _levels[function] = level
@@ -26,3 +32,13 @@ def since_level(level: int) -> Callable[[F], F]:
 def level_of(function: Callable[..., object]) -> int:
     """Return the level that a command needs; 0 if it has no mark."""
     return _levels.get(inspect.unwrap(function), 0)  # a command with keyword-only arguments is wrapped
+
+
+def mended(function: F) -> F:
+    """Mark a command, below its `@command`, that depends on `Home.has_mends`. Its first call begins the mends."""
+    _mended.add(function)
+    return function
+
+
+def is_mended(function: Callable[..., object]) -> bool:
+    return inspect.unwrap(function) in _mended

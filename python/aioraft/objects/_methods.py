@@ -10,6 +10,7 @@ from .._codec._offsets import ZONED, encode_in_utc
 from .._codec._shapes import shape_of
 from .._wire._catalog import version_on_wire
 from .._wire._headers import command_header
+from .._wire._levels import is_mended
 from .._wire._notes import Versions
 from ._growth import SHORT_BYTES, growth_of
 from ._stored_types import types_of
@@ -35,6 +36,7 @@ class Method:
         "head",
         "is_former",
         "is_kept",
+        "is_mended",
         "may_use_offsets",
         "short_bytes",
         "short_growth_bytes",
@@ -64,6 +66,7 @@ class Method:
         self.is_kept = is_kept
         """Whether a replica runs it on encoded values."""
         self.signature = signature
+        self.is_mended = is_mended(signature.function)
         is_own = not is_kept and not type(target).__module__.startswith("aioraft.")
         self.may_use_offsets = is_own and shape_of(signature.arguments).has_datetimes
         """The application's commands can compute with the offset of a stored time. Ready-made ones only keep it."""

@@ -6,12 +6,13 @@ from __future__ import annotations
 
 import functools
 from collections.abc import AsyncIterator, Callable, Iterable, Iterator, Mapping
-from typing import Any, Generic, Self, TypeVar, Unpack, cast
+from typing import Any, Generic, TypeVar, Unpack, cast
 
 from .._codec._offsets import in_utc
 from .._codec._shapes import shape_of
 from .._codec._validation import looks_up
 from .._codec._values import writer
+from .._wire._levels import mended
 from ._caller_steps import compares, removes
 from ._collection import Collection
 from ._growth import grows, is_no_longer
@@ -136,6 +137,17 @@ def _replaces_item(target: List[Any], index: int, item: object) -> bool:
     return is_no_longer(target._items, target._place(index), item)
 
 
+def _fail_as_format_6(target: List[Any]) -> None:
+    """In formats 5 and 6, a list from a `Blueprint` could not move or search its items. Logs hold commands that have
+    failed so, and members of those releases still fail at them. The check of a replay compares the exception's class.
+    """
+    if target._is_remade and not target._home.has_mends:
+        raise TypeError(
+            "under Node.from_env, List.insert, pop and remove fail while a member runs an aioraft before format 7: "
+            "upgrade every member"
+        )
+
+
 class List(Collection[V]):
     """A list: `steps = List[str]()`.
 
@@ -147,11 +159,7 @@ class List(Collection[V]):
     the positions on its shorter side."""
     _first: int = 0
 
-    def __new__(cls, *args: Any, **kwargs: Any) -> Self:
-        """Create an empty list."""
-        self = super().__new__(cls)
-        self._items._become_list()  # not in `__init__`, which a subclass need not call
-        return self
+    _list_tables = ("_items",)
 
     @command
     @grows()
@@ -169,9 +177,11 @@ class List(Collection[V]):
         return len(self._items)
 
     @command
+    @mended
     @grows()
     def insert(self, index: int, item: V, **_: Unpack[Writes]) -> int:
         """Add an item in front of the one at `index`; return the new number of items."""
+        _fail_as_format_6(self)
         size = len(self._items)
         index = max(0, index + size) if index < 0 else min(index, size)
         moves_earlier = index < size - index
@@ -189,6 +199,7 @@ class List(Collection[V]):
         self._items[place] = self._items._over(place, item, index)
 
     @command
+    @mended
     @removes("get")
     def pop(self, index: int = -1, **_: Unpack[Writes]) -> V | None:
         """Remove the item at `index` and return it, or None if there is none."""
@@ -196,6 +207,7 @@ class List(Collection[V]):
         return None if place is None else self._pop(place)
 
     @command
+    @mended
     @looks_up("item")
     @compares
     def remove(self, item: V, **_: Unpack[Writes]) -> bool:
@@ -243,12 +255,14 @@ class List(Collection[V]):
         else:
             is_exact = hint in (str, bytes, int) or (hint is Any and type(item) in (str, bytes))
         if is_exact:
+            _fail_as_format_6(self)
             return items._rows.find(items._encode(item))
         found = (at for at, stored in items._under("") if items._equals(at - self._first, stored, item, is_search=True))
         return next(found, None)
 
     def _pop(self, place: int) -> V:
         item, end = self._items[place], self._first + len(self._items)
+        _fail_as_format_6(self)
         moves_earlier = place - self._first < end - place
         self._items._cut(place, moves_earlier=moves_earlier)
         self._first += moves_earlier

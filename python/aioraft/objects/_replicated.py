@@ -109,6 +109,11 @@ class Home(Protocol):
         """Whether the state must not change now: no command runs, and nothing is restored."""
         ...
 
+    @property
+    def has_mends(self) -> bool:
+        """False while commands must do what they did in format 6 (rule R2)."""
+        ...
+
     def move_alarm(self) -> None:
         """Reschedule the next call of `wake`. Called by `wake_at`."""
         ...
@@ -130,6 +135,7 @@ class Unattached:
     route = None
     open_log = None
     is_frozen = False
+    has_mends = True
 
     def __init__(self) -> None:
         self.unfinished: set[asyncio.Task[None]] = set()
@@ -183,6 +189,7 @@ class Replicated:
         "_alarm",
         "_checked",
         "_home",
+        "_is_remade",
         "_known_schema",
         "_made_with",
         "_name",
@@ -193,10 +200,14 @@ class Replicated:
 
     _unlisted: ClassVar[tuple[str, ...]] = ()
     """The commands and tables that only objects of the catalog use. Former releases must not see them in notes."""
+    _list_tables: ClassVar[tuple[str, ...]] = ()
+    """The tables whose keys are consecutive positions."""
 
     if TYPE_CHECKING:  # hidden at run time, where these annotations would declare replicated state
         _alarm: float | None
         _home: Home
+        _is_remade: bool
+        """Whether a `Blueprint` has made it. Only entries of former releases depend on that."""
         _known_schema: Schema | None
         _made_with: tuple[Any, tuple[Any, ...], dict[str, Any]]
         """The class, and the arguments of `__init__`, for a `Blueprint`."""
@@ -229,11 +240,15 @@ class Replicated:
     def __new__(cls, *args: Any, **kwargs: Any) -> Self:
         """Create the tables and the default values that the class declares."""
         self = super().__new__(cls)
-        self._begin_unused((cls, args, kwargs))
+        self._begin_unused((cls, args, kwargs), is_remade=False)
         return self
 
-    def _begin_unused(self, made_with: tuple[Any, tuple[Any, ...], dict[str, Any]]) -> None:
+    def _begin_unused(self, made_with: tuple[Any, tuple[Any, ...], dict[str, Any]], *, is_remade: bool) -> None:
+        """Every object is constructed by this and `__init__`. A subclass must add nothing in `__new__`: the object that
+        a program holds is constructed again in place, when its node restarts.
+        """
         object.__setattr__(self, "_made_with", made_with)
+        object.__setattr__(self, "_is_remade", is_remade)
         object.__setattr__(self, "_known_schema", None)
         object.__setattr__(self, "_checked", self._schema().checked)
         self._alarm = None
@@ -702,6 +717,8 @@ class Schema:
         """Give a new object its tables, and the default values that its class declares."""
         for name in self.tables:
             setattr(target, name, Table[Any, Any]())
+        for name in self.cls._list_tables:
+            getattr(target, name)._become_list()
         for name, make in self._empty.items():
             if not _has_default(type(target), name):
                 setattr(target, name, make())

@@ -24,8 +24,8 @@ pub const EPOCHS: Level = 3;
 pub const PLACING: Level = 4;
 /// Adds commands with a fence, and transactions.
 pub const FENCES: Level = 5;
-/// The level of this build. The engine has no entry that needs it; objects tell releases apart by it.
-pub const OWN: Level = 6;
+/// The level of this build. The engine has no entry that needs more than [`FENCES`]; objects tell releases apart by it.
+pub const OWN: Level = 7;
 
 /// The level that a node needs to apply this encoded command. The lowest if it is not a command.
 #[inline]

@@ -14,6 +14,7 @@ import aioraft
 import caches_archive
 import catalog_archive
 import jobs_archive
+import lists_archive
 import make_archive
 import topics_archive
 import typed_archive
@@ -124,9 +125,9 @@ async def test_a_directory_of_a_later_format_is_refused_with_the_reason(tmp_path
     data_dir, _ = unpacked(NEWEST, tmp_path)
     path = data_dir / "FORMAT"
     words, _, _ = path.read_text().rpartition(" ")
-    path.write_text(f"{words} 7\n")
+    path.write_text(f"{words} 8\n")
     before = {path: path.read_bytes() for path in data_dir.rglob("*") if path.is_file()}
-    reason = "has format 7, and this aioraft reads formats up to 6: upgrade this node"
+    reason = "has format 8, and this aioraft reads formats up to 7: upgrade this node"
     with pytest.raises(aioraft.FatalError, match=reason):
         await make_archive.node(data_dir, make_archive.Stock()).start()
     with pytest.raises(aioraft.RaftError, match=reason):
@@ -326,6 +327,18 @@ async def test_a_stored_topic_opens_with_its_positions(tmp_path: pathlib.Path) -
         assert (await anext(objects["events"].subscribe("quiet", after=expected["first"]))).value.number == 8
         with pytest.raises(aioraft.MissedMessagesError):
             await topics_archive.read(objects["events"], expected["first"])
+
+
+@pytest.mark.parametrize("way", lists_archive.WAYS)
+@pytest.mark.parametrize("name", ["lists-6", "lists-7"])
+@pytest.mark.asyncio
+async def test_r2_stored_commands_of_lists_do_what_they_did(tmp_path: pathlib.Path, name: str, way: str) -> None:
+    folder, expected = unpacked(make_archive.HERE / f"{name}.tar.gz", tmp_path, "data")
+    expected = expected[way]
+    for _ in range(2):  # the second run replays the entries from before and after the mend
+        async with lists_archive.start(way, folder / way) as node:
+            assert await lists_archive.describe(node) == expected
+            assert await node.objects["texts"].pop(1) == expected["texts"].pop(1)
 
 
 @pytest.mark.asyncio

@@ -1,0 +1,135 @@
+# mypy: ignore-errors
+"""Rule R2: mended commands take effect at one index. `tests/upgrade/test_lists.py` has a real former release."""
+
+import asyncio
+
+import pytest
+
+import aioraft
+from aioraft._replica._known_commands import KnownCommands
+from aioraft._replica._site import CopySite
+from aioraft.objects import List, Local
+from aioraft.testing import World
+
+
+class Steps(List[int]):
+    title: Local[str]
+
+    def __init__(self, title):
+        self.title = title
+
+    @aioraft.query
+    def heading(self) -> str:
+        return self.title
+
+
+class Site:
+    """Three machines with a list. The last one counts as a former release while `has_former` is set."""
+
+    def __init__(self, monkeypatch, make=List[int]):
+        self.has_former, self.workers, self.make = False, {}, make
+        self.world = World(1, processes=3, main=self.main)
+        below = CopySite.nodes_below
+        monkeypatch.setattr(
+            CopySite, "nodes_below", lambda site, level: [3] if self.has_former and level > 6 else below(site, level)
+        )
+
+    async def main(self, process):
+        async with aioraft.Node.from_env(objects={"steps": self.make()}) as worker:
+            self.workers[process] = worker
+            await worker.wait_stopped()
+
+    async def at(self, number, call):
+        [process] = self.world.machines[number].processes
+        return await process.call(call, self.workers[process], self.workers[process].objects["steps"])
+
+    async def fill(self):
+        await asyncio.sleep(10)
+        await self.at(0, lambda _, steps: steps.extend([1, 2, 3, 4]))
+
+    async def copies(self):
+        return [await self.at(number, lambda _, steps: steps.items()) for number in range(3)]
+
+
+CALLS = {
+    "pop": (lambda _, steps: steps.pop(0), [2, 3, 4]),
+    "insert": (lambda _, steps: steps.insert(1, 9), [1, 9, 2, 3, 4]),
+    "remove": (lambda _, steps: steps.remove(2), [1, 3, 4]),
+    "with a key": (lambda _, steps: aioraft.using(steps, key="once").pop(), [1, 2, 3]),
+    "a step with its result": (lambda worker, steps: worker.transact(lambda t: t.on(steps).pop()), [1, 2, 3]),
+    "a step without": (lambda worker, steps: worker.transact(lambda t: t.write(steps.pop)), [1, 2, 3]),
+}
+
+
+@pytest.mark.parametrize("name", CALLS)
+def test_r2_a_command_fails_everywhere_until_the_last_upgrade_and_then_works_at_once(name, monkeypatch):
+    site, (call, expected) = Site(monkeypatch), CALLS[name]
+
+    async def script():
+        site.has_former = True
+        await site.fill()
+        with pytest.raises(aioraft.RaftError, match="upgrade every member"):
+            await site.at(0, call)
+        assert await site.copies() == [[1, 2, 3, 4]] * 3
+        site.has_former = False
+        await site.at(0, call)
+        assert await site.copies() == [expected] * 3
+
+    site.world.play(script)
+
+
+def test_r2_the_mends_begin_beside_a_member_that_is_down_and_a_learner_that_has_never_run(monkeypatch):
+    site = Site(monkeypatch)
+
+    async def script():
+        await site.fill()
+        await site.at(0, lambda worker, _: worker.add_learner(9, "127.0.0.1:9"))
+        await site.world.machines[2].stop()
+        assert await site.at(0, CALLS["pop"][0]) == 1
+        site.world.machines[2].start()
+        await asyncio.sleep(10)
+        assert await site.copies() == [[2, 3, 4]] * 3
+
+    site.world.play(script)
+
+
+def test_r2_the_way_back_stays_until_a_command_needs_the_mends(monkeypatch):
+    site = Site(monkeypatch)
+
+    async def pop_in_a_group(worker, _):
+        steps = (await worker.groups("plans", List[int]).open("first")).state
+        await steps.append(7)
+        return await steps.pop()
+
+    async def script():
+        await site.fill()
+        for number in range(3):
+            await site.at(number, lambda worker, _: worker.groups("plans", List[int]))
+        assert await site.at(0, pop_in_a_group) == 7
+        assert not begun
+        await site.at(0, CALLS["pop"][0])
+        assert begun
+
+    begun, begin = [], KnownCommands.begin_mends
+    monkeypatch.setattr(KnownCommands, "begin_mends", lambda known: begun.append(begin(known)))
+    site.world.play(script)
+
+
+def test_a_subclass_of_list_keeps_the_arguments_of_its_constructor(monkeypatch):
+    site = Site(monkeypatch, lambda: Steps("to do"))
+
+    async def script():
+        await site.fill()
+        assert await site.at(1, lambda _, steps: steps.heading()) == "to do"
+        assert await site.at(1, CALLS["pop"][0]) == 1
+
+    site.world.play(script)
+
+
+def test_a_class_with_its_own_new_draws_a_warning(monkeypatch, caplog):
+    class Odd(List[int]):
+        def __new__(cls):
+            return super().__new__(cls)
+
+    (site := Site(monkeypatch, Odd)).world.play(site.fill)
+    assert "Odd.__new__ does not run" in caplog.text
