@@ -132,8 +132,8 @@ class StateMachine(abc.ABC, Generic[R]):
         """Override to let the nodes compare their states, and log an error if they differ.
 
         Return something small that is equal for equal states, such as a checksum that `apply` keeps up to date. All
-        nodes call this at the same entry, once in 20 seconds and after a restart. Nodes without replicated objects also
-        compare what `apply` returned for that entry, even without this method.
+        nodes call this at the same entry, once in 20 seconds, after the last proposal, and after a restart. Nodes
+        without replicated objects also compare what `apply` returned for that entry, even without this method.
 
         Each node also stores the digest, up to twice a second, and refuses to start if a replay gives another one.
         Without this method it can compare only the results of `apply`.

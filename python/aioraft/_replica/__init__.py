@@ -19,5 +19,6 @@
 | `_upkeep`, `_state` | removes keys by their dates, and from caches; what such parts see of `Objects` |
 | `_browsing`, `_waiting_commands` | show objects, and the calls that wait for a build, to operators |
 | `_snapshots`, `_snapshot_codec`, `_staged_snapshot` | take and restore snapshots |
-| `_comparison`, `_doubt`, `_replay`, `_digests` | compare the copies; check that a replay gives the same state |
+| `_comparison`, `_doubt`, `_quiet` | compare the copies; ask for that after a migration, and after the last command |
+| `_replay`, `_digests`, `_defects` | check that a replay gives the same state; log what our commands must not raise |
 """

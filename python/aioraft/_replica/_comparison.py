@@ -3,7 +3,7 @@
 Replicas that apply the same log reach the same state, unless `apply` or a command of an object is not deterministic, or
 its code differs between nodes. Raft cannot detect that. So all nodes compute digests of their state at the same entry:
 the first one in each period of replicated time, which is the time that the log's entries carry. Each node sends its
-digests to the others through the log, as a *report*.
+digests to the others through the log, as a *report*. If a period begins without a command, an entry asks for that.
 """
 
 from __future__ import annotations
@@ -25,6 +25,7 @@ from .._runtime._chores import Chores
 from .._wire._entries import NOTE
 from .._wire._notes import DigestReport
 from ._doubt import Doubt
+from ._quiet import Quiet
 
 if TYPE_CHECKING:
     from .._core import Core, Entry
@@ -104,6 +105,7 @@ class StateComparison:
         self._repair: asyncio.Future[int] | None = None
         self._doubt: Doubt | None = None
         """Only for a state with migrations."""
+        self._quiet: Quiet | None = None
         self._encode_note = encode_note
         self._find_key = find_key
         self._core: Core | None = None
@@ -132,6 +134,19 @@ class StateComparison:
         """This is the state of `group`, "kind/name", on the node whose own state has the comparison `of_node`."""
         self.node, self._group, self._of_node = of_node.node, group, of_node
         self.chores = of_node.chores
+
+    def compare_when_quiet(self) -> None:
+        """Not for groups: each of thousands would wake again after its last command."""
+        self._quiet = Quiet(self._ask_when_quiet)
+
+    def _ask_when_quiet(self, is_first: bool) -> None:
+        if (core := self._core) is None or self._quiet is None:
+            return
+        with contextlib.suppress(NodeClosedError, FatalError, WrongLoopError):
+            if core.stopped is not None or not self._peers():  # a node that joins asks by itself
+                self._quiet.rest()
+            elif core.leads or (not is_first and core.leadership[2] is not None):
+                self._propose(core, 0, {})
 
     def forget_group(self, group: str) -> None:
         """This node has no copy of `group` any more."""
@@ -167,6 +182,8 @@ class StateComparison:
         # an earlier entry, so this one is skipped.
         is_first = self.due_ns == 0
         self.due_ns = (entry.timestamp_ns // PERIOD_NS + 1) * PERIOD_NS
+        if self._quiet is not None:
+            self._quiet.expect((self.due_ns - entry.timestamp_ns) / 1e9)
         block, self._block = self._block, entry.index // GROUP_ENTRIES
         if not is_first and (self._group is None or block != self._block):
             self._compare_at(entry, digests)
@@ -238,6 +255,8 @@ class StateComparison:
     def restart(self) -> None:
         """Forget when the next comparison is due, because a snapshot was restored."""
         self.due_ns = 0
+        if self._quiet is not None:
+            self._quiet.expect(0)
 
     def _record_digests(self, index: int, digests: Digests) -> None:
         """Keep the digests of the state at an entry, and report them to the other nodes."""
@@ -281,6 +300,8 @@ class StateComparison:
         """Compare the report of another node with this node's digests, or answer a `request`. Called inside `apply`."""
         index, theirs = DigestReport(*json.loads(report))
         if index == 0:
+            if self._quiet is not None and entry.timestamp_ns >= self.due_ns:  # the next command reaches `compare`
+                self._quiet.rest()
             return self._compare_at(entry, digests)
         ours = self._digests_by_index.get(index)
         if ours is None:

@@ -34,6 +34,7 @@ from .._wire._transactions import (
 from ..objects._declarations import ready_made_base
 from ..objects._dict import Dict
 from ..objects._history import History, Recent, shortened
+from ._defects import log_if_defect
 from ._draft import Draft
 from ._favour import Favours, Written
 from ._receipts import Receipts
@@ -199,7 +200,11 @@ class Ledger:
         method, arguments = step
         if (history := self._histories.get(method.target._name)) is not None:
             history.changed_at = entry.index
-        return method.signature.function(method.target, *arguments)
+        try:
+            return method.signature.function(method.target, *arguments)
+        except Exception as error:
+            log_if_defect(method, error)
+            raise
 
     def apply_guarded(self, guarded: Guarded) -> Receipt | str:
         """Apply a command unless its key was used. Return the receipt of the first call, or why there can be none."""
@@ -335,7 +340,11 @@ class Ledger:
 def _run_on(draft: object, target: Replicated, steps: list[Step]) -> None:
     for method, arguments in steps:
         if method.target is target:
-            method.signature.function(draft, *arguments)
+            try:
+                method.signature.function(draft, *arguments)
+            except Exception as error:
+                log_if_defect(method, error)
+                raise
 
 
 def _put_keys(target: Replicated, steps: list[Step]) -> set[Read] | None:

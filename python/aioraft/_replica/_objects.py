@@ -42,6 +42,7 @@ from ._answers import Answers
 from ._catalog import Catalog, has_rows
 from ._client_waits import ClientWaits
 from ._comparison import Digests, StateComparison
+from ._defects import log_if_defect
 from ._digests import ObjectDigests
 from ._fields import InitialFields, read_fields, write_fields
 from ._known_commands import KnownCommands
@@ -235,7 +236,12 @@ class Objects(StateMachine[Any]):
                         arguments = decode(data[end:])
                     except (IndexError, KeyError, ValueError) as error:
                         raise self._mismatch_error(data, error) from None
-                    result = call(*arguments)
+                    try:
+                        result = call(*arguments)
+                    except Exception as error:
+                        if (method := self._dispatched.get(data[:end])) is not None:
+                            log_if_defect(method, error)
+                        raise
                     results.append(result if type(result) in plain else copy(result))
                 except Exception as error:  # the core decides which exceptions are results
                     results.append(error)

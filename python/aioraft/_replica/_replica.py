@@ -14,7 +14,7 @@ from .._errors import ConfigError, FatalError
 from .._log._claims import Leftovers
 from .._log._log import Log
 from .._memory import Budget
-from .._state_machine import StateMachine, has_batch, has_snapshot, is_durable
+from .._state_machine import StateMachine, _overrides, has_batch, has_snapshot, is_durable
 from .._wire._questions import ABOUT_NODE, NodeQuestion, decode_node_question
 from ..objects._hidden import hide_state
 from ._compared_machine import ComparedMachine
@@ -87,6 +87,8 @@ class Replica(LocalRoute):
         self.node, self.copies, wrapper.route = node, wrapper.copies, self
         if group is None:
             self.copies.node = node.id
+            if isinstance(machine, Objects) or _overrides(machine, "state_digest"):
+                self.copies.compare_when_quiet()
         else:
             self.copies.begin_group(group.path, group.first.copies)
             self.clock = asyncio.get_running_loop().time

@@ -33,6 +33,7 @@ class Method:
         "drops_offsets",
         "generation",
         "growth",
+        "has_defect",
         "head",
         "is_former",
         "is_kept",
@@ -65,6 +66,8 @@ class Method:
         """Whether the arguments in its entries need migrations."""
         self.is_kept = is_kept
         """Whether a replica runs it on encoded values."""
+        self.has_defect = False
+        """Whether it has raised an exception that was logged as a defect of aioraft."""
         self.signature = signature
         self.is_mended = is_mended(signature.function)
         is_own = not is_kept and not type(target).__module__.startswith("aioraft.")
