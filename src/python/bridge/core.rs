@@ -942,8 +942,13 @@ impl Core {
     /// Handle the driver's completions: committed entries and the results of calls. Called by the event loop.
     fn _drain(slf: &Bound<'_, Self>) -> PyResult<()> {
         let Some(_call) = PythonCall::begin_unless_exit_waits() else { return Ok(()) };
-        slf.get().check_owner()?;
-        let (first_group, other_groups) = (drain::run(slf), groups::drain(slf));
+        let core = slf.get();
+        core.check_owner()?;
+        let length = core.state.lock().share.begin(super::clock::now_ns());
+        let (first_group, other_groups) = (drain::run(slf, length), groups::drain(slf, length));
+        if core.groups.has_work() || !core.state.lock().backlog.is_empty() {
+            core.state.lock().share.leave_work(super::clock::now_ns());
+        }
         // Join the driver's thread even after an error, because this may be the event loop's last call of `_drain`.
         first_group.and(other_groups).and(Self::reap_if_stopped(slf))
     }

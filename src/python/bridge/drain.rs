@@ -1,7 +1,7 @@
 //! Handles completions on the event loop's thread: applies entries and resolves futures. Completions are the messages
 //! of the driver, the node's main loop on another thread. They arrive through the queues of a `Port`.
 //!
-//! Each call of [`run`] is a slice. It ends after about [`SLICE`], so that the loop's other tasks run in between. The
+//! Each call of [`run`] is a slice. It ends after about its length, so that the loop's other tasks run in between. The
 //! loop calls [`run`] when the waker is set, which usually means that a file descriptor is readable. If completions are
 //! left, the waker stays set.
 
@@ -35,9 +35,6 @@ use crate::port::{
     URGENT_TOKEN,
 };
 
-/// How long a slice may block the loop. A single call of `apply` may take longer.
-pub(super) const SLICE: Duration = Duration::from_micros(500);
-
 /// A slice reads the clock once in this many steps.
 const STEPS_PER_CLOCK_READ: u32 = 4;
 
@@ -57,6 +54,7 @@ const ANSWERS_PER_SLICE: u32 = 64;
 const RECORDS_PER_SLICE: usize = 64;
 
 struct Slice {
+    length: Duration,
     started: Instant,
     /// `started` on the driver's clock.
     started_ns: u64,
@@ -67,9 +65,9 @@ struct Slice {
 }
 
 impl Slice {
-    fn new() -> Self {
+    fn new(length: Duration) -> Self {
         let started_ns = now_ns();
-        Self { started: instant(), started_ns, now_ns: started_ns, steps: 0, is_over: false }
+        Self { length, started: instant(), started_ns, now_ns: started_ns, steps: 0, is_over: false }
     }
 
     fn step(&mut self) {
@@ -82,7 +80,7 @@ impl Slice {
     fn read_clock(&mut self) {
         let elapsed = instant() - self.started;
         self.now_ns = self.started_ns + nanoseconds(elapsed);
-        self.is_over |= elapsed >= SLICE;
+        self.is_over |= elapsed >= self.length;
     }
 }
 
@@ -92,7 +90,7 @@ fn nanoseconds(duration: Duration) -> u64 {
 
 /// Handles one slice of the driver's completions. Returns only errors that the event loop must raise, such as
 /// KeyboardInterrupt.
-pub fn run(this: &Bound<'_, Core>) -> PyResult<()> {
+pub fn run(this: &Bound<'_, Core>, length: Duration) -> PyResult<()> {
     let core = this.get();
     let Some(port) = core.port.get() else { return Ok(()) };
     // A drain is already running if `apply` runs another event loop, which then calls this function. The outer call
@@ -103,7 +101,7 @@ pub fn run(this: &Bound<'_, Core>) -> PyResult<()> {
     let done = Drain {
         core,
         port,
-        slice: Slice::new(),
+        slice: Slice::new(length),
         resolved_count: 0,
         resolver: Resolver::default(),
         lock_answers: 0,

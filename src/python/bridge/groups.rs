@@ -6,6 +6,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::ops::Bound::{Excluded, Unbounded};
 use std::sync::atomic::{AtomicU64, Ordering};
 use std::sync::{Arc, OnceLock};
+use std::time::Duration;
 
 use parking_lot::Mutex;
 use pyo3::exceptions::PyValueError;
@@ -16,11 +17,12 @@ use super::call_stats::CallStats;
 use super::calls::Call;
 use super::clock::instant;
 use super::core::Core;
-use super::drain::{self, SLICE};
+use super::drain;
 use super::group_rows::GroupRow;
 use super::lifecycle::Phase;
 use super::locks::{GroupLockRow, TimerRow};
 use super::loop_waker::LoopWakerHandle;
+use super::share::SLICE;
 use crate::engine::command::{Command, CommandKind};
 use crate::engine::group_table::{check_kind_and_name, TableAction};
 use crate::hints::FutureOf;
@@ -79,6 +81,11 @@ impl GroupCores {
         Arc::clone(&self.woken)
     }
 
+    /// Whether a group has completions to handle.
+    pub fn has_work(&self) -> bool {
+        !self.woken.lock().is_empty()
+    }
+
     /// For the garbage collector.
     pub fn traverse(&self, visit: pyo3::PyVisit<'_>) -> Result<(), PyTraverseError> {
         [&self.on_change, &self.on_rebuilt].iter().filter_map(|it| it.get()).try_for_each(|it| visit.call(it))?;
@@ -109,9 +116,9 @@ pub fn next_number() -> u64 {
     NEXT_NUMBER.fetch_add(1, Ordering::Relaxed)
 }
 
-/// Handles the completions of the groups besides the first one, for about one `SLICE` in total. Returns only errors
+/// Handles the completions of the groups besides the first one, for about `length` in total. Returns only errors
 /// that the event loop must raise.
-pub fn drain(this: &Bound<'_, Core>) -> PyResult<()> {
+pub fn drain(this: &Bound<'_, Core>, length: Duration) -> PyResult<()> {
     let (py, core) = (this.py(), this.get());
     let (groups, started) = (&core.groups, instant());
     // Once the node has stopped, the event loop does not call this function again, so this call must end all groups.
@@ -123,14 +130,14 @@ pub fn drain(this: &Bound<'_, Core>) -> PyResult<()> {
             if has_node_stopped {
                 found.get().close_with(core);
             }
-            outcome = drain::run(found.bind(py));
+            outcome = drain::run(found.bind(py), SLICE);
             let has_stopped = found.get().state.lock().lifecycle.phase == Phase::Stopped;
             if has_stopped {
                 drop(groups.cores.lock().remove(&group));
                 outcome = outcome.and(Core::reap(found.bind(py)));
             }
         }
-        if outcome.is_err() || instant() - started >= SLICE && !has_node_stopped {
+        if outcome.is_err() || instant() - started >= length && !has_node_stopped {
             break;
         }
     }
@@ -142,7 +149,7 @@ pub fn drain(this: &Bound<'_, Core>) -> PyResult<()> {
             group.get().end(py, reason.clone());
             outcome = outcome.and(Core::reap(group.bind(py)));
         }
-    } else if !groups.woken.lock().is_empty() {
+    } else if groups.has_work() {
         core.waker.wake();
     }
     outcome

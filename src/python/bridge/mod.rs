@@ -5,6 +5,7 @@
 //! | [`core`] | `Core`, the class behind `aioraft.Node`: checks a call, creates its future, sends it to the driver |
 //! | `lifecycle` | the phases of a `Core`: connects it to its event loop, and stops it |
 //! | [`drain`] | handles the driver's messages (completions) on the loop's thread, in bounded slices |
+//! | [`share`] | how long those slices are on a busy loop |
 //! | [`machine`] | calls the user's state machine, and decides which exceptions stop the node |
 //! | [`replay`] | lets Python check the state that a replay gives |
 //! | [`capture`], [`chunks`] | `Capture` and `Chunks`: a snapshot that Python writes, and one that it reads |
@@ -88,6 +89,7 @@ pub mod replay;
 pub mod restore;
 pub mod rows;
 pub mod settings;
+pub mod share;
 pub mod slab;
 pub mod start;
 pub mod state;

@@ -16,6 +16,7 @@ use super::futures::Future;
 use super::leadership::ObservedLeadership;
 use super::lifecycle::Lifecycle;
 use super::outbox::Outbox;
+use super::share::Share;
 use crate::port::{AppliedCommand, ClaimAnswer, Completion, Proposal, Request, Token};
 
 /// The known outcome of a proposal that is still pending when the node ends.
@@ -101,6 +102,8 @@ pub struct State {
     pub capture_room_waiters: Vec<(Py<Capture>, Future)>,
     /// Completions that are left for the next time slice of [`super::drain`].
     pub backlog: Backlog,
+    /// Decides the length of those slices.
+    pub share: Share,
     /// Counters for `Node.metrics`.
     pub stats: CallStats,
     /// In the copy of a group: where its calls are counted for the node's metrics too.
