@@ -51,7 +51,7 @@ SEEDS ?= 1000
 WORKERS ?= 3
 
 .DEFAULT_GOAL := help
-.PHONY: help demo test test-rust test-rust-parts test-rust-seeds test-bridge test-python test-browser test-chaos test-upgrade test-large sim sim-rust sim-python sim-mutants nightly verify verify-rust verify-python verify-features fix bench bench-peers bench-calls bench-service bench-raw bench-growth bench-long instructions fuzz soak raw-calls chaos judge exits constraints stubs audit build optimised docs venv wheel wheel-manylinux test-pythons wheels sdist check-macos test-windows test-alerts test-frameworks test-patroni bench-failover test-lowest clean
+.PHONY: help demo test test-rust test-rust-parts test-rust-seeds test-bridge test-python test-browser test-chaos test-upgrade test-large sim sim-rust sim-python sim-mutants nightly verify verify-rust verify-python verify-features fix bench bench-peers bench-calls bench-service bench-neighbours bench-raw bench-growth bench-long instructions fuzz soak raw-calls chaos judge exits constraints stubs audit build optimised docs venv wheel wheel-manylinux test-pythons wheels sdist check-macos test-windows test-alerts test-frameworks test-patroni bench-failover test-lowest clean
 
 ##@ Start
 
@@ -241,6 +241,9 @@ bench: $(BUILD_TOOLS) optimised ## Measure hot paths, the bridge alone, one node
 
 bench-service: $(BENCH_TOOLS) optimised ## Compare an aiohttp service with two workers on aioraft and on Redis (ARGS=--publish)
 	@$(BIN)/python benches/service.py $(ARGS)
+
+bench-neighbours: $(BENCH_TOOLS) optimised ## Measure a worker's latency beside a busy or blocked one, and beside Redis (ARGS=--publish)
+	@$(BIN)/python benches/neighbours.py $(ARGS)
 
 bench-failover: optimised ## Measure how long a cluster is unavailable when its leader is killed (ARGS="--kills 40 --nodes 3")
 	@$(BIN)/python benches/failover.py $(ARGS)

@@ -34,6 +34,7 @@ from .._log._room import as_items
 from .._log._route import Route
 from .._replica._replica import Replica
 from .._runtime import runtime
+from .._runtime._other_loops import on_loop
 from .._runtime._pacing import paced_calls, paced_iterator, paces_itself, pause_after_failures
 from .._runtime._tracing import tracing
 from .._state_machine import StateMachine
@@ -71,6 +72,9 @@ class Calls(CoordinationCalls, abc.ABC, Generic[R]):
     _is_process_ending = False
     """Whether this node or client closes because its process ends. The work under its locks then ends, too."""
 
+    _event_loop: asyncio.AbstractEventLoop | None = None
+    """That of a node or worker, from its start on."""
+
     def __init__(self, config: Config | None) -> None:
         """Raises `ConfigError`."""
         if config is None:
@@ -97,6 +101,17 @@ class Calls(CoordinationCalls, abc.ABC, Generic[R]):
     def _renew(self) -> None:
         """Let a closed node or client start again, for an application that is started twice in one process."""
         self._begin_unstarted()
+
+    async def _wait_for_kind(self, kind: str) -> None:
+        """A worker waits until the node in its process has this kind of groups."""
+
+    async def _on_own_loop(self, call: Callable[[], Awaitable[V]]) -> V:
+        """Make a call from any loop: the node of a worker has its own."""
+
+        async def run() -> V:
+            return await call()
+
+        return await on_loop(self._event_loop, run())
 
     def _node_or_self(self) -> Calls[Any]:
         """Return the node that a `Worker` runs in this process; otherwise this object."""

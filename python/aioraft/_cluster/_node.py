@@ -242,7 +242,6 @@ class Node(ReplicaCalls[R], ChangesMembers):
         self._checks: CheckSchedule | None = None
         self._members_check: asyncio.Task[None] | None = None
         self._reminders: asyncio.Task[None] | None = None
-        self._event_loop: asyncio.AbstractEventLoop | None = None  # for aioraft.testing
         self._is_memory_meant = False  # set by aioraft.testing
         self._faults: Faults | None = None  # set by aioraft.testing
         self._operate: Callable[[Operate], object] = lambda _: None  # set by a `Worker`

@@ -92,6 +92,31 @@ class Runtime(threading.local):
         """Start a daemon, for which the interpreter need not wait."""
         threading.Thread(target=function, args=args, name=name, daemon=True).start()
 
+    def start_loop(self, name: str, on_end: Callable[[], None]) -> asyncio.AbstractEventLoop:
+        """Return a loop that runs on a new thread until its `stop`. `on_end` is called there, once it is closed."""
+        # The default loop of Windows lacks `add_reader`, and would take over the signals of the main thread.
+        make = asyncio.SelectorEventLoop if sys.platform == "win32" else asyncio.new_event_loop
+        runner = asyncio.Runner(debug=False, loop_factory=make)
+        loop = runner.get_loop()
+
+        def run() -> None:
+            try:
+                with runner:
+                    loop.call_soon(running_loop)
+                    loop.run_forever()
+            finally:
+                on_end()
+
+        self.start_thread(name, run)
+        return loop
+
+    def green_threads(self) -> str | None:
+        """Return the library that has replaced threads by greenlets, if one has. These cannot each run a loop."""
+        gevent, eventlet = sys.modules.get("gevent.monkey"), sys.modules.get("eventlet.patcher")
+        if gevent is not None and gevent.is_module_patched("threading"):
+            return "gevent"
+        return "eventlet" if eventlet is not None and eventlet.is_monkey_patched("thread") else None
+
     def pause_thread(self, seconds: float) -> None:
         time.sleep(seconds)
 

@@ -6,7 +6,7 @@ from __future__ import annotations
 
 import copy
 import functools
-from collections.abc import Iterable
+from collections.abc import AsyncIterator, Iterable
 from typing import Any, Final
 
 from .._cluster._calls import Calls
@@ -124,7 +124,7 @@ class Admin:
                 return await answer_objects(self._node, search, shows_values=self._shows_values)
             case "events":
                 headers = {"Content-Type": "text/event-stream", "Cache-Control": "no-store", "X-Accel-Buffering": "no"}
-                return Answer(200, b"" if request.method == "HEAD" else Recorder.of(self._given).events(), headers)
+                return Answer(200, b"" if request.method == "HEAD" else self._events(), headers)
             case name if name in FILES:
                 return answer_file(name)
             case _:
@@ -132,6 +132,17 @@ class Admin:
                     ["healthz", "readyz", "status", "metrics", "locks", "groups", "objects", "events", *COMMANDS]
                 )
                 return text_answer(404, f"the paths are {known}, and the dashboard is at {request.mount}")
+
+    async def _events(self) -> AsyncIterator[bytes]:
+        """The recorder runs on the worker's loop, and another worker's request on that of the node."""
+
+        async def recorded() -> AsyncIterator[bytes]:
+            async for event in Recorder.of(self._given).events():
+                yield event
+
+        events = recorded()
+        while (event := await self._given._on_own_loop(lambda: anext(events, None))) is not None:
+            yield event
 
     async def _readiness(self) -> Answer:
         if Recorder.of(self._given).is_leaving:

@@ -59,7 +59,7 @@ async def answer_command(node: Calls[Any], request: Request, token: str | None) 
         return text_answer(409, IS_CLIENT_MESSAGE)
     try:
         arguments = await _read_arguments(request)
-        return json_answer(200, await COMMANDS[request.path](node, arguments))
+        return json_answer(200, await node._on_own_loop(lambda: COMMANDS[request.path](node, arguments)))
     except ValueError as error:  # this includes ConfigError and invalid JSON
         return text_answer(400, str(error))
     except RecursionError:  # raised by the JSON parser, or by the checks of the parsed value

@@ -25,7 +25,7 @@ async def answer_objects(node: Calls[Any], search: str, *, shows_values: bool) -
     if not isinstance(node, Node):
         return text_answer(409, IS_CLIENT_MESSAGE)
     try:
-        contents = await node._inventory.take()
+        contents = await node._on_own_loop(node._inventory.take)
     except RaftError as error:
         return json_answer(503, {"error": str(error)})
     wanted = search.casefold()

@@ -50,8 +50,8 @@ async def answer_groups(node: Calls[Any], query: Mapping[str, str]) -> Answer:
         return text_answer(409, IS_CLIENT_MESSAGE)
     order = cast("GroupOrder", query.get("order", "name"))
     try:
-        groups, found = await node._groups.list_groups(
-            query.get("kind") or None, query.get("search", ""), order, _SHOWN_MAX
+        groups, found = await node._on_own_loop(
+            lambda: node._groups.list_groups(query.get("kind") or None, query.get("search", ""), order, _SHOWN_MAX)
         )
     except ConfigError as error:
         return text_answer(400, str(error))
@@ -76,7 +76,7 @@ async def answer_metrics(node: Calls[Any], accept: str, relayed: Answer | None =
     if isinstance(running := node._node_or_self(), Node):
         with contextlib.suppress(RaftError, TimeoutError):  # the other figures say why
             async with asyncio.timeout(_INVENTORY_S):
-                await running._inventory.take()
+                await running._on_own_loop(running._inventory.take)
     families = {family.name: family for family in RaftCollector(node).collect()}
     if relayed is not None and relayed.status == 200 and isinstance(relayed.body, bytes):
         for family in text_string_to_metric_families(relayed.body.decode()):

@@ -74,10 +74,11 @@ async def all_holders(node: Calls[Any], limit: int) -> tuple[list[tuple[str | No
 
     A client knows only those outside of groups.
     """
-    held: list[tuple[str | None, LockHolder]] = [(None, it) for it in await node.locks(limit=limit)]
+    own = await node._on_own_loop(lambda: node.locks(limit=limit))
+    held: list[tuple[str | None, LockHolder]] = [(None, it) for it in own]
     lacks_reported = False
     if isinstance(node, Node):
-        rows, _, lacks_reported = await node._groups.core.locks(limit - len(held))
+        rows, _, lacks_reported = await node._on_own_loop(lambda: node._groups.core.locks(limit - len(held)))
         held += [(group, holder_from_core(row)) for group, _, row in rows]
     return held, lacks_reported or len(held) == limit
 
@@ -91,7 +92,7 @@ async def why_not_ready(node: Calls[Any]) -> str | None:
     try:
         reason = _why_unavailable(node.status())
         if reason is None:
-            await node.ready(timeout=_READY_TIMEOUT_S)
+            await node._on_own_loop(lambda: node.ready(timeout=_READY_TIMEOUT_S))
         return reason
     except CopiesMissingError as error:
         return str(error)

@@ -49,7 +49,7 @@ async def hand_over(node: Calls[Any], *, linger: float = 0.0) -> None:
         await asyncio.sleep(linger)
         node = node._node_or_self()
         if isinstance(node, Node) and _can_transfer_leadership(node):
-            await node.transfer_leader(timeout=node.config.close_timeout)
+            await node._on_own_loop(functools.partial(node.transfer_leader, timeout=node.config.close_timeout))
     except RaftError as error:
         node_id = node.status().id
         # Warn only if another voter is still connected: the transfer also fails when all nodes end at the same time.

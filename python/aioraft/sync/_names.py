@@ -466,6 +466,7 @@ class Worker(Client):
         """See `Node.from_env`."""
         declaration = _workers.Declaration(objects, state_machine, defaults)
         blueprint, start = declaration.blueprint, weakref.WeakMethod(self.start)
+        declaration.has_own_loop = True
         has_peers = declaration.environment().has_peers
 
         def make() -> _workers.Worker:

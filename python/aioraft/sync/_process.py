@@ -11,7 +11,7 @@ from typing import Final, Generic, Protocol, TypeVar
 
 from .._core import notice_fork
 from .._errors import ConfigError
-from .._runtime._process import close_inherited_files
+from .._runtime._process import close_inherited_files, runtime
 
 __all__ = [
     "KeyedCache",
@@ -138,14 +138,8 @@ def check_threads() -> None:
     """Raise `ConfigError` if threads are greenlets. The event loop would then run on the caller's own thread, where
     other code, such as Django's ORM, takes it for an asynchronous program.
     """
-    gevent, eventlet = sys.modules.get("gevent.monkey"), sys.modules.get("eventlet.patcher")
-    if gevent is not None and gevent.is_module_patched("threading"):
-        name = "gevent"
-    elif eventlet is not None and eventlet.is_monkey_patched("thread"):
-        name = "eventlet"
-    else:
-        return
-    raise ConfigError(
-        f"aioraft.sync needs real threads, and {name} has replaced them: use workers with threads, such as gunicorn's "
-        "gthread"
-    )
+    if (name := runtime.green_threads()) is not None:
+        raise ConfigError(
+            f"aioraft.sync needs real threads, and {name} has replaced them: use workers with threads, such as "
+            "gunicorn's gthread"
+        )

@@ -25,7 +25,8 @@ from .._log._claims import check_seconds
 from .._replica._objects import Objects
 from .._replica._replica import Replica
 from .._runtime import runtime
-from ._followers import POLL_S, Followers, on_loop
+from .._runtime._other_loops import on_loop
+from ._followers import POLL_S, Followers
 
 if TYPE_CHECKING:
     from .. import sync
@@ -39,7 +40,7 @@ async def advance(node: Calls[Any] | sync.Calls[Any], seconds: float, *, timeout
     The node may come from `Node.from_env`, and run on another thread. Raises `ConfigError` if it has other members.
     """
     target, loop = _running(node)
-    await on_loop(loop, _advance(target, seconds, timeout))
+    await on_loop(loop, _advance_there(target, seconds, timeout))
 
 
 def advance_sync(node: Calls[Any] | sync.Calls[Any], seconds: float, *, timeout: float = 10.0) -> None:
@@ -48,9 +49,9 @@ def advance_sync(node: Calls[Any] | sync.Calls[Any], seconds: float, *, timeout:
     if loop is asyncio._get_running_loop():
         raise ReentrantCallError("this call would block the node's event loop: use `await advance(node, seconds)`")
     if loop.is_running():
-        asyncio.run_coroutine_threadsafe(_advance(target, seconds, timeout), loop).result()
+        asyncio.run_coroutine_threadsafe(_advance_there(target, seconds, timeout), loop).result()
     else:
-        loop.run_until_complete(_advance(target, seconds, timeout))
+        loop.run_until_complete(_advance_there(target, seconds, timeout))
 
 
 def _running(given: Any) -> tuple[Node[Any], asyncio.AbstractEventLoop]:
@@ -58,9 +59,14 @@ def _running(given: Any) -> tuple[Node[Any], asyncio.AbstractEventLoop]:
     node = calls._node_or_self() if isinstance(calls, Calls) else None
     if not isinstance(node, Node):
         raise ConfigError(f"advance({describe_type(given)}): it takes a node that runs in this process")
-    if node._closing or node._event_loop is None:
+    if node._closing or calls._event_loop is None:
         raise node._log.route.not_running_error()
-    return node, node._event_loop
+    return node, calls._event_loop
+
+
+async def _advance_there(node: Node[Any], seconds: float, timeout: float) -> None:
+    """The loop of a worker must run meanwhile too: it has the timers and consumers."""
+    await node._on_own_loop(lambda: _advance(node, seconds, timeout))
 
 
 async def _advance(node: Node[Any], seconds: float, timeout: float) -> None:

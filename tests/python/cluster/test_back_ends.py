@@ -16,6 +16,7 @@ import aioraft.sync
 from aioraft.objects import Dict, Topic
 from aioraft.testing import Cluster
 from deployments import Deployment
+from machines import Kept
 from waiting import until
 
 pytestmark = pytest.mark.asyncio
@@ -73,7 +74,7 @@ async def test_a_limit_holds_for_all_nodes_together(strategy, later):
 async def test_the_blocking_storage_works_on_threads_and_refuses_the_nodes_loop(tmp_path, monkeypatch):
     monkeypatch.chdir(tmp_path)
     blocking = aioraft.sync.Node.from_env(objects={"limits": Dict[int]()})
-    async with aioraft.Node.from_env() as node:
+    async with aioraft.Node.from_env(state_machine=Kept) as node:
         with pytest.raises(aioraft.ConfigError, match="sync"):
             limits.storage.storage_from_string("aioraft://", node=node)
         storage = limits.storage.storage_from_string("aioraft://limits", node=blocking)

@@ -166,13 +166,13 @@ async def test_a_failed_node_comes_back_and_healthz_says_so():
 @pytest.mark.asyncio
 async def test_a_process_whose_disk_has_failed_ends(monkeypatch):
     async def fail(_):
-        await failed.wait()
+        await until(failed.is_set, "the failure")
         raise aioraft.FatalError("the disk is full", needs_new_process=True)
 
     failed, statuses = asyncio.Event(), []
     monkeypatch.setattr(aioraft.Node, "wait_stopped", fail)
     monkeypatch.setattr(_keeper, "_EXIT_S", 0)
-    monkeypatch.setitem(vars(runtime), "exit", statuses.append)
+    monkeypatch.setattr(type(runtime), "exit", statuses.append)
     async with from_env(config=aioraft.Config(close_timeout=0)):
         failed.set()
         await until(lambda: 1 in statuses, "the exit")
@@ -220,7 +220,7 @@ with socket.create_server(("127.0.0.1", 0)) as listener:
 def test_sigterm_closes_the_node(handler):
     program = f"{MEMBER}signal.signal(signal.SIGTERM, {handler})\nsignal.raise_signal(signal.SIGTERM)"
     assert subprocess.run([sys.executable, "-c", program], timeout=DEADLINE_S).returncode == -signal.SIGTERM
-    assert [it.name for it in pathlib.Path("data/processes").iterdir()] == ["node.json"]
+    assert sorted(it.name for it in pathlib.Path("data/processes").iterdir()) == ["node.json", "settings"]
 
 
 HOLDER = """

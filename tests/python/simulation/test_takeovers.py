@@ -13,6 +13,7 @@ from aioraft._cluster._workers import _session_marks
 from aioraft._cluster._workers._declaration import Build
 from aioraft.objects import Counter
 from aioraft.testing import World
+from machines import Kept
 
 
 def host_of(machine):
@@ -54,7 +55,7 @@ def test_l4_only_the_locks_of_a_killed_worker_are_freed(case, monkeypatch):
 
 def test_a_server_that_hangs_does_not_keep_the_node_from_a_script():
     async def main(process):
-        worker = aioraft.Node.from_env()
+        worker = aioraft.Node.from_env(state_machine=Kept)  # so the node needs the loop
         if process.pid > 1:
             worker._serve()
         async with worker:
@@ -116,3 +117,19 @@ def test_a_server_that_lacks_code_uses_the_node_of_a_job_process(monkeypatch):
     monkeypatch.setattr(Build, "make", make_with_all_objects)
     World(1, processes=1, workers=2, main=main).play(lambda: asyncio.sleep(40))
     assert (attempts, totals) == ([2, 1, 2], [1, 2])
+
+
+def test_all_workers_open_groups_with_their_own_code_right_after_their_start():
+    totals = []
+
+    async def main(process):
+        async with aioraft.Node.from_env(voters=3) as worker:
+            await worker.ready()
+            await asyncio.sleep(20 - asyncio.get_running_loop().time())
+            rooms = worker.groups("rooms", lambda: Counter())
+            await asyncio.sleep(0.002)
+            totals.append(await (await rooms.open("lobby")).state.add())
+            await worker.wait_stopped()
+
+    World(1, processes=3, workers=2, main=main).play(lambda: asyncio.sleep(29))
+    assert sorted(totals) == [1, 2, 3, 4, 5, 6]

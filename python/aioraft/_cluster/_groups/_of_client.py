@@ -53,6 +53,7 @@ class ClientGroups(Generic[S]):
                 core = self._client._log.running_core()
                 if (group := self._connections.get_open(name)) is not None:
                     return group
+                await self._client._wait_for_kind(self._kind)
                 with contextlib.suppress(AppliedWithoutResultError):
                     group_id = check_group_id(await _core.Groups(core).create(self._kind, name))
                     group = await self._connections.get(name, group_id, self._addresses)

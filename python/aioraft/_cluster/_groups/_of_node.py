@@ -301,13 +301,18 @@ class NodeGroups:
         check_kind(kind, make, replicas)
         if kind in self._kinds:
             raise ConfigError(f"groups({kind!r}) was called before: reuse what that call returned")
-        groups = self._kinds[kind] = Groups(self, kind, make, replicas or 0)
-        if self._core is not None:
-            with contextlib.suppress(NodeClosedError, FatalError):
-                self._core.offer(kind, groups._replicas)
+        groups = Groups(self, kind, make, replicas or 0)
+        self.allow(kind, groups._replicas)
+        self._kinds[kind] = groups  # only now: a worker on another thread may be waiting for `has_kind`
         known = self.routes.of_kind(kind)
         self._make_states([groups._add_copy(group_id, name) for group_id, name, has_copy in known if has_copy])
         return groups
+
+    def allow(self, kind: str, replicas: int) -> None:
+        """Let clients create groups of this kind."""
+        if self._core is not None:
+            with contextlib.suppress(NodeClosedError, FatalError):
+                self._core.offer(kind, replicas)
 
     def has_kind(self, kind: str) -> bool:
         return kind in self._kinds

@@ -1,7 +1,7 @@
 """What `Node.from_env` returns: one node for all processes that run an application on a machine.
 
 Every process is a `Worker`, which is a client, also in the process that runs the node. So no call, lock or watch ever
-changes its path, and a takeover is to each of them what the restart of a node is to any client. In the node's process,
+changes its path, and a takeover is to each of them what the restart of a node is to any client. On the node's loop,
 a read sends only its barrier through the socket (`RemoteRoute.log_here`).
 
 | module | what |
@@ -11,6 +11,7 @@ a read sends only its barrier through the socket (`RemoteRoute.log_here`).
 | `_directory`, `_held_file` | which processes may run the node at all; files that show that their process lives |
 | `_choice`, `_seat` | the rule that says which of them runs it; how they agree on that through files |
 | `_keeper`, `_hosting` | waits for the turn of this process, and tries again after failures; one run of the node |
+| `_obstacles` | which failures of a start may pass |
 | `_operations`, `_session_marks` | a worker's calls of `Node`'s own methods; frees the locks of killed workers |
 """
 

@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import contextlib
 import functools
+import typing
 import weakref
 from collections.abc import Callable, Mapping
 from typing import Any, Final
@@ -12,6 +13,7 @@ from ..._errors import ConfigError, safe_repr
 from ..._replica._blueprint import Blueprint
 from ..._runtime import runtime
 from ..._state_machine import StateMachine
+from ...objects._declarations import ready_made_base
 from .._groups._of_node import check_kind
 from .._node import Node
 from ._digest import digest_of
@@ -51,6 +53,8 @@ class Declaration:
         self.is_closed = False
         self.is_main = False
         """As `Card.is_main`."""
+        self.has_own_loop = False
+        """Whether its worker's event loop runs none of the application's tasks, as under `aioraft.sync`."""
         self.master_pid: int | None = None
         """The process that has loaded the application only to fork its workers."""
         self._given = given
@@ -131,17 +135,36 @@ class Build:
     def has_main(self) -> bool:
         return any(it.is_main and not it.is_closed for it in self._parts)
 
+    @property
+    def runs_own_code(self) -> bool:
+        """Whether the node would call the application: a state machine, a class, or a function that makes a group."""
+        return any(
+            it.make_machine is not None
+            or not all(map(_is_ready_made, [*it.classes.values(), *(make for make, _ in it.kinds.copy().values())]))
+            for it in self._parts
+        )
+
     def make(self, settings: dict[str, Any]) -> Node[Any]:
         made = [it.blueprint.make() for it in reversed(self._parts) if it.blueprint is not None]
         objects = {name: target for it in made for name, target in it.items()}
         machine: Any = next((it.make_machine() for it in self._parts if it.make_machine is not None), None)
         return Node(**settings, objects=objects if made else None, state_machine=machine)
 
-    def offer_kinds(self, node: Node[Any]) -> dict[str, str]:
-        """Give `node` the kinds of groups that it lacks, which needs no new start. Return the code of all kinds."""
+    def offer_kinds(self, node: Node[Any], *, is_apart: bool) -> dict[str, str]:
+        """Give `node` the kinds of groups that it lacks, which needs no new start. Return the code of all kinds.
+
+        A node that `is_apart` from the application's loop gets only ready-made classes.
+        """
         code = {key: digest for key, digest in self.code.items() if key.startswith("groups ")}
         for part in self._parts:
             for kind, (make, replicas) in part.kinds.copy().items():
-                if not node._groups.has_kind(kind):
+                if is_apart and not _is_ready_made(make):
+                    node._groups.allow(kind, replicas or 0)  # the other workers then wait for the node's move
+                elif not node._groups.has_kind(kind):
                     node._groups.of_kind(kind, make, replicas)
         return code
+
+
+def _is_ready_made(make: object) -> bool:
+    cls = typing.get_origin(make) or make
+    return isinstance(cls, type) and ready_made_base(cls) is cls

@@ -28,9 +28,12 @@ _log: Final = logging.getLogger("aioraft.node")
 
 
 class Hosting:
-    def __init__(self, build: Build, seat: Seat, settings: dict[str, Any], *, has_peers: bool) -> None:
+    def __init__(self, build: Build, seat: Seat, settings: dict[str, Any], *, has_peers: bool, is_apart: bool) -> None:
+        """`is_apart`: this is the node's own thread, on which the application's code must not run."""
         self._build, self._seat, self._settings, self._has_peers = build, seat, settings, has_peers
+        self._is_apart = is_apart
         self._published: Notice | None = None
+        self._must_move: asyncio.Future[None] = asyncio.get_running_loop().create_future()
         self.node = build.make(settings)
         self._operations = Operations(self.node, self._publish)
         self.node._operate = self._operations.answer
@@ -38,15 +41,19 @@ class Hosting:
 
     def offer_kinds(self) -> None:
         self._build.refresh()
-        self._seat.publish(code=self._build.offer_kinds(self.node) | self._seat.card.code)
+        self._seat.publish(code=self._build.offer_kinds(self.node, is_apart=self._is_apart) | self._seat.card.code)
+        if self._is_apart and self._build.runs_own_code and not self._must_move.done():
+            self._must_move.set_result(None)
 
     async def run(self, on_start: Callable[[], None], on_poll: Callable[[], None]) -> None:
-        """Return when another worker has asked for the node, and it is closed. Raises the errors of the node."""
+        """Return when the node belongs to another worker or loop, and is closed. Raises the errors of the node."""
         running = asyncio.create_task(self._run_node(on_start))
         try:
-            while not (await asyncio.wait([running], timeout=_POLL_S))[0]:
-                if self._seat.is_asked_for():
-                    _log.info("process %d passes the node on to another worker", runtime.pid())
+            ends = [running, self._must_move]
+            while running not in (await asyncio.wait(ends, timeout=_POLL_S, return_when=asyncio.FIRST_COMPLETED))[0]:
+                if self._must_move.done() or self._seat.is_asked_for():
+                    heir = "its application's event loop" if self._must_move.done() else "another worker"
+                    _log.info("process %d passes the node on to %s", runtime.pid(), heir)
                     self.node._leaves = False  # the member stays
                     return
                 self.offer_kinds()

@@ -1,4 +1,8 @@
-"""`Keeper` runs a machine's node in this process whenever it is its turn, and starts it again after a failure."""
+"""`Keeper` runs a machine's node in this process whenever it is its turn, and starts it again after a failure.
+
+It does so on a thread of its own, so that the other workers do not depend on this one's event loop. Only a node that
+runs the application's code stays on that loop: such code need not be safe for threads.
+"""
 
 from __future__ import annotations
 
@@ -13,6 +17,7 @@ from typing import Any, Final, TypeAlias
 
 from ..._errors import ConfigError, FatalError, RemovedError
 from ..._runtime import runtime
+from ..._runtime._other_loops import post, run_on_thread
 from ..._session._session import Session
 from ..._system.serving import listener_of
 from .._node import Node
@@ -21,6 +26,7 @@ from ._declaration import Build
 from ._directory import is_log_locked, prepare_directory
 from ._environment import Environment
 from ._hosting import Hosting
+from ._obstacles import Obstacles
 from ._seat import Seat
 from ._socket import prepare_socket
 
@@ -75,9 +81,11 @@ class Keeper:
             raise ConfigError(f"data_dir = {data_dir!r} cannot be used ({error}): name a writable directory") from error
         self._beside = functools.partial(beside, settings["client_socket"])
         self._session = session
-        self._loop = asyncio.get_running_loop()
+        self._obstacles = Obstacles(settings) if self._has_peers else None
+        self._loop = self._callers_loop = asyncio.get_running_loop()
+        """Where the work is done; and where the futures and the task below belong."""
         self._hosting: Hosting | None = None
-        self._is_closing = False
+        self._is_closing = self._is_settled = False
         self._pause_s = 0.0
         self._failed_at = self._described_at = -math.inf
         self.trouble: str | None = None
@@ -86,9 +94,8 @@ class Keeper:
         """Gets the next error that the application should know of. Replaced when the node runs again."""
         self.settled: asyncio.Future[None] = self._loop.create_future()
         """Done once the node runs where it should, or has failed here."""
-        self.task = asyncio.create_task(self._keep())
+        self.task = asyncio.create_task(self._keep_on_right_loop())
         self.task.add_done_callback(self._on_end)
-        _counts[self._loop] = _counts.get(self._loop, 0) + 1
 
     @property
     def node(self) -> Node[Any] | None:
@@ -97,11 +104,13 @@ class Keeper:
         return hosting.node if hosting is not None and self._seat.card.has_started else None
 
     def offer_kinds(self) -> None:
-        """Any thread may call this. On the node's own, an `open` can follow before the loop's next turn."""
-        if asyncio._get_running_loop() is not self._loop:
-            self._loop.call_soon_threadsafe(self.offer_kinds)
-        elif self._hosting is not None:
-            self._hosting.offer_kinds()
+        """Any thread may call this."""
+        post(self._loop, lambda: self._hosting and self._hosting.offer_kinds())
+
+    async def wait_for_kind(self, kind: str) -> None:
+        """Wait while a node runs here that has yet to get this kind of groups, and so would refuse to create one."""
+        while (hosting := self._hosting) is not None and not hosting.node._groups.has_kind(kind):  # noqa: ASYNC110
+            await asyncio.sleep(_POLL_S / 10)
 
     async def aclose(self) -> None:
         """Close the node if it runs here, so that another process takes over."""
@@ -110,11 +119,29 @@ class Keeper:
             self.task.cancel()
         await asyncio.wait([self.task])
 
+    @property
+    def _is_apart(self) -> bool:
+        return self._loop is not self._callers_loop
+
+    async def _keep_on_right_loop(self) -> None:
+        if not (self._build.own.has_own_loop or self._build.runs_own_code or runtime.green_threads()):
+            await run_on_thread("aioraft-node", self._keep)
+        _counts[self._callers_loop] = _counts.get(self._callers_loop, 0) + 1
+        try:
+            await self._keep()
+        finally:
+            _counts[self._callers_loop] -= 1
+
     async def _keep(self) -> None:
+        self._loop = asyncio.get_running_loop()
         while await self._wait_for_turn():
             began = self._loop.time()
             try:
-                self._hosting = Hosting(self._build, self._seat, self._settings, has_peers=self._has_peers)
+                self._hosting = Hosting(
+                    self._build, self._seat, self._settings, has_peers=self._has_peers, is_apart=self._is_apart
+                )
+                if self._obstacles is not None:
+                    self._obstacles.check_room()
                 async with self._beside():
                     await self._hosting.run(self._on_running, self._describe)
             except Exception as error:
@@ -127,15 +154,17 @@ class Keeper:
             await asyncio.sleep(2 * _POLL_S)  # the worker that has asked comes first
 
     async def _wait_for_turn(self) -> bool:
-        """Take the seat. Return False if this process takes no part any more."""
+        """Take the seat. Return False if this process takes no part any more, or not on this loop."""
         taken_at, reviewed_at = self._loop.time(), -math.inf
         while True:
             now, is_free = self._loop.time(), self._seat.is_free()
             if not is_free:
                 taken_at = now
-            if is_free or not self.settled.done() or now >= reviewed_at + _REVIEW_S:
+            if is_free or not self._is_settled or now >= reviewed_at + _REVIEW_S:
                 reviewed_at = now
                 self._build.refresh()
+                if self._is_apart and self._build.runs_own_code:
+                    return False
                 has_failed = now < self._failed_at + self._pause_s
                 self._seat.publish(code=self._build.code, loaded_at=self._build.loaded_at, has_failed=has_failed)
                 self._describe()
@@ -161,7 +190,7 @@ class Keeper:
         elif not own.serves:
             self._settle()
         # Workers of the former release have no cards. Those that come later than this one are a rollback.
-        elif not self.settled.done() and (pid := listener_of(self._settings["client_socket"])) is not None:
+        elif not self._is_settled and (pid := listener_of(self._settings["client_socket"])) is not None:
             self._seat.ask_for(pid)
 
     @property
@@ -179,13 +208,15 @@ class Keeper:
             self._seat.publish(serves=card.serves or self._serves(), is_main=self._build.own.is_main)
 
     def _on_running(self) -> None:
-        self.trouble = None
+        if self.trouble is not None:
+            self.trouble = None
+            post(self._callers_loop, self._forget_failure)
         if self.node is not None:
-            self._session.log_here = self.node._log
+            self._session.log_here = None if self._is_apart else self.node._log
+            if self._obstacles is not None:
+                self._obstacles.note_start()
             self._failed_at = -math.inf
             self._seat.publish(has_failed=False)
-        if self.failure.done():
-            self.failure = self._loop.create_future()
         self._settle()
 
     def _on_failure(self, error: Exception, ran_s: float) -> None:
@@ -199,13 +230,15 @@ class Keeper:
         """Let `start` or `wait_stopped` raise the error, unless it is likely to pass."""
         if isinstance(error, RemovedError) and self._hosting is not None and self._hosting.node._can_join_anew:
             return
-        if self.settled.done():
+        may_pass = self._obstacles is not None and self._hosting is not None and self._obstacles.may_pass(error)
+        if may_pass and not (isinstance(error, FatalError) and error.needs_new_process):
+            return self._settle()
+        if self._is_settled:
             is_passing = isinstance(error, ConfigError)  # a killed process has lost the lock, but not yet its port
         elif is_passing := self._can_rely_on_others():
             self._pause_s = math.inf
-        if not is_passing and not self.failure.done():
-            self.failure.set_result(error)
-            self._settle()
+        if not is_passing:
+            self._settle(error)
 
     def _can_rely_on_others(self) -> bool:
         """A script need not have all the code, nor need a server that uses only a part of another process's."""
@@ -217,19 +250,31 @@ class Keeper:
         return error.needs_new_process or is_log_locked(self._settings["data_dir"])
 
     async def _end_process(self, error: FatalError) -> None:
-        if error.needs_new_process and self.settled.done():  # after a failed `start`, a server may live on
+        if error.needs_new_process and self._is_settled:  # after a failed `start`, a server may live on
             self._report(error)
         await asyncio.sleep(_EXIT_S)
         if self._blocks_log(error) and not self._build.own.is_closed:
             _log.critical("this process exits, so that the node can start again in another one")
             runtime.exit(1)
 
-    def _settle(self) -> None:
+    def _settle(self, error: Exception | None = None) -> None:
+        """Let the worker's start end."""
+        if error is not None or not self._is_settled:
+            self._is_settled = True
+            post(self._callers_loop, self._resolve, error)
+
+    def _resolve(self, error: Exception | None) -> None:
+        if error is not None and not self.failure.done():
+            self.failure.set_result(error)
         if not self.settled.done():
             self.settled.set_result(None)
 
-    def _on_end(self, _: asyncio.Task[None]) -> None:
-        _counts[self._loop] -= 1
+    def _forget_failure(self) -> None:
+        if self.failure.done():
+            self.failure = self._callers_loop.create_future()
+
+    def _on_end(self, task: asyncio.Task[None]) -> None:
         self._hosting = self._session.log_here = None
         self._seat.close()
-        self._settle()
+        error = None if task.cancelled() else task.exception()  # as when no thread can be started
+        self._settle(error if isinstance(error, Exception) else None)

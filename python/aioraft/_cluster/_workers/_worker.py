@@ -44,7 +44,7 @@ _START_S: Final = 5.0
 class Worker(Client, ChangesMembers):
     """One of the processes that run an application on a machine, or the only one. Made by `Node.from_env`.
 
-    It is a `Client` of the machine's node, which runs in the event loop of one of these processes. When that process
+    It is a `Client` of the machine's node, which runs in one of these processes. When that process
     ends, another one starts the node, and the calls, locks and watches of the remaining processes continue.
 
     `members`, `snapshot`, `transfer_leader`, `list_groups` and the changes of members go to the machine's node, from
@@ -84,6 +84,7 @@ class Worker(Client, ChangesMembers):
             self._environment, self._config, self._closing = found, found.config, True
             self._renew()
         declaration.data_dir, declaration.is_closed = data_dir, False
+        self._event_loop = asyncio.get_running_loop()
         try:
             if found.node is not None and not unfit:
                 await self._take_part(found.node, deadline)
@@ -172,6 +173,10 @@ class Worker(Client, ChangesMembers):
         if (keeper := self._keeper) is not None and not keeper.task.done():
             keeper.offer_kinds()
         return super().groups(kind, make)
+
+    async def _wait_for_kind(self, kind: str) -> None:
+        if self._keeper is not None:
+            await self._keeper.wait_for_kind(kind)
 
     # Methods of the machine's node
 

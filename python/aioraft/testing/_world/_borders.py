@@ -93,7 +93,7 @@ class _SimulatedRuntime:
         return self._scheduler.current.pid
 
     def program(self) -> object:
-        return self._scheduler.current
+        return self._scheduler.current.main
 
     def parents(self) -> list[int]:
         return []
@@ -132,6 +132,9 @@ class _SimulatedRuntime:
 
     def start_thread(self, _: str, function: Callable[..., object], *args: object) -> None:
         self._scheduler.current.call_later(self.random.uniform(0, _THREAD_MAX_S), function, *args)
+
+    def start_loop(self, _: str, on_end: Callable[[], None]) -> asyncio.AbstractEventLoop:
+        return self._scheduler.new_thread(on_end)
 
     def pause_thread(self, _: float) -> None:
         pass

@@ -1,4 +1,4 @@
-"""`Loop`: the event loop of one simulated process. It never waits: the `Scheduler` gives it turns."""
+"""`Loop`: an event loop of a simulated process. It never waits: the `Scheduler` gives it turns."""
 
 from __future__ import annotations
 
@@ -54,6 +54,9 @@ class Loop(asyncio.BaseEventLoop):
         super().__init__()
         self.set_debug(False)
         self.name, self.machine, self.pid = name, machine, pid
+        self.main = self
+        """The first loop of its process. Others stand for threads."""
+        self.on_stop: Callable[[], None] | None = None
         self.ready: collections.deque[asyncio.Handle] = collections.deque()
         self.blocked_until_ns = 0
         self.signal_handlers: dict[int, asyncio.Handle] = {}
@@ -122,6 +125,14 @@ class Loop(asyncio.BaseEventLoop):
 
     def time(self) -> float:
         return self._world.now_ns / 1e9
+
+    def stop(self) -> None:
+        """End the loop of a thread as `asyncio.Runner` does, after its remaining tasks."""
+        if (on_stop := self.on_stop) is not None:
+            tasks = sorted(asyncio.all_tasks(self), key=hash)
+            for task in tasks:
+                task.cancel()
+            asyncio.gather(*tasks, return_exceptions=True).add_done_callback(lambda _: on_stop())
 
     def is_running(self) -> bool:
         return self.blocked_until_ns != NEVER

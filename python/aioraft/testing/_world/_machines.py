@@ -12,13 +12,13 @@ import shutil
 import signal
 import weakref
 from collections.abc import AsyncIterator, Awaitable, Callable
-from typing import Any, Final, TypeAlias
+from typing import Any, Final, TypeAlias, cast
 
 from ..._background._supervisor import takes_arguments
 from ..._cluster._node import Node
 from ..._codec._conversion import TypeChanged
 from ..._errors import ApplyError, ConfigError, FatalError, RaftError, RemovedError, WrongLoopError
-from ._loop import leaves
+from ._loop import Loop, leaves
 from ._scheduler import Scheduler
 
 __all__ = ["Machine", "Main", "Process", "Site"]
@@ -79,7 +79,7 @@ class Machine:
         return next((it.node for it in self.processes if it.node is not None), None)
 
     async def call(self, function: Callable[[Node[Any]], object]) -> Any:
-        """Wait until a node runs here. Then call `function` with it, as `Process.call` does."""
+        """Wait until a node runs here. Then call `function` with it on its event loop, as `Process.call` does."""
         while (process := next((it for it in self.processes if it.node is not None), None)) is None:  # noqa: ASYNC110
             await asyncio.sleep(0.05)
         return await process.call(function, process.node)
@@ -118,7 +118,8 @@ class Machine:
         self._scheduler.tell(f"{self} is suspended for {seconds:.1f} s")
         self._scheduler.machines.pause(self.number, until_ns)
         for process in self.processes:
-            process._loop.blocked_until_ns = max(process._loop.blocked_until_ns, until_ns)
+            for loop in self._scheduler.loops_of(process.pid):
+                loop.blocked_until_ns = max(loop.blocked_until_ns, until_ns)
 
     def _restart(self, *, is_removed: bool) -> None:
         if self._is_on:
@@ -188,13 +189,18 @@ class Process:
         return rounds
 
     async def call(self, function: Callable[..., object], *args: object) -> Any:
-        """Call a function in this process, and await its result there. Raises ProcessLookupError if that ends first."""
+        """Call a function in this process, and await its result there. Raises ProcessLookupError if that ends first.
+
+        If the function is a method of its node, or gets that as an argument, it runs on the node's event loop.
+        """
+        node, given = self.node, (getattr(function, "__self__", None), *args)
+        loop = cast("Loop", node._event_loop) if node is not None and any(it is node for it in given) else self._loop
 
         async def run() -> Any:
             result = function(*args)
             return await result if inspect.isawaitable(result) else result
 
-        task, done = self._loop.start_call(run()), asyncio.Event()
+        task, done = loop.start_call(run()), asyncio.Event()
         for ending in task, self._ended:
             ending.add_done_callback(lambda _: done.set())
         try:
@@ -206,7 +212,7 @@ class Process:
         return task.result()
 
     def block(self, seconds: float) -> None:
-        """Block its event loop, as a long computation does. Its node's own threads go on."""
+        """Block its event loop, as a long computation does. Its node's threads go on, with the loop of `from_env`."""
         self._loop.blocked_until_ns = max(self._loop.blocked_until_ns, self._scheduler.after_ns(seconds))
         self._scheduler.tell(f"the event loop of {self} is blocked for {seconds:.1f} s")
 

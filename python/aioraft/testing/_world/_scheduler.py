@@ -6,7 +6,7 @@ import asyncio
 import gc
 import itertools
 import random
-from collections.abc import Iterator
+from collections.abc import Callable, Iterator
 from typing import Final, NamedTuple, NoReturn
 
 from ..._core import Machines
@@ -41,20 +41,44 @@ class Scheduler:
         self.readers: dict[int, tuple[Loop, asyncio.Handle]] = {}
         self.story: list[str] = []
         self.failure: Failure | None = None
+        self._pids = itertools.count()
         self._loops: list[Loop] = []
         self._living: list[Loop] = []
         self.director = self.current = self.new_loop("the test", self.machines.add()[0])
         """The test's own loop runs on machine 0, which no fault strikes."""
 
     def new_loop(self, name: str, machine: int) -> Loop:
-        loop = Loop(self, name, machine, len(self._loops))
+        """Return the main loop of a new process."""
+        return self._add(Loop(self, name, machine, next(self._pids)))
+
+    def new_thread(self, on_end: Callable[[], None]) -> Loop:
+        """Return another loop for the current process. `on_end` is called after its `stop`."""
+        loop = self._add(Loop(self, self.current.name, self.current.machine, self.current.pid))
+        loop.main = self.current.main
+
+        def end() -> None:
+            self._remove(loop)
+            on_end()
+
+        loop.on_stop = end
+        return loop
+
+    def loops_of(self, pid: int) -> list[Loop]:
+        return [it for it in self._living if it.pid == pid]
+
+    def _remove(self, loop: Loop) -> None:
+        loop.kill()
+        self._living = [it for it in self._living if it is not loop]
+
+    def _add(self, loop: Loop) -> Loop:
         self._loops.append(loop)
         self._living = [*self._living, loop]
         return loop
 
     def kill(self, loop: Loop, *, loses_power: bool = False) -> None:
-        loop.kill()
-        self._living = [it for it in self._living if it is not loop]
+        """End the process that has this loop."""
+        for it in self.loops_of(loop.pid):
+            self._remove(it)
         self.machines.kill(loop.machine, loop.pid, loses_power)
 
     def read_ns(self) -> int:
@@ -110,8 +134,8 @@ class Scheduler:
                         gc.collect(0)
 
     def dispose(self) -> None:
-        for loop in self._living:
-            self.kill(loop)
+        while self._living:
+            self.kill(self._living[0])
         self.readers.clear()
         for loop in self._loops:
             self.current = loop
