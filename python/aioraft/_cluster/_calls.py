@@ -418,20 +418,19 @@ class Calls(CoordinationCalls, abc.ABC, Generic[R]):
         """Iterate over the entries that this node applies, in order: `async for entry in node.commits()`.
 
         `after`: begin after this index. 0 is the beginning of the log, the `Commits.position` of an earlier iteration
-        continues it, and None yields only what is applied from now on. Raises `NodeClosedError` or `FatalError` at once
-        if the node is not running; when it is closed later, the iteration ends.
-        """
-        return Commits(self._log, self._first_position(after))
+        continues it, and None means from now on: nothing that was acknowledged to any process before this call, and
+        everything that this process proposes after it. That takes one read from the leader, for which those proposals
+        wait. For all later proposals of other processes too, pass `after=await node.read_barrier()`.
 
-    def _first_position(self, after: int | None) -> int:
-        core = self._log.running_core()
-        if after is None:
-            return core.applied
-        if not isinstance(after, int) or isinstance(after, bool) or not 0 <= after < 2**64:
+        Raises `NodeClosedError` or `FatalError` at once if the node is not running; when it is closed later, the
+        iteration ends.
+        """
+        self._log.running_core()
+        if after is not None and (not isinstance(after, int) or isinstance(after, bool) or not 0 <= after < 2**64):
             raise ConfigError(
                 f"commits(after={safe_repr(after)}): it must be an index (0 for the beginning), or None for now"
             )
-        return after
+        return Commits(self._log, after)
 
     @property
     def objects(self) -> Mapping[str, Replicated]:

@@ -8,6 +8,7 @@
 | `_room` | waits while too much is pending |
 | `_claims`, `_fences` | acquires and renews locks; turns `holding=` into the fence of a command |
 | `_commits`, `_leadership` | the iterators of these names |
+| `_starts` | where an iteration "from now on" begins, and the writes that wait for that |
 | `_remote_wait`, `_holder_waits` | a wait at a host; the waits for the holders of a lock |
 | `_lines` | orders the transactions of this process on a hot key |
 """

@@ -2,13 +2,17 @@
 
 from __future__ import annotations
 
-from collections.abc import AsyncIterator
+import asyncio
+from collections.abc import AsyncIterator, Awaitable
 
 from .._core import Entry
 from .._errors import NodeClosedError, ReentrantCallError
 from .._runtime._pacing import paced_call
 from .._wire._entries import epoch_of
+from ._leadership import wait_until_leader_known
 from ._log import Log
+from ._route import Route
+from ._starts import Start
 
 __all__ = ["Commits"]
 
@@ -26,9 +30,11 @@ class Commits(AsyncIterator["Entry"]):
     removed group. Only one task may iterate at a time.
     """
 
-    def __init__(self, log: Log, after: int) -> None:
+    def __init__(self, log: Log, after: int | None) -> None:
         self._log = log
         self._core = log.core()
+        self._start = Start.now(log, None, _read_index) if after is None else None
+        after = self._core.applied if after is None else after
         self._fetched_index = after  # every entry up to this index was returned, or is in `_buffer`
         self._position = after
         self._buffer: list[Entry] = []  # reversed: the next one is at the end
@@ -39,8 +45,9 @@ class Commits(AsyncIterator["Entry"]):
         """The index up to which all entries were returned: `commits(after=position)` continues from there.
 
         It can be higher than the index of the last entry returned, because the log also has entries without a command.
+        Without `after`, it may be too low until the leader has told this node where the iteration begins.
         """
-        return self._position
+        return (self._start and self._start.position) or self._position
 
     def __aiter__(self) -> Commits:
         """Return self: a second loop continues where the first one ended."""
@@ -74,6 +81,9 @@ class Commits(AsyncIterator["Entry"]):
             raise ReentrantCallError("two tasks read from the same commits() at once: make one for each task")
         self._is_reading = True
         try:
+            if (start := self._start) is not None:
+                await asyncio.shield(start.own_read)
+                self._start, self._fetched_index, self._position = None, start.position, start.position
             return await self._log.wait(self._read)
         except NodeClosedError:
             raise StopAsyncIteration from None
@@ -95,6 +105,18 @@ class Commits(AsyncIterator["Entry"]):
         # No await from here on, so that each entry is either returned or still after the cursor.
         self._fetched_index = max(self._fetched_index, through)
         return entries
+
+
+def _read_index(log: Log, _: None) -> Awaitable[int]:
+    """It takes the route of commands, so a command that waits for it depends on no further node."""
+
+    async def read(route: Route) -> int:
+        core = route.started_core()
+        if not (route.is_remote or log.id.group):  # a resting group may need the read to find its leader
+            await wait_until_leader_known(core)  # unlike a pending read, this does not delay the node's close
+        return await core.read_barrier(None)
+
+    return log.wait(lambda: log.on_route(read))
 
 
 class _Batches(AsyncIterator[list["Entry"]]):

@@ -30,6 +30,7 @@ from ._fences import Holding, fence_of
 from ._lines import Lines
 from ._room import propose_slices, wait_for_room
 from ._route import Call, Outgoing, Plain, Request, Route, Version
+from ._starts import STARTING, Start, reads_before, wait_for_starts
 
 __all__ = ["Log"]
 
@@ -59,6 +60,8 @@ class Log:
         self.is_diverted = False
         """Whether `route` is a copy that is moving away. The next command opens a session: sessions for all groups
         would wake thousands of them at once (rule G3)."""
+        self.starts: dict[str | None, Start] = {}
+        """The newest one that is being read, for each topic; under None, for `commits`."""
         self.lines = Lines()
         self.numbers = itertools.count(runtime.random.getrandbits(63))
         """For the entries of transactions."""
@@ -98,7 +101,7 @@ class Log:
     def propose(self, data: Data, timeout: Timeout, key: str | None, holding: Holding | None) -> Awaitable[Any]:
         """Send a command to the application's state machine. Await the result at once."""
         core = self.route.core
-        if key is None and holding is None and not (core is None or self.can_move or core.full):
+        if key is None and holding is None and not (core is None or self.can_move or core.full or STARTING):
             # No other step of `send` applies, and its coroutine would cost a tenth of such a proposal.
             return core.propose_in_task(
                 data, self.config.propose_timeout if timeout is DEFAULT_TIMEOUT else check_timeout(timeout)
@@ -121,6 +124,10 @@ class Log:
                     outgoing = await _negotiate(route, request, declined, deadline)
                     seconds = deadline.seconds()
                 data, kind, key, is_unchecked, fence, size_bytes, version = outgoing
+                if STARTING and (reads := reads_before(self, request)):
+                    data = bytes(data) if type(data) in (bytearray, memoryview) else data  # its owner may reuse it
+                    deadline = deadline or Deadline(seconds, began)
+                    seconds, size_bytes = await wait_for_starts(reads, deadline), None  # the memory may be taken by now
                 if size_bytes is None or core.full:
                     deadline = deadline or Deadline(seconds, began)
                     if core.full:
@@ -162,6 +169,9 @@ class Log:
     async def propose_many(self, items: list[Data], seconds: float | None) -> list[Any]:
         """Return a result or an exception for each item. If this raises, nothing was proposed."""
         most = self.config.max_entry_bytes
+        if STARTING and items and (reads := reads_before(self, Plain(items[0], None))):
+            items = [*map(bytes, items)]
+            seconds = await wait_for_starts(reads, Deadline(seconds))
         results = await self.read(
             lambda left: propose_slices(self.current().started_core(), items, left, most), seconds
         )
@@ -174,7 +184,7 @@ class Log:
     ) -> T:
         """Propose without a task. `run(seconds, begin)` blocks, and proposes on the event loop unless `begin` has."""
         core, seconds, began = self.route.core, self.config.propose_timeout, clock()
-        if core is None or self.is_diverted:
+        if core is None or self.is_diverted or STARTING:
             return run(seconds, None)
         try:
             return run(seconds, functools.partial(core.propose_for_thread, data=data, timeout=seconds))

@@ -50,6 +50,7 @@ __all__ = [
     "Plain",
     "Request",
     "Route",
+    "Target",
     "Version",
     "not_sent_error",
     "pause_for_admission",
@@ -126,6 +127,7 @@ class Route(abc.ABC):
         self.config = config
         self.log_id: LogId = LogId(Loops(config.close_timeout) if beside is None else beside.log_id.home, group)
         self.lock_totals: LockCounts = LockCounts() if beside is None else beside.lock_totals
+        self.of_first_group: Route = beside.of_first_group if beside is not None and group else self
         self.core: Core | None = None
         self.is_remote = False
         self.is_closing = False

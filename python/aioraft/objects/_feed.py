@@ -13,7 +13,9 @@ import functools
 from collections.abc import Awaitable
 from typing import Any, Final
 
-from .._errors import MissedMessagesError, UnreadableValueError
+from .._errors import MissedMessagesError, RaftError, UnreadableValueError
+from .._log._log import Log
+from .._log._starts import Start
 from .._runtime import runtime
 from .._wire._transactions import decoder_of
 from ._audience import Listening
@@ -36,6 +38,8 @@ class Inbox:
         self.pattern = pattern
         self.through = after
         """It has had all its messages up to this position; while it is live, also up to that of the feed."""
+        self.start: Start | None = None
+        """Set while it waits for its first position."""
         self.messages: list[Message[Any]] = []
         self.size_bytes = 0
         self.is_live = self.is_reading = False
@@ -74,19 +78,41 @@ class Feed:
         self._listening: asyncio.Task[None] | None = None
         self._quiet_wait: asyncio.Timeout | None = None
         """Ends a request without changes, when there are some."""
-        self._wanted: dict[tuple[str, str | None], list[Inbox]] = {}
+        self._wanted: dict[tuple[str, str], list[Inbox]] = {}
         """The pages that are about to be read, by their patterns and positions."""
         self._reads = set[asyncio.Task[None]]()
 
+    def begin(self, inbox: Inbox) -> None:
+        """Let an inbox without a position begin now. It is woken when it has one, or an error."""
+        home = self._topic._home
+        if (log := home.open_log) is None:
+            raise home.refusal("Topic.subscribe")
+        _ = log.core().stopped, asyncio.get_running_loop()  # these raise outside of the node's event loop
+        inbox.start = start = Start.now(log, self._topic, _read_position)
+
+        def end(read: asyncio.Task[None]) -> None:
+            inbox.start, inbox.through = None, start.position
+            if not read.cancelled() and isinstance(error := read.exception(), Exception):
+                inbox.fail(error)
+            inbox.wake()
+
+        start.own_read.add_done_callback(end)
+
     def serve(self, inbox: Inbox) -> None:
         """Take the next step for an empty inbox that is not live. It is woken after that step."""
+        if inbox.through is None and inbox.start is None:
+            try:
+                self.begin(inbox)
+            except RaftError as error:
+                asyncio.get_running_loop().call_soon(inbox.fail, error)  # later, so that a loop of retries yields
+                return
         if (channel := self._channels.values.get(inbox.pattern)) is None:
             channel = self._channels.setdefault(inbox.pattern, _Channel())
             self._change(inbox.pattern)
         channel.inboxes[inbox] = None
         if self._listening is None or self._listening.done():
             self._listening = asyncio.create_task(self._listen(), context=contextvars.Context())
-        if channel.since is None or inbox.is_reading:
+        if channel.since is None or inbox.through is None or inbox.is_reading:
             return
         if inbox.through == max(channel.since, self._position):  # any other position needs the topic's check
             inbox.is_live = True
@@ -113,7 +139,7 @@ class Feed:
 
     # Catching up
 
-    async def _read(self, pattern: str, after: str | None) -> None:
+    async def _read(self, pattern: str, after: str) -> None:
         await asyncio.sleep(0)  # also in an eager task, the subscribers that were woken together share this read
         inboxes = self._wanted.pop((pattern, after))
         try:
@@ -218,6 +244,11 @@ class Feed:
         if inbox.is_live:
             inbox.is_live, inbox.through = False, max(inbox.through or "", self._position)
         inbox.wake()
+
+
+async def _read_position(log: Log, topic: Any) -> str:
+    page: Page[Any] = await log.wait(lambda: log.query((topic, "_page", ("", None), {}), None, False))
+    return page.through
 
 
 async def _ask(asked: Listening, topic: Any) -> Any:

@@ -21,7 +21,7 @@ __all__ = ["Subscription"]
 class Subscription(AsyncIterator[Message[V]]):
     """The messages of one subscriber, for one task at a time. If a wait is cancelled, no message is lost.
 
-    It begins with its first step, or with `async with`. It ends with that block, with `aclose`, when it is dropped, and
+    `Topic.subscribe` says where it begins. It ends with its `async with` block, with `aclose`, when it is dropped, and
     when its node or client is closed.
     """
 
@@ -32,7 +32,7 @@ class Subscription(AsyncIterator[Message[V]]):
         self._has_begun = self._is_closed = False
 
     async def __aenter__(self) -> Self:
-        """Wait until the subscription has begun: it gets all that is published from then on."""
+        """Wait until the subscription has begun: it gets all that any process publishes from then on."""
         while not (self._inbox.is_live or self._inbox.messages or self._taken or self._is_closed):
             await self._change()
         return self

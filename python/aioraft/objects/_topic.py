@@ -2,13 +2,14 @@
 
 from __future__ import annotations
 
+import contextlib
 import math
 from collections.abc import Sequence
 from itertools import islice
 from typing import Any, ClassVar, Final, Unpack
 
 from .._codec._values import encoder
-from .._errors import ConfigError, safe_repr
+from .._errors import ConfigError, RaftError, safe_repr
 from .._runtime._tracing import trace_context
 from .._wire._catalog import CATALOG_LEVEL, NO_LIMITS, Limits
 from .._wire._levels import since_level
@@ -112,7 +113,9 @@ class Topic(Collection[V]):
         """Iterate over the messages of one subject, of the subjects that begin with `prefix`, or of all.
 
         `after` is the position of a message, or the result of `position`. With `""` the iteration begins at the oldest
-        message that is kept, and with None at those published after its first step. Outages only delay it.
+        message that is kept. None means from now on: nothing that was acknowledged to any process before this call, and
+        everything that this process publishes after it. `async with` waits until that holds for all processes. If the
+        node or client has not started yet, the first step counts as the call. Outages only delay the iteration.
 
         A step raises `MissedMessagesError` if a message that is due is no longer kept, and `FatalError`. It raises
         `UnreadableValueError` in the place of a message that this build cannot read, with the position as its `key`;
@@ -122,7 +125,11 @@ class Topic(Collection[V]):
             raise ConfigError("subscribe() takes a subject or a prefix, not both")
         check_position(after)
         pattern = check_subject(prefix) if subject is None else check_subject(subject) + END
-        return Subscription(self, self._feed, Inbox(pattern, after))
+        inbox = Inbox(pattern, after)
+        if after is None:
+            with contextlib.suppress(RaftError, RuntimeError):  # not running, or not on its loop: the first step begins
+                self._feed.begin(inbox)
+        return Subscription(self, self._feed, inbox)
 
     @command
     @since_level(CATALOG_LEVEL)

@@ -821,7 +821,7 @@ class Topic(Blocking, objects.Topic[T], Generic[T]):
     def subscribe(  # type: ignore[override]  # pyright: ignore[reportIncompatibleMethodOverride]
         self, subject: str | None = None, *, prefix: str = "", after: str | None = None
     ) -> Steps[objects.Message[T]]:
-        """See `aioraft.objects.Topic.subscribe`. To begin before the first step, pass `after=topic.position()`."""
+        """See `aioraft.objects.Topic.subscribe`."""
         raise NotImplementedError
 
 
