@@ -10,6 +10,7 @@ from ..objects._declarations import ready_made_base
 from ..objects._dict import Dict
 from ..objects._ready_made import Set
 from ..objects._replicated import Replicated
+from ..objects._topic import Topic
 from ._scopes import has_one_key
 
 __all__ = ["OwnSteps"]
@@ -27,6 +28,8 @@ class OwnSteps:
         self._is_by_keys = self._base in (Dict, Set)
         self._by_key: dict[Any, list[int]] = {None: []}
         """The positions of the steps. Those with several keys are under None."""
+        self.has_published = False
+        """No draft shows a message: its position has the index of the entry, which is not known before the commit."""
         self._repeats = 0
         self._draft: bytes | None = None
         self._drafted = 0
@@ -34,6 +37,7 @@ class OwnSteps:
 
     def add(self, command: str, subject: Any, data: bytes) -> None:
         self._is_by_keys &= not (self._base is Set and command == "pop")
+        self.has_published |= self._base is Topic and command == "publish"
         self._by_key.setdefault(subject if has_one_key(command, subject) else None, []).append(len(self._steps))
         self._steps.append(data)
         self.subjects.append(subject)

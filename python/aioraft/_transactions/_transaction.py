@@ -137,7 +137,8 @@ class Transaction:
         Its commands take effect when the transaction commits. One that returns a result reads what that result depends
         on: see `write`. One that fails raises `NotCommittedError`, here or at the commit, with the reason as its cause.
         Methods that wait, such as `watch` and `Queue.get`, raise `ConfigError`. So do commands of your own classes, and
-        objects of another group, node or client.
+        objects of another group, node or client. So do the queries that could not see the transaction's writes: your
+        own after a write to their object, and those of a `Topic` after `publish`.
         """
         self._check_target(target)
         view: T = _view_class(type(target))(self, target)
@@ -289,11 +290,8 @@ class Transaction:
         return result
 
     async def _result(self, call: Wanted, signature: Signature) -> Any:
-        if not self._can_read(call):
-            raise ConfigError(
-                f"{signature.what} is a query of your own, which cannot see this transaction's writes to its object: "
-                "call it before them"
-            )
+        if (reason := self._why_unreadable(call)) is not None:
+            raise ConfigError(f"{signature.what} {reason}")
         if not (key := self._key_of(call))[-1] and call.method != "_scan_page":  # its pages need not fit into memory
             self._asked.append(call)
         read, result, error = self._fetched.get(key) or await self._fetch(call)
@@ -308,8 +306,20 @@ class Transaction:
         except ValueError as wrong:
             raise TypeError(f"{signature.what} returned a type that this class does not declare: {wrong}") from None
 
-    def _can_read(self, call: Wanted) -> bool:
-        return call.target._name not in self._steps_of or call.method in ready_made_methods(call.target.__class__)
+    def _why_unreadable(self, call: Wanted) -> str | None:
+        """A call sees the transaction's own writes, or is refused."""
+        if (steps := self._steps_of.get(call.target._name)) is None:
+            return None
+        if call.method not in ready_made_methods(call.target.__class__):
+            return (
+                "is a query of your own, which cannot see this transaction's writes to its object: call it before them"
+            )
+        if steps.has_published:
+            return (
+                "cannot see this transaction's messages, which get their positions at the commit: call it, and read "
+                "the state that belongs to it, before the writes"
+            )
+        return None
 
     def _key_of(self, call: Wanted) -> tuple[Any, ...]:
         """Equal keys have equal answers. The last part counts the steps on which the answer depends."""
@@ -361,7 +371,7 @@ class Transaction:
         while self._expected and (room_bytes := room_bytes - _ASK_BYTES - len(self._expected[0].data)) > 0:
             key = self._key_of(call := self._expected.popleft())
             is_cheap = not key[-1] or (call.is_query and self._may_draft)
-            if is_cheap and self._can_read(call) and key not in self._fetched and key != self._key_of(first):
+            if is_cheap and not self._why_unreadable(call) and key not in self._fetched and key != self._key_of(first):
                 found[key] = call
         return found
 

@@ -90,7 +90,7 @@ class Topic(Collection[V]):
     @grows(4, unless=_replaces_oldest)
     @fills("context", trace_context)
     def publish(self, value: V, subject: str = "", context: str = "", **_: Unpack[Writes]) -> None:
-        """Add a message. In a transaction it never conflicts, and the transaction's own reads do not see it.
+        """Add a message. In a transaction it never conflicts, and later queries of this topic are refused.
 
         Raises `ApplyError`, caused by a ValueError, and changes nothing, if `subject` has a NUL or more than 256
         characters, or `context` more than 1,024.
@@ -145,7 +145,8 @@ class Topic(Collection[V]):
     def position(self, **_: Unpack[Reads]) -> str:
         """Return the position after which all later messages come.
 
-        Read it in one transaction with other objects, to follow their changes from exactly that state.
+        Read it in one transaction with other objects, to follow their changes from exactly that state. After
+        that transaction's own `publish` it raises `ConfigError`, as `size` does: read first, and then write.
         """
         return self._newest
 
