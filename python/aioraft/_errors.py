@@ -284,6 +284,8 @@ class UnreadableValueError(_AboutValue, TypeError):
     """Another build has stored a value that does not fit this build's type, or a migration has failed for it.
 
     The value stays stored, unless `outcome` is `APPLIED` after a `pop`. Other calls are not affected.
+
+    `propose` and `query` raise it for a result that does not fit their `result=`. Such a proposal is `APPLIED`.
     """
 
     values: Mapping[Any, Any] = types.MappingProxyType({})

@@ -56,6 +56,9 @@ async def the_node(node: aioraft.Node[int]) -> None:
     assert_type(await node.start(), None)
     assert_type(await node.ready(timeout=1), None)
     assert_type(await node.propose(b""), int)
+    assert_type(await node.propose(b"", key="1", result=str), str)
+    assert_type(await node.query(b"", result=list[str]), list[str])
+    await node.propose(b"", result=str | None)
     assert_type(await node.propose(memoryview(b""), timeout=None), int)
     assert_type(await asyncio.create_task(node.propose(bytearray())), int)
     assert_type(await node.propose_many([b""]), list[int])
@@ -211,12 +214,12 @@ def the_errors(error: aioraft.RaftError) -> None:
 
 
 def type_errors(node: aioraft.Node[int]) -> None:
-    node.propose(b"", timeout="1")  # type: ignore[arg-type, unused-coroutine] # pyright: ignore[reportArgumentType, reportUnusedCoroutine]
+    node.propose(b"", timeout="1")  # type: ignore[call-overload] # pyright: ignore[reportArgumentType, reportUnusedCoroutine]
     if node.status().role == "boss":  # type: ignore[comparison-overlap] # pyright: ignore[reportUnnecessaryComparison]
         return
     node.promote("4")  # type: ignore[arg-type, unused-coroutine] # pyright: ignore[reportArgumentType, reportUnusedCoroutine]
     node.change_members([4])  # type: ignore[list-item, unused-coroutine] # pyright: ignore[reportArgumentType, reportUnusedCoroutine]
-    node.propose("text")  # type: ignore[arg-type, unused-coroutine] # pyright: ignore[reportArgumentType, reportUnusedCoroutine]
+    node.propose("text")  # type: ignore[call-overload] # pyright: ignore[reportArgumentType, reportUnusedCoroutine]
     machine = Stock()
     aioraft.Node(id=1, data_dir=None, state_machine=machine)  # type: ignore[call-overload] # pyright: ignore[reportCallIssue]
     aioraft.Node(name="a", seeds=["a:1"], data_dir=None, state_machine=machine)  # type: ignore[call-overload] # pyright: ignore[reportCallIssue]

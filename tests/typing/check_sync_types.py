@@ -28,6 +28,8 @@ class BlockingStock(aioraft.sync.Blocking, Stock):
 
 def the_calls(node: aioraft.sync.Node[int]) -> None:
     assert_type(node.propose(b"5", key="5", timeout=5), int)
+    assert_type(node.propose(b"5", result=str), str)
+    assert_type(node.query(b"5", result=list[str]), list[str])
     assert_type(node.propose_many([b"5"]), list[int])
     assert_type(node.propose_many([b"5"], return_exceptions=True), list[int | aioraft.RaftError])
     assert_type(node.query(b"5", stale=True), Any)
@@ -47,8 +49,8 @@ def the_calls(node: aioraft.sync.Node[int]) -> None:
             assert_type(entered.number, int)
     for leadership in node.leadership():
         assert_type(leadership, aioraft.Leadership)
-    node.propose("5")  # type: ignore[arg-type]  # pyright: ignore[reportArgumentType]
-    node.propose(b"5", key=5)  # type: ignore[arg-type]  # pyright: ignore[reportArgumentType]
+    node.propose("5")  # type: ignore[call-overload]  # pyright: ignore[reportArgumentType]
+    node.propose(b"5", key=5)  # type: ignore[call-overload]  # pyright: ignore[reportArgumentType]
 
 
 def the_coordination(cluster: aioraft.sync.Calls[int]) -> int:

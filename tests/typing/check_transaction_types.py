@@ -38,7 +38,7 @@ async def the_fences(node: aioraft.Node[int]) -> None:
         assert_type(await stock.pop("bolt", holding=grant), int | None)
     async for tick in node.every(5, name="count"):
         assert_type(await aioraft.using(hits, holding=tick).add(1), int)
-    await node.propose(b"5", holding=node.lock("stock"))  # type: ignore[arg-type]  # pyright: ignore[reportArgumentType]
+    await node.propose(b"5", holding=node.lock("stock"))  # type: ignore[call-overload]  # pyright: ignore[reportArgumentType]
 
 
 def on_a_thread(node: aioraft.sync.Node[int]) -> None:

@@ -7,7 +7,7 @@ import asyncio
 import contextlib
 from collections.abc import Awaitable, Callable, Iterable, Mapping
 from types import TracebackType
-from typing import Any, Generic, Literal, Self, TypeVar, TypeVarTuple, cast, overload
+from typing import Any, Generic, Literal, Self, TypeVar, TypeVarTuple, overload
 
 from .._config import DEFAULT_TIMEOUT, Config, Timeout, check_id, check_timeout, resolve_timeout
 from .._core import Core
@@ -32,6 +32,7 @@ from .._log._fences import Holding
 from .._log._leadership import Leadership, LeadershipChanges, Leading, wait_until_leader_known
 from .._log._room import as_items
 from .._log._route import Route
+from .._log._typed_results import result_reader
 from .._replica._replica import Replica
 from .._runtime import runtime
 from .._runtime._pacing import paced_calls, paced_iterator, paces_itself, pause_after_failures
@@ -213,16 +214,56 @@ class Calls(CoordinationCalls, abc.ABC, Generic[R]):
 
     # Writing and reading
 
+    @overload
+    async def propose(
+        self,
+        data: Data,
+        *,
+        key: str | None = ...,
+        timeout: Timeout = ...,
+        holding: Holding | None = ...,
+        result: None = ...,
+    ) -> R: ...
+    @overload
+    async def propose(
+        self,
+        data: Data,
+        *,
+        key: str | None = ...,
+        timeout: Timeout = ...,
+        holding: Holding | None = ...,
+        result: type[V],
+    ) -> V: ...
+    @overload
+    async def propose(
+        self,
+        data: Data,
+        *,
+        key: str | None = ...,
+        timeout: Timeout = ...,
+        holding: Holding | None = ...,
+        result: object,
+    ) -> Any: ...
     @paces_itself
     async def propose(
-        self, data: Data, *, key: str | None = None, timeout: Timeout = DEFAULT_TIMEOUT, holding: Holding | None = None
-    ) -> R:
+        self,
+        data: Data,
+        *,
+        key: str | None = None,
+        timeout: Timeout = DEFAULT_TIMEOUT,
+        holding: Holding | None = None,
+        result: object = None,
+    ) -> Any:
         """Propose `data`, which every node applies once, and return what `apply` returned on this node.
 
         Any node can propose: it forwards the proposal to the leader, and sends it again if that fails. The proposal is
         still applied exactly once, as long as this process lives. Proposals that are awaited one after the other are
         applied in that order, concurrent ones in any order. While too much is pending (`Config.max_pending_proposals`,
         `max_pending_bytes`), `propose` waits for room.
+
+        `result`: the type of the result, such as a dataclass, a pydantic model or `list[Receipt]`. Without it, a plain
+        `Node` returns the object itself, but `from_env`, a client, and a group without a copy here return builtin
+        types: a dataclass as a dict. With it, all return the same copy, in which times with a zone are in UTC.
 
         `key`: an idempotency key. Of all proposals with the same key, on any node, only the first is applied, and the
         others raise `AppliedWithoutResultError`. So a command can be proposed again after a crash, or when an HTTP
@@ -234,11 +275,12 @@ class Calls(CoordinationCalls, abc.ABC, Generic[R]):
         `timeout`: seconds, by default `Config.propose_timeout`; None waits for ever.
 
         Raises:
-        - TypeError: `data` is not bytes, or `key` is not a string. `ConfigError`: `timeout` is not a number of seconds.
+        - TypeError: `data` is not bytes, or `key` is not a string. `ConfigError`: `timeout` or `result` is wrong.
         - `NotCommittedError` (`ProposalTimeoutError`, `ProposalTooLargeError`): never applied, safe to retry.
         - `OutcomeUnknownError` (also a TimeoutError): the deadline passed after the proposal was sent, or the client's
           session has expired. It may be applied.
         - `ApplyError`: `apply` raised the exception in `__cause__`. The proposal counts as applied.
+        - `UnreadableValueError`: applied, but its result does not fit `result`. `values[None]` has it as it came.
         - `AppliedWithoutResultError`: applied, but this node learned of it from a snapshot; or `key` was used before.
         - `LockLostError`: not applied, because `holding` had ended.
         - `NodeClosedError`, `FatalError`: see their `outcome`.
@@ -246,15 +288,14 @@ class Calls(CoordinationCalls, abc.ABC, Generic[R]):
         Cancelling stops the waiting, not the proposal.
         """
         try:
-            if tracing.is_on:
-                with tracing.tracer.call("propose"):
-                    return cast("R", await self._log.propose(data, timeout, key, holding))
-            # An annotation, because `cast` would add a function call to each proposal.
-            result: R = await self._log.propose(data, timeout, key, holding)
+            if result is None and not tracing.is_on:
+                return await self._log.propose(data, timeout, key, holding)
+            read = result_reader(result, is_applied=True)
+            with tracing.tracer.call("propose"):
+                return read(await self._log.propose(data, timeout, key, holding))
         except Exception:
             await pause_after_failures()
             raise
-        return result
 
     @overload
     async def propose_many(
@@ -375,11 +416,19 @@ class Calls(CoordinationCalls, abc.ABC, Generic[R]):
                 raise
             raise OutcomeUnknownError(f"{safe_repr(name)} may or may not be dropped: repeat the call") from error
 
+    @overload
+    async def query(self, question: Data, *, stale: bool = ..., timeout: Timeout = ..., result: None = ...) -> Any: ...
+    @overload
+    async def query(self, question: Data, *, stale: bool = ..., timeout: Timeout = ..., result: type[V]) -> V: ...
+    @overload
+    async def query(self, question: Data, *, stale: bool = ..., timeout: Timeout = ..., result: object) -> Any: ...
     @paces_itself
-    async def query(self, question: Data, *, stale: bool = False, timeout: Timeout = DEFAULT_TIMEOUT) -> Any:
+    async def query(
+        self, question: Data, *, stale: bool = False, timeout: Timeout = DEFAULT_TIMEOUT, result: object = None
+    ) -> Any:
         """Call `query` of the state machine, and return its result; see `StateMachine.query`.
 
-        `question` is the argument of that method, encoded by the caller.
+        `question` is the argument of that method, encoded by the caller. `result`: as for `propose`.
 
         The result includes everything that was committed before this call. With `stale`, this node answers from what it
         has applied, without asking the other nodes.
@@ -387,7 +436,8 @@ class Calls(CoordinationCalls, abc.ABC, Generic[R]):
         `timeout`: seconds, by default `Config.read_timeout`; None waits for ever.
 
         Raises what `query` raised, and:
-        - TypeError: `question` is not bytes. `ConfigError`: `timeout` is not a number of seconds.
+        - TypeError: `question` is not bytes. `ConfigError`: `timeout` or `result` is wrong.
+        - `UnreadableValueError`: the answer does not fit `result`.
         - `ReadTimeoutError` (also a TimeoutError): the deadline passed.
         - `NodeClosedError`, `FatalError`.
         """
@@ -396,8 +446,13 @@ class Calls(CoordinationCalls, abc.ABC, Generic[R]):
                 f"query({describe_type(question)}): it must be bytes, a bytearray or a memoryview: encode it first"
             )
         log, data = self._log, bytes(question)
+
+        async def ask(left: float | None) -> Any:
+            read = result_reader(result, is_applied=False)
+            return read(await log.route.query_machine(data, stale, left))
+
         with tracing.tracer.call("query"):
-            return await log.read(lambda left: log.route.query_machine(data, stale, left), timeout)
+            return await log.read(ask, timeout)
 
     async def read_barrier(self, *, timeout: Timeout = DEFAULT_TIMEOUT) -> int:
         """Wait until this node has applied everything committed before this call; return the read index.

@@ -10,5 +10,6 @@
 | `_commits`, `_leadership` | the iterators of these names |
 | `_starts` | where an iteration "from now on" begins, and the writes that wait for that |
 | `_remote_wait`, `_holder_waits` | a wait at a host; the waits for the holders of a lock |
+| `_typed_results` | gives the result of a state machine the type that its caller names |
 | `_lines` | orders the transactions of this process on a hot key |
 """

@@ -59,7 +59,6 @@ from ._wrapping import (
     ContextManagerProxy,
     PerProcess,
     Proxy,
-    Returning,
     Steps,
     blocking,
     iterating,
@@ -255,7 +254,7 @@ def _give_up(election: _lock.Election) -> None:
 # Clients and nodes
 
 
-class Calls(Proxy, Returning[R]):
+class Calls(Proxy, Generic[R]):
     """What `Client` and `Node` have in common, as `aioraft.Calls`. Any number of threads may use one."""
 
     def __init__(self, per_process: PerProcess) -> None:
@@ -286,8 +285,47 @@ class Calls(Proxy, Returning[R]):
     status = non_blocking(_Calls.status)
     metrics = non_blocking(_Calls.metrics)
 
-    propose = proposing(_Calls.propose)
     if TYPE_CHECKING:  # type checkers cannot derive an overloaded method from another
+
+        @overload
+        def propose(
+            self,
+            data: Data,
+            *,
+            key: str | None = ...,
+            timeout: Timeout = ...,
+            holding: Holding | None = ...,
+            result: None = ...,
+        ) -> R: ...
+        @overload
+        def propose(
+            self,
+            data: Data,
+            *,
+            key: str | None = ...,
+            timeout: Timeout = ...,
+            holding: Holding | None = ...,
+            result: type[T],
+        ) -> T: ...
+        @overload
+        def propose(
+            self,
+            data: Data,
+            *,
+            key: str | None = ...,
+            timeout: Timeout = ...,
+            holding: Holding | None = ...,
+            result: object,
+        ) -> Any: ...
+        def propose(self, data: Data, **options: Any) -> Any: ...
+
+        @overload
+        def query(self, question: Data, *, stale: bool = ..., timeout: Timeout = ..., result: None = ...) -> Any: ...
+        @overload
+        def query(self, question: Data, *, stale: bool = ..., timeout: Timeout = ..., result: type[T]) -> T: ...
+        @overload
+        def query(self, question: Data, *, stale: bool = ..., timeout: Timeout = ..., result: object) -> Any: ...
+        def query(self, question: Data, **options: Any) -> Any: ...
 
         @overload
         def propose_many(
@@ -303,6 +341,8 @@ class Calls(Proxy, Returning[R]):
         ) -> list[R] | list[R | RaftError]: ...
         def propose_many(self, items: Any, *, timeout: Any = ..., return_exceptions: Any = ...) -> Any: ...
     else:
+        propose = proposing(_Calls.propose)
+        query = wrapped(_Calls.query)
         propose_many = wrapped(_Calls.propose_many)
 
     def transact(
@@ -322,7 +362,6 @@ class Calls(Proxy, Returning[R]):
         return cast(T, transact(self._per_process.runner(), run, function, args))
 
     drop_object = blocking(_Calls.drop_object)
-    query = blocking(_Calls.query)
     read_barrier = blocking(_Calls.read_barrier)
     commits = returning_proxy(Commits, _Calls.commits)
 

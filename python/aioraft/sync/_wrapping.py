@@ -43,7 +43,6 @@ __all__ = [
     "LoopThread",
     "PerProcess",
     "Proxy",
-    "Returning",
     "Runner",
     "Steps",
     "blocking",
@@ -69,16 +68,6 @@ class WrappedMethod(Protocol[P, T_co]):
     """The type of a wrapped method, for type checkers."""
 
     def __get__(self, proxy: object, kind: type, /) -> Callable[P, T_co]: ...
-
-
-class Returning(Generic[T]):
-    """Marks a proxy whose state machine returns `T`, for type checkers."""
-
-
-class Proposing(Protocol[P]):
-    """The type of a wrapped method that returns the result of the state machine, for type checkers."""
-
-    def __get__(self, proxy: Returning[T], kind: type, /) -> Callable[P, T]: ...
 
 
 # A client or a node, and its thread
@@ -359,7 +348,7 @@ def blocking(method: Callable[Concatenate[Any, P], Coroutine[Any, Any, T]]) -> W
     return cast(WrappedMethod[P, T], wrapped(method))
 
 
-def proposing(method: Callable[Concatenate[Any, P], Coroutine[Any, Any, Any]]) -> Proposing[P]:
+def proposing(method: Callable[..., Any]) -> Callable[..., Any]:
     """Wrap `propose`. If the data is the only argument of a call, the calling thread sends the proposal itself.
 
     This saves a task and two turns of the loop, between which all threads compete for the GIL.
@@ -376,7 +365,7 @@ def proposing(method: Callable[Concatenate[Any, P], Coroutine[Any, Any, Any]]) -
             runtime.monotonic,
         )
 
-    return cast(Proposing[P], _copy_metadata(method, call))
+    return _copy_metadata(method, call)
 
 
 def iterating(method: Callable[Concatenate[Any, P], AsyncIterator[T]]) -> WrappedMethod[P, Steps[T]]:

@@ -144,7 +144,7 @@ async def test_query_raises_if_the_state_machine_does_not_implement_it(raft_clus
             with pytest.raises(NotImplementedError, match=r"Adder has no query\(\)"):
                 await one.query(b"total")
             with pytest.raises(TypeError, match="must be bytes"):
-                await one.query("total")  # type: ignore[arg-type]
+                await one.query("total")  # type: ignore[call-overload]
 
 
 # When a node is gone

@@ -95,7 +95,7 @@ def test_all_kinds_of_calls(cluster: aioraft.sync.Calls[int]) -> None:
         cluster.propose(b"fail")
     assert isinstance(failed.value.__cause__, ValueError)
     with pytest.raises(TypeError, match="str"):
-        cluster.propose("1")  # type: ignore[arg-type]
+        cluster.propose("1")  # type: ignore[call-overload]
 
 
 def test_calls_that_only_nodes_have(node: aioraft.sync.Node[int]) -> None:

@@ -1,0 +1,49 @@
+"""`result=` of `propose` and `query`.
+
+A client gets a state machine's result as builtin types, and a node gets the object itself. Both encode it as a host
+would, and decode that: so a result that fits in a test also fits in a worker, and is equal there.
+"""
+
+from __future__ import annotations
+
+import functools
+from collections.abc import Callable
+from typing import Any
+
+from .._codec._lowering import unchanged
+from .._codec._values import check_encodable, decoder
+from .._errors import ConfigError, Outcome, UnreadableValueError, safe_repr
+from .._wire._outcomes import encode_result
+
+__all__ = ["result_reader"]
+
+
+def result_reader(hint: Any, *, is_applied: bool) -> Callable[[object], Any]:
+    """Return the function that gives a result the type `hint`. Call this before sending: it raises `ConfigError`."""
+    if hint is None:
+        return unchanged
+    try:
+        decode = _decoder_for(hint)
+    except (TypeError, AttributeError, NameError) as error:
+        raise ConfigError(f"result={safe_repr(hint)}: give a type, such as a dataclass or a pydantic model") from error
+
+    def read(value: object) -> Any:
+        try:
+            return decode(encode_result(value))
+        except Exception as cause:  # a hook of the class may raise anything
+            what = "the command was applied, so do not repeat it; but its result" if is_applied else "the answer"
+            error = UnreadableValueError(f"{what} does not fit result={_name_of(hint)}: {cause}")
+            error.outcome, error.values = Outcome.APPLIED if is_applied else None, {None: value}
+            raise error from cause
+
+    return read
+
+
+@functools.lru_cache(1024)
+def _decoder_for(hint: Any) -> Callable[[bytes], Any]:
+    check_encodable(hint, f"result={_name_of(hint)}", sets=True)
+    return decoder(hint)
+
+
+def _name_of(hint: Any) -> str:
+    return hint.__name__ if isinstance(hint, type) else safe_repr(hint)
