@@ -130,6 +130,7 @@ def test_c7_a_read_that_is_under_way_serves_no_later_iteration(kind, slow_reads)
         assert await reader.call(kind.first, early) == 1
 
     play(script, processes=1, workers=2)
+    assert len(slow_reads) == 2, "the write of another process waits for no read"
 
 
 @each(Entries, Messages)
