@@ -80,6 +80,7 @@ site_map = {
         "docs/reference/admin",
         "docs/reference/node",
         "docs/reference/objects",
+        "docs/reference/ways",
         "docs/reference/coordination",
         "docs/reference/sync",
         "docs/reference/testing",

@@ -27,6 +27,7 @@ FOLDERS = {
     "raw": "aioraft.raw, by the sections of the Raft paper",
     "simulation": "clusters in virtual time: aioraft.testing.Simulation and World",
     "cluster": "nodes in the test's own process",
+    "contract": "what each call does, through every way to reach it",
     "tools": "the command aioraft, and the benches",
     "documents": "README, docs and examples, run as they are written",
     "processes": "nodes in processes of their own, which are killed, frozen and starved",

@@ -1,0 +1,83 @@
+"""What the nodes of every way replicate: each ready-made object, and a state machine beside them."""
+
+import dataclasses
+import datetime
+import decimal
+import types
+
+import pydantic
+
+import aioraft
+from aioraft.objects import Counter, Dict, List, Map, Queue, Set, Topic
+
+
+class Order(pydantic.BaseModel):
+    price: decimal.Decimal
+    due: datetime.date | None = None
+    tags: tuple[str, ...] = ()
+
+
+ORDERS = [Order(price="1.50"), Order(price=2, due="2030-01-31"), Order(price=3, tags=["gift", "é"]), Order(price=0)]
+
+KINDS = {
+    "hits": Counter,
+    "stock": Dict[int],
+    "orders": Dict[Order],
+    "steps": List[str],
+    "history": List[Order],
+    "seats": Map[tuple[int, str], Order],
+    "names": Set[str],
+    "jobs": Queue[Order],
+    "events": Topic[Order],
+}
+ARGUMENTS = {"jobs": {"maxsize": 6, "attempts": 2}, "events": {"keep": 5}}
+
+
+def with_own_command(name, kind):
+    """Return a subclass. Because it has a command, its nodes decode the values, which they otherwise keep encoded."""
+
+    def echo(self, text: str) -> str:
+        return text
+
+    body = {"__module__": __name__, "echo": aioraft.command(echo)}
+    return types.new_class(name.title(), (kind,), exec_body=lambda namespace: namespace.update(body))
+
+
+class Events(Topic[Order]):
+    """A topic cannot have commands of its own."""
+
+
+SUBCLASSES = {name: Events if name == "events" else with_own_command(name, kind) for name, kind in KINDS.items()}
+
+
+def make_objects(names, kinds=KINDS):
+    return {name: kinds[name](**ARGUMENTS.get(name, {})) for name in names}
+
+
+@dataclasses.dataclass
+class Receipt:
+    total: decimal.Decimal
+
+
+class Till(aioraft.StateMachine):
+    """Adds up numbers. `applied` is in no snapshot, so it shows how much of the log a start has replayed."""
+
+    def __init__(self):
+        self.total = self.applied = 0
+
+    def apply(self, entry):
+        if entry.data == b"receipt":
+            return self.query(entry.data)
+        self.total += int(entry.data)
+        self.applied += 1
+        return self.total
+
+    def query(self, question):
+        answers = {"total": self.total, "applied": self.applied, "receipt": Receipt(decimal.Decimal(self.total))}
+        return answers[question.decode()]
+
+    def snapshot(self):
+        return b"%d" % self.total
+
+    def restore(self, data):
+        self.total = int(data)
