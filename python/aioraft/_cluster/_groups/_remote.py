@@ -7,10 +7,11 @@ from __future__ import annotations
 import asyncio
 import contextlib
 from collections.abc import Callable, Mapping
-from typing import TYPE_CHECKING, Any, Final, Generic, TypeVar
+from typing import TYPE_CHECKING, Any, Final, Generic, Never, TypeVar
 from weakref import WeakValueDictionary
 
 from ..._errors import (
+    ConfigError,
     FatalError,
     LockLostError,
     NodeClosedError,
@@ -82,6 +83,10 @@ class RemoteGroup(Group[S]):
         core = self._make_core(addresses)
         core.start().cancel()
         self.session.attach()
+
+    def leading(self) -> Never:
+        """A client never gets a copy, so the iteration would wait for ever. A node waits for one, in its `Handle`."""
+        raise ConfigError(f"leading(): this process has no copy of {self._display_name}; use an election")
 
     def _make_core(self, addresses: list[str]) -> Core:
         self._address = ", ".join(addresses)
