@@ -35,6 +35,7 @@ from .._runtime._pacing import act_for
 from .._runtime._tracing import tracing
 from ..coordination import Grant
 from ..objects._replicated import DIRECT_WRITE
+from ..objects._scan import Scan
 from ._process import KeyedCache, check_threads, is_process_ending, process_state, register_multiprocessing_exit
 
 __all__ = [
@@ -224,9 +225,19 @@ class Steps(Proxy, Iterator[T]):
             return item
         except StopAsyncIteration:
             raise StopIteration from None
+        except NodeClosedError:
+            runner = self._per_process.runner()
+            if runner.thread.is_over and _ends_at_close(self._target(runner)):
+                raise StopIteration from None
+            raise
 
     async def _step(self, steps: AsyncIterator[T]) -> None:
         self._arrived.append(await anext(steps))
+
+
+def _ends_at_close(steps: object) -> bool:
+    """Our endless iterations do. A scan, or an iterator of the application, would seem complete."""
+    return type(steps).__module__.partition(".")[0] == "aioraft" and not isinstance(steps, Scan)
 
 
 class ContextManagerProxy(Proxy, Generic[T]):
