@@ -7,16 +7,16 @@ from ways import Client, Cluster, FromEnv, Group, GroupOfNode, Node, OtherWorker
 
 WAYS = [FromEnv, OtherWorker, Node, Cluster, Client, Group, Transaction, Sync, Subclass]
 COMBINATIONS = [GroupOfNode, TransactionOfNode, SyncTransaction]
-"""For `make nightly`."""
+"""Most tests leave these to `make nightly`."""
 
 
-def every_way(*names, needs=None, **settings):
+def every_way(*names, needs=None, nightly=COMBINATIONS, **settings):
     """Give a test the fixture `way`, with the objects of these names and these settings of `Config`.
 
     `needs` is a call: the ways for which the table lists it are left out.
     """
     cases = [
-        pytest.param((way, names, settings), id=way.__name__, marks=[pytest.mark.nightly] * (way in COMBINATIONS))
+        pytest.param((way, names, settings), id=way.__name__, marks=[pytest.mark.nightly] * (way in nightly))
         for way in WAYS + COMBINATIONS
         if needs is None or way.offers(needs)
     ]

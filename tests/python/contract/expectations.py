@@ -1,6 +1,13 @@
 """What a model can expect of a call, and how a result is compared with that."""
 
 import dataclasses
+import datetime
+
+import aioraft
+
+
+class Uncommitted(dict):
+    """The values of `Chosen` inside a transaction. A job that ends there gets its time only at the commit."""
 
 
 @dataclasses.dataclass(eq=False)
@@ -29,10 +36,17 @@ class Raises:
 
     kind: type[Exception]
 
+    def fits(self, error, wrapper):
+        if issubclass(self.kind, aioraft.RaftError):
+            return type(error) is self.kind
+        return type(error) is wrapper and isinstance(error.__cause__, self.kind)
+
 
 def matches(found, expected, chosen):
     """Compare more strictly than `==`: types count, and the order of a dict. `chosen` has the value of each `Chosen`."""
     match expected:
+        case Chosen(datetime.datetime) if found is None:
+            return isinstance(chosen, Uncommitted) and expected not in chosen
         case Chosen(kind):
             return isinstance(found, kind) and chosen.setdefault(expected, found) == found
         case About(seconds):

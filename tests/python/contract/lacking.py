@@ -39,7 +39,7 @@ def refusal(labels, call):
 
 
 def name_in_table(kind, method, arguments):
-    ttl = arguments.get("ttl")
+    ttl = arguments.get("ttl") if method != "expire" else None
     special = '(ttl="keep")' if ttl == "keep" else "(ttl=datetime)" if isinstance(ttl, datetime.datetime) else ""
     return f"{kind.__name__}.{method}{special}"
 

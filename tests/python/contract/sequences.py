@@ -48,10 +48,10 @@ class Step:
         try:
             found = await self.run(target, chosen)
         except aioraft.RaftError as error:
-            if not isinstance(self.expected, Raises):
-                error.add_note(str(self))
-                raise
-            found = Raises(type(error.__cause__ if isinstance(error, aioraft.ApplyError) else error))
+            if isinstance(self.expected, Raises) and self.expected.fits(error, aioraft.ApplyError):
+                return
+            error.add_note(str(self))
+            raise
         assert matches(found, self.expected, chosen), f"{self}, but got {found!r}"
 
     def __str__(self):

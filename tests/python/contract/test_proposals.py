@@ -17,7 +17,8 @@ async def test_a_proposal_returns_what_apply_returns_or_raises(way):
     assert [await home.propose(kind(b"1")) for kind in (bytes, bytearray, memoryview)] == [1, 2, 3]
     with pytest.raises(aioraft.ApplyError) as raised:
         await home.propose(b"no number")
-    assert (type(raised.value.__cause__), raised.value.outcome) == (ValueError, aioraft.Outcome.COMMITTED)
+    assert (type(raised.value.__cause__), raised.value.outcome) == (ValueError, aioraft.Outcome.APPLIED)
+    assert 0 < raised.value.index <= await home.read_barrier()
 
     assert await home.propose_many([b"10", b"20"]) == [13, 33]
     before, failed, after = await home.propose_many([b"1", b"no number", b"1"], return_exceptions=True)

@@ -2,14 +2,16 @@
 
 import pytest
 
-from declared import KINDS
+import aioraft
+from declared import KINDS, ORDERS
 from every_way import every_way
-from sequences import ROUNDS, SEED, Sequence
+from expectations import Yields
+from sequences import ROUNDS, SEED, Sequence, Step
 from thorough import rounds
 
 
 @pytest.mark.parametrize("seed", range(SEED, SEED + rounds(1, nightly=10)))
-@every_way(*KINDS, close_timeout=0)  # so that closing takes no snapshot
+@every_way(*KINDS, nightly=(), close_timeout=0)  # without time to close, a node takes no last snapshot
 async def test_objects_follow_their_models(way, seed):
     sequences, chosen = [Sequence(name, seed, way.allows) for name in KINDS], {}
 
@@ -33,3 +35,29 @@ async def test_objects_follow_their_models(way, seed):
     await restart(replayed_rounds=1)  # from both
     await play()
     assert await way.home.query(b"total") == ROUNDS
+
+    other = await way.other()
+    for step in (step for sequence in sequences for step in sequence.views()):
+        await step.check(way.kinds[step.name].on(other, step.name), chosen)
+
+
+@every_way("stock", nightly=())
+async def test_a_scan_has_all_its_pages_or_raises(way):
+    items = {f"{number:03}": number for number in range(501)}
+    await way.check(
+        [Step("stock", "update", {"items": items}, None), Step("stock", "scan", {}, Yields([*items.items()]))], {}
+    )
+
+    scan = way.objects["stock"].scan()
+    await anext(scan)
+    await way.stop()
+    with pytest.raises(aioraft.NodeClosedError):
+        [item async for item in scan]
+
+
+@every_way("orders")
+async def test_arguments_of_a_wrong_type_change_nothing(way):
+    for key, value in (1, ORDERS[0]), ("a", "no order"):
+        with pytest.raises(TypeError):
+            await way["orders"].put(key, value)
+    assert await way["orders"].size() == 0

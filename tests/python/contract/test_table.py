@@ -5,11 +5,11 @@ import functools
 import inspect
 
 import aioraft
-from declared import KINDS, ORDERS
+from contract_models.mappings import DATE
+from declared import KINDS, ORDERS, make_objects
 from every_way import WAYS, every_way
-from expectations import Chosen, Raises
-from lacking import LACKS, refusal
-from sequences import ROUNDS, SEED, Sequence, Step
+from lacking import LACKS, public_methods, refusal
+from sequences import Step
 
 NODE_NAMES = sorted({name for name in dir(aioraft.Node) if not name.startswith("_")} - {"from_env", "join"})
 
@@ -18,28 +18,41 @@ NODE_ARGUMENTS = {
     **dict.fromkeys(["leadership", "wait_for_leader"], ()),
     "drop_object": ("unknown",),
     "owner": ("feeds", "key"),
-    "transfer_leader": (1,),
+    **dict.fromkeys(["transfer_leader", "promote", "demote", "remove"], (99,)),  # no member has this id
+    "change_members": ([aioraft.Remove(99)],),
 }
-"""These methods are called here. The others are only looked up: they have tests of their own."""
+"""These methods are called here. The others are only looked up: they have other tests here, or need further nodes."""
+
+
+async def ignore(order):
+    pass
+
+
+OBJECT_ARGUMENTS = {"key": "new", "value": 1, "expected": None, "items": {"new": 1}, "prefix": "", "ttl": 1000}
+OBJECT_ARGUMENTS |= {"item": ORDERS[0], "id": "a", "handler": ignore}
 
 
 @functools.cache
 def examples():
-    """Return a step for each call of an object, by its name in the table."""
-
-    async def handle(order):
-        pass
-
-    steps = [Step("jobs", "consume", {"handler": handle}, None)]
-    for sequence in (Sequence(name, SEED) for name in KINDS):
-        steps += [step for _ in range(ROUNDS) for step in sequence.round() if not isinstance(step.expected, Raises)]
-    return {step.call: step for step in steps if not any(isinstance(it, Chosen) for it in step.arguments.values())}
+    """Return steps that make each call of an object, by its name in the table."""
+    found = {}
+    for name, target in make_objects(KINDS).items():
+        for method in sorted(public_methods(type(target))):
+            parameters = inspect.signature(getattr(target, method)).parameters
+            arguments = {key: value for key, value in OBJECT_ARGUMENTS.items() if key in parameters}
+            for special in [{}, {"ttl": "keep"}, {"ttl": DATE}] if "ttl" in parameters else [{}]:
+                step = Step(name, method, arguments | special, None)
+                found.setdefault(step.call, [step])
+    publish = Step("events", "publish", {"value": ORDERS[0]}, None)
+    return found | {f"{call} after publish": [publish, *found[call]] for call in ("Topic.position", "Topic.size")}
 
 
 async def error_of(way, function, *args):
     """Return the class of the error that `function(t, *args)` raises. `t` is None, except in a way of transactions."""
     try:
         await (way.home.transact(function, *args) if "transaction" in way.labels else function(None, *args))
+    except (aioraft.TransferError, aioraft.MembershipError):
+        pass  # the node has judged the request
     except (AttributeError, aioraft.RaftError) as error:
         return type(error)
     return None
@@ -49,11 +62,12 @@ async def error_of(way, function, *args):
 async def test_the_listed_calls_of_objects_are_refused(way):
     """The sequences and the other tests make all calls that are not listed."""
 
-    async def call(t, step):
-        await step.run(t.on(way.objects[step.name]) if t else way[step.name], {})
+    async def call(t, steps):
+        for step in steps:
+            await step.run(t.on(way.objects[step.name]) if t else way[step.name], {})
 
-    await way["orders"].put("a", ORDERS[0])  # an empty object has nothing to rewrite
-    await way["history"].append(ORDERS[0])
+    await way["stock"].put("a", 1)  # an empty object has nothing to rewrite
+    await way["steps"].append("a")
     await way["seats"].put((1, "a"), ORDERS[0])
     await way["jobs"].put(ORDERS[0])
     listed = {name: error for name in examples() if (error := refusal(way.labels, name))}

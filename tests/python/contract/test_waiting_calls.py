@@ -33,10 +33,14 @@ async def test_a_watch_has_each_change_under_its_prefix(way):
         assert await content(reader) == ({"eu/b": B, "eu/c": C}, {"eu/a"}, False)
         assert await content(reader) == ({"eu/d": D}, set(), False)
         assert await content(reader) == ({}, {"eu/d"}, False)
-    assert await orders.get("eu/d") is None
+    assert await orders.keys() == ["eu/b", "eu/c", "us/a"]
 
     await orders.clear()
-    assert await content(watch) == ({}, set(), True)
+    mirror = {"eu/b": B, "eu/c": C}
+    (await anext(watch)).into(mirror)
+    assert mirror == {}
+    await orders.put("eu/a", B)
+    assert await content(watch) == ({"eu/a": B}, set(), False)
     await way.stop()
     assert [update async for update in watch] == []
 

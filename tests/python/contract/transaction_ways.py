@@ -6,7 +6,7 @@ import pytest
 
 import aioraft
 from declared import KINDS
-from expectations import Raises
+from expectations import Raises, Uncommitted
 from ways import FromEnv, Node, Sync, Way
 
 
@@ -28,10 +28,10 @@ class InTransaction(Way):
             elif isinstance(step.expected, Raises):
                 with pytest.raises(aioraft.NotCommittedError) as raised:
                     await self.commit(batch, chosen, failing=step)
-                assert type(raised.value.__cause__) is step.expected.kind, step
+                assert step.expected.fits(raised.value, aioraft.NotCommittedError), step
                 await self.commit(batch, chosen)  # the results are the same only if nothing was written
             else:
-                if len(batch) == size:
+                if len(batch) == size or not all(self.offers(f"{step.call} after {it.method}") for it in batch):
                     await self.commit(batch, chosen)
                     size = next(sizes)
                 batch.append(step)
@@ -40,7 +40,7 @@ class InTransaction(Way):
     async def commit(self, batch, chosen, failing=None):
         async def function(t):
             print("a transaction:")
-            drawn = dict(chosen)  # each run draws its own leases and ids
+            drawn = Uncommitted(chosen)  # each run draws its own leases and ids
             for step in batch:
                 await step.check(t.on(self.objects[step.name]), drawn)
             if failing:
