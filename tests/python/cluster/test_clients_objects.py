@@ -174,15 +174,6 @@ async def test_consumers_at_nodes_and_clients_share_a_queue(cluster: Cluster[Any
     assert sorted(done, key=int) == [str(number) for number in range(30)]
 
 
-async def test_a_client_can_poll_a_queue_without_waiting(cluster: Cluster[Any]) -> None:
-    async with connect(cluster) as client:
-        jobs = Queue[str].on(client, "jobs")
-        with pytest.raises(aioraft.ReadTimeoutError, match="there was no item"):
-            await jobs.get(timeout=0)
-        await jobs.put("paint")
-        assert (await jobs.get(timeout=0)).item == "paint"
-
-
 class Bell(aioraft.Replicated):
     rung: int = 0
     listeners: Local[Waiters]

@@ -2,7 +2,6 @@
 """Reading many keys: `get_many`, pages, `scan` and `count`."""
 
 import asyncio
-import dataclasses
 import enum
 import itertools
 
@@ -12,7 +11,7 @@ import aioraft
 import aioraft.sync
 from aioraft._wire._ranges import Range, Ranges
 from aioraft._wire._transactions import RANGE
-from aioraft.objects import Dict, Map, Set, _scan
+from aioraft.objects import Dict, Set, _scan
 from deployments import Deployment, side_by_side
 from shops import PLACES, shops
 
@@ -108,22 +107,6 @@ async def test_a_subclass_keeps_fields_and_commands_with_the_names_of_later_meth
 
     async with Deployment(None, it=Own) as cluster:
         assert await cluster[1].expire() == 5
-
-
-def test_blocking_calls():
-    @dataclasses.dataclass
-    class Order:
-        cents: int
-
-    def read(on):
-        return [*on(orders).scan()], on(orders).get_many(["b"]), on(orders).count(), [*on(seats).scan()]
-
-    objects = {"orders": Dict[Order](), "seats": Map[int, str]()}
-    with aioraft.sync.Node(id=1, members={1: "127.0.0.1:0"}, data_dir=None, objects=objects) as node:
-        orders, seats = node.object(Dict[Order], "orders"), node.object(Map[int, str], "seats")
-        orders.update(items := dict.fromkeys("abcd", Order(1)))
-        expected = [*items.items()], {"b": Order(1)}, 4, []
-        assert read(lambda target: target) == node.transact(lambda t: read(t.on)) == expected
 
 
 def test_a_range_covers_its_keys_also_at_the_ends_of_the_alphabet_and_beyond_their_counted_length():

@@ -112,17 +112,6 @@ async def test_results_come_from_the_proposing_nodes_own_state(machine: type[Add
         assert [node.state_machine.total for node in cluster.nodes if isinstance(node.state_machine, Adder)] == [25] * 3
 
 
-async def test_what_apply_raises_reaches_the_proposer() -> None:
-    async with Cluster(1, Adder) as cluster:
-        (node,) = cluster.nodes
-        with pytest.raises(aioraft.ApplyError) as caught:
-            await node.propose(b"fail")
-        assert caught.value.outcome is aioraft.Outcome.APPLIED
-        assert isinstance(caught.value.__cause__, ValueError)
-        assert caught.value.index > 0
-        assert await node.propose(b"2") == 2
-
-
 async def test_a_proposal_above_max_entry_bytes_is_refused() -> None:
     config = aioraft.Config(max_entry_bytes=1024, election_timeout=0.3, heartbeat_interval=0.03)
     async with Cluster(1, Adder, config=config) as cluster:

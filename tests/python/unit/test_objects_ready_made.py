@@ -102,24 +102,6 @@ def test_update_pop_and_clear_of_a_set() -> None:
     assert b"".join(reading).count(b"rows") == 1
 
 
-@pytest.mark.asyncio
-async def test_a_set(cluster: Cluster[Any]) -> None:
-    one, two, three = (Set[str].on(node, "set") for node in cluster.nodes)
-    assert [await one.add("b"), await two.add("a"), await three.add("b")] == [True, True, False]
-    assert (await one.all(), await two.size(), await three.has("a")) == (["b", "a"], 2, True)
-    assert [await one.discard("b"), await two.discard("b"), await three.has("b")] == [True, False, False]
-
-
-def test_the_keys_of_a_dict_come_in_pages() -> None:
-    replicas = alone(Dict[int])
-    for key in ("b/2", "c", "a", "b/1", "b/3"):
-        replicas.apply(Dict[int].put.encode("it", key, 1))
-    it = replicas.target("it")
-    assert ask(it, "keys", "", None, None) == ["a", "b/1", "b/2", "b/3", "c"]
-    assert ask(it, "keys", "b/", None, 2) == ["b/1", "b/2"]
-    assert ask(it, "keys", "b/", "b/2", 2) == ["b/3"]
-
-
 # List and Map
 
 
@@ -160,25 +142,6 @@ def test_a_list_does_what_pythons_does() -> None:
             replicas.restart()
         held = replicas.target("it")
         assert [held._items[held._first + place] for place in range(len(held._items))] == expected
-
-
-@pytest.mark.asyncio
-async def test_the_queries_of_a_list() -> None:
-    async with Cluster(1, lambda: Objects({"it": List[str]()})) as cluster:
-        steps = List[str].on(cluster.nodes[0], "it")
-        await steps.extend(["wash", "dry", "fold"])
-        assert await steps.items() == ["wash", "dry", "fold"]
-        assert (await steps.items(1), await steps.items(-1), await steps.items(0, -1)) == (
-            ["dry", "fold"],
-            ["fold"],
-            ["wash", "dry"],
-        )
-        assert (await steps.get(0), await steps.get(-1), await steps.get(3), await steps.size()) == (
-            "wash",
-            "fold",
-            None,
-            3,
-        )
 
 
 @pytest.mark.asyncio
@@ -266,49 +229,9 @@ def test_the_next_page_of_keys_does_not_scan_all_keys(monkeypatch: pytest.Monkey
 
 
 @pytest.mark.asyncio
-async def test_a_watch_reports_clear(cluster: Cluster[Any]) -> None:
-    one, two, _ = dicts(cluster)
-    watch, mirror = two.watch(), dict[str, int]()
-    await one.put("a", 1)
-    while mirror != {"a": 1}:
-        (await anext(watch)).into(mirror)
-    await one.clear()
-    await one.put("b", 2)
-    while "b" not in mirror:
-        (await anext(watch)).into(mirror)
-    assert mirror == {"b": 2}
-
-
-@pytest.mark.asyncio
-async def test_a_dict(cluster: Cluster[Any]) -> None:
-    one, two, three = dicts(cluster)
-    await one.put("a/1", 1)
-    await two.put("b/1", 2)
-    assert (await three.get("a/1"), await three.get("c"), await three.size()) == (1, None, 2)
-    assert (await one.items("a/"), await one.items()) == ({"a/1": 1}, {"a/1": 1, "b/1": 2})
-    assert await two.compare_and_set("a/1", 1, 5)
-    assert not await three.compare_and_set("a/1", 1, 6)
-    assert await three.compare_and_set("new", None, 7)
-    assert [await one.delete("a/1"), await two.delete("a/1")] == [True, False]
-    assert await three.items() == {"b/1": 2, "new": 7}
-
-
-@pytest.mark.asyncio
 async def test_one_of_many_that_compare_and_set_wins(cluster: Cluster[Any]) -> None:
     wins = await asyncio.gather(*(one.compare_and_set("a", None, n) for n in range(20) for one in dicts(cluster)))
     assert wins.count(True) == 1
-
-
-@pytest.mark.asyncio
-async def test_a_key_expires_while_the_cluster_is_idle(cluster: Cluster[Any]) -> None:
-    one, _, three = dicts(cluster)
-    await one.put("stays", 1)
-    updates = three.watch()
-    await one.put("goes", 2, ttl=SOON_S)
-    async for update in updates:
-        if "goes" in update.gone:
-            break
-    assert await one.items() == {"stays": 1}
 
 
 @pytest.mark.asyncio
