@@ -6,7 +6,6 @@ import re
 from collections.abc import Callable
 from typing import Any
 
-from .._codec._hints import msgspec
 from .._codec._values import encoder, plain_types
 
 __all__ = ["Numbers"]
@@ -38,10 +37,7 @@ class Numbers:
         )
 
     def _to_store(self, value: object) -> object:
-        try:
-            self._read(encoder()(value))
-        except msgspec().ValidationError as error:  # a client would get this class as `RemoteError`
-            raise ValueError(f"the declared type of the values cannot hold {value!r}: {error}") from None
+        self._read(encoder()(value))  # raises if the declared type is narrower, as a `Literal` is
         return value
 
 

@@ -12,7 +12,7 @@ from collections.abc import Callable, Mapping, Sequence
 from typing import Any, Final, NamedTuple, TypeVar
 
 from .._codec._conversion import builtin
-from .._codec._hints import fill_in, hints_of
+from .._codec._hints import fill_in, hints_of, msgspec
 from .._codec._lineage import is_tagged, split, unpack_lineage
 from .._codec._lowering import as_key
 from .._codec._mirrors import mirrored_check
@@ -24,6 +24,7 @@ from .._errors import Outcome, UnreadableValueError
 from .._wire._transactions import decoder_of
 from ._growth import check_decodable
 from ._kept import unreadable_error
+from ._raised import check_raises
 from ._signature import Signature
 from ._waiting import Update
 
@@ -96,7 +97,8 @@ def fills(name: str, make: Callable[[], object], *, is_result: bool = False) -> 
 
 class ValueSignature(Signature):
     def __init__(self, function: Callable[..., Any], known: Mapping[Any, Any], what: str, *, is_command: bool) -> None:
-        super().__init__(function, known, what)
+        # Where replicas decode values, this ValueError refuses one. Clients must not get it as a `RemoteError`.
+        super().__init__(function, known, what, check_raises(msgspec().ValidationError))
         hints = hints_of(function, what)
         self.value = fill_in(V, dict(known))
         self.takes_values = [at for at, name in enumerate(self.hints) if has_values(hints[name])]
