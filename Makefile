@@ -170,12 +170,16 @@ test-patroni: $(PATRONI_TOOLS) build ## Test PostgreSQL 15 under Patroni, with a
 	unshare --mount $(if $(filter-out 0,$(shell id -u)),--map-root-user) $(BIN)/python -m pytest -s $(or $(ARGS),tests/patroni)
 
 # The former release has its own target directory. In ours, cargo would take one release's library for the other's.
-test-upgrade: FORMER ?= c65567d6
+# It begins as a copy of ours without aioraft's own crates, so that only those are compiled.
+test-upgrade: FORMER ?= a25c7c7c
 test-upgrade: venv build ## Build the former release from git, and test a rolling upgrade and downgrade under load (FORMER=commit)
-	@test -d target/former/$(FORMER)/package || { rm -rf target/former/$(FORMER) && mkdir -p target/former/$(FORMER) && \
+	@test -d target/former/$(FORMER)/package || git cat-file -e '$(FORMER)^{commit}' || \
+		{ echo "this clone lacks the commit $(FORMER): git fetch --unshallow" >&2; exit 1; }
+	@test -d target/former/$(FORMER)/package || { rm -rf target/former/$(FORMER) && mkdir -p target/former/$(FORMER)/target && \
 		git archive $(FORMER) | tar -x -C target/former/$(FORMER) && cd target/former/$(FORMER) && \
+		tar -c -C ../.. --format=posix --exclude='*aioraft*' release/.fingerprint release/build release/deps | tar -x -C target && \
 		maturin build --release --features echo --config .ci/checked.toml --compatibility linux --target-dir target --out dist && \
-		python -m zipfile -e dist/*.whl package; }
+		python -m zipfile -e dist/*.whl package && rm -rf target; }
 	AIORAFT_FORMER=$(CURDIR)/target/former/$(FORMER)/package $(BIN)/python -m pytest $(or $(ARGS),tests/upgrade)
 
 test-lowest: venv build ## Test with the oldest allowed versions of pytest and of the extras' dependencies

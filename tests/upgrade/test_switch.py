@@ -10,9 +10,9 @@ import pytest
 import pytest_asyncio
 
 from processes import DEADLINE_S, reserved_addresses
-from releases import FORMER, IS_OF_FORMAT_2, THIS, environment_of
+from releases import FORMER, IS_OF_FORMAT_2, THIS, beside_format_5, environment_of
 
-pytestmark = [pytest.mark.asyncio, pytest.mark.skipif(IS_OF_FORMAT_2, reason="needs FORMER=c65567d6")]
+pytestmark = [pytest.mark.asyncio, pytest.mark.skipif(IS_OF_FORMAT_2, reason="needs FORMER=c65567d6 or later")]
 
 PROGRAM = pathlib.Path(__file__).with_name("scripted_process.py")
 NODES = 1, 2, 3
@@ -70,6 +70,7 @@ async def run(tmp_path):
             await process.communicate()
 
 
+@beside_format_5
 async def test_a_consumer_runs_beside_the_former_release_and_keeps_results_after_the_switch(run):
     consume = "(worker := asyncio.create_task(jobs.consume(lambda it: 6 // it.count, retry_after=600))).done()"
     await run.start(NODES, FORMER)
@@ -85,6 +86,7 @@ async def test_a_consumer_runs_beside_the_former_release_and_keeps_results_after
     assert await run(2, "await jobs.result(await jobs.submit(Order(count=2)))") == 3
 
 
+@beside_format_5
 async def test_a_topic_is_refused_until_the_switch_and_leaves_the_way_back_open(run):
     await run.start(NODES, FORMER)
     await run.start([1], THIS, "events")
@@ -98,6 +100,7 @@ async def test_a_topic_is_refused_until_the_switch_and_leaves_the_way_back_open(
     assert await run(2, "(await anext(messages)).value.count") == 2
 
 
+@beside_format_5
 async def test_objects_are_shown_beside_the_former_release(run):
     await run.start(NODES, FORMER)
     await run(1, "await orders.put('a', Order(count=1)), await jobs.put(Order(count=2))")
@@ -113,6 +116,7 @@ async def test_objects_are_shown_beside_the_former_release(run):
     assert '{"count": 2' in await run.tool("show", "jobs")
 
 
+@beside_format_5
 async def test_refused_switches_and_new_groups_leave_the_way_back_open(run):
     await run.start(NODES, FORMER)
     await run(1, "await orders.put('a', Order(count=1)), await stock.put('a', Stock(2)), await tags.add('a')")
@@ -145,6 +149,7 @@ async def test_first_calls_of_a_client_keep_their_order_at_former_nodes(run):
     assert await run("client", f"await asyncio.gather(*{calls})") == [*range(1, 201)]
 
 
+@beside_format_5
 async def test_everything_comes_through_a_switch_under_load(run):
     await run.start([*NODES, "former"], FORMER)
     await run.start(["this"], THIS)
@@ -176,6 +181,7 @@ async def test_everything_comes_through_a_switch_under_load(run):
     await check_former_client(run)
 
 
+@beside_format_5
 async def test_former_clients_and_tools_use_a_new_cluster(run):
     await run.start(NODES, THIS)
     await run.start(["former"], FORMER)

@@ -12,9 +12,11 @@ import pytest
 
 import aioraft
 from aioraft import _core
+from aioraft._cluster._notice import Notice
 from aioraft.objects import Dict, Queue
 from processes import DEADLINE_S, reserved_addresses
-from releases import FORMER, IS_OF_FORMAT_2, THIS, beside_format_2, environment_of
+from releases import FORMER, FORMER_FORMAT, THIS, beside_format_2, environment_of
+from upgraded_worker import SHOP, order_of
 from waiting import until
 
 pytestmark = pytest.mark.asyncio
@@ -26,16 +28,24 @@ STEPS = {"key", "shops", "rooms", "lock", "queued", "worked"}
 class Processes:
     """Nodes 1 to 3, and a client of each release."""
 
+    steps = STEPS
+    others = (("former client", FORMER), ("new client", THIS))
+
     def __init__(self, folder, members):
         self.folder, self.members = folder, members
         self.running = {}
         (folder / "ledger").touch()
 
-    def start(self, name, release):
+    def program(self, name):
+        """Return the arguments and the variables of a process."""
         number = [str(name)] if name in self.members else []
-        command = [sys.executable, PROGRAM, self.folder, json.dumps(self.members), *number]
+        return [PROGRAM, self.folder, json.dumps(self.members), *number], {}
+
+    def start(self, name, release):
+        arguments, variables = self.program(name)
         with self.errors(name).open("a") as errors:
-            self.running[name] = subprocess.Popen(command, env=environment_of(release), stderr=errors)
+            environment = environment_of(release) | variables
+            self.running[name] = subprocess.Popen([sys.executable, *arguments], env=environment, stderr=errors)
 
     def errors(self, name):
         return self.folder / f"{name}.log"
@@ -56,8 +66,8 @@ class Processes:
         return [json.loads(line) for line in (self.folder / "ledger").read_bytes()[after:].split(b"\n")[:-1]]
 
     async def all_make_progress(self):
-        after = (self.folder / "ledger").stat().st_size
-        wanted = {(step, process.pid) for step in STEPS for process in self.running.values()}
+        after = (self.folder / "ledger").read_bytes().rfind(b"\n") + 1
+        wanted = {(step, process.pid) for step in self.steps for process in self.running.values()}
 
         def have_progressed():
             for name, process in self.running.items():
@@ -70,14 +80,30 @@ class Processes:
         return {_core.inspect(str(self.folder / str(number)))["format"] for number in self.members}
 
 
+class Workers(Processes):
+    """Machines 1 to 3 under `Node.from_env`. The first has a second worker, so that two releases share its node."""
+
+    steps = STEPS | {"sold", "mailed"}
+    others = (("second worker", FORMER),)
+
+    def program(self, name):
+        number = name if name in self.members else 1
+        return [PROGRAM.with_name("upgraded_worker.py"), self.folder], {
+            "AIORAFT_SERVE_NODE_ID": str(number),
+            "AIORAFT_SERVE_NODE_MEMBERS": ",".join(f"{id}={address}" for id, address in self.members.items()),
+            "AIORAFT_SERVE_NODE_DATA_DIR": str(self.folder / str(number)),
+        }
+
+
 @contextlib.asynccontextmanager
-async def former_cluster(folder):
+async def former_cluster(folder, kind=Processes):
     with reserved_addresses(3) as members:
-        processes = Processes(folder, members)
+        processes = kind(folder, members)
         try:
-            for name in (*members, "former client"):
+            for name in members:
                 processes.start(name, FORMER)
-            processes.start("new client", THIS)
+            for name, release in kind.others:
+                processes.start(name, release)
             await processes.all_make_progress()
             yield processes
         finally:
@@ -143,7 +169,37 @@ async def test_an_unchanged_program_is_upgraded_and_goes_back_under_load(tmp_pat
         await check_ledger(processes)
         for name in list(processes.running)[::-1]:
             await processes.stop(name)
-        assert max(processes.formats()) <= (2 if IS_OF_FORMAT_2 else 5)
+        assert max(processes.formats()) <= FORMER_FORMAT
+
+
+async def check_orders(workers):
+    """The copy of each node has every acknowledged order, once."""
+    sold = [details for step, _, *details in workers.ledger() if step == "sold"]
+    for number in workers.members:
+        address = "unix:" + Notice.read(str(workers.folder / str(number))).socket  # over TCP, it would go to the leader
+        async with aioraft.connect([address]) as client:
+            shop = {name: kind.on(client, name) for name, kind in SHOP.items()}
+            orders, numbered, history = [await shop[name].items() for name in ("orders", "numbered", "history")]
+            names = await shop["names"].all()
+        appended = {order.name: order for order in history}
+        assert len(appended) == len(history)
+        for name, number in sold:
+            assert orders[name] == numbered[number] == appended[name] == order_of(name)
+            assert name in names
+
+
+@pytest.mark.skipif(FORMER_FORMAT < 6, reason="needs FORMER=a25c7c7c or later")
+@pytest.mark.parametrize("kills", [False, True], ids=["closed", "killed"])
+async def test_an_application_under_from_env_is_upgraded_and_goes_back_under_load(tmp_path, kills):
+    async with former_cluster(tmp_path, Workers) as workers:
+        for release in (THIS, FORMER):
+            for name in list(workers.running):
+                await workers.restart(name, release, kills=kills)
+            await check_orders(workers)
+        await check_ledger(workers)
+        for name in list(workers.running)[::-1]:
+            await workers.stop(name)
+        assert max(workers.formats()) <= FORMER_FORMAT
 
 
 @beside_format_2

@@ -30,7 +30,7 @@ class Load:
         self.calls = calls
         self.names = (f"{os.getpid()}-{number}" for number in itertools.count())
         self.keys, self.jobs = Dict[int].on(calls, "keys"), Queue[str].on(calls, "jobs")
-        placed = {"replicas": 2} if isinstance(calls, aioraft.Node) else {}
+        placed = {"replicas": 2} if type(calls) is not aioraft.Client else {}
         self.kinds = {"shops": calls.groups("shops", Dict[int]), "rooms": calls.groups("rooms", Dict[int], **placed)}
 
     def note(self, what, *details):
@@ -84,10 +84,14 @@ async def main(folder, members, number=None):
         objects = {"keys": Dict[int](), "jobs": Queue[str]()}
         config = aioraft.Config(snapshot_entries=500, snapshot_trail=50)
         calls = aioraft.Node(id=int(number), members=members, data_dir=folder / number, objects=objects, config=config)
+    await run_load(calls, lambda: Load(folder, calls))
+
+
+async def run_load(calls, make_load):
     stop = asyncio.Event()
     asyncio.get_running_loop().add_signal_handler(signal.SIGTERM, stop.set)
     async with calls:
-        load = Load(folder, calls)
+        load = make_load()
         tasks = [asyncio.create_task(load.repeat(step)) for step in load.steps()]
         tasks += [asyncio.create_task(stop.wait()), asyncio.create_task(calls.wait_stopped())]
         done, _ = await asyncio.wait(tasks, return_when=asyncio.FIRST_COMPLETED)
