@@ -1,7 +1,7 @@
-"""Test the extras and the pytest plugin with the oldest allowed versions of their dependencies: `make test-lowest`.
+"""Test with the oldest allowed versions of the dependencies, of pydantic and of pytest: `make test-lowest`.
 
-These versions are the `>=` bounds of the extras in pyproject.toml. Indirect dependencies get their newest allowed
-version, as with any pip install: an old aiohttp has to work with today's yarl.
+These versions are the `>=` bounds in pyproject.toml. Indirect dependencies get their newest allowed version, as with
+any pip install: an old aiohttp has to work with today's yarl.
 """
 
 from __future__ import annotations
@@ -17,8 +17,18 @@ ROOT: Final = pathlib.Path(__file__).parents[1]
 FOLDER: Final = ROOT / "target" / "lowest"
 
 TESTS: Final = (
+    "unit/test_lineage.py",
+    "unit/test_masking.py",
+    "unit/test_memory_figures.py",
+    "unit/test_objects_changed_types.py",
+    "unit/test_objects_losses.py",
+    "unit/test_objects_models.py",
+    "unit/test_objects_random_values.py",
+    "unit/test_objects_ready_made.py",
     "unit/test_objects_state.py",
+    "unit/test_objects_values.py",
     "unit/test_outcomes.py",
+    "unit/test_questions.py",
     "unit/test_schedules.py",
     "cluster/test_admin.py",
     "cluster/test_aiohttp.py",
@@ -58,14 +68,17 @@ def test_a_simulation(raft_simulation):
 
 
 def lowest_requirements() -> list[str]:
-    """Return the packages that the extras ask for, each in its oldest allowed version."""
-    extras = tomllib.loads((ROOT / "pyproject.toml").read_text())["project"]["optional-dependencies"]
-    return sorted({requirement.replace(">=", "==") for extra in extras.values() for requirement in extra})
+    """Return the packages that aioraft and its extras ask for, and pydantic, each in its oldest allowed version."""
+    settings = tomllib.loads((ROOT / "pyproject.toml").read_text())
+    # Today's FastAPI would need a newer pydantic.
+    models = [it for it in settings["dependency-groups"]["test"] if it.startswith(("fastapi>", "pydantic>"))]
+    lists = [settings["project"]["dependencies"], *settings["project"]["optional-dependencies"].values(), models]
+    return sorted({requirement.replace(">=", "==") for requirements in lists for requirement in requirements})
 
 
 def tool_requirements() -> list[str]:
     """Return the test tools, in the versions of constraints.txt."""
-    names = ("fastapi", "hypothesis", "pytest", "pytest-asyncio", "pytest-timeout", "uvicorn", "uvloop")
+    names = ("hypothesis", "pytest", "pytest-asyncio", "pytest-timeout", "uvicorn", "uvloop")
     lines = (ROOT / ".ci/constraints.txt").read_text().splitlines()
     return [line for line in lines if line.split("==")[0] in names]
 
@@ -86,7 +99,7 @@ def main() -> None:
     os.environ["PYTHONPATH"] = str(ROOT / "python")
     os.environ["PYTEST_ADDOPTS"] = "-p aioraft.testing.plugin"
 
-    python = create_venv("pytest", *PYTEST)
+    python = create_venv("pytest", *PYTEST, "msgspec")
     (FOLDER / "test_plugin.py").write_text(PLUGIN_TEST)
     (FOLDER / "pytest.ini").write_text("[pytest]\n")  # not this repository's settings
     subprocess.run([python, "-m", "pytest", "--rootdir", FOLDER, "test_plugin.py"], cwd=FOLDER, check=True)

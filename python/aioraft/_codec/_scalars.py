@@ -6,9 +6,10 @@ import datetime
 import enum
 import operator
 from collections.abc import Callable
-from typing import Any, Final, NamedTuple
+from typing import Any, Final, Literal, NamedTuple
 
 from .._runtime._frozen import thawed, unfrozen
+from ._hints import msgspec
 from ._offsets import keep_offset
 
 __all__ = ["Scalar", "literal_of", "scalar_of", "without_enum"]
@@ -61,7 +62,7 @@ def scalar_of(cls: type) -> Scalar | None:
 
 
 def literal_of(choices: tuple[Any, ...]) -> Scalar | None:
-    """Return how a `Literal` is stored, if it names members of enums."""
+    """Return how a `Literal` is stored, if it names members of enums, or booleans that msgspec refuses."""
     enums = tuple(type(choice) for choice in choices if isinstance(choice, enum.Enum))
 
     def make(stored: object) -> Any:
@@ -70,7 +71,17 @@ def literal_of(choices: tuple[Any, ...]) -> Scalar | None:
             raise ValueError(f"Expected exactly one of {', '.join(map(repr, choices))}")
         return fitting[0]
 
-    return Scalar(enums, Any, without_enum, make) if enums else None
+    is_refused = bool in map(type, choices) and not _has_boolean_literals()
+    return Scalar(enums, Any, without_enum, make) if enums or is_refused else None
+
+
+def _has_boolean_literals() -> bool:
+    """Whether msgspec decodes `Literal[True]`, which version 0.19 does not."""
+    try:
+        msgspec().msgpack.Decoder(Literal[True])
+    except TypeError:
+        return False
+    return True
 
 
 def without_enum(value: Any) -> Any:

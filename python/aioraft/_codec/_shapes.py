@@ -383,7 +383,7 @@ def _reprs(shape: Shape) -> list[str]:
 
 def _label(member: Shape) -> str:
     """Return what tells a member of a union from those that are encoded alike. The builtin type itself has none."""
-    if member.scalar is not None:
+    if member.scalar is not None and member.scalar.classes:
         return str((member.scalar.classes[0] if member.kind == "literal" else member.cls).__name__)
     return (
         member.name

@@ -241,7 +241,7 @@ def test_models_can_be_nested_as_deeply_as_other_values() -> None:
         Desk.add.encode("it", order)
 
 
-class Wave(pydantic.BaseModel):
+class Wave(pydantic.BaseModel, arbitrary_types_allowed=True):  # pydantic 2.7 knows no `complex`
     phases: list[complex]
 
 

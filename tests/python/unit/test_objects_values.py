@@ -6,7 +6,7 @@ import datetime
 import traceback
 import tracemalloc
 import uuid
-from typing import Annotated, Any, TypedDict
+from typing import Annotated, Any, Literal, TypedDict
 
 import attrs
 import msgspec
@@ -25,6 +25,10 @@ from aioraft.objects._stored_types import types_of
 from replicas import alone, snapshot
 
 AT = datetime.datetime.fromisoformat("2027-01-01T00:30:00+09:00")
+needs_validation_by_name = pytest.mark.skipif(
+    tuple(map(int, pydantic.VERSION.split(".")[:2])) < (2, 11),
+    reason="a dict must use the alias, as docs/objects.md says",
+)
 
 
 def stored(hint, value, later=None):
@@ -107,7 +111,7 @@ def test_what_is_invalid_or_would_be_changed_is_not_sent(hint, value, says):
         (Payment, OpenPayment(cents=1), Payment(cents=1)),
         (Payment, Payment.model_construct(cents=-1), Payment.model_construct(cents=-1)),
         (Payment | Event, {"userId": "1"}, Event(userId=1)),
-        (Event, {"user_id": 1}, Event(userId=1)),
+        pytest.param(Event, {"user_id": 1}, Event(userId=1), marks=needs_validation_by_name),
         (Payment | CardPayment, {"_type": "CardPayment"}, CardPayment()),
         (Cart, {"prices": [2]}, Cart([2])),
         (Seat, Seat(1, "ann"), Seat(1, "ann")),
@@ -116,6 +120,27 @@ def test_what_is_invalid_or_would_be_changed_is_not_sent(hint, value, says):
 )
 def test_builtin_types_are_validated_once_and_instances_never(hint, value, read):
     assert stored(hint, value) == read
+
+
+class Accepted(pydantic.BaseModel):
+    ok: Literal[True] = True
+
+
+@pytest.mark.parametrize(
+    ("hint", "value", "encoded", "wrong"),
+    [
+        (Literal[True], True, True, 1),
+        (Literal[False] | int, False, False, True),
+        (Literal[False, "auto"] | Payment, "auto", "auto", True),
+        (Literal[False, "auto"] | uuid.UUID, "auto", "auto", True),
+        (Accepted, Accepted(ok=True), {"ok": True}, {"ok": False}),
+    ],
+)
+def test_a_boolean_literal_is_stored_alike_with_every_version_of_msgspec(hint, value, encoded, wrong):
+    assert repr(stored(hint, value)) == repr(value)
+    assert writer(hint)(value) == msgspec.msgpack.encode(encoded)
+    with pytest.raises(TypeError):
+        Dict[hint].put.encode("it", "a", wrong)
 
 
 def test_a_read_runs_no_validator_and_sets_the_attributes_that_are_not_fields():
