@@ -37,7 +37,7 @@ CARGO_TEST := $(SEEDED) cargo test $(WORLD) --lib
 STUBS = $(BIN)/maturin generate-stubs --features stubs --profile release $(foreach crate,aioraft aioraft-core aioraft-io aioraft-sim,--config profile.release.package.$(crate).opt-level=0)
 
 # Builds the extension module into .venv. Unlike a wheel it has the echo driver, which tests of the Python classes need.
-DEVELOP = PIP_QUIET=1 VIRTUAL_ENV=$(CURDIR)/$(VENV) $(BIN)/maturin develop --release --features echo --group build --extras cli,objects
+DEVELOP = PIP_QUIET=1 VIRTUAL_ENV=$(CURDIR)/$(VENV) $(BIN)/maturin develop --release --features echo --group build --extras cli
 
 # Type checks of the programs in README and docs. They are marked as nightly, but a test that is named always runs.
 SHOWN_TYPES := tests/python/documents/test_documents.py::test_the_programs_in_the_documents_pass_mypy
@@ -182,7 +182,7 @@ test-upgrade: venv build ## Build the former release from git, and test a rollin
 		python -m zipfile -e dist/*.whl package && rm -rf target; }
 	AIORAFT_FORMER=$(CURDIR)/target/former/$(FORMER)/package $(BIN)/python -m pytest $(or $(ARGS),tests/upgrade)
 
-test-lowest: venv build ## Test with the oldest allowed versions of pytest and of the extras' dependencies
+test-lowest: venv build ## Test with the oldest allowed versions of the dependencies, pydantic and pytest
 	$(BIN)/python .ci/lowest.py
 
 ##@ Search for rare failures

@@ -1,4 +1,7 @@
-"""Checks the newest wheel, and installs it as users do: into a new virtual environment, with no cargo on PATH."""
+"""Checks the newest wheel, and installs it as users do: into a new virtual environment, with no cargo on PATH.
+
+The README's programs must run there, without any extra.
+"""
 
 from __future__ import annotations
 
@@ -31,23 +34,8 @@ MACHINES = {
     ("win", 0x8664): "amd64",
 }
 """Maps the machine numbers in ELF, Mach-O and PE headers to their names in platform tags."""
-PROGRAM = """
-import asyncio, aioraft
-
-class Sum(aioraft.StateMachine[int]):
-    total = 0
-    def apply(self, entry):
-        self.total += int(entry.data)
-        return self.total
-
-async def main():
-    members = {1: "127.0.0.1:7400"}
-    node = aioraft.Node(id=1, members=members, data_dir="data", state_machine=Sum(), listen="127.0.0.1:0")
-    async with node:
-        assert await node.propose(b"5") == 5
-
-asyncio.run(main())
-"""
+FORMER_EXTRAS = ("client", "objects")
+"""They are empty. pip warns about a requirement with an unknown extra, and other tools refuse it."""
 
 
 def main() -> None:
@@ -55,7 +43,7 @@ def main() -> None:
     wheel = newest_wheel(sys.argv[1])
     check_contents(wheel)
     install(wheel.resolve())
-    print(f"{wheel} runs where no cargo is on PATH")
+    print(f"{wheel} runs the README's programs where no cargo is on PATH")
 
 
 def newest_wheel(folder: str, abi: str = "*") -> pathlib.Path:
@@ -86,6 +74,9 @@ def check_contents(path: pathlib.Path) -> None:
         licenses = [name for name in wheel.namelist() if name.endswith("LICENSE")]
         if not licenses:
             sys.exit(f"{path} has no LICENSE")
+        [metadata] = [wheel.read(name).decode() for name in wheel.namelist() if name.endswith(".dist-info/METADATA")]
+        if lost := [extra for extra in FORMER_EXTRAS if f"Provides-Extra: {extra}" not in metadata.splitlines()]:
+            sys.exit(f"{path} lacks the extras {', '.join(lost)}")
         *_, platform = path.stem.split("-")
         modules = [name for name in wheel.namelist() if name.startswith("aioraft/_core.")]
         if len(modules) != 1:
@@ -117,20 +108,29 @@ def what_is_wrong(platform: str, module: bytes) -> str | None:
 
 
 def install(wheel: pathlib.Path) -> None:
+    readme = (ROOT / "README.md").read_text(encoding="utf-8")
     with tempfile.TemporaryDirectory() as folder:
         venv.create(folder, with_pip=True)
         programs = pathlib.Path(folder, "bin")
-        environment = {name: value for name, value in os.environ.items() if not name.startswith("PYTHON")}
+        environment = {name: value for name, value in os.environ.items() if not name.startswith(("PYTHON", "AIORAFT"))}
         environment["PATH"] = str(programs)
-        pathlib.Path(folder, "program.py").write_text(PROGRAM)
-        for command in (
-            ["python", "-m", "pip", "install", "--quiet", "--no-index", str(wheel)],
-            ["python", "program.py"],
-            ["aioraft", "inspect", "data"],
-        ):
-            result = subprocess.run([programs / command[0], *command[1:]], cwd=folder, env=environment, check=False)
-            if result.returncode != 0:
-                sys.exit(f"{wheel}, installed by itself: `{' '.join(command)}` ends with {result.returncode}")
+
+        def run(*command: str, prints: str = "...") -> None:
+            """In `prints`, `...` stands for any text."""
+            line = [str(programs / command[0]), *command[1:]]
+            done = subprocess.run(line, cwd=folder, env=environment, stdout=subprocess.PIPE, text=True, timeout=600)
+            pattern = ".*".join(map(re.escape, prints.strip().split("...")))
+            if done.returncode != 0 or not re.fullmatch(pattern, done.stdout.strip(), re.DOTALL):
+                sys.exit(f"{wheel}: `{' '.join(command)}` ends with {done.returncode}, and prints:\n{done.stdout}")
+
+        run("python", "-m", "pip", "install", "--quiet", str(wheel))
+        for name, program in re.findall(r"^```python\n# (\w+\.py)\n(.*?)^```$", readme, re.MULTILINE | re.DOTALL):
+            pathlib.Path(folder, name).write_text(program, encoding="utf-8")
+        for command, output in re.findall(r"^\$ (.*)\n((?:(?!\$ |```).*\n)*)", readme, re.MULTILINE):
+            if "pytest" in command:  # only now, so that the programs before it have nothing but the wheel
+                run("python", "-m", "pip", "install", "--quiet", "pytest", "pytest-asyncio")
+            run(*command.split(), prints=output)
+        run("aioraft", "inspect", "data/total")  # which the README's total.py has written
 
 
 if __name__ == "__main__":

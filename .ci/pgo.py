@@ -41,7 +41,7 @@ def build_by_profile(build: Callable[..., None], out: str) -> None:
         )
         wheel, site = check_wheel.newest_wheel(folder), f"{folder}/site"
         subprocess.run(
-            [sys.executable, "-m", "pip", "install", "-q", "--target", site, f"{wheel}[objects]", "pydantic"],
+            [sys.executable, "-m", "pip", "install", "-q", "--target", site, wheel, "pydantic"],
             check=True,
         )
         subprocess.run(

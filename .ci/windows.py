@@ -130,7 +130,7 @@ def main() -> None:
     if folder == "--prepare":
         return
     wheel = check_wheel.newest_wheel(folder, "abi3").resolve()
-    run(*PYTHON, "-m", "pip", "install", "--quiet", "--no-index", "--force-reinstall", wheel)
+    run(*PYTHON, "-m", "pip", "install", "--quiet", "--no-index", "--no-deps", "--force-reinstall", wheel)
     if not IS_NATIVE and not arguments:
         exchange_data_directories()
     run(

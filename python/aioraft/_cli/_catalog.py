@@ -12,7 +12,7 @@ from typing import TYPE_CHECKING, Any, Final, TypeAlias
 from aioraft._errors import ConfigError, RaftError
 from aioraft._wire._status import group_info_from_core
 
-from ._command import CommandError, ExitStatus, Subcommand, require_modules
+from ._command import CommandError, ExitStatus, Subcommand
 from ._connect import (
     add_client_arguments,
     add_group_argument,
@@ -92,7 +92,6 @@ class _Switch:
 
 
 def _run_switch(arguments: argparse.Namespace) -> ExitStatus:
-    require_modules("msgspec")
     switch = _Switch(arguments)
     with progress(lambda: f"{_count(switch.switched)} switched"):
         asyncio.run(switch.run())
@@ -140,7 +139,6 @@ def _drop_arguments(parser: argparse.ArgumentParser) -> None:
 
 
 def _run_drop(arguments: argparse.Namespace) -> ExitStatus:
-    require_modules("msgspec")
     what = repr(arguments.name) + ("" if arguments.group is None else f" of group {'/'.join(arguments.group)!r}")
     if not arguments.yes:
         raise CommandError(

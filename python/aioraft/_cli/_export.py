@@ -13,7 +13,7 @@ from aioraft._codec._json import to_json
 from aioraft._errors import RaftError
 
 from ._backup import describe_download
-from ._command import CommandError, ExitStatus, Subcommand, require_modules
+from ._command import CommandError, ExitStatus, Subcommand
 from ._connect import add_group_argument, add_node_arguments, call_cluster
 from ._content import Record
 from ._files import progress, temporary_path
@@ -34,7 +34,6 @@ def _export_arguments(parser: argparse.ArgumentParser) -> None:
 
 
 def _run_export(arguments: argparse.Namespace) -> ExitStatus:
-    require_modules("msgspec")
     backup = _download_objects(arguments)
     unknown = [name for name in arguments.objects if name not in backup.names]
     if unknown:

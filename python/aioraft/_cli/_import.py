@@ -22,7 +22,7 @@ from aioraft._codec._json import from_json, to_hashable
 from aioraft._config import Config
 from aioraft._errors import AppliedWithoutResultError, ConfigError, Outcome, ProposalTooLargeError, RaftError
 
-from ._command import CommandError, ExitStatus, Subcommand, require_modules
+from ._command import CommandError, ExitStatus, Subcommand
 from ._connect import add_cluster_arguments, add_group_argument, client_addresses, exit_status_of, tls_from_arguments
 from ._content import Record, records
 from ._files import LineError, progress
@@ -159,7 +159,6 @@ def _call_for(batch: list[_Line]) -> Call:
 
 
 def _run_import(arguments: argparse.Namespace) -> ExitStatus:
-    require_modules("msgspec")
     data = _read(arguments.file)
     kind_by_object: dict[str, str] = {}
     lines: list[_Line] = []

@@ -15,7 +15,7 @@ from typing import TYPE_CHECKING, Any
 from aioraft._codec._json import from_json, to_json
 from aioraft._errors import ApplyError, RaftError
 
-from ._command import CommandError, ExitStatus, Subcommand, require_modules
+from ._command import CommandError, ExitStatus, Subcommand
 from ._connect import (
     add_client_arguments,
     add_group_argument,
@@ -54,7 +54,6 @@ def _with_keys(
     action: Callable[[Dict[Any], argparse.Namespace], Awaitable[ExitStatus]], arguments: argparse.Namespace
 ) -> ExitStatus:
     """Connect to the cluster, and call `action` with the dictionary. Raises CommandError."""
-    require_modules("msgspec")
     from aioraft.objects import Dict  # most commands do not need it
 
     async def main() -> ExitStatus:

@@ -14,7 +14,7 @@ from aioraft._log._claims import DEFAULT_TTL, check_name, check_note, check_ttl,
 from aioraft._state_machine import StateMachine
 from aioraft.coordination._lock import Lock
 
-from ._command import CommandError, ExitStatus, Subcommand, require_modules
+from ._command import CommandError, ExitStatus, Subcommand
 from ._connect import (
     add_cluster_arguments,
     add_group_argument,
@@ -94,7 +94,6 @@ def _run_locked(kind: str, arguments: argparse.Namespace) -> int:
     if "--" in typed and len(arguments.argv) > len(typed[typed.index("--") + 1 :]):
         # In `lock x rm -- -rf`, the `--` may or may not be meant for the command.
         raise CommandError(f"put -- in front of the command, {arguments.argv[0]}", ExitStatus.USAGE)
-    require_modules("msgspec")
     config = Config(
         tls=tls_from_arguments(arguments), release_locks_on_exit=False
     )  # the command can outlive this process

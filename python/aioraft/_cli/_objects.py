@@ -13,7 +13,7 @@ from typing import Any, Final, TypedDict, TypeVar
 from aioraft._errors import RaftError, format_bytes
 from aioraft._wire._contents import Contents, ListedBuild, ListedMember, ListedObject, ListedTimer, WaitingCommand
 
-from ._command import CommandError, ExitStatus, Subcommand, require_modules
+from ._command import CommandError, ExitStatus, Subcommand
 from ._connect import add_client_arguments, client_config, connect_client, exit_status_of
 from ._output import columns, local_time, printable
 
@@ -159,7 +159,6 @@ def _waiting(listing: Listing) -> Iterator[tuple[object, ...]]:
 
 
 def _run(arguments: argparse.Namespace) -> ExitStatus:
-    require_modules("msgspec")
     listing = asyncio.run(_ask_all(arguments))
     if arguments.json:
         parts = [json.dumps(listing, indent=2)]

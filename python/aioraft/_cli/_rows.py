@@ -13,7 +13,7 @@ from typing import TYPE_CHECKING, Any, TypeVar
 from aioraft._errors import RaftError, format_bytes
 from aioraft._wire._contents import FAILED, Page, Row
 
-from ._command import CommandError, ExitStatus, Subcommand, require_modules
+from ._command import CommandError, ExitStatus, Subcommand
 from ._connect import (
     add_client_arguments,
     add_group_argument,
@@ -44,7 +44,6 @@ def _page_arguments(parser: argparse.ArgumentParser) -> None:
 
 def _call(arguments: argparse.Namespace, action: Callable[[Calls[Any]], Awaitable[T]], *, is_stale: bool) -> T:
     """Call `action` with a client, or its group."""
-    require_modules("msgspec")
     from aioraft.objects import Objects, Queue  # most commands do not need them
 
     async def main() -> T:

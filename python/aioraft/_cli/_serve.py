@@ -35,7 +35,7 @@ def _run(arguments: argparse.Namespace) -> ExitStatus:
         raise CommandError(
             "add --id 1, and start 2 and 3 in terminals of their own; or add a --config", ExitStatus.USAGE
         )
-    require_modules("aiohttp", "msgspec")
+    require_modules("aiohttp")
     from ._serve_node import run  # it imports aiohttp and msgspec
 
     run(arguments.config, id=arguments.id, name=arguments.name, imported=arguments.objects)

@@ -8,6 +8,7 @@ from collections.abc import Callable, Iterable, Mapping
 from typing import TYPE_CHECKING, Any, Final, TypeVar
 
 from .. import _core
+from .._codec._hints import msgspec
 from .._config import Config, check_cluster, check_socket_path, check_timeout, parse_address
 from .._errors import ConfigError, NodeClosedError, RaftError, ReadTimeoutError, safe_repr
 from .._log._claims import check_seconds
@@ -15,7 +16,6 @@ from .._log._route import Route
 from .._runtime import runtime
 from .._runtime._pacing import paced_calls
 from .._session._session import Session
-from .._wire import _outcomes
 from .._wire._metrics import Metrics
 from ..objects._replicated import Replicated
 from ._calls import Calls
@@ -59,7 +59,7 @@ def connect(
       needs a leader. None waits for ever, so scripts and tools should give a timeout. The client logs what it waits
       for.
 
-    Raises `ConfigError`, and ImportError without msgspec.
+    Raises `ConfigError`.
     """
     return Client(addresses, objects=objects, session_ttl=session_ttl, cluster=cluster, config=config, timeout=timeout)
 
@@ -77,7 +77,7 @@ class Client(Calls[Any]):
     `OutcomeUnknownError`, whose message says so, and locks are lost. The client then continues with a new session.
 
     The client gets the results of `apply` and `query` as builtin types, such as lists instead of tuples. They are
-    encoded by msgspec: install the extra `client`, on the nodes as well.
+    encoded by msgspec.
 
     A result can be 127 MiB long. For a longer one, a query raises ValueError, and a proposal raises an `ApplyError`
     whose cause is that ValueError. The arguments of a query can be 4 MiB longer than the node's
@@ -95,7 +95,7 @@ class Client(Calls[Any]):
         timeout: float | None = None,
     ) -> None:
         """See `connect`."""
-        _outcomes.msgpack()  # raises now, not at the first result, if msgspec is missing
+        msgspec()  # now, so that the event loop does not wait for the import at the first result
         super().__init__(config)
         self._addresses = _check_addresses(addresses)
         self._session_ttl = check_seconds("session_ttl", session_ttl, least=5, most=86_400)

@@ -173,7 +173,7 @@ class Node(ReplicaCalls[R], ChangesMembers):
           and demos: when the node stops, its data is lost. The other members then refuse its id, because it no longer
           knows its votes and what it has acknowledged.
         - `state_machine`: a new instance, for this node only. Leave it out if you use only replicated objects, locks,
-          elections and timers. Then install `aioraft[objects]`.
+          elections and timers.
         - `objects`: replicated objects by their names, the same on all nodes: see `Replicated`.
         - `listen`: where to accept connections, if not at the node's address in `members`: "host:port" (port 0 lets
           the system choose), or a bound TCP socket, which the node takes over and closes.

@@ -34,13 +34,9 @@ __all__ = [
 
 @functools.cache
 def msgspec() -> types.ModuleType:
-    """Return the module, or raise an ImportError that says what to install."""
-    try:
-        import msgspec
-    except ImportError as error:
-        raise ImportError(
-            "replicated objects are encoded with msgspec, which is not installed: pip install 'aioraft[objects]'"
-        ) from error
+    """Return the module. It is imported at its first use, which a node without objects or clients never makes."""
+    import msgspec
+
     return msgspec
 
 

@@ -392,7 +392,7 @@ def _canonical_text(value: Any, budget: list[int]) -> str | None:
 
 # A report is sent in a *note*: the MessagePack entry in which a node lists the commands of its replicated objects (see
 # `objects._caller`). A node without objects sends an empty list. It builds the note from the bytes below, because
-# msgspec may not be installed.
+# every release recognises it by exactly these.
 
 _NOTE_PREFIX: Final = b"\x85\xa4node\xcf"
 _NOTE_MIDDLE: Final = b"\xa5knows\x80\xa3new\x80\xa4asks\xc2\xa5state\xc6"

@@ -5,9 +5,10 @@ from __future__ import annotations
 import asyncio
 from typing import TYPE_CHECKING, Final
 
+from .._codec._hints import msgspec
 from .._errors import FatalError, NodeClosedError, Outcome, ProposalTimeoutError, ReadTimeoutError, RemoteError
 from .._wire._entries import OBJECT
-from .._wire._outcomes import await_query, msgpack
+from .._wire._outcomes import await_query
 from .._wire._questions import LifetimeOfKeys, encode_question
 
 if TYPE_CHECKING:
@@ -36,8 +37,8 @@ class KeyLifetime:
             try:
                 question = encode_question(LifetimeOfKeys())
                 _, answer = await await_query(self._core.query(question, OBJECT, True, deadline.seconds()))
-                self.of_node_s = msgpack().decode(answer)
-            except (ValueError, ImportError, RemoteError):
+                self.of_node_s = msgspec().msgpack.decode(answer)
+            except (ValueError, ImportError, RemoteError):  # a node of an earlier release may lack msgspec
                 self.of_node_s = None
             except ReadTimeoutError as error:
                 raise ProposalTimeoutError(f"a call with a key was not sent: {error}") from error

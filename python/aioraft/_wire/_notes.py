@@ -42,7 +42,7 @@ class Note(_FirstNote, total=False):
     watches: str
     """The name of a `Dict` whose changes every replica records from now on."""
     state: bytes
-    """A `DigestReport`, as JSON: nodes without objects may lack msgspec."""
+    """A `DigestReport`, as JSON."""
 
 
 class DigestReport(NamedTuple):

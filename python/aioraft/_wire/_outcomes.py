@@ -1,8 +1,7 @@
 """Encodes the results and errors of clients' calls on a node, and decodes them in the client.
 
 msgspec encodes results as MessagePack. The client decodes them without their types, and gets builtin ones, such as
-lists for tuples and dicts for dataclasses. Exceptions are encoded as JSON, because the error may be that msgspec is
-missing.
+lists for tuples and dicts for dataclasses. Exceptions are encoded as JSON.
 """
 
 from __future__ import annotations
@@ -12,11 +11,11 @@ import contextlib
 import functools
 import hashlib
 import json
-import types
 from collections.abc import Awaitable, Callable
 from typing import TYPE_CHECKING, Any, Final
 
 from .. import _errors
+from .._codec._hints import msgspec
 from .._codec._lowering import lower_untyped
 from .._codec._values import raw
 from .._errors import ApplyError, ConfigError, NotCommittedError, RemoteError
@@ -38,7 +37,6 @@ __all__ = [
     "digest_of",
     "encode_result",
     "error_of",
-    "msgpack",
     "of_error",
     "of_result",
     "too_long",
@@ -213,21 +211,8 @@ async def await_query(pending: Awaitable[Any]) -> Any:
 
 
 @functools.cache
-def msgpack() -> types.ModuleType:
-    """Return `msgspec.msgpack`, or raise an ImportError that says what to install."""
-    try:
-        import msgspec
-    except ImportError as error:
-        raise ImportError(
-            "results for clients are encoded with msgspec, which is not installed: pip install 'aioraft[client]', on "
-            "nodes and clients alike"
-        ) from error
-    return msgspec.msgpack
-
-
-@functools.cache
 def _encoder() -> Callable[[object], bytes]:
-    encode: Callable[[object], bytes] = msgpack().Encoder(enc_hook=_lower).encode
+    encode: Callable[[object], bytes] = msgspec().msgpack.Encoder(enc_hook=_lower).encode
     return encode
 
 
@@ -238,5 +223,5 @@ def _lower(value: object) -> object:
 
 @functools.cache
 def _decoder() -> Callable[[bytes], Any]:
-    decode: Callable[[bytes], Any] = msgpack().Decoder().decode
+    decode: Callable[[bytes], Any] = msgspec().msgpack.Decoder().decode
     return decode

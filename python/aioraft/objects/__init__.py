@@ -6,7 +6,7 @@ async with aioraft.Node(..., objects={"stock": stock}):
     await stock.put("bolt", 5)
 ```
 
-Needs `pip install 'aioraft[objects]'`. docs/objects.md has the guarantees, and docs/deploying.md the rules of changes.
+docs/objects.md has the guarantees, and docs/deploying.md the rules of changes.
 
 Inside, `_replicated` reads what a class declares, and passes calls to their `Log`; `_guarded` adds a key or a fence,
 and `_traced` a span. `_signature` has the types of a method,

@@ -65,7 +65,7 @@ def cargo_example(command: str) -> None:
 def extras(command: str) -> None:
     known = tomllib.loads((ROOT / "pyproject.toml").read_text())["project"]["optional-dependencies"]
     named = re.findall(r"\[([\w,]+)\]", command)
-    assert {extra for names in named for extra in names.split(",")} <= set(known), command
+    assert {extra for names in named for extra in names.split(",")} <= {it for it in known if known[it]}, command
 
 
 def nothing(_command: str) -> None:
@@ -162,7 +162,7 @@ def test_every_page_installs_in_the_same_way() -> None:
     ways = [
         r"'(\.|\.\./aioraft)\[[\w,]+\]'",
         r"aioraft-\*\.whl 'aioraft\[\w+\]'",
-        r"'aioraft\[[\w,]+\] @ git\+https://",
+        r"'aioraft @ git\+https://",
     ]
     for document in DOCUMENTS:
         for command in re.findall(r"pip install [^`\n]+", (ROOT / document).read_text()):

@@ -24,8 +24,8 @@ def test_every_command_is_known_and_tested() -> None:
     demo, test, from_clone, from_git = COMMANDS[:4]
     assert test == "make test"
     assert demo == "make demo"  # test_examples.py tests the program that this command starts
-    assert from_clone == "pip install '.[aiohttp,objects]'"  # as `make wheel` does
-    assert from_git == from_clone.replace(".[", "aioraft[").replace("]", "] @ git+https://ADDRESS-OF-THIS-REPOSITORY")
+    assert from_clone == "pip install ."  # as `make wheel` does
+    assert from_git == "pip install 'aioraft @ git+https://ADDRESS-OF-THIS-REPOSITORY'"
     processes = [command for command in COMMANDS[4:] if command not in (PUT, GET)]
     examples = ("shop", "one_of_three")
     assert processes == [f".venv/bin/python examples/{name}.py {number}" for name in examples for number in (1, 2, 3)]

@@ -6,8 +6,6 @@ import dataclasses
 import enum
 import gc
 import random
-import subprocess
-import sys
 from collections.abc import Iterator
 from typing import Any, Generic, NamedTuple, TypeVar
 
@@ -496,23 +494,6 @@ def test_an_object_belongs_to_one_node() -> None:
 
 def test_the_entry_kind_of_object_commands_is_stable() -> None:
     assert OBJECT == 4  # existing logs contain this number
-
-
-WITHOUT_MSGSPEC = """
-import sys
-sys.modules["msgspec"] = None  # as if it were not installed
-import aioraft
-from aioraft.objects import *  # which needs nothing yet
-try:
-    Counter()
-except ImportError as error:
-    print(error)
-"""
-
-
-def test_the_base_installation_has_no_objects_and_says_so() -> None:
-    said = subprocess.run([sys.executable, "-c", WITHOUT_MSGSPEC], capture_output=True, text=True, check=True).stdout
-    assert said.endswith("which is not installed: pip install 'aioraft[objects]'\n")
 
 
 def test_an_empty_object_gives_the_garbage_collector_little_to_visit() -> None:

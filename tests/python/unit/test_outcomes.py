@@ -4,7 +4,6 @@ from __future__ import annotations
 
 import json
 import pickle
-import sys
 import traceback
 from typing import Any
 
@@ -79,21 +78,6 @@ def test_a_query_fails_without_a_query_method_or_objects() -> None:
     for kind, message in ((1, r"Adder has no query\(\)"), (OBJECT, "no replicated objects")):
         with pytest.raises((NotImplementedError, aioraft.ConfigError), match=message):
             _outcomes.decode(_outcomes.ask(Adder(), kind, b""))
-
-
-def test_without_msgspec_both_sides_say_what_to_install(monkeypatch: pytest.MonkeyPatch) -> None:
-    caches = (_outcomes.msgpack, _outcomes._encoder)
-    monkeypatch.setitem(sys.modules, "msgspec", None)
-    try:
-        for cached in caches:
-            cached.cache_clear()
-        with pytest.raises(ImportError, match=r"pip install 'aioraft\[client\]'"):
-            aioraft.connect("a:1")
-        with pytest.raises(TypeError, match=r"pip install 'aioraft\[client\]'"):
-            _outcomes.unwrap_result(_outcomes.of_result(5))
-    finally:
-        for cached in caches:
-            cached.cache_clear()
 
 
 def test_an_error_is_shown_with_its_public_module_and_sent_with_the_released_one() -> None:
