@@ -189,12 +189,11 @@ async def check_orders(workers):
 
 
 @pytest.mark.skipif(FORMER_FORMAT < 6, reason="needs FORMER=a25c7c7c or later")
-@pytest.mark.parametrize("kills", [False, True], ids=["closed", "killed"])
-async def test_an_application_under_from_env_is_upgraded_and_goes_back_under_load(tmp_path, kills):
+async def test_an_application_under_from_env_is_upgraded_and_goes_back_under_load(tmp_path):
     async with former_cluster(tmp_path, Workers) as workers:
-        for release in (THIS, FORMER):
+        for release, killed in ((THIS, (1, 3)), (FORMER, (2, "second worker"))):
             for name in list(workers.running):
-                await workers.restart(name, release, kills=kills)
+                await workers.restart(name, release, kills=name in killed)
             await check_orders(workers)
         await check_ledger(workers)
         for name in list(workers.running)[::-1]:

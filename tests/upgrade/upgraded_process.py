@@ -20,17 +20,17 @@ import time
 import aioraft
 from aioraft.objects import Dict, Queue
 
-SHOPS = 20
-"""How many groups of each kind the processes create while they run."""
-
 
 class Load:
+    shops = 20
+    """How many groups of each kind the processes create while they run."""
+
     def __init__(self, folder, calls):
         self.ledger = os.open(folder / "ledger", os.O_WRONLY | os.O_APPEND | os.O_CREAT)
         self.calls = calls
         self.names = (f"{os.getpid()}-{number}" for number in itertools.count())
         self.keys, self.jobs = Dict[int].on(calls, "keys"), Queue[str].on(calls, "jobs")
-        placed = {"replicas": 2} if type(calls) is not aioraft.Client else {}
+        placed = {"replicas": 2} if isinstance(calls, aioraft.Node) else {}
         self.kinds = {"shops": calls.groups("shops", Dict[int]), "rooms": calls.groups("rooms", Dict[int], **placed)}
 
     def note(self, what, *details):
@@ -42,7 +42,7 @@ class Load:
         self.note("key", key)
 
     async def put_in_group(self, kind):
-        name, key = str(random.randrange(SHOPS)), next(self.names)
+        name, key = str(random.randrange(self.shops)), next(self.names)
         await (await self.kinds[kind].open(name)).state.put(key, 1)
         self.note(kind, name, key)
 

@@ -38,6 +38,8 @@ SHOP = {
 
 
 class ShopLoad(Load):
+    shops = 2
+
     def __init__(self, folder, calls):
         super().__init__(folder, calls)
         self.shop = {name: kind.on(calls, name) for name, kind in SHOP.items()}
