@@ -34,6 +34,7 @@ from ._cluster._calls import Calls
 from ._cluster._node import Node
 from ._config import warn_if_milliseconds
 from ._errors import RaftError, safe_repr
+from ._runtime._reaching import SyncCalls, on_loop_of, unwrapped
 from ._system import signals
 from ._web._admin import Admin
 from ._web._messages import SLOW_READER_S, Request
@@ -64,7 +65,7 @@ except ImportError as _missing:
 __all__ = ["NODE", "admin", "hand_over", "linearizable", "on_leader", "setup"]
 
 
-C = TypeVar("C", bound=Calls[Any])
+C = TypeVar("C", bound=Calls[Any] | SyncCalls)
 
 _LEAVING: Final[web.AppKey[list[GracefulShutdown]]] = web.AppKey("aioraft.leaving", list)
 _ANSWERS_ERRORS: Final[web.AppKey[bool]] = web.AppKey("aioraft.answers_errors", bool)
@@ -88,6 +89,9 @@ def setup(
     `tasks`: functions without arguments for background work, such as `lambda: jobs.consume(send_mail)`. Each runs in a
     task that starts after the node, and is cancelled before the node closes. If one returns or raises earlier, that is
     logged, and `/readyz` answers 503.
+
+    `node` may be one of `aioraft.sync`. A task that is not an `async def` is then called on a thread, so it may block.
+    A thread cannot be cancelled: a blocking `consume` ends when the node closes.
 
     If the node's disk fails or is full, the process ends with status 1. A supervisor should then start it again,
     because only a new process can open the data directory. If the node stops for another reason, the application
@@ -131,7 +135,7 @@ def setup(
 
 
 def admin(
-    node: Calls[Any], *, token: str | None = None, origins: Iterable[str] = (), shows_values: bool = False
+    node: Calls[Any] | SyncCalls, *, token: str | None = None, origins: Iterable[str] = (), shows_values: bool = False
 ) -> web.Application:
     """Return an application with the dashboard of `node`: `app.add_subapp("/raft", aioraft.aiohttp.admin(node))`.
 
@@ -150,8 +154,8 @@ def admin(
     The dashboard also reads the events of the other members. It finds a member's dashboard at the URL under the key
     `admin` in that member's metadata. Without that key, it appends its own path to the URL under the key `http`, as in
     `Node(metadata={"http": ...})`. In a browser, only pages of the members and of `origins`, such as
-    "https://raft.example.org", can read the answers. `node` may be a client, and need not be started yet. Raises
-    `ConfigError`.
+    "https://raft.example.org", can read the answers. `node` may be a client or one of `aioraft.sync`, and need not be
+    started yet. Raises `ConfigError`.
     """
     endpoints = Admin(node, token, origins, shows_values)
     app = web.Application()
@@ -270,7 +274,7 @@ def on_leader(
 def _on_leader(handler: Handler, *, proxy: bool, key: web.AppKey[Any]) -> Handler:
     @functools.wraps(handler)
     async def wrapper(request: web.Request) -> web.StreamResponse:
-        node: Calls[Any] = request.config_dict[key]._node_or_self()
+        node: Calls[Any] = unwrapped(request.config_dict[key])._node_or_self()
         with _unavailable_on_error():
             status = node.status()
         if status.role == "leader":
@@ -320,7 +324,8 @@ def linearizable(
     """Run a handler once this node has applied everything that was committed before the request.
 
     The handler's reads of the state machine before its first await are linearizable. The answer is 503 with Retry-After
-    if no majority confirms the read within `Config.read_timeout`.
+    if no majority confirms the read within `Config.read_timeout`. A node of `aioraft.sync` goes on applying on its own
+    thread meanwhile, so read its state machine by `query`.
     """
     if handler is None:
         return functools.partial(_linearizable, key=key)
@@ -330,9 +335,9 @@ def linearizable(
 def _linearizable(handler: Handler, *, key: web.AppKey[Any]) -> Handler:
     @functools.wraps(handler)
     async def wrapper(request: web.Request) -> web.StreamResponse:
-        node: Calls[Any] = request.config_dict[key]
+        node: Calls[Any] | SyncCalls = request.config_dict[key]
         with _unavailable_on_error():
-            await node.read_barrier()
+            await on_loop_of(node, lambda it: it.read_barrier())
         return await handler(request)
 
     return wrapper

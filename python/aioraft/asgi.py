@@ -21,6 +21,7 @@ from typing import Any, TypeAlias, TypeVar
 from ._cluster._calls import Calls
 from ._config import warn_if_milliseconds
 from ._errors import RaftError
+from ._runtime._reaching import SyncCalls, post_to
 from ._web._admin import Admin
 from ._web._messages import SLOW_READER_S, Answer, Request
 from ._web._recorder import Recorder
@@ -40,7 +41,7 @@ Application: TypeAlias = Callable[[Scope, Receive, Send], Awaitable[None]]
 
 
 def lifespan(
-    node: Calls[Any],
+    node: Calls[Any] | SyncCalls,
     own: Callable[[A], contextlib.AbstractAsyncContextManager[Any]] | None = None,
     *,
     tasks: Iterable[Task] = (),
@@ -51,7 +52,8 @@ def lifespan(
 
     `own` is the application's own lifespan. It begins when the node listens, and ends before the node closes; its state
     is passed on. Without a framework, enter the result yourself: `async with lifespan(node)(app)`. `node` may be a
-    client as well. `tasks` are as for `aioraft.aiohttp.setup`: they start after `own`, and end before it.
+    client as well, or one of `aioraft.sync`. `tasks` are as for `aioraft.aiohttp.setup`: they start after `own`, and
+    are cancelled before it ends.
 
     Under uvicorn, SIGTERM and Ctrl-C end the service in three steps, and a failed or full disk of the node ends the
     process. `aioraft.aiohttp.setup` describes the steps and `linger`. If the server handles the signals with
@@ -73,7 +75,7 @@ def lifespan(
         async with contextlib.AsyncExitStack() as stack:
             async with interruptible():
                 await stack.enter_async_context(running(node))
-                stack.callback(Recorder.of(node).end)
+                stack.callback(post_to, node, Recorder.of(node).end)
                 handlers = stack.enter_context(contextlib.ExitStack())  # they stay until `own` has ended
                 state = None if own is None else await stack.enter_async_context(own(app))
             handlers.callback(handle_signals_first(node, linger))
@@ -84,7 +86,7 @@ def lifespan(
 
 
 def admin(
-    node: Calls[Any], *, token: str | None = None, origins: Iterable[str] = (), shows_values: bool = False
+    node: Calls[Any] | SyncCalls, *, token: str | None = None, origins: Iterable[str] = (), shows_values: bool = False
 ) -> Application:
     """Return an ASGI application with the dashboard of `node`: `app.mount("/raft", aioraft.asgi.admin(node))`.
 

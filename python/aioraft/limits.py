@@ -17,7 +17,7 @@ from __future__ import annotations
 import contextlib
 import math
 import time
-from collections.abc import Callable, Generator
+from collections.abc import Awaitable, Callable, Generator
 from typing import Any, TypeAlias, TypeVar, cast
 
 from limits import storage as blocking
@@ -27,6 +27,7 @@ from . import sync
 from ._cluster._calls import Calls
 from ._cluster._workers._keeper import may_run_node_here
 from ._errors import ConfigError, RaftError, ReentrantCallError
+from ._runtime._reaching import SyncCalls, on_loop_of, unwrapped
 from ._transactions._transaction import Transaction
 from .objects import Dict
 
@@ -182,26 +183,40 @@ class Storage(_Keys, blocking.Storage, blocking.MovingWindowSupport, blocking.Sl
 
 
 class AsyncStorage(_Keys, awaited.Storage, awaited.MovingWindowSupport, awaited.SlidingWindowCounterSupport):
-    """`async+aioraft://NAME`: as `Storage`, for `limits.aio` and an asynchronous `node`."""
+    """`async+aioraft://NAME`: as `Storage`, for `limits.aio`. Its `node` may be asynchronous or blocking."""
 
     STORAGE_SCHEME = ["async+aioraft"]  # noqa: RUF012
 
     def __init__(
-        self, uri: str, node: Calls[Any] | None = None, key_prefix: str = "LIMITS", wrap_exceptions: bool = False
+        self,
+        uri: str,
+        node: Calls[Any] | sync.Calls[Any] | None = None,
+        key_prefix: str = "LIMITS",
+        wrap_exceptions: bool = False,
     ) -> None:
-        if not isinstance(node, Calls):
-            raise ConfigError("async+aioraft:// needs the option node=, with an asynchronous node, client or group")
+        if not isinstance(node, Calls | sync.Calls):
+            raise ConfigError("async+aioraft:// needs the option node=, with a node, client or group")
         super().__init__(uri, wrap_exceptions)
-        self._node, self._counts, self._prefix = node, Dict[int].on(node, _name_in(uri)), f"{key_prefix}:"
+        self._node: Calls[Any] | SyncCalls = node
+        self._name, self._prefix = _name_in(uri), f"{key_prefix}:"
+        _ = self._counts  # checks the name
+
+    @property
+    def _counts(self) -> Dict[int]:
+        node: Calls[Any] = unwrapped(self._node)
+        return Dict[int].on(node, self._name)
+
+    async def _call(self, action: Callable[[Dict[int]], Awaitable[T]]) -> T:
+        return await on_loop_of(self._node, lambda _: action(self._counts))
 
     async def incr(self, key: str, expiry: int, amount: int = 1) -> int:
-        return await self._counts.increment(self._key(key), amount, expiry)
+        return await self._call(lambda counts: counts.increment(self._key(key), amount, expiry))
 
     async def get(self, key: str) -> int:
-        return await self._counts.get(self._key(key)) or 0
+        return await self._call(lambda counts: counts.get(self._key(key))) or 0
 
     async def get_expiry(self, key: str) -> float:
-        return (await self._counts.ttl(self._key(key)) or 0) + time.time()
+        return (await self._call(lambda counts: counts.ttl(self._key(key))) or 0) + time.time()
 
     async def acquire_entry(self, key: str, limit: int, expiry: int, amount: int = 1) -> bool:
         return await self._transact(_acquire_moving, key, limit, expiry, amount)
@@ -222,11 +237,11 @@ class AsyncStorage(_Keys, awaited.Storage, awaited.MovingWindowSupport, awaited.
         await self._transact(_clear, key)
 
     async def reset(self) -> int:
-        return await self._counts.delete_prefix(self._prefix)
+        return await self._call(lambda counts: counts.delete_prefix(self._prefix))
 
     async def check(self) -> bool:
         with contextlib.suppress(RaftError):
-            await self._counts.size()
+            await self._call(lambda counts: counts.size())
             return True
         return False
 
@@ -239,4 +254,4 @@ class AsyncStorage(_Keys, awaited.Storage, awaited.MovingWindowSupport, awaited.
             except StopIteration as end:
                 return cast("T", end.value)
 
-        return await self._node.transact(rate_limit)
+        return await on_loop_of(self._node, lambda node: node.transact(rate_limit))

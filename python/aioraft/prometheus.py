@@ -21,6 +21,7 @@ from ._cluster._node import Node
 from ._cluster._series import SERIES, samples_of
 from ._cluster._workers import Worker
 from ._errors import RaftError
+from ._runtime._reaching import SyncCalls, unwrapped
 from ._wire._metrics import Histogram, Metrics
 from ._wire._status import GroupHealth, MemoryStatus, Status
 
@@ -57,9 +58,13 @@ class RaftCollector(Collector):
     for them, and has the figures that the previous one has asked for.
     """
 
-    def __init__(self, *nodes: Calls[Any]) -> None:
-        """The nodes and clients may be started later."""
-        self._nodes = nodes
+    def __init__(self, *nodes: Calls[Any] | SyncCalls) -> None:
+        """The nodes and clients may be started later, and may be those of `aioraft.sync`."""
+        self._given = nodes
+
+    @property
+    def _nodes(self) -> list[Calls[Any]]:
+        return [unwrapped(node) for node in self._given]
 
     def describe(self) -> Iterator[Metric]:
         """Yield all metrics that `collect` may yield, without samples."""

@@ -4,10 +4,15 @@ from __future__ import annotations
 
 from typing import Any, Never, assert_type
 
+from aiohttp import web
+
 import aioraft
+import aioraft.aiohttp
+import aioraft.asgi
 import aioraft.sync
-from aioraft.coordination import Grant, Leader
+from aioraft.coordination import DistributedLock, Grant, Leader, LeaderElection
 from aioraft.objects import Counter, Dict, Job, Map, Queue, Set, Update, wait_until, watch_query
+from aioraft.prometheus import RaftCollector
 
 
 class Stock(aioraft.Replicated):
@@ -100,3 +105,15 @@ async def the_watched_queries(stock: Stock, blocking: BlockingStock) -> None:
     assert_type(next(aioraft.sync.watch_query(blocking.count, "bolt")), int | None)
     assert_type(aioraft.sync.wait_until(blocking.count, "bolt", timeout=5), int)
     watch_query(stock.count, 5)  # type: ignore[arg-type]  # pyright: ignore[reportArgumentType]
+
+
+async def a_blocking_node_is_an_argument(node: aioraft.sync.Worker, app: web.Application) -> None:
+    RaftCollector(node)
+    aioraft.asgi.admin(node)
+    aioraft.asgi.lifespan(node, tasks=[lambda: node.object(Queue[str], "jobs").consume(print)])
+    assert_type(app[aioraft.aiohttp.setup(app, node)], aioraft.sync.Worker)
+    aioraft.aiohttp.admin(node)
+    await aioraft.aiohttp.hand_over(node)
+    DistributedLock("door", node)
+    LeaderElection(node, "manager")
+    assert_type(Counter.on(node, "hits"), Any)

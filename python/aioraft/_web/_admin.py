@@ -4,18 +4,24 @@ turns a `Request` into an `Answer`.
 
 from __future__ import annotations
 
+import asyncio
+import contextlib
 import copy
+import dataclasses
 import functools
-from collections.abc import Iterable
+from collections.abc import AsyncIterator, Awaitable, Callable, Iterable
 from typing import Any, Final
 
 from .._cluster._calls import Calls
 from .._cluster._workers import Worker
 from .._errors import (
     ConfigError,
+    NodeClosedError,
+    Outcome,
     RaftError,
     safe_repr,
 )
+from .._runtime._reaching import SyncCalls, on_loop, post_to, unwrapped
 from ._commands import COMMANDS, answer_command, check_token, has_token
 from ._contents import answer_objects
 from ._files import FILES, answer_file, answer_page
@@ -23,7 +29,7 @@ from ._lists import answer_groups, answer_locks, answer_metrics
 from ._messages import Answer, Request, json_answer, text_answer
 from ._origins import is_allowed_origin, member_origins, origin
 from ._recorder import Recorder
-from ._relay import relay, serving
+from ._relay import relay, serve_workers
 from ._report import report, why_not_ready
 
 __all__ = ["Admin"]
@@ -31,14 +37,18 @@ __all__ = ["Admin"]
 _OF_NODE: Final = ("", "status", "locks", "groups", "objects", "events")
 """The paths that are read from the worker that runs the node. The probes are about each process itself."""
 _RELAY_S: Final = 2.0
+_START_S: Final = 2.0
+"""How long a request waits for a blocking client or worker, which it starts as any other call does."""
 
 
 class Admin:
     """Answers requests about one node. It never raises: whatever the node's state is, there is an answer."""
 
-    def __init__(self, node: Calls[Any], token: str | None, origins: Iterable[str], shows_values: bool = False) -> None:
+    def __init__(
+        self, node: Calls[Any] | SyncCalls, token: str | None, origins: Iterable[str], shows_values: bool = False
+    ) -> None:
         """`token` enables commands, and pages from `origins` may read the answers. Raises `ConfigError`."""
-        if not isinstance(node, Calls):
+        if not isinstance(node, Calls | SyncCalls):
             raise ConfigError(f"node = {safe_repr(node)}: it must be an aioraft.Node, or a client")
         self._given = node
         self._token = check_token(token)
@@ -48,14 +58,43 @@ class Admin:
             raise ConfigError("shows_values=True needs a token=: without one, every visitor could read the data")
         self._shows_values = shows_values
         self._origins = frozenset(_check_origin(one) for one in origins)
-        if isinstance(node, Worker):
-            node._beside_node = functools.partial(serving, answer=self._answer_other_worker)
+        if isinstance(worker := self._calls, Worker):
+            worker._declaration.beside_node = functools.partial(serve_workers, answer=self._answer_other_worker)
+
+    @property
+    def _calls(self) -> Calls[Any]:
+        return unwrapped(self._given)
 
     @property
     def _node(self) -> Calls[Any]:
-        return self._given._node_or_self()
+        return self._calls._node_or_self()
 
     async def answer(self, request: Request) -> Answer:
+        """Call this in the web server's loop."""
+        if isinstance(self._given, SyncCalls):
+            return await self._answer_across_loops(self._given, request)
+        return await self._answer(request)
+
+    async def _answer_across_loops(self, node: SyncCalls, request: Request) -> Answer:
+        """The request's body is read in the server's loop, and the answer is made in the node's."""
+        if request.path != "healthz":
+            with contextlib.suppress(RaftError, TimeoutError):  # the answer says that it has not started
+                async with asyncio.timeout(_START_S):
+                    await node._await(lambda _: asyncio.sleep(0), connects=True)
+        loop = asyncio.get_running_loop()
+        passed = dataclasses.replace(request, body=_parts(lambda: on_loop(loop, _next_part(request.body))))
+        try:
+            answer = await node._await(lambda _: self._answer(passed), connects=False)
+        except NodeClosedError as error:
+            return text_answer(
+                504 if request.method == "POST" and error.outcome is Outcome.UNKNOWN else 503, str(error)
+            )
+        if isinstance(stream := answer.body, bytes):
+            return answer
+        parts = _parts(lambda: node._await(lambda _: _next_part(stream), connects=False))
+        return dataclasses.replace(answer, body=parts)
+
+    async def _answer(self, request: Request) -> Answer:
         is_command = request.path in COMMANDS and self._token is not None and has_token(request.headers, self._token)
         if is_command or request.path in _OF_NODE:
             return await self._relay(request, None if is_command else _RELAY_S) or await self._answer_here(request)
@@ -63,17 +102,17 @@ class Admin:
 
     async def _relay(self, request: Request, timeout: float | None) -> Answer | None:
         """Return the answer of another worker, if that runs the node."""
-        worker = self._given
+        worker = self._calls
         if not isinstance(worker, Worker) or worker._node is not None or worker._environment.node is None:
             return None
         path = worker._environment.node["client_socket"]
         settings = [self._token, sorted(self._origins), self._shows_values]
-        return await relay(path, request, settings, timeout, lambda: Recorder.of(worker)._has_ended)
+        return await relay(path, request, settings, timeout, lambda: Recorder.of(self._given)._has_ended)
 
     async def _answer_other_worker(self, request: Request, settings: list[Any]) -> Answer:
         """A program may have several admin applications, so the `settings` are those of the one that was asked."""
         if request.path == "metrics":
-            if self._node is self._given:
+            if self._node is self._calls:
                 return text_answer(503, "no node runs")
             return await answer_metrics(self._node, "")
         asked = copy.copy(self)
@@ -99,14 +138,14 @@ class Admin:
 
     def end(self) -> None:
         """End the streams of events. Called when the web server closes."""
-        Recorder.of(self._given).end()
+        post_to(self._given, Recorder.of(self._given).end)
 
     async def _read(self, request: Request) -> Answer:
         match request.path:
             case "":
                 return answer_page(request.mount, member_origins(self._node) | self._origins)
             case "healthz":
-                why = self._given._why_down()
+                why = self._calls._why_down()
                 return text_answer(200, "alive") if why is None else text_answer(503, f"the node is down: {why}")
             case "readyz":
                 return await self._readiness()
@@ -114,7 +153,7 @@ class Admin:
                 return self._status()
             case "metrics":
                 of_node = await self._relay(request, _RELAY_S)
-                return await answer_metrics(self._given, request.headers.get("accept", ""), of_node)
+                return await answer_metrics(self._calls, request.headers.get("accept", ""), of_node)
             case "locks":
                 return await answer_locks(self._node, request.query.get("search", ""))
             case "groups":
@@ -136,8 +175,8 @@ class Admin:
     async def _readiness(self) -> Answer:
         if Recorder.of(self._given).is_leaving:
             return text_answer(503, "this process is about to end")
-        reason = self._given._why_down() or await why_not_ready(self._node)
-        reason = reason or self._given._loops.why_not_ready()
+        reason = self._calls._why_down() or await why_not_ready(self._node)
+        reason = reason or self._calls._loops.why_not_ready()
         return text_answer(200, "ready") if reason is None else text_answer(503, reason)
 
     def _status(self) -> Answer:
@@ -145,6 +184,16 @@ class Admin:
             return json_answer(200, report(self._node))
         except RaftError as error:  # not started
             return json_answer(503, {"error": str(error)})
+
+
+async def _next_part(body: AsyncIterator[bytes]) -> bytes | None:
+    return await anext(body, None)
+
+
+async def _parts(next_part: Callable[[], Awaitable[bytes | None]]) -> AsyncIterator[bytes]:
+    with contextlib.suppress(NodeClosedError):
+        while (part := await next_part()) is not None:
+            yield part
 
 
 def _check_origin(url: str) -> str:

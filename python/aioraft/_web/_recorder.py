@@ -20,6 +20,7 @@ from .._errors import (
     RaftError,
 )
 from .._log._leadership import Leadership, LeadershipChanges
+from .._runtime._reaching import SyncCalls, post_to, unwrapped
 from .._wire._metrics import Histogram, Metrics
 from ._report import lock_holders, report, with_holder_text
 
@@ -37,7 +38,7 @@ class Recorder:
     All readers share the newest state. A slow reader skips some states, so none are queued for it.
     """
 
-    _all: Final = weakref.WeakKeyDictionary[Calls[Any], "Recorder"]()
+    _all: Final = weakref.WeakKeyDictionary[Calls[Any] | SyncCalls, "Recorder"]()
 
     def __init__(self) -> None:
         """Private: use `of`."""
@@ -62,23 +63,24 @@ class Recorder:
         self._updated = asyncio.Event()
 
     @classmethod
-    def of(cls, node: Calls[Any]) -> Recorder:
-        """Return the `Recorder` of `node`. It begins to record at the first call inside a running loop."""
-        recorder = cls._all.get(node)
-        if recorder is None:
-            recorder = cls._all[node] = cls()
-        if recorder._task is None and not recorder._has_ended:
-            with contextlib.suppress(RuntimeError):  # no loop yet
-                recorder._task = asyncio.get_running_loop().create_task(recorder._record_forever(node))
+    def of(cls, node: Calls[Any] | SyncCalls) -> Recorder:
+        """Return the `Recorder` of `node`. It records in the node's loop, from the first call while that runs."""
+        recorder = cls._all.get(node) or cls._all.setdefault(node, cls())
+        post_to(node, lambda: recorder._begin(node))
         return recorder
 
+    def _begin(self, node: Calls[Any] | SyncCalls) -> None:
+        if self._task is None and not self._has_ended:
+            with contextlib.suppress(RuntimeError):  # no loop yet
+                self._task = asyncio.get_running_loop().create_task(self._record_forever(node))
+
     @classmethod
-    def forget(cls, node: Calls[Any]) -> None:
+    def forget(cls, node: Calls[Any] | SyncCalls) -> None:
         """Let `of` make a new `Recorder`, for a node that starts again."""
         cls._all.pop(node, None)
 
     def end(self) -> None:
-        """End all streams of events: a server waits for its connections before it closes."""
+        """End all streams of events: a server waits for its connections before it closes. In the node's loop only."""
         self._has_ended = True
         if self._task is not None:
             self._task.cancel()
@@ -101,11 +103,12 @@ class Recorder:
 
     # Recording
 
-    async def _record_forever(self, node: Calls[Any]) -> None:
+    async def _record_forever(self, given: Calls[Any] | SyncCalls) -> None:
         loop = asyncio.get_running_loop()
         changes: LeadershipChanges | None = None
         due_s = loop.time()
         while True:
+            node: Calls[Any] = unwrapped(given)
             try:
                 async with asyncio.timeout_at(due_s):
                     changes = changes or node.leadership()

@@ -14,14 +14,14 @@ import os
 import socket
 import stat
 import sys
-from collections.abc import AsyncGenerator, AsyncIterator, Awaitable, Callable
+from collections.abc import AsyncIterator, Awaitable, Callable
 from typing import Any, Final
 
 from .._system.serving import RELAY_SUFFIX
 from ._commands import BODY_MAX
 from ._messages import SLOW_READER_S, Answer, Request, text_answer
 
-__all__ = ["relay", "serving"]
+__all__ = ["relay", "serve_workers"]
 
 _LINE_BYTES_MAX: Final = 1 << 20
 _POLL_S: Final = 0.25
@@ -33,9 +33,8 @@ def _path(client_socket: str) -> str:
     return f"{client_socket.removesuffix('.sock')}{RELAY_SUFFIX}"
 
 
-@contextlib.asynccontextmanager
-async def serving(client_socket: str, answer: Callable[[Request, Any], Awaitable[Answer]]) -> AsyncGenerator[None]:
-    """Answer the other workers during the body. `answer` also gets the `settings` that `relay` was given."""
+async def serve_workers(client_socket: str, answer: Callable[[Request, Any], Awaitable[Answer]]) -> None:
+    """Answer the other workers until this is cancelled. `answer` also gets the `settings` that `relay` was given."""
     tasks: set[asyncio.Task[None]] = set()
 
     async def serve(reader: asyncio.StreamReader, writer: asyncio.StreamWriter) -> None:
@@ -72,7 +71,7 @@ async def serving(client_socket: str, answer: Callable[[Request, Any], Awaitable
         except OSError as error:
             _log.warning("the dashboards of the other workers cannot show the node: %s: %s", path, error)
         try:
-            yield
+            await asyncio.Event().wait()
         finally:
             for task in tasks:
                 task.cancel()

@@ -21,6 +21,7 @@ from typing import Any, Final
 from .._cluster._calls import Calls
 from .._cluster._node import Node
 from .._errors import ConfigError, FatalError, NodeClosedError, RaftError, RemovedError
+from .._runtime._reaching import SyncCalls, on_loop_of, post_to, unwrapped
 from .._system import signals
 from ._recorder import Recorder
 
@@ -33,10 +34,10 @@ _PORT_PAUSE_S: Final = 0.25
 _START_GRACE_S: Final = 3.0
 """How long a start may continue after the first signal. If it completes, the server ends cleanly."""
 _log: Final = logging.getLogger("aioraft.node")
-_have_run: Final = weakref.WeakSet[Calls[Any]]()
+_have_run: Final = weakref.WeakSet[Calls[Any] | SyncCalls]()
 
 
-async def hand_over(node: Calls[Any], *, linger: float = 0.0) -> None:
+async def hand_over(node: Calls[Any] | SyncCalls, *, linger: float = 0.0) -> None:
     """Prepare the end of this process, while it still answers requests. The node continues until it is closed.
 
     From now on `/readyz` answers 503. After `linger` seconds, in which load balancers notice that, the node transfers
@@ -47,7 +48,15 @@ async def hand_over(node: Calls[Any], *, linger: float = 0.0) -> None:
     recorder.is_leaving = True
     try:
         await asyncio.sleep(linger)
-        node = node._node_or_self()
+        with contextlib.suppress(NodeClosedError):
+            await on_loop_of(node, _transfer_leadership, connects=False)
+    finally:
+        post_to(node, recorder.end)
+
+
+async def _transfer_leadership(node: Calls[Any]) -> None:
+    node = node._node_or_self()
+    try:
         if isinstance(node, Node) and _can_transfer_leadership(node):
             await node.transfer_leader(timeout=node.config.close_timeout)
     except RaftError as error:
@@ -60,8 +69,6 @@ async def hand_over(node: Calls[Any], *, linger: float = 0.0) -> None:
             error,
             extra={"aioraft": {"node": node_id}},
         )
-    finally:
-        recorder.end()
 
 
 def _can_transfer_leadership(node: Node[Any]) -> bool:
@@ -131,16 +138,16 @@ async def interruptible() -> AsyncGenerator[None]:
 
 
 @contextlib.asynccontextmanager
-async def running(node: Calls[Any]) -> AsyncGenerator[None]:
+async def running(node: Calls[Any] | SyncCalls) -> AsyncGenerator[None]:
     """Run `node` during the body. End the process with status 1 if the node's disk fails or is full.
 
     After such a failure only a new process, which a supervisor starts, can open the data directory again. The same
     holds for a removed node that would join anew, but cannot replace the application's state machine.
     """
-    if node in _have_run and node._closing:  # tests start an application again and again
+    if node in _have_run and unwrapped(node)._closing:  # tests start an application again and again
         node._renew()
         Recorder.forget(node)
-    node._serve()
+    unwrapped(node)._serve()
     async with contextlib.AsyncExitStack() as stack:
         await _start_node(node, stack)
         _have_run.add(node)
@@ -151,7 +158,7 @@ async def running(node: Calls[Any]) -> AsyncGenerator[None]:
             disk_watch_task.cancel()
 
 
-async def _start_node(node: Calls[Any], stack: contextlib.AsyncExitStack) -> None:
+async def _start_node(node: Calls[Any] | SyncCalls, stack: contextlib.AsyncExitStack) -> None:
     """Start `node`. If its port is in use, wait for it: when gunicorn reloads an application, the former process still
     answers its last requests.
     """
@@ -160,7 +167,11 @@ async def _start_node(node: Calls[Any], stack: contextlib.AsyncExitStack) -> Non
     has_warned = False
     while True:
         try:
-            await stack.enter_async_context(node)
+            if isinstance(node, SyncCalls):
+                await node._astart()
+                stack.push_async_callback(node._aclose)
+            else:
+                await stack.enter_async_context(node)
         except ConfigError as error:
             is_port_in_use = isinstance(error.__cause__, OSError) and error.__cause__.errno == errno.EADDRINUSE
             if not is_port_in_use or loop.time() >= deadline_s:
@@ -173,9 +184,10 @@ async def _start_node(node: Calls[Any], stack: contextlib.AsyncExitStack) -> Non
             return
 
 
-async def _exit_if_disk_fails(node: Calls[Any]) -> None:
+async def _exit_if_disk_fails(given: Calls[Any] | SyncCalls) -> None:
+    node: Calls[Any] = unwrapped(given)
     try:
-        await node.wait_stopped()
+        await on_loop_of(given, lambda _: node.wait_stopped())
     except FatalError as error:
         joins_at_start = isinstance(error, RemovedError) and isinstance(node, Node) and node._can_join_anew
         if error.needs_new_process or joins_at_start:
@@ -197,10 +209,10 @@ class GracefulShutdown:
         """`end` ends the server, and takes the signal's number. Create this inside the running loop."""
         self._stop_server = end
         self._loop = asyncio.get_running_loop()
-        self._nodes: list[tuple[Calls[Any], float]] = []
+        self._nodes: list[tuple[Calls[Any] | SyncCalls, float]] = []
         self._handing_over: asyncio.Future[Any] | None = None
 
-    def add(self, node: Calls[Any], linger: float) -> None:
+    def add(self, node: Calls[Any] | SyncCalls, linger: float) -> None:
         self._nodes.append((node, linger))
 
     def on_signal(self, number: int) -> None:
@@ -220,7 +232,7 @@ class GracefulShutdown:
         self._stop_server(number)
 
 
-def handle_signals_first(node: Calls[Any], linger: float = 0.0) -> Callable[[], None]:
+def handle_signals_first(node: Calls[Any] | SyncCalls, linger: float = 0.0) -> Callable[[], None]:
     """Handle signals before a server that uses `signal.signal`, as uvicorn does. Return the function that undoes this.
 
     A server that uses `loop.add_signal_handler` gets the signal at once, while leadership is being transferred.

@@ -3,20 +3,24 @@
 from __future__ import annotations
 
 import asyncio
+import concurrent.futures
 import contextlib
 import inspect
 import logging
+import threading
 from collections.abc import AsyncGenerator, Awaitable, Callable, Iterable
-from typing import Any, Final, TypeAlias
+from typing import Any, Final, TypeAlias, cast
 
 from .._background._supervisor import takes_arguments
 from .._cluster._calls import Calls
 from .._errors import ConfigError, describe_type
 from .._runtime import runtime
+from .._runtime._reaching import SyncCalls, unwrapped
 
 __all__ = ["Task", "check_tasks", "running_tasks"]
 
-Task: TypeAlias = Callable[[], Awaitable[object]]
+Task: TypeAlias = Callable[[], object]
+"""Returns an awaitable. Beside a node of `aioraft.sync`, it may block instead."""
 
 _log: Final = logging.getLogger("aioraft.tasks")
 
@@ -36,15 +40,35 @@ def check_tasks(tasks: Iterable[Task]) -> list[Task]:
     return checked
 
 
+async def _call_on_thread(task: Task, name: str) -> object:
+    """The thread outlives a cancellation: a blocking loop ends when its node closes. As a daemon, it delays no exit."""
+    outcome = concurrent.futures.Future[object]()
+    outcome.set_running_or_notify_cancel()
+
+    def call() -> None:
+        try:
+            outcome.set_result(task())
+        except BaseException as error:
+            outcome.set_exception(error)
+
+    if inspect.iscoroutinefunction(task):
+        return task()
+    threading.Thread(target=call, name=name, daemon=True).start()
+    return await asyncio.wrap_future(outcome)
+
+
 @contextlib.asynccontextmanager
-async def running_tasks(node: Calls[Any], tasks: list[Task]) -> AsyncGenerator[None]:
+async def running_tasks(node: Calls[Any] | SyncCalls, tasks: list[Task]) -> AsyncGenerator[None]:
     """Run `tasks` during the body. Then cancel them, and wait for `Config.close_timeout` at most."""
-    loops, is_ending = node._loops, False
+    loops, is_ending = unwrapped(node)._loops, False
 
     async def run(task: Task, name: str) -> None:
         error: BaseException | None = None
         try:
-            await loops.rejoining.outlast(task, lambda: is_ending)
+            if not isinstance(node, SyncCalls):
+                await loops.rejoining.outlast(lambda: cast("Awaitable[object]", task()), lambda: is_ending)
+            elif inspect.isawaitable(result := await _call_on_thread(task, name)):
+                await result
         except (Exception, asyncio.CancelledError) as raised:
             error = raised
             runtime.note_failure(f"the task {name}", error)
@@ -63,4 +87,4 @@ async def running_tasks(node: Calls[Any], tasks: list[Task]) -> AsyncGenerator[N
         for task in running:
             task.cancel()
         if running:
-            await asyncio.wait(running, timeout=node.config.close_timeout)
+            await asyncio.wait(running, timeout=unwrapped(node).config.close_timeout)

@@ -5,11 +5,14 @@ from __future__ import annotations
 import asyncio
 import contextlib
 import logging
+from types import TracebackType
 from typing import TYPE_CHECKING, Final, Protocol
 
 from .._errors import FatalError, LockLostError, NodeClosedError, RaftError
 from .._log._claims import DEFAULT_TTL
-from ._lock import Lock
+from .._runtime._reaching import SyncCalls, on_loop_of, unwrapped
+from ._holder import Holder
+from ._lock import Grant, Lock
 
 if TYPE_CHECKING:
     from ._calls import CoordinationCalls
@@ -35,7 +38,7 @@ class DistributedLock(Lock):
     ```
 
     It can be created before the node is started. The lock is renewed while the body runs, also beyond its `lifetime`:
-    put work that may hang under an `asyncio.timeout`.
+    put work that may hang under an `asyncio.timeout`. It is entered by `async with`, also on a node of `aioraft.sync`.
 
     If the lock is lost, `async with` raises a `LockLostError` that is also a TimeoutError, unlike that of `Node.lock`:
     loops that were written for other locks catch only TimeoutError, and try again.
@@ -46,7 +49,7 @@ class DistributedLock(Lock):
     def __init__(
         self,
         name: str,
-        node: CoordinationCalls,
+        node: CoordinationCalls | SyncCalls,
         *,
         timeout: float | None = None,
         lifetime: float | None = None,
@@ -54,7 +57,32 @@ class DistributedLock(Lock):
     ) -> None:
         """`timeout` is how long to wait for the lock and `lifetime` its `ttl`, both in seconds; see `Node.lock`."""
         ttl = DEFAULT_TTL if lifetime is None else lifetime
-        super().__init__(node._running_log, "lock", name, permits=1, ttl=ttl, timeout=timeout, note=note)
+        super().__init__(
+            lambda: unwrapped(node)._running_log(), "lock", name, permits=1, ttl=ttl, timeout=timeout, note=note
+        )
+        self._node = node
+        self._holders: list[Holder] = []
+
+    async def __aenter__(self) -> Grant:
+        """Wait in line until the lock is granted; see `Node.lock`."""
+        if not isinstance(self._node, SyncCalls):
+            return await super().__aenter__()
+        lock = Lock(self._get_log, "lock", self._name, permits=1, ttl=self._ttl, timeout=self._timeout, note=self._note)
+        lock._lost_error = self._lost_error
+        holder = Holder(self._node, lock)
+        grant = await holder.enter()
+        self._holders.append(holder)
+        return grant
+
+    async def __aexit__(
+        self, kind: type[BaseException] | None, error: BaseException | None, trace: TracebackType | None
+    ) -> None:
+        """Release the lock, as `Lock` does."""
+        if not isinstance(self._node, SyncCalls):
+            return await super().__aexit__(kind, error, trace)
+        holder = next((it for it in self._holders if it.body.is_current_task), self._holders[-1])
+        self._holders.remove(holder)
+        await holder.leave(kind)
 
 
 class LeadershipChecker(Protocol):
@@ -93,9 +121,10 @@ class LeaderElection:
     has expired. Prefer `Node.election` for new code: it cancels the work.
     """
 
-    def __init__(self, node: CoordinationCalls, name: str, *, ttl: float = DEFAULT_TTL) -> None:
-        """Take the arguments of `Node.election`. The election begins with `start`."""
-        self._election = node.election(name, ttl)
+    def __init__(self, node: CoordinationCalls | SyncCalls, name: str, *, ttl: float = DEFAULT_TTL) -> None:
+        """Take the arguments of `Node.election`. The election begins with `start`. `node` may be a blocking one."""
+        self._node, self._ttl = node, ttl
+        self._election = unwrapped(node).election(name, ttl)
         self._tasks: list[LeaderTask] = []
         self._started: list[LeaderTask] = []
         self._campaign_task: asyncio.Task[None] | None = None
@@ -146,11 +175,15 @@ class LeaderElection:
             campaign_task.cancel()
             await asyncio.wait([campaign_task])
 
+    async def _lead(self, node: CoordinationCalls) -> None:
+        self._election = node.election(self._election.name, self._ttl)  # after a fork, `node` is another one
+        async with self._election:
+            await asyncio.get_running_loop().create_future()
+
     async def _campaign(self) -> None:
         while True:
             try:
-                async with self._election:
-                    await asyncio.get_running_loop().create_future()
+                await on_loop_of(self._node, self._lead)
             except (NodeClosedError, FatalError):
                 return  # the node has ended, which all its other calls report
             except LockLostError:

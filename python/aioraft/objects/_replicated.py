@@ -40,6 +40,7 @@ from .._log._fences import Holding
 from .._log._log import Log
 from .._log._route import Call, Route
 from .._runtime._pacing import raise_paced
+from .._runtime._reaching import SyncCalls
 from .._runtime._tracing import traced_call, tracing
 from .._wire._headers import ObjectCommand, command_header
 from ..coordination._calls import CoordinationCalls
@@ -242,15 +243,21 @@ class Replicated:
         self._name = ""
         self._schema().begin(self)
 
+    @overload
     @classmethod
-    def on(cls, node: CoordinationCalls, name: str) -> Self:
+    def on(cls, node: CoordinationCalls, name: str) -> Self: ...
+    @overload
+    @classmethod
+    def on(cls, node: SyncCalls, name: str) -> Any: ...
+    @classmethod
+    def on(cls, node: CoordinationCalls | SyncCalls, name: str) -> Any:
         """Return the object called `name` of a node or client. Raises `ConfigError` if the node has none of this class.
 
         A client returns an object for any name, whose first call fails if the nodes have no such object. It returns
         values as the class says: `Dict[Price].on(client, "prices")` as `Price`, and `Dict[Any]` as builtin types.
+        For a node of `aioraft.sync` this is `node.object(cls, name)`, whose result type checkers know better.
         """
-        found: Self = find_on(cls, node, name)
-        return found
+        return find_on(cls, node, name)
 
     # For commands and queries
 
@@ -323,8 +330,10 @@ class Replicated:
         return iter(())
 
 
-def find_on(kind: Any, node: CoordinationCalls, name: str) -> Any:
+def find_on(kind: Any, node: CoordinationCalls | SyncCalls, name: str) -> Any:
     """Do what `Replicated.on` does. `kind` may have type parameters."""
+    if isinstance(node, SyncCalls):
+        return cast("Any", node).object(kind, name)
     cls: Any = typing.get_origin(kind) or kind
     found = node._log.nearest.find(kind, name)
     if not isinstance(found, cls):

@@ -52,6 +52,7 @@ from ..objects._scan import Scan
 from ._background_start import start_soon
 from ._handlers import run_loop
 from ._process import process_state
+from ._reached import ReachedProxy
 from ._servers import before_unsafe_fork, close_at_sigterm, close_with_server, in_each_worker, is_master
 from ._transaction import Transaction, transact
 from ._wrapping import (
@@ -255,7 +256,7 @@ def _give_up(election: _lock.Election) -> None:
 # Clients and nodes
 
 
-class Calls(Proxy, Returning[R]):
+class Calls(ReachedProxy, Returning[R]):
     """What `Client` and `Node` have in common, as `aioraft.Calls`. Any number of threads may use one."""
 
     def __init__(self, per_process: PerProcess) -> None:
@@ -379,7 +380,7 @@ class Calls(Proxy, Returning[R]):
     @overload
     def object(self, kind: type[Replicated], name: str) -> Any: ...
     def object(self, kind: Any, name: str) -> Any:
-        """Return the replicated object called `name`, with blocking commands and queries. Use it instead of `Dict.on`.
+        """Return the replicated object called `name`, with blocking commands and queries.
 
         `kind` is its class as the nodes have it, such as `Dict[float]`. For the exact types of your own classes see
         `Blocking`.

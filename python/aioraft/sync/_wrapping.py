@@ -522,6 +522,22 @@ class LoopThread:
             raise
         return call.result()
 
+    async def acall(self, function: Callable[..., Any], *args: Any) -> Any:
+        """As `call`, for a task of another event loop. If that is cancelled, the call has ended when this raises."""
+        if tracing.is_on:
+            function = functools.partial(_in_context, tracing.tracer.carry(), function)
+        call = _AwaitedCall(self._calls, function, args)
+        try:
+            self._enqueue(call)
+            await call.ended.wait()
+        except asyncio.CancelledError:
+            self.post(self._interrupt, call)
+            await call.ended.wait()
+            raise
+        finally:
+            self._calls.discard(call)
+        return call.result()
+
     def _enqueue(self, call: _PendingCall) -> None:
         if self._loop is None:
             self._start()
@@ -750,6 +766,22 @@ class _PendingCall:
             raise error
         finally:
             del error  # its traceback holds this frame
+
+
+class _AwaitedCall(_PendingCall):
+    """A call for which a task waits, instead of a thread."""
+
+    __slots__ = ("_loop", "ended")
+
+    def __init__(self, calls: set[_PendingCall], function: Callable[..., Any], args: tuple[Any, ...]) -> None:
+        self._loop = asyncio.get_running_loop()
+        self.ended = asyncio.Event()
+        super().__init__(calls, function, args)
+
+    def end(self, result: Any, error: BaseException | None) -> None:
+        super().end(result, error)
+        with contextlib.suppress(RuntimeError):  # the task's loop is closed
+            self._loop.call_soon_threadsafe(self.ended.set)
 
 
 async def _in_context(enter: Callable[[], object], function: Callable[..., Any], *args: Any) -> Any:

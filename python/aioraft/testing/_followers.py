@@ -4,30 +4,24 @@ from __future__ import annotations
 
 import asyncio
 import contextlib
-from collections.abc import Callable, Coroutine
-from typing import Any, Final, NamedTuple, TypeVar
+from collections.abc import Callable
+from typing import Final, NamedTuple
 
 from .._background._loops import Loops
 from .._background._skipped_time import followers
 from .._errors import RaftError
 from .._log._fences import LogId
 from .._runtime import runtime
+from .._runtime._reaching import on_loop
 from ..coordination._timer import Timer
 from ..objects._consumer import Consumer
 
-__all__ = ["POLL_S", "Followers", "on_loop"]
+__all__ = ["POLL_S", "Followers"]
 
-T = TypeVar("T")
 
 POLL_S: Final = 0.001
 _HANDLER_S: Final = 1.0
 """How long `settle` waits for handlers while nothing else happens. They may be waiting for the test."""
-
-
-async def on_loop(loop: asyncio.AbstractEventLoop, coroutine: Coroutine[Any, Any, T]) -> T:
-    if loop is asyncio.get_running_loop():
-        return await coroutine
-    return await asyncio.wrap_future(asyncio.run_coroutine_threadsafe(coroutine, loop))
 
 
 class _Activity(NamedTuple):

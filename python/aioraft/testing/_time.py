@@ -25,7 +25,8 @@ from .._log._claims import check_seconds
 from .._replica._objects import Objects
 from .._replica._replica import Replica
 from .._runtime import runtime
-from ._followers import POLL_S, Followers, on_loop
+from .._runtime._reaching import on_loop, unwrapped
+from ._followers import POLL_S, Followers
 
 if TYPE_CHECKING:
     from .. import sync
@@ -54,7 +55,7 @@ def advance_sync(node: Calls[Any] | sync.Calls[Any], seconds: float, *, timeout:
 
 
 def _running(given: Any) -> tuple[Node[Any], asyncio.AbstractEventLoop]:
-    calls: Calls[Any] = given._target(given._per_process.runner()) if hasattr(given, "_per_process") else given
+    calls: Calls[Any] = unwrapped(given)
     node = calls._node_or_self() if isinstance(calls, Calls) else None
     if not isinstance(node, Node):
         raise ConfigError(f"advance({describe_type(given)}): it takes a node that runs in this process")

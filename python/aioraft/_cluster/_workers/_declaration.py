@@ -5,7 +5,7 @@ from __future__ import annotations
 import contextlib
 import functools
 import weakref
-from collections.abc import Callable, Mapping
+from collections.abc import Callable, Coroutine, Mapping
 from typing import Any, Final
 
 from ..._errors import ConfigError, safe_repr
@@ -51,6 +51,8 @@ class Declaration:
         self.is_closed = False
         self.is_main = False
         """As `Card.is_main`."""
+        self.beside_node: Callable[[str], Coroutine[Any, Any, None]] | None = None
+        """Runs while this process has the node, and gets its client socket. Set by the admin application."""
         self.master_pid: int | None = None
         """The process that has loaded the application only to fork its workers."""
         self._given = given

@@ -3,13 +3,10 @@
 from __future__ import annotations
 
 import asyncio
-import contextlib
-import functools
 import logging
 import math
 import weakref
-from collections.abc import Callable
-from typing import Any, Final, TypeAlias
+from typing import Any, Final
 
 from ..._errors import ConfigError, FatalError, RemovedError
 from ..._runtime import runtime
@@ -24,9 +21,7 @@ from ._hosting import Hosting
 from ._seat import Seat
 from ._socket import prepare_socket
 
-__all__ = ["Beside", "Keeper", "may_run_node_here"]
-
-Beside: TypeAlias = contextlib.AbstractAsyncContextManager[object]
+__all__ = ["Keeper", "may_run_node_here"]
 
 _POLL_S: Final = 0.05
 """The pause between two looks at the lock. A thread that waited for it could not be cancelled."""
@@ -60,10 +55,9 @@ class Keeper:
         build: Build,
         environment: Environment,
         settings: dict[str, Any],
-        beside: Callable[[str], Beside],
         session: Session,
     ) -> None:
-        """Begin in the running loop. `beside(client_socket)` is entered with the node. Raises `ConfigError`."""
+        """Begin in the running loop. Raises `ConfigError`."""
         self._build, self._settings, self._has_peers = build, settings, environment.has_peers
         data_dir, pid, parents = settings["data_dir"], runtime.pid(), runtime.parents()
         card = Card(pid=pid, parents=parents, loaded_at=build.loaded_at, code=build.code, serves=self._serves())
@@ -73,7 +67,6 @@ class Keeper:
             self._seat = Seat(data_dir, card)
         except OSError as error:
             raise ConfigError(f"data_dir = {data_dir!r} cannot be used ({error}): name a writable directory") from error
-        self._beside = functools.partial(beside, settings["client_socket"])
         self._session = session
         self._loop = asyncio.get_running_loop()
         self._hosting: Hosting | None = None
@@ -115,8 +108,7 @@ class Keeper:
             began = self._loop.time()
             try:
                 self._hosting = Hosting(self._build, self._seat, self._settings, has_peers=self._has_peers)
-                async with self._beside():
-                    await self._hosting.run(self._on_running, self._describe)
+                await self._host(self._hosting)
             except Exception as error:
                 self._on_failure(error, self._loop.time() - began)
                 if isinstance(error, FatalError) and self._blocks_log(error):
@@ -125,6 +117,25 @@ class Keeper:
             self._hosting = self._session.log_here = None
             self._seat.leave()
             await asyncio.sleep(2 * _POLL_S)  # the worker that has asked comes first
+
+    async def _host(self, hosting: Hosting) -> None:
+        beside: list[asyncio.Task[None]] = []
+
+        def begin_beside() -> None:
+            """A blocking worker starts by itself, perhaps before the program has made its admin application."""
+            if not beside and (run := self._build.own.beside_node) is not None:
+                beside.append(asyncio.create_task(run(self._settings["client_socket"])))
+
+        def review() -> None:
+            begin_beside()
+            self._describe()
+
+        try:
+            begin_beside()
+            await hosting.run(self._on_running, review)
+        finally:
+            if beside and beside[0].cancel():
+                await asyncio.wait(beside)
 
     async def _wait_for_turn(self) -> bool:
         """Take the seat. Return False if this process takes no part any more."""

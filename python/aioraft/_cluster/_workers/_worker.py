@@ -3,7 +3,6 @@
 from __future__ import annotations
 
 import asyncio
-import contextlib
 from collections.abc import Callable, Mapping
 from typing import Any, Final, TypeVar
 
@@ -28,7 +27,7 @@ from .._node import Node
 from .._notice import Notice
 from ._declaration import Build, Declaration
 from ._directory import why_unfit
-from ._keeper import Beside, Keeper
+from ._keeper import Keeper
 from ._operations import operate
 from ._session_marks import SessionMarks
 
@@ -57,7 +56,6 @@ class Worker(Client, ChangesMembers):
         found = self._environment = declaration.environment()
         self._keeper: Keeper | None = None
         self._marks: SessionMarks | None = None
-        self._beside_node: Callable[[str], Beside] = contextlib.nullcontext  # set by the admin application
         super().__init__(found.addresses, objects=objects, cluster=found.cluster, config=found.config)
 
     async def start(self) -> None:
@@ -101,7 +99,7 @@ class Worker(Client, ChangesMembers):
     async def _take_part(self, settings: dict[str, Any], deadline: Deadline) -> None:
         """Connect only after this, so that no call reaches a node with outdated code."""
         build = Build(self._declaration)
-        keeper = self._keeper = Keeper(build, self._environment, settings, self._beside_node, self._session)
+        keeper = self._keeper = Keeper(build, self._environment, settings, self._session)
         if self._config.release_locks_on_exit:
             self._marks = SessionMarks(settings["data_dir"])
             self._loops.on_claim = self._marks.add

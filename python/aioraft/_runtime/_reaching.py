@@ -1,0 +1,70 @@
+"""Lets a function that takes a node take one of `aioraft.sync`, whose event loop runs on another thread.
+
+Such a node wraps an asynchronous one, which it replaces after a fork or a failed start. So keep the node that was
+given, and reach the asynchronous one through these functions at each use.
+"""
+
+from __future__ import annotations
+
+import asyncio
+from collections.abc import Awaitable, Callable, Coroutine
+from typing import Any, TypeVar, cast
+
+__all__ = ["SyncCalls", "on_loop", "on_loop_of", "post_to", "unwrapped"]
+
+N = TypeVar("N")
+T = TypeVar("T")
+
+
+class SyncCalls:
+    """A node, client or group of `aioraft.sync`, as the modules below that package know it."""
+
+    def _unwrapped(self) -> Any:
+        raise NotImplementedError
+
+    async def _await(self, action: Callable[[Any], Awaitable[T]], *, connects: bool) -> T:
+        raise NotImplementedError
+
+    def _post(self, function: Callable[[], object]) -> None:
+        raise NotImplementedError
+
+    async def _astart(self) -> None:
+        """As `start`, without blocking the caller's loop."""
+        raise NotImplementedError
+
+    async def _aclose(self) -> None:
+        """As `close`, without blocking the caller's loop."""
+        raise NotImplementedError
+
+    def _renew(self) -> None:
+        """Let a closed node or client start again, on a new thread."""
+        raise NotImplementedError
+
+
+def unwrapped(node: N | SyncCalls) -> N:
+    """Return the asynchronous node, without starting it. Outside its loop, use only what any thread may use."""
+    return cast("N", node._unwrapped()) if isinstance(node, SyncCalls) else node
+
+
+async def on_loop_of(node: N | SyncCalls, action: Callable[[N], Awaitable[T]], *, connects: bool = True) -> T:
+    """Await `action` with the asynchronous node, in that node's loop. Cancelling this cancels the action.
+
+    With `connects`, a blocking client or worker starts first, as at any call. A blocking node raises `NodeClosedError`
+    once its loop has ended.
+    """
+    return await (node._await(action, connects=connects) if isinstance(node, SyncCalls) else action(node))
+
+
+def post_to(node: object, function: Callable[[], object]) -> None:
+    """Call `function` at once. For a blocking node, have its loop call it soon, if that loop runs."""
+    if isinstance(node, SyncCalls):
+        node._post(function)
+    else:
+        function()
+
+
+async def on_loop(loop: asyncio.AbstractEventLoop, coroutine: Coroutine[Any, Any, T]) -> T:
+    """Await `coroutine` in a running loop, which may be that of another thread."""
+    if loop is asyncio.get_running_loop():
+        return await coroutine
+    return await asyncio.wrap_future(asyncio.run_coroutine_threadsafe(coroutine, loop))
