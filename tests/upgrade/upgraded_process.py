@@ -20,11 +20,11 @@ import time
 import aioraft
 from aioraft.objects import Dict, Queue
 
-SHOPS = 20
-"""How many groups of each kind the processes create while they run."""
-
 
 class Load:
+    shops = 20
+    """How many groups of each kind the processes create while they run."""
+
     def __init__(self, folder, calls):
         self.ledger = os.open(folder / "ledger", os.O_WRONLY | os.O_APPEND | os.O_CREAT)
         self.calls = calls
@@ -42,7 +42,7 @@ class Load:
         self.note("key", key)
 
     async def put_in_group(self, kind):
-        name, key = str(random.randrange(SHOPS)), next(self.names)
+        name, key = str(random.randrange(self.shops)), next(self.names)
         await (await self.kinds[kind].open(name)).state.put(key, 1)
         self.note(kind, name, key)
 
@@ -84,10 +84,14 @@ async def main(folder, members, number=None):
         objects = {"keys": Dict[int](), "jobs": Queue[str]()}
         config = aioraft.Config(snapshot_entries=500, snapshot_trail=50)
         calls = aioraft.Node(id=int(number), members=members, data_dir=folder / number, objects=objects, config=config)
+    await run_load(calls, lambda: Load(folder, calls))
+
+
+async def run_load(calls, make_load):
     stop = asyncio.Event()
     asyncio.get_running_loop().add_signal_handler(signal.SIGTERM, stop.set)
     async with calls:
-        load = Load(folder, calls)
+        load = make_load()
         tasks = [asyncio.create_task(load.repeat(step)) for step in load.steps()]
         tasks += [asyncio.create_task(stop.wait()), asyncio.create_task(calls.wait_stopped())]
         done, _ = await asyncio.wait(tasks, return_when=asyncio.FIRST_COMPLETED)
