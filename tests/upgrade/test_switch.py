@@ -1,73 +1,15 @@
 """`aioraft switch`, and the former release's nodes, clients and tools before and after it."""
 
-import asyncio
 import json
-import pathlib
-import sys
-from asyncio.subprocess import PIPE
 
 import pytest
-import pytest_asyncio
 
-from processes import DEADLINE_S, reserved_addresses
-from releases import FORMER, IS_OF_FORMAT_2, THIS, beside_format_5, environment_of
+from releases import FORMER, IS_OF_FORMAT_2, THIS, beside_format_5
+from scripted import NODES
 
 pytestmark = [pytest.mark.asyncio, pytest.mark.skipif(IS_OF_FORMAT_2, reason="needs FORMER=c65567d6 or later")]
 
-PROGRAM = pathlib.Path(__file__).with_name("scripted_process.py")
-NODES = 1, 2, 3
 REFUSED = 5
-
-
-class Scripted:
-    """Processes by their names. Numbers are nodes, and others are clients."""
-
-    def __init__(self, folder, members):
-        self.folder, self.members, self.running = folder, members, {}
-
-    async def start(self, names, release, build="first"):
-        for name in names:
-            if name in self.running:
-                await self.stop(name)
-            node = [str(name), self.folder / str(name), self.members[name]] if isinstance(name, int) else []
-            command = sys.executable, PROGRAM, build, json.dumps({it: self.members[it] for it in NODES}), *node
-            self.running[name] = await asyncio.create_subprocess_exec(
-                *command, env=environment_of(release), stdin=PIPE, stdout=PIPE
-            )
-        for name in names:
-            await self(name, "await hits.add(0)")
-
-    async def roll(self, release, build="first"):
-        for number in NODES:
-            await self.start([number], release, build)
-
-    async def stop(self, name):
-        self.running[name].stdin.close()
-        assert await asyncio.wait_for(self.running[name].wait(), DEADLINE_S) == 0
-        del self.running[name]
-
-    async def __call__(self, name, expression):
-        self.running[name].stdin.write(f"{expression}\n".encode())
-        answer = await asyncio.wait_for(self.running[name].stdout.readline(), 2 * DEADLINE_S)
-        assert answer, f"{name} has ended at {expression}"
-        return json.loads(answer)
-
-    async def tool(self, *arguments, release=THIS, node=1, status=0):
-        command = sys.executable, "-m", "aioraft", *arguments, "--node", self.members[node]
-        process = await asyncio.create_subprocess_exec(*command, env=environment_of(release), stdout=PIPE, stderr=PIPE)
-        output, errors = await process.communicate()
-        assert process.returncode == status, (output, errors)
-        return (errors if status else output).decode()
-
-
-@pytest_asyncio.fixture
-async def run(tmp_path):
-    with reserved_addresses(4) as members:
-        yield (scripted := Scripted(tmp_path, members))
-        for process in scripted.running.values():
-            if process.returncode is None:
-                process.kill()
-            await process.communicate()
 
 
 @beside_format_5

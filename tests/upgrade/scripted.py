@@ -1,0 +1,54 @@
+"""Runs `scripted_process.py` as the nodes and clients of either release."""
+
+import asyncio
+import json
+import pathlib
+import sys
+from asyncio.subprocess import PIPE
+
+from processes import DEADLINE_S
+from releases import THIS, environment_of
+
+PROGRAM = pathlib.Path(__file__).with_name("scripted_process.py")
+NODES = 1, 2, 3
+
+
+class Scripted:
+    """Processes by their names. Numbers are nodes, and others are clients."""
+
+    def __init__(self, folder, members):
+        self.folder, self.members, self.running = folder, members, {}
+
+    async def start(self, names, release, build="first"):
+        for name in names:
+            if name in self.running:
+                await self.stop(name)
+            node = [str(name), self.folder / str(name), self.members[name]] if isinstance(name, int) else []
+            command = sys.executable, PROGRAM, build, json.dumps({it: self.members[it] for it in NODES}), *node
+            self.running[name] = await asyncio.create_subprocess_exec(
+                *command, env=environment_of(release), stdin=PIPE, stdout=PIPE
+            )
+        for name in names:
+            await self(name, "await hits.add(0)")
+
+    async def roll(self, release, build="first"):
+        for number in NODES:
+            await self.start([number], release, build)
+
+    async def stop(self, name):
+        self.running[name].stdin.close()
+        assert await asyncio.wait_for(self.running[name].wait(), DEADLINE_S) == 0
+        del self.running[name]
+
+    async def __call__(self, name, expression):
+        self.running[name].stdin.write(f"{expression}\n".encode())
+        answer = await asyncio.wait_for(self.running[name].stdout.readline(), 2 * DEADLINE_S)
+        assert answer, f"{name} has ended at {expression}"
+        return json.loads(answer)
+
+    async def tool(self, *arguments, release=THIS, node=1, status=0):
+        command = sys.executable, "-m", "aioraft", *arguments, "--node", self.members[node]
+        process = await asyncio.create_subprocess_exec(*command, env=environment_of(release), stdout=PIPE, stderr=PIPE)
+        output, errors = await process.communicate()
+        assert process.returncode == status, (output, errors)
+        return (errors if status else output).decode()
