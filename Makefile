@@ -37,7 +37,7 @@ CARGO_TEST := $(SEEDED) cargo test $(WORLD) --lib
 STUBS = $(BIN)/maturin generate-stubs --features stubs --profile release $(foreach crate,aioraft aioraft-core aioraft-io aioraft-sim,--config profile.release.package.$(crate).opt-level=0)
 
 # Builds the extension module into .venv. Unlike a wheel it has the echo driver, which tests of the Python classes need.
-DEVELOP = PIP_QUIET=1 VIRTUAL_ENV=$(CURDIR)/$(VENV) $(BIN)/maturin develop --release --features echo --group build --extras cli,objects
+DEVELOP = PIP_QUIET=1 VIRTUAL_ENV=$(CURDIR)/$(VENV) $(BIN)/maturin develop --release --features echo --group build --extras cli
 
 # Type checks of the programs in README and docs. They are marked as nightly, but a test that is named always runs.
 SHOWN_TYPES := tests/python/documents/test_documents.py::test_the_programs_in_the_documents_pass_mypy
@@ -170,15 +170,19 @@ test-patroni: $(PATRONI_TOOLS) build ## Test PostgreSQL 15 under Patroni, with a
 	unshare --mount $(if $(filter-out 0,$(shell id -u)),--map-root-user) $(BIN)/python -m pytest -s $(or $(ARGS),tests/patroni)
 
 # The former release has its own target directory. In ours, cargo would take one release's library for the other's.
-test-upgrade: FORMER ?= c65567d6
+# It begins as a copy of ours without aioraft's own crates, so that only those are compiled.
+test-upgrade: FORMER ?= a25c7c7c
 test-upgrade: venv build ## Build the former release from git, and test a rolling upgrade and downgrade under load (FORMER=commit)
-	@test -d target/former/$(FORMER)/package || { rm -rf target/former/$(FORMER) && mkdir -p target/former/$(FORMER) && \
+	@test -d target/former/$(FORMER)/package || git cat-file -e '$(FORMER)^{commit}' || \
+		{ echo "this clone lacks the commit $(FORMER): git fetch --unshallow" >&2; exit 1; }
+	@test -d target/former/$(FORMER)/package || { rm -rf target/former/$(FORMER) && mkdir -p target/former/$(FORMER)/target && \
 		git archive $(FORMER) | tar -x -C target/former/$(FORMER) && cd target/former/$(FORMER) && \
+		tar -c -C ../.. --format=posix --exclude='*aioraft*' release/.fingerprint release/build release/deps | tar -x -C target && \
 		maturin build --release --features echo --config .ci/checked.toml --compatibility linux --target-dir target --out dist && \
-		python -m zipfile -e dist/*.whl package; }
+		python -m zipfile -e dist/*.whl package && rm -rf target; }
 	AIORAFT_FORMER=$(CURDIR)/target/former/$(FORMER)/package $(BIN)/python -m pytest $(or $(ARGS),tests/upgrade)
 
-test-lowest: venv build ## Test with the oldest allowed versions of pytest and of the extras' dependencies
+test-lowest: venv build ## Test with the oldest allowed versions of the dependencies, pydantic and pytest
 	$(BIN)/python .ci/lowest.py
 
 ##@ Search for rare failures

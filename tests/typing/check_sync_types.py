@@ -4,10 +4,15 @@ from __future__ import annotations
 
 from typing import Any, Never, assert_type
 
+from aiohttp import web
+
 import aioraft
+import aioraft.aiohttp
+import aioraft.asgi
 import aioraft.sync
-from aioraft.coordination import Grant, Leader
+from aioraft.coordination import DistributedLock, Grant, Leader, LeaderElection
 from aioraft.objects import Counter, Dict, Job, Map, Queue, Set, Update, wait_until, watch_query
+from aioraft.prometheus import RaftCollector
 
 
 class Stock(aioraft.Replicated):
@@ -28,6 +33,8 @@ class BlockingStock(aioraft.sync.Blocking, Stock):
 
 def the_calls(node: aioraft.sync.Node[int]) -> None:
     assert_type(node.propose(b"5", key="5", timeout=5), int)
+    assert_type(node.propose(b"5", result=str), str)
+    assert_type(node.query(b"5", result=list[str]), list[str])
     assert_type(node.propose_many([b"5"]), list[int])
     assert_type(node.propose_many([b"5"], return_exceptions=True), list[int | aioraft.RaftError])
     assert_type(node.query(b"5", stale=True), Any)
@@ -47,8 +54,8 @@ def the_calls(node: aioraft.sync.Node[int]) -> None:
             assert_type(entered.number, int)
     for leadership in node.leadership():
         assert_type(leadership, aioraft.Leadership)
-    node.propose("5")  # type: ignore[arg-type]  # pyright: ignore[reportArgumentType]
-    node.propose(b"5", key=5)  # type: ignore[arg-type]  # pyright: ignore[reportArgumentType]
+    node.propose("5")  # type: ignore[call-overload]  # pyright: ignore[reportArgumentType]
+    node.propose(b"5", key=5)  # type: ignore[call-overload]  # pyright: ignore[reportArgumentType]
 
 
 def the_coordination(cluster: aioraft.sync.Calls[int]) -> int:
@@ -100,3 +107,15 @@ async def the_watched_queries(stock: Stock, blocking: BlockingStock) -> None:
     assert_type(next(aioraft.sync.watch_query(blocking.count, "bolt")), int | None)
     assert_type(aioraft.sync.wait_until(blocking.count, "bolt", timeout=5), int)
     watch_query(stock.count, 5)  # type: ignore[arg-type]  # pyright: ignore[reportArgumentType]
+
+
+async def a_blocking_node_is_an_argument(node: aioraft.sync.Worker, app: web.Application) -> None:
+    RaftCollector(node)
+    aioraft.asgi.admin(node)
+    aioraft.asgi.lifespan(node, tasks=[lambda: node.object(Queue[str], "jobs").consume(print)])
+    assert_type(app[aioraft.aiohttp.setup(app, node)], aioraft.sync.Worker)
+    aioraft.aiohttp.admin(node)
+    await aioraft.aiohttp.hand_over(node)
+    DistributedLock("door", node)
+    LeaderElection(node, "manager")
+    assert_type(Counter.on(node, "hits"), Any)

@@ -16,12 +16,14 @@ import sys
 import pydantic
 
 import aioraft
-from aioraft.objects import Counter, Dict, Queue, Set
+from aioraft.objects import Counter, Dict, List, Queue, Set
 
 BUILD = sys.argv[1]
 FIELDS = {
     "first": {"count": (int, ...)},
     "events": {"count": (int, ...)},
+    "list": {"count": (int, ...)},
+    "list under from_env": {"count": (int, ...)},
     "paid": {"count": (int, ...), "paid": (bool, False)},
     "renamed": {"amount": (int, ...), "paid": (bool, False)},
 }
@@ -54,6 +56,15 @@ objects = {
 }
 if BUILD == "events":
     objects["events"] = aioraft.objects.Topic[Order]()
+if BUILD.startswith("list"):
+    objects["steps"] = List[Order]()
+
+
+async def outcome(call):
+    try:
+        return (await call).count
+    except aioraft.RaftError as error:
+        return type(error).__name__
 
 
 async def add_one(transaction, key):
@@ -86,7 +97,8 @@ async def main(addresses, number=None, data_dir=None, address=None):
     if number is None:
         calls = aioraft.connect(members.values(), objects=objects)
     elif int(number) in members:
-        calls = aioraft.Node(id=int(number), members=members, data_dir=data_dir, objects=objects)
+        make = aioraft.Node.from_env if BUILD.endswith("from_env") else aioraft.Node
+        calls = make(id=int(number), members=members, data_dir=data_dir, objects=objects)
     else:
         calls = aioraft.Node.join(
             name="later",

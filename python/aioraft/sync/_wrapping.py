@@ -35,6 +35,7 @@ from .._runtime._pacing import act_for
 from .._runtime._tracing import tracing
 from ..coordination import Grant
 from ..objects._replicated import DIRECT_WRITE
+from ..objects._scan import Scan
 from ._process import KeyedCache, check_threads, is_process_ending, process_state, register_multiprocessing_exit
 
 __all__ = [
@@ -43,7 +44,6 @@ __all__ = [
     "LoopThread",
     "PerProcess",
     "Proxy",
-    "Returning",
     "Runner",
     "Steps",
     "blocking",
@@ -69,16 +69,6 @@ class WrappedMethod(Protocol[P, T_co]):
     """The type of a wrapped method, for type checkers."""
 
     def __get__(self, proxy: object, kind: type, /) -> Callable[P, T_co]: ...
-
-
-class Returning(Generic[T]):
-    """Marks a proxy whose state machine returns `T`, for type checkers."""
-
-
-class Proposing(Protocol[P]):
-    """The type of a wrapped method that returns the result of the state machine, for type checkers."""
-
-    def __get__(self, proxy: Returning[T], kind: type, /) -> Callable[P, T]: ...
 
 
 # A client or a node, and its thread
@@ -235,9 +225,19 @@ class Steps(Proxy, Iterator[T]):
             return item
         except StopAsyncIteration:
             raise StopIteration from None
+        except NodeClosedError:
+            runner = self._per_process.runner()
+            if runner.thread.is_over and _ends_at_close(self._target(runner)):
+                raise StopIteration from None
+            raise
 
     async def _step(self, steps: AsyncIterator[T]) -> None:
         self._arrived.append(await anext(steps))
+
+
+def _ends_at_close(steps: object) -> bool:
+    """Our endless iterations do. A scan, or an iterator of the application, would seem complete."""
+    return type(steps).__module__.partition(".")[0] == "aioraft" and not isinstance(steps, Scan)
 
 
 class ContextManagerProxy(Proxy, Generic[T]):
@@ -359,7 +359,7 @@ def blocking(method: Callable[Concatenate[Any, P], Coroutine[Any, Any, T]]) -> W
     return cast(WrappedMethod[P, T], wrapped(method))
 
 
-def proposing(method: Callable[Concatenate[Any, P], Coroutine[Any, Any, Any]]) -> Proposing[P]:
+def proposing(method: Callable[..., Any]) -> Callable[..., Any]:
     """Wrap `propose`. If the data is the only argument of a call, the calling thread sends the proposal itself.
 
     This saves a task and two turns of the loop, between which all threads compete for the GIL.
@@ -376,7 +376,7 @@ def proposing(method: Callable[Concatenate[Any, P], Coroutine[Any, Any, Any]]) -
             runtime.monotonic,
         )
 
-    return cast(Proposing[P], _copy_metadata(method, call))
+    return _copy_metadata(method, call)
 
 
 def iterating(method: Callable[Concatenate[Any, P], AsyncIterator[T]]) -> WrappedMethod[P, Steps[T]]:
@@ -520,6 +520,22 @@ class LoopThread:
                 self.post(self._interrupt, call)
                 call.stopped.wait()
             raise
+        return call.result()
+
+    async def acall(self, function: Callable[..., Any], *args: Any) -> Any:
+        """As `call`, for a task of another event loop. If that is cancelled, the call has ended when this raises."""
+        if tracing.is_on:
+            function = functools.partial(_in_context, tracing.tracer.carry(), function)
+        call = _AwaitedCall(self._calls, function, args)
+        try:
+            self._enqueue(call)
+            await call.ended.wait()
+        except asyncio.CancelledError:
+            self.post(self._interrupt, call)
+            await call.ended.wait()
+            raise
+        finally:
+            self._calls.discard(call)
         return call.result()
 
     def _enqueue(self, call: _PendingCall) -> None:
@@ -750,6 +766,22 @@ class _PendingCall:
             raise error
         finally:
             del error  # its traceback holds this frame
+
+
+class _AwaitedCall(_PendingCall):
+    """A call for which a task waits, instead of a thread."""
+
+    __slots__ = ("_loop", "ended")
+
+    def __init__(self, calls: set[_PendingCall], function: Callable[..., Any], args: tuple[Any, ...]) -> None:
+        self._loop = asyncio.get_running_loop()
+        self.ended = asyncio.Event()
+        super().__init__(calls, function, args)
+
+    def end(self, result: Any, error: BaseException | None) -> None:
+        super().end(result, error)
+        with contextlib.suppress(RuntimeError):  # the task's loop is closed
+            self._loop.call_soon_threadsafe(self.ended.set)
 
 
 async def _in_context(enter: Callable[[], object], function: Callable[..., Any], *args: Any) -> Any:

@@ -6,7 +6,7 @@ import contextlib
 import functools
 import typing
 import weakref
-from collections.abc import Callable, Mapping
+from collections.abc import Callable, Coroutine, Mapping
 from typing import Any, Final
 
 from ..._errors import ConfigError, safe_repr
@@ -55,6 +55,8 @@ class Declaration:
         """As `Card.is_main`."""
         self.has_own_loop = False
         """Whether its worker's event loop runs none of the application's tasks, as under `aioraft.sync`."""
+        self.beside_node: Callable[[str], Coroutine[Any, Any, None]] | None = None
+        """Runs while this process has the node, and gets its client socket. Set by the admin application."""
         self.master_pid: int | None = None
         """The process that has loaded the application only to fork its workers."""
         self._given = given
