@@ -84,9 +84,8 @@ async def bind(listen: str | socket.socket, *, insecure: bool) -> socket.socket:
         return listen
     host, port = parse_address("listen", listen, least_port=0)
     what = f"listen = {safe_repr(listen)}"
-    loop = runtime.running_loop()
     try:
-        candidates = await loop.getaddrinfo(host, port, type=socket.SOCK_STREAM, flags=socket.AI_PASSIVE)
+        candidates = await runtime.resolve(host, port, socket.AI_PASSIVE)
     except OSError as error:
         raise ConfigError(f"{what}: the name cannot be resolved ({error}); name an address of this machine") from error
     bind_error: OSError | None = None
@@ -346,8 +345,7 @@ class Seeds:
             return [seed]
         try:
             async with asyncio.timeout(_JOIN_TIMEOUT_S):
-                loop = asyncio.get_running_loop()
-                found = await loop.getaddrinfo(*parse_address("a seed", seed), type=socket.SOCK_STREAM)
+                found = await runtime.resolve(*parse_address("a seed", seed))
         except (OSError, UnicodeError):  # the request to this seed reports it
             return [seed]
         addresses = [f"[{at[0]}]:{at[1]!s}" if ":" in str(at[0]) else f"{at[0]}:{at[1]!s}" for *_, at in found]

@@ -4,6 +4,7 @@ seed decides all that they do in `aioraft.testing.World`. ruff checks that (`ban
 | module | what |
 |---|---|
 | `_process` | `runtime`: clocks, randomness, threads, file locks, the environment |
+| `_forks` | the imports of other threads at a fork |
 | `_clock` | the clock of leases |
 | `_frozen` | the real clocks and classes while a test uses freezegun |
 | `_tracing` | where spans begin |

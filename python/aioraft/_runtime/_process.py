@@ -3,7 +3,9 @@
 from __future__ import annotations
 
 import asyncio
+import concurrent.futures
 import contextlib
+import contextvars
 import os
 import random
 import socket
@@ -15,6 +17,7 @@ from typing import Any, Final, TypeVar
 
 from .._system import files, serving
 from . import _clock
+from ._forks import abandon_imports, finish_imports
 from ._frozen import running_loop, unfrozen
 
 __all__ = ["Runtime", "close_inherited_files", "runtime"]
@@ -86,7 +89,22 @@ class Runtime(threading.local):
         os.close(file)
 
     async def to_thread(self, function: Callable[..., T], *args: object) -> T:
-        return await asyncio.to_thread(function, *args)
+        """Executors refuse work once the main thread has returned, although other threads may run on for days."""
+        outcome = concurrent.futures.Future[T]()
+        outcome.set_running_or_notify_cancel()
+
+        def run() -> None:
+            try:
+                outcome.set_result(function(*args))
+            except BaseException as error:
+                outcome.set_exception(error)
+
+        threading.Thread(target=contextvars.copy_context().run, args=(run,), name="aioraft-call", daemon=False).start()
+        return await asyncio.wrap_future(outcome, loop=running_loop())
+
+    async def resolve(self, host: str, port: int, flags: int = 0) -> list[Any]:
+        """As `socket.getaddrinfo`, for TCP."""
+        return await self.to_thread(socket.getaddrinfo, host, port, 0, socket.SOCK_STREAM, 0, flags)
 
     def start_thread(self, name: str, function: Callable[..., object], *args: object) -> None:
         """Start a daemon, for which the interpreter need not wait."""
@@ -120,3 +138,4 @@ def close_inherited_files() -> None:
 
 if sys.platform != "win32":
     os.register_at_fork(after_in_child=close_inherited_files)
+    os.register_at_fork(before=finish_imports, after_in_child=abandon_imports)

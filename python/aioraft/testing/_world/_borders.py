@@ -126,6 +126,9 @@ class _SimulatedRuntime:
         self._process()._files.remove(file)
         os.close(file)
 
+    async def resolve(self, host: str, port: int, _: int = 0) -> object:
+        return await asyncio.get_running_loop().getaddrinfo(host, port)
+
     async def to_thread(self, function: Callable[..., object], *args: object) -> object:
         await asyncio.sleep(self.random.uniform(0, _THREAD_MAX_S))
         return function(*args)
