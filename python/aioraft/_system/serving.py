@@ -9,7 +9,10 @@ import stat
 import struct
 import sys
 
-__all__ = ["RELAY_SUFFIX", "listener_of", "listens", "parents"]
+__all__ = ["LOOKS_S", "RELAY_SUFFIX", "listener_of", "listens", "parents"]
+
+LOOKS_S = (1, 2, 4, 8, 16, 32, 64, 128, 256, 512)
+"""When to ask `listens` after a start: a server may listen only much later, but each look visits every file."""
 
 RELAY_SUFFIX = ".web"
 """Ends the path of the socket on which workers pass requests for the admin application to each other."""

@@ -14,7 +14,7 @@ from typing import Any, Final, TypeAlias
 from ..._errors import ConfigError, FatalError, RemovedError
 from ..._runtime import runtime
 from ..._session._session import Session
-from ..._system.serving import listener_of
+from ..._system.serving import LOOKS_S, listener_of
 from .._node import Node
 from ._choice import Card, chosen
 from ._declaration import Build
@@ -168,15 +168,21 @@ class Keeper:
     def _is_master(self) -> bool:
         return self._build.own.master_pid == runtime.pid()
 
-    def _serves(self) -> bool:
-        return not self._is_master and (self._build.has_main or runtime.serves())
+    def _serves(self, *, looks: bool = True) -> bool:
+        return not self._is_master and (self._build.has_main or (looks and runtime.serves()))
 
     def _describe(self) -> None:
         """A server may begin to listen only after it has started the application."""
         card, now = self._seat.card, self._loop.time()
         if now >= self._described_at + _REVIEW_S and card.has_node == card.has_started:  # else a socket is the node's
+            looks = any(self._described_at < it <= now for it in self._looks_at)
             self._described_at = now
-            self._seat.publish(serves=card.serves or self._serves(), is_main=self._build.own.is_main)
+            self._seat.publish(serves=card.serves or self._serves(looks=looks), is_main=self._build.own.is_main)
+
+    @functools.cached_property
+    def _looks_at(self) -> list[float]:
+        now = self._loop.time()
+        return [now + it for it in LOOKS_S]
 
     def _on_running(self) -> None:
         self.trouble = None
