@@ -5,6 +5,7 @@ from __future__ import annotations
 import os
 import signal
 import sys
+import threading
 from typing import TYPE_CHECKING
 
 if TYPE_CHECKING:
@@ -30,6 +31,9 @@ if sys.platform == "win32":
     def restore_default(loop: AbstractEventLoop, number: int) -> None:
         signal.signal(number, signal.SIG_DFL)
 
+    def send_to_main_thread(number: int) -> None:
+        signal.raise_signal(number)
+
     def on_broken_pipe(action: signal.Handlers) -> None:
         """Do nothing: the write raises an error."""
 
@@ -48,6 +52,10 @@ else:
         """Let the signal end the process."""
         loop.remove_signal_handler(number)
         signal.signal(number, signal.SIG_DFL)
+
+    def send_to_main_thread(number: int) -> None:
+        """Also interrupts the system call in which that thread waits."""
+        signal.pthread_kill(threading.main_thread().ident or threading.get_ident(), number)
 
     def on_broken_pipe(action: signal.Handlers) -> None:
         signal.signal(signal.SIGPIPE, action)

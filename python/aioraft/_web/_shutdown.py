@@ -232,17 +232,35 @@ def handle_signals_first(node: Calls[Any], linger: float = 0.0) -> Callable[[], 
     recorder.is_server_listening = functools.partial(
         _is_listening, getattr(previous_handlers.get(signal.SIGTERM), "__self__", None)
     )
-    leaving = GracefulShutdown(lambda number: previous_handlers[number](number, None))
-    leaving.add(node, linger)
     loop = asyncio.get_running_loop()
+    reminder: threading.Timer | None = None
+    is_passed_on = False
+
+    def pass_on(number: int, frame: FrameType | None = None) -> None:
+        nonlocal is_passed_on
+        is_passed_on = True
+        if reminder is not None:
+            reminder.cancel()
+        previous_handlers[number](number, frame)
+
+    leaving = GracefulShutdown(lambda number: None if is_passed_on else pass_on(number))
+    leaving.add(node, linger)
 
     def on_signal(number: int, frame: FrameType | None) -> None:
-        if loop.is_closed():
-            previous_handlers[number](number, frame)
-        else:
+        """The loop may be blocked. So a second signal is passed on without it, and a thread sends one in the end."""
+        nonlocal reminder
+        if not loop.is_closed():
             loop.call_soon_threadsafe(leaving.on_signal, number)
+        if reminder is not None or loop.is_closed():
+            pass_on(number, frame)
+        else:
+            reminder = threading.Timer(linger + node.config.close_timeout + 1, signals.send_to_main_thread, [number])
+            reminder.daemon = True
+            reminder.start()
 
     def undo() -> None:
+        if reminder is not None:
+            reminder.cancel()
         recorder.has_signal_handlers = False
         for number, handler in previous_handlers.items():
             if signal.getsignal(number) is on_signal:
