@@ -2,13 +2,17 @@
 
 from __future__ import annotations
 
+import itertools
 import logging
-import threading
+import time
 import weakref
 from collections.abc import Callable
 from typing import Final
 
+from .._core import recorded
 from .._errors import NodeClosedError, RaftError
+from .._runtime import runtime
+from .._system.serving import LOOKS_S
 
 __all__ = ["start_soon"]
 
@@ -19,19 +23,48 @@ _DELAY_MAX_S: Final = 15.0
 _log: Final = logging.getLogger("aioraft.node")
 
 
-def start_soon(method: weakref.WeakMethod[Callable[[], None]], delay_s: float = _DELAY_S) -> None:
-    """Call `method` on another thread, until it succeeds."""
+def start_soon(method: weakref.WeakMethod[Callable[[], None]], data_dir: str | None = None) -> None:
+    """Call `method` on another thread, until it succeeds.
+
+    With `data_dir`, only if that belongs to a member already, or once this process serves. A script that became a new
+    member would leave a voter behind that never returns.
+    """
 
     def run() -> None:
-        try:
-            if (start := method()) is not None:
-                start()
-        except NodeClosedError:
-            pass
-        except RaftError as error:
-            _log.error("the node has not started, and tries again: %s", error)
-            start_soon(method, min(2 * delay_s, _DELAY_MAX_S))
+        if data_dir is None:
+            time.sleep(_DELAY_S)
+        elif not is_needed(data_dir):
+            return
+        delay_s = _DELAY_S
+        while not _try(method):
+            time.sleep(delay_s := min(2 * delay_s, _DELAY_MAX_S))
 
-    timer = threading.Timer(delay_s, run)
-    timer.daemon = True
-    timer.start()
+    def is_needed(data_dir: str) -> bool:
+        for last_s, next_s in itertools.pairwise((0, *LOOKS_S)):
+            time.sleep(next_s - last_s)
+            if method() is None:
+                break
+            if _is_of_member(data_dir) or runtime.serves():
+                return True
+        return False
+
+    runtime.start_thread("aioraft-start", run)
+
+
+def _is_of_member(data_dir: str) -> bool:
+    try:
+        return recorded(data_dir) is not None
+    except (RaftError, OSError):
+        return True  # the start reports it
+
+
+def _try(method: weakref.WeakMethod[Callable[[], None]]) -> bool:
+    try:
+        if (start := method()) is not None:
+            start()
+    except NodeClosedError:
+        pass
+    except RaftError as error:
+        _log.error("the node has not started, and tries again: %s", error)
+        return False
+    return True

@@ -21,6 +21,7 @@ from .._runtime._pacing import acted_for
 from .._runtime._tracing import tracing
 from .._transactions._handlers import begin_for_job, finish_in
 from ..objects._running_job import HELD_JOB, held_job
+from ._sigterm import closes_at_sigterm
 from ._transaction import Transaction, transact
 from ._wrapping import Proxy, Runner
 
@@ -66,7 +67,8 @@ def run_loop(
     was_closed, is_main = thread.is_over, threading.current_thread() is threading.main_thread()
 
     async def run(target: Any) -> None:
-        if is_main and sys.platform != "win32" and signal.getsignal(signal.SIGTERM) is signal.SIG_DFL:
+        is_unhandled = signal.getsignal(signal.SIGTERM) is signal.SIG_DFL and not closes_at_sigterm()
+        if is_main and sys.platform != "win32" and is_unhandled:
             logging.getLogger("aioraft.tasks").warning(
                 "SIGTERM would end this process in the middle of a handler, and its job would run again. To let it "
                 "finish, call signal.signal(signal.SIGTERM, signal.default_int_handler) first"

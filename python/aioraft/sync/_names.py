@@ -52,7 +52,8 @@ from ..objects._scan import Scan
 from ._background_start import start_soon
 from ._handlers import run_loop
 from ._process import process_state
-from ._servers import before_unsafe_fork, close_at_sigterm, close_with_server, in_each_worker, is_master
+from ._servers import before_unsafe_fork, close_with_server, in_each_worker, is_master
+from ._sigterm import close_at_sigterm
 from ._transaction import Transaction, transact
 from ._wrapping import (
     WAIT_S,
@@ -504,13 +505,11 @@ class Worker(Client):
     ) -> None:
         """See `Node.from_env`."""
         declaration = _workers.Declaration(objects, state_machine, defaults)
-        blueprint, start = declaration.blueprint, weakref.WeakMethod(self.start)
+        blueprint, start = declaration.blueprint, weakref.WeakMethod(self._start_unused)
         has_peers = declaration.environment().has_peers
 
         def make() -> _workers.Worker:
             declaration.is_closed = False  # after a start that has failed, the next call tries again
-            if has_peers:
-                close_at_sigterm()
             return _workers.Worker(declaration, None if blueprint is None else blueprint.make())
 
         def begin_worker() -> None:
@@ -519,14 +518,18 @@ class Worker(Client):
             if has_peers or declaration.data_dir is not None:  # the master may have started the node
                 start_soon(start)
 
-        super(Client, self).__init__(PerProcess(make, connects=True))
+        super(Client, self).__init__(PerProcess(make, connects=True, on_use=close_at_sigterm if has_peers else None))
         close_with_server()
         if is_master():
             declaration.master_pid = os.getpid()
             in_each_worker(begin_worker)
             self._per_process.runner().thread.on_start = lambda: before_unsafe_fork(self._per_process.disconnect)
         elif has_peers:
-            start_soon(start)
+            start_soon(start, declaration.environment().data_dir)
+
+    def _start_unused(self) -> None:
+        runner = self._per_process.runner()
+        runner.thread.call(runner._open)
 
     members = non_blocking(_workers.Worker.members)
     snapshot = blocking(_workers.Worker.snapshot)
@@ -703,7 +706,8 @@ class Node(_ReplicaCalls[R]):
         """Return this process's access to the machine's node: see `aioraft.Node.from_env`. Call it at import time.
 
         It starts at its first call, and again in each forked child. If the variables list seeds or members, it also
-        starts by itself, after a second. Use the objects through `Worker.object`.
+        starts by itself after a second, in a process that listens on a socket or whose machine is a member already.
+        Use the objects through `Worker.object`.
         """
         return Worker(objects=objects, state_machine=state_machine, **defaults)
 

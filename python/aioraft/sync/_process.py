@@ -17,6 +17,7 @@ __all__ = [
     "KeyedCache",
     "check_threads",
     "close_all_soon",
+    "halt_if_terminated",
     "is_process_ending",
     "process_state",
     "register_multiprocessing_exit",
@@ -43,6 +44,8 @@ class _ProcessState:
         self.creation_lock = threading.RLock()  # reentrant, because a signal handler may make a call as well
         self.open_threads: set[_Thread] = set()
         self.is_ending = False
+        self.is_terminated = False
+        """Whether SIGTERM has arrived, and another thread is about to end the process."""
 
 
 _states: dict[int, _ProcessState] = {}
@@ -74,6 +77,13 @@ def _close_at_exit() -> None:
     process_state().is_ending = True
     for thread in close_all_soon():
         thread.close()
+    halt_if_terminated()
+
+
+def halt_if_terminated() -> None:
+    """Stop the main thread, as a signal handler would. It would take the closing for a failure, or for a normal end."""
+    if process_state().is_terminated and threading.current_thread() is threading.main_thread():
+        threading.Event().wait()
 
 
 def close_all_soon() -> list[_Thread]:

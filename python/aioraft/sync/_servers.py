@@ -2,24 +2,19 @@
 
 from __future__ import annotations
 
-import contextlib
 import functools
 import importlib
 import os
 import signal
 import sys
-import threading
 import traceback
 from collections.abc import Callable
 from types import FrameType
 from typing import Any, Final
 
-from ._process import close_all_soon
+from ._sigterm import close_all, restore_sigterm
 
-__all__ = ["before_unsafe_fork", "close_at_sigterm", "close_with_server", "in_each_worker", "is_master"]
-
-_CLOSE_S: Final = 30.0
-"""A signal may interrupt the holder of a lock that the closing needs, such as that of a log."""
+__all__ = ["before_unsafe_fork", "close_with_server", "in_each_worker", "is_master"]
 
 _raise_signal: Final = signal.raise_signal
 
@@ -89,62 +84,14 @@ def close_with_server() -> None:
     of the application in between, so only `signal.raise_signal` itself can tell.
     """
     if _uwsgi() is not None:
-        _add_uwsgi_hook("atexit", _close)
+        _add_uwsgi_hook("atexit", close_all)
         return
 
     @functools.wraps(_raise_signal)
     def raise_signal(number: int, /) -> None:
         if number == signal.SIGTERM and signal.getsignal(number) is signal.SIG_DFL:
-            _close()
+            restore_sigterm()
+            close_all()
         _raise_signal(number)
 
     signal.raise_signal = raise_signal
-
-
-def close_at_sigterm() -> None:
-    """Close all nodes and clients before SIGTERM ends this process, unless something else handles that signal."""
-    is_main = threading.current_thread() is threading.main_thread()
-    if is_main and _uwsgi() is None and not _is_daemon() and signal.getsignal(signal.SIGTERM) is signal.SIG_DFL:
-        with contextlib.suppress(ValueError):  # this is not the main interpreter
-            signal.signal(signal.SIGTERM, _on_sigterm)
-
-
-def _is_daemon() -> bool:
-    """Such a child of multiprocessing, as in a pool, is ended by SIGTERM, and its parent waits for that."""
-    process = sys.modules.get("multiprocessing.process")
-    return process is not None and bool(process.current_process().daemon)
-
-
-def _on_sigterm(number: int, _: object) -> None:
-    if signal.getsignal(number) is _on_sigterm:  # else a later handler calls the one that it has replaced
-        signal.signal(number, signal.SIG_DFL)
-        _close()
-        _raise_signal(number)
-        os._exit(128 + number)  # process 1 of a container ignores the signal
-
-
-def _close() -> None:
-    """Unlike at `atexit`, locks stay held, also those of this thread: other threads or processes may work for it."""
-    for thread in close_all_soon():
-        thread.join(_CLOSE_S)
-
-
-if sys.platform != "win32":
-    _forking: Final = threading.local()
-
-    def _before_fork() -> None:
-        """Hold SIGTERM back: Python forgets a signal that reaches its handler in a child's first moments."""
-        if signal.getsignal(signal.SIGTERM) is _on_sigterm:
-            _forking.mask = signal.pthread_sigmask(signal.SIG_BLOCK, [signal.SIGTERM])
-
-    def _after_fork() -> None:
-        if (mask := vars(_forking).pop("mask", None)) is not None:
-            signal.pthread_sigmask(signal.SIG_SETMASK, mask)
-
-    def _in_child() -> None:
-        """The child has nothing to close yet, and a handler would wait for the end of a call into C."""
-        if signal.getsignal(signal.SIGTERM) is _on_sigterm:
-            signal.signal(signal.SIGTERM, signal.SIG_DFL)
-        _after_fork()
-
-    os.register_at_fork(before=_before_fork, after_in_parent=_after_fork, after_in_child=_in_child)

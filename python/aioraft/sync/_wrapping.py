@@ -35,7 +35,14 @@ from .._runtime._pacing import act_for
 from .._runtime._tracing import tracing
 from ..coordination import Grant
 from ..objects._replicated import DIRECT_WRITE
-from ._process import KeyedCache, check_threads, is_process_ending, process_state, register_multiprocessing_exit
+from ._process import (
+    KeyedCache,
+    check_threads,
+    halt_if_terminated,
+    is_process_ending,
+    process_state,
+    register_multiprocessing_exit,
+)
 
 __all__ = [
     "WAIT_S",
@@ -85,11 +92,12 @@ class Service(Protocol):
 class Runner:
     """A client or a node in one process, with the thread of its event loop."""
 
-    def __init__(self, make: Callable[[], Service], *, connects: bool) -> None:
-        """`connects` is true for a client: it is started by its first call."""
+    def __init__(self, make: Callable[[], Service], *, connects: bool, on_use: Callable[[], None] | None) -> None:
+        """`connects` is true for a client: it is started by its first call. `on_use` precedes the first call."""
         check_threads()
         self._make = make
         self._is_client = connects
+        self._on_use = on_use
         self.service = make()
         self.thread = LoopThread(self._aclose)
         self.is_open = not connects
@@ -97,7 +105,14 @@ class Runner:
 
     def run(self, proxy: Proxy, action: Callable[[Any], Any]) -> Any:
         """Call `action` with the target of `proxy`. This method and those below run on the loop's thread."""
+        if self._on_use is not None:
+            self._note_use()
         return action(proxy._target(self)) if self.is_open else self._open_and_run(proxy, action)
+
+    def _note_use(self) -> None:
+        on_use, self._on_use = self._on_use, None
+        if on_use is not None:
+            on_use()
 
     async def _open_and_run(self, proxy: Proxy, action: Callable[[Any], Any]) -> Any:
         await self._open()
@@ -106,6 +121,7 @@ class Runner:
 
     async def start(self) -> None:
         """Start the node, or the client unless it has connected already."""
+        self._note_use()
         await (self._open() if self._is_client else self.service.start())
 
     async def _open(self) -> None:
@@ -134,9 +150,11 @@ class Runner:
 class PerProcess:
     """Holds the `Runner` of this process, and makes another one in each forked child."""
 
-    def __init__(self, make: Callable[[], Service], *, connects: bool) -> None:
+    def __init__(
+        self, make: Callable[[], Service], *, connects: bool, on_use: Callable[[], None] | None = None
+    ) -> None:
         self._runners = KeyedCache[Runner]()
-        self._make = functools.partial(Runner, make, connects=connects)
+        self._make = functools.partial(Runner, make, connects=connects, on_use=on_use)
         self.runner()  # checks the arguments
 
     def runner(self) -> Runner:
@@ -182,9 +200,9 @@ class Proxy:
         return self._cached_target.of(service, lambda: self._find(service))
 
     def _target_if_connected(self) -> Any:
-        """Return the target if its client is connected, else None."""
+        """Return the target if its client is connected and has had a call, else None."""
         runner = self._per_process.runner()
-        return self._target(runner) if runner.is_open else None
+        return self._target(runner) if runner.is_open and runner._on_use is None else None
 
     def _run(self, action: Callable[[Any], Any], begin: Callable[[Any], bool] | None = None) -> Any:
         """Call `action` with the target on the loop's thread; wait for what it returns. See `LoopThread.call`."""
@@ -509,6 +527,8 @@ class LoopThread:
                 self.post(self._interrupt, call)
                 call.stopped.wait()
             raise
+        if self._closing.is_set():
+            halt_if_terminated()
         return call.result()
 
     def _enqueue(self, call: _PendingCall) -> None:

@@ -216,9 +216,9 @@ with socket.create_server(("127.0.0.1", 0)) as listener:
 """
 
 
-@pytest.mark.parametrize("handler", ["signal.getsignal(signal.SIGTERM)", "signal.SIG_DFL"], ids=["ours", "as uvicorn"])
+@pytest.mark.parametrize("handler", ["", "signal.signal(signal.SIGTERM, signal.SIG_DFL)"], ids=["ours", "as uvicorn"])
 def test_sigterm_closes_the_node(handler):
-    program = f"{MEMBER}signal.signal(signal.SIGTERM, {handler})\nsignal.raise_signal(signal.SIGTERM)"
+    program = f"{MEMBER}{handler}\nsignal.raise_signal(signal.SIGTERM)"
     assert subprocess.run([sys.executable, "-c", program], timeout=DEADLINE_S).returncode == -signal.SIGTERM
     assert [it.name for it in pathlib.Path("data/processes").iterdir()] == ["node.json"]
 
@@ -245,14 +245,15 @@ import multiprocessing, os, signal, sys
 early = False
 os.register_at_fork(after_in_child=lambda: early and os.kill(os.getpid(), signal.SIGTERM))
 import aioraft.sync
-aioraft.sync._names.start_soon = lambda _: None
+aioraft.sync._names.start_soon = lambda *_: None
 node = aioraft.sync.Node.from_env(id=1, members={1: "127.0.0.1:0"}, data_dir="data")
+node.start()
 
 def has_handler(uses_node=False, daemon=False):
     def run():
         if uses_node:
-            node.config
-        sys.exit(int(signal.getsignal(signal.SIGTERM) is not signal.SIG_DFL) * 7)
+            node.start()
+        sys.exit(int(aioraft.sync._sigterm.closes_at_sigterm()) * 7)
     child = multiprocessing.get_context("fork").Process(target=run, daemon=daemon)
     child.start()
     child.join()

@@ -1,0 +1,181 @@
+# mypy: ignore-errors
+"""`from_env` leaves a program its signals, its forks and its threads, and makes no script a member."""
+
+import os
+import signal
+import subprocess
+import sys
+
+import pytest
+
+from processes import DEADLINE_S
+
+pytestmark = pytest.mark.skipif(sys.platform == "win32", reason="needs signals and fork")
+
+HEAD = """
+import ctypes, os, signal, socket, sys, threading, time
+import aioraft._system.serving
+aioraft._system.serving.LOOKS_S = (0.05, 0.1)
+import aioraft.sync
+from aioraft.objects import Counter
+
+def member(**objects):
+    return aioraft.sync.Node.from_env(id=1, members={1: "localhost:0"}, data_dir="data", objects=objects)
+
+def wait_for_background_start():
+    [it.join() for it in threading.enumerate() if it.name == "aioraft-start"]
+
+def runs_node():
+    return any(it.endswith(".card") for it in os.listdir("data/processes"))
+
+def terminate():
+    os.kill(os.getpid(), signal.SIGTERM)
+"""
+IN_USE = "node = member(); node.ready(timeout=None)\n"
+DEADLOCK = "mutex = ctypes.create_string_buffer(256); c.pthread_mutex_init(mutex, None); c.pthread_mutex_lock(mutex)\n"
+
+
+@pytest.fixture(autouse=True)
+def _in_empty_folder(tmp_path, monkeypatch):
+    monkeypatch.chdir(tmp_path)
+
+
+def run(program):
+    done = subprocess.run([sys.executable, "-c", HEAD + program], timeout=DEADLINE_S, stderr=subprocess.PIPE, text=True)
+    assert "Traceback" not in done.stderr, done.stderr
+    return done.returncode
+
+
+def has_closed():
+    return os.listdir("data/processes") == ["node.json"]
+
+
+def test_an_import_starts_a_server_or_a_member_but_no_script_and_handles_no_signal():
+    imported = "node = member(); wait_for_background_start()\n"
+    assert run(imported) == 0
+    assert os.listdir() == []
+    assert run(f"server = socket.create_server(('127.0.0.1', 0))\n{imported}assert runs_node()") == 0
+    assert run(f"{imported}assert runs_node() and not ctypes.pythonapi.PyOS_getsig(15)") == 0
+
+
+def test_sigterm_closes_a_member_that_a_thread_uses_while_the_main_thread_is_in_c():
+    program = f"""
+node, c = member(), ctypes.CDLL(None)
+{DEADLOCK}
+threading.Thread(target=lambda: (node.ready(timeout=None), terminate())).start()
+c.pthread_mutex_lock(mutex)
+"""
+    assert run(program) == -signal.SIGTERM
+    assert has_closed()
+
+
+def test_sigterm_ends_a_member_whose_main_thread_keeps_the_gil():
+    program = f"""{IN_USE}
+c = ctypes.PyDLL(None)
+{DEADLOCK}
+sys.setswitchinterval(1000)
+time.sleep(0.1)
+c["raise"](15)
+assert 0 < signal.setitimer(signal.ITIMER_REAL, 0.01)[0] <= 15  # shortens the wait
+c.pthread_mutex_lock(mutex)
+"""
+    assert run(program) == -signal.SIGALRM
+
+
+@pytest.mark.parametrize("rest", ["while True: node.read_barrier()", "pass"])
+def test_the_main_thread_reports_neither_a_failure_nor_a_success_after_sigterm(rest):
+    slowly = "it = aioraft.sync._sigterm; it.close_all = lambda close=it.close_all: (close(), time.sleep(0.3))\n"
+    noticed = "while not it.process_state().is_terminated: time.sleep(0.01)\n"
+    assert run(f"{IN_USE}{slowly}terminate()\n{noticed}{rest}") == -signal.SIGTERM
+    assert has_closed()
+
+
+@pytest.mark.parametrize("order", ["{own}{use}", "{use}{own}"])
+def test_a_handler_of_the_program_stays_and_finds_no_other_one(order):
+    own = "assert signal.signal(signal.SIGTERM, lambda *_: sys.exit(7)) is signal.SIG_DFL\n"
+    assert run(order.format(own=own, use=IN_USE) + "terminate(); time.sleep(600)") == 7
+
+
+def test_sigterm_for_a_child_that_c_has_forked_spares_the_parent():
+    program = f"""{IN_USE}
+c = ctypes.PyDLL(None)
+send, end = c["raise"], c._exit
+sys.setswitchinterval(1000)
+time.sleep(0.1)
+if not c.fork():
+    send(15), end(0)
+os.wait()
+time.sleep(0.3)
+"""
+    assert run(program) == 0
+
+
+def test_lifespan_passes_sigterm_on_although_the_loop_is_blocked():
+    program = """
+import asyncio, aioraft.asgi
+async def main():
+    async with aioraft.asgi.lifespan(aioraft.Node.from_env(config=aioraft.Config(close_timeout=0.1)))(None):
+        terminate()
+        time.sleep(600)
+signal.signal(signal.SIGTERM, lambda *_: os._exit(7))
+asyncio.run(main())
+"""
+    assert run(program) == 7
+
+
+def test_sockets_are_inspected_only_after_the_start():
+    program = """
+looks = []
+aioraft._system.serving.listens = lambda: bool(looks.append(1))
+aioraft._cluster._workers._keeper._REVIEW_S = 0
+with aioraft.sync.Node.from_env():
+    while len(looks) < 2:
+        time.sleep(0.01)
+    time.sleep(0.8)
+assert len(looks) <= 3
+"""
+    assert run(program) == 0
+
+
+def test_a_thread_starts_the_node_after_the_main_thread_has_returned():
+    program = """
+def work():
+    threading.main_thread().join()
+    os._exit(6 + node.object(Counter, "hits").add())
+node = member(hits=Counter())
+threading.Thread(target=work).start()
+"""
+    assert run(program) == 7
+
+
+def test_our_threads_import_nothing():
+    program = """
+node = member(hits=Counter())
+hits, before = node.object(Counter, "hits"), set(sys.modules)
+with node, node.lock("one"):
+    hits.add(), node.snapshot()
+assert not set(sys.modules) - before, set(sys.modules) - before
+"""
+    assert run(program) == 0
+
+
+@pytest.mark.parametrize(("seconds", "importer"), [(0.1, "parent"), (600, "os.getpid()")])
+def test_a_child_can_import_what_our_thread_was_importing(seconds, importer, tmp_path):
+    slow = f"from __main__ import *\nif os.getpid() == parent: begun.set(); time.sleep({seconds})\nPID = os.getpid()"
+    (tmp_path / "slow.py").write_text(slow)
+    program = f"""
+class Lazy(aioraft.Replicated):
+    @aioraft.query
+    def touch(self) -> None:
+        import slow
+
+node, parent, begun = member(lazy=Lazy()), os.getpid(), threading.Event()
+threading.Thread(target=node.object(Lazy, "lazy").touch).start()
+begun.wait()
+if not os.fork():
+    signal.alarm(10)
+    import slow
+    os._exit(slow.PID != {importer})
+os._exit(os.wait()[1] != 0)
+"""
+    assert run(program) == 0
