@@ -15,7 +15,7 @@ import time
 from collections.abc import Callable, Mapping
 from typing import Any, Final, TypeVar
 
-from .._system import files, serving
+from .._system import files, serving, signals
 from . import _clock
 from ._forks import abandon_imports, finish_imports
 from ._frozen import running_loop, unfrozen
@@ -108,7 +108,7 @@ class Runtime(threading.local):
 
     def start_thread(self, name: str, function: Callable[..., object], *args: object) -> None:
         """Start a daemon, for which the interpreter need not wait."""
-        threading.Thread(target=function, args=args, name=name, daemon=True).start()
+        threading.Thread(target=_run_thread, args=(function, *args), name=name, daemon=True).start()
 
     def pause_thread(self, seconds: float) -> None:
         time.sleep(seconds)
@@ -126,6 +126,14 @@ class Runtime(threading.local):
 
 
 runtime: Final = Runtime()
+
+
+def _run_thread(function: Callable[..., object], *args: object) -> None:
+    """A program may block SIGTERM for a critical step, as Celery's children do while they hold the lock of their pool's
+    queue. The kernel would then deliver it to a thread of ours, and end the process within that step.
+    """
+    signals.block_sigterm()
+    function(*args)
 
 
 def close_inherited_files() -> None:

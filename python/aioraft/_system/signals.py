@@ -31,6 +31,9 @@ if sys.platform == "win32":
     def restore_default(loop: AbstractEventLoop, number: int) -> None:
         signal.signal(number, signal.SIG_DFL)
 
+    def block_sigterm(*, blocks: bool = True) -> None:
+        """Do nothing: threads have no masks."""
+
     def send_to_main_thread(number: int) -> None:
         signal.raise_signal(number)
 
@@ -52,6 +55,10 @@ else:
         """Let the signal end the process."""
         loop.remove_signal_handler(number)
         signal.signal(number, signal.SIG_DFL)
+
+    def block_sigterm(*, blocks: bool = True) -> None:
+        """Set the mask of this thread, which those that it starts inherit."""
+        signal.pthread_sigmask(signal.SIG_BLOCK if blocks else signal.SIG_UNBLOCK, [signal.SIGTERM])
 
     def send_to_main_thread(number: int) -> None:
         """Also interrupts the system call in which that thread waits."""

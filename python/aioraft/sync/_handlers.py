@@ -19,6 +19,7 @@ from .._background._supervisor import Handler, HandlerError, refuse_unrun
 from .._errors import ConfigError, LockLostError, NodeClosedError, ReadTimeoutError
 from .._runtime._pacing import acted_for
 from .._runtime._tracing import tracing
+from .._system.signals import block_sigterm
 from .._transactions._handlers import begin_for_job, finish_in
 from ..objects._running_job import HELD_JOB, held_job
 from ._sigterm import closes_at_sigterm
@@ -141,6 +142,7 @@ class _Threads:
         return result
 
     def _work(self) -> None:
+        block_sigterm(blocks=False)  # the programs that a handler starts would inherit the mask of the loop's thread
         while (call := self._calls.get()) is not None:
             argument, context, outcome, tasks = call
             with self._loop_thread.waiting_for(threading.get_ident(), tasks):

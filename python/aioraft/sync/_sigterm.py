@@ -23,6 +23,7 @@ from collections.abc import Callable
 from typing import Final
 
 from .._runtime import runtime
+from .._system.signals import block_sigterm
 from ._process import close_all_soon, process_state
 
 __all__ = ["close_all", "close_at_sigterm", "closes_at_sigterm", "restore_sigterm"]
@@ -122,6 +123,7 @@ else:
             process_state().is_terminated = True
             close_all()
             restore_sigterm()  # faulthandler installs itself again after `alarm`
+            block_sigterm(blocks=False)
             signal.pthread_kill(threading.get_ident(), signal.SIGTERM)
         finally:
             os._exit(128 + signal.SIGTERM)  # process 1 of a container ignores the signal

@@ -591,10 +591,9 @@ class LoopThread:
         started = threading.Event()
         # The default loop of Windows cannot watch a `CallQueue`.
         loop = asyncio.SelectorEventLoop() if sys.platform == "win32" else asyncio.new_event_loop()
-        thread_args = self._run, loop, started
         context = contextvars.Context()  # free-threaded CPython would pass on the first caller's, such as its request
         # A daemon, so that it still runs when `_close_at_exit` is called.
-        threading.Thread(target=context.run, args=thread_args, name="aioraft-sync", daemon=True).start()
+        runtime.start_thread("aioraft-sync", context.run, self._run, loop, started)
         started.wait()
         if self._loop is None:
             raise _closed_error()

@@ -110,6 +110,26 @@ time.sleep(0.3)
     assert run(program) == 0
 
 
+def test_no_thread_of_ours_takes_a_sigterm_that_the_program_holds_back():
+    program = f"""{IN_USE}
+signal.signal(signal.SIGTERM, signal.SIG_DFL)
+signal.pthread_sigmask(signal.SIG_BLOCK, [signal.SIGTERM])
+terminate()
+assert signal.SIGTERM in signal.sigpending()
+"""
+    assert run(program) == 0
+
+
+def test_the_handler_of_a_job_has_sigterm_unblocked():
+    program = """
+from aioraft.objects import Queue
+jobs = member(jobs=Queue[int]()).object(Queue[int], "jobs")
+jobs.put(7)
+jobs.consume(lambda job: os._exit(job + len(signal.pthread_sigmask(signal.SIG_BLOCK, []))))
+"""
+    assert run(program) == 7
+
+
 def test_lifespan_passes_sigterm_on_although_the_loop_is_blocked():
     program = """
 import asyncio, aioraft.asgi
