@@ -16,13 +16,13 @@ from typing import Any, Final, TypeAlias, TypeVar, TypeVarTuple
 
 from .._background._databases import clean_up
 from .._background._supervisor import Handler, HandlerError, refuse_unrun
+from .._core import is_sigterm_deferred
 from .._errors import ConfigError, LockLostError, NodeClosedError, ReadTimeoutError
 from .._runtime._pacing import acted_for
 from .._runtime._tracing import tracing
 from .._system.signals import block_sigterm
 from .._transactions._handlers import begin_for_job, finish_in
 from ..objects._running_job import HELD_JOB, held_job
-from ._sigterm import closes_at_sigterm
 from ._transaction import Transaction, transact
 from ._wrapping import Proxy, Runner
 
@@ -68,7 +68,7 @@ def run_loop(
     was_closed, is_main = thread.is_over, threading.current_thread() is threading.main_thread()
 
     async def run(target: Any) -> None:
-        is_unhandled = signal.getsignal(signal.SIGTERM) is signal.SIG_DFL and not closes_at_sigterm()
+        is_unhandled = signal.getsignal(signal.SIGTERM) is signal.SIG_DFL and not is_sigterm_deferred()
         if is_main and sys.platform != "win32" and is_unhandled:
             logging.getLogger("aioraft.tasks").warning(
                 "SIGTERM would end this process in the middle of a handler, and its job would run again. To let it "

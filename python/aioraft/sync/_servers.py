@@ -12,7 +12,8 @@ from collections.abc import Callable
 from types import FrameType
 from typing import Any, Final
 
-from ._sigterm import close_all, restore_sigterm
+from .._core import end_by_sigterm, is_sigterm_deferred
+from ._sigterm import close_all
 
 __all__ = ["before_unsafe_fork", "close_with_server", "in_each_worker", "is_master"]
 
@@ -90,8 +91,9 @@ def close_with_server() -> None:
     @functools.wraps(_raise_signal)
     def raise_signal(number: int, /) -> None:
         if number == signal.SIGTERM and signal.getsignal(number) is signal.SIG_DFL:
-            restore_sigterm()
             close_all()
+            if is_sigterm_deferred():
+                end_by_sigterm()
         _raise_signal(number)
 
     signal.raise_signal = raise_signal

@@ -21,6 +21,7 @@
 //! | [`rows`] | the rows of a `Table`, with their indexes and their digest |
 //! | [`weight`] | how much memory encoded data takes once Python has decoded it |
 //! | [`kernel_file`] | reads a file in /proc or /sys without releasing the GIL |
+//! | [`sigterm`] | defers the end by SIGTERM, so that blocking nodes can close |
 //! | [`faults`] | network faults between the nodes of a test |
 //! | [`claims`] | `Claims`: locks, elections and timers |
 //! | [`caller`] | `GroupRoutes`, `ClaimNumbers`, and the margins of leases |
@@ -90,6 +91,7 @@ pub mod restore;
 pub mod rows;
 pub mod settings;
 pub mod share;
+pub mod sigterm;
 pub mod slab;
 pub mod start;
 pub mod state;

@@ -1043,6 +1043,17 @@ def cluster_of_backup(file: "str") -> str | None:
     Return the name of the cluster in the backup `file`; None if it has none, or cannot be read. Private.
     """
 
+def defer_sigterm(seconds: "int") -> int | None:
+    """
+    Let SIGTERM end this process only after `seconds`, unless the signal has a handler. Return a descriptor from which
+    one byte can be read once it has arrived; None if nothing was changed. Raises OSError. Private.
+    """
+
+def end_by_sigterm() -> None:
+    """
+    End this process now, as SIGTERM does. Private.
+    """
+
 def inspect(data_dir: "str", group: "tuple[str, str] | None" = None) -> dict[str, Any]:
     """
     Return what a data directory contains, under the keys of `aioraft._cli._data_dir.Report`. Private: use `aioraft
@@ -1051,6 +1062,11 @@ def inspect(data_dir: "str", group: "tuple[str, str] | None" = None) -> dict[str
 
     Changes nothing, keeps no lock, and releases the GIL while it reads the whole directory. Raises RaftError if it is
     not a data directory or cannot be read; damage is part of the report.
+    """
+
+def is_sigterm_deferred() -> bool:
+    """
+    Whether `defer_sigterm` is in force in this process. Private.
     """
 
 def lease_check_pause(ttl: SupportsFloat | SupportsIndex) -> float:

@@ -253,7 +253,7 @@ def has_handler(uses_node=False, daemon=False):
     def run():
         if uses_node:
             node.start()
-        sys.exit(int(aioraft.sync._sigterm.closes_at_sigterm()) * 7)
+        sys.exit(int(aioraft._core.is_sigterm_deferred()) * 7)
     child = multiprocessing.get_context("fork").Process(target=run, daemon=daemon)
     child.start()
     child.join()

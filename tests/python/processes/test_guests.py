@@ -70,16 +70,17 @@ c.pthread_mutex_lock(mutex)
 
 
 def test_sigterm_ends_a_member_whose_main_thread_keeps_the_gil():
-    program = f"""{IN_USE}
+    program = f"""
+aioraft.sync._sigterm._CLOSE_S = 1
+{IN_USE}
 c = ctypes.PyDLL(None)
 {DEADLOCK}
 sys.setswitchinterval(1000)
 time.sleep(0.1)
 c["raise"](15)
-assert 0 < signal.setitimer(signal.ITIMER_REAL, 0.01)[0] <= 15  # shortens the wait
 c.pthread_mutex_lock(mutex)
 """
-    assert run(program) == -signal.SIGALRM
+    assert run(program) == -signal.SIGTERM
 
 
 @pytest.mark.parametrize("rest", ["while True: node.read_barrier()", "pass"])
