@@ -15,8 +15,9 @@ x-node: &node
   init: true
   restart: on-failure
   # Other nodes take this node's votes before it gets its signal. This needs Compose 2.30.
+  # When all nodes stop, the drain fails because that costs the majority. The stop must go on.
   pre_stop:
-    - command: [aioraft, drain, --node, "127.0.0.1:7400", --timeout, "300"]
+    - command: [sh, -c, "aioraft drain --node 127.0.0.1:7400 --timeout 300 || true"]
   # The sum of pending requests (5 s) and twice the node's close_timeout (5 s), and a reserve.
   stop_grace_period: 20s
   # Only the rights that the program needs: Kubernetes' level "restricted", and a read-only root file system.

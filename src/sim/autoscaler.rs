@@ -125,7 +125,7 @@ impl World {
         // Where groups are slow to move, the autoscaler drains its machines.
         let (timeout, goes_on) = if self.plan.move_time > 0 { (SECOND, true) } else { (10 * SECOND, false) };
         let (token, (deadline_ns, _)) = (HAND_OVER_TOKEN + machine as u64, self.deadline(machine, Some(timeout)));
-        self.send_request(machine, Request::HandOver { token, departure, deadline_ns, goes_on });
+        self.send_request(machine, Request::HandOver { token, departure, deadline_ns, goes_on, lends_vote: false });
     }
 
     /// Closes a node if the call that has ended was its hand-over.

@@ -55,8 +55,11 @@ def _fetch_status(client: _core.AdminClient, timeout: float) -> StatusAnswer:
     voters = [it for it in membership["members"] if it["votes"]]
     connected = sum(it["connected"] for it in voters)
     in_groups = None if status["group_health"] is None else status["group_health"]["failures_tolerated"]
+    own = next((it["metadata"] for it in membership["members"] if it["id"] == status["id"]), dict[str, str]())
     return {
         **status,
+        # After a rollback, the former release clears only the departure.
+        "drain": own.get("aioraft.drain") if "aioraft.departure" in own else None,
         "voters": len(voters),
         "voters_connected": connected,
         "failures_tolerated": failures_tolerated(len(voters), connected, in_groups),
@@ -84,6 +87,9 @@ def _status_sections(status: StatusAnswer) -> Iterator[tuple[str, list[str]]]:
     yield "role", [f"{status['role']} in term {status['term']}{_leader_suffix(status)}"]
     if status["trouble"] is not None:
         yield "trouble", [status["trouble"]]
+    if status["drain"] is not None:
+        leaves = ", and is removed once it has stopped" if status["drain"] == "leaves" else ""
+        yield "drain", [f"this node hands its votes over{leaves}; `aioraft drain --cancel` ends that"]
     yield "voters", [_voters_line(status)]
     if status["difference"] is not None:
         yield "difference", [f"the copies of the state differ: {status['difference']}"]
@@ -288,6 +294,8 @@ class NodeStatus(TypedDict):
 class StatusAnswer(NodeStatus):
     """`NodeStatus`, and figures about the members that the node knows."""
 
+    drain: str | None
+    """After `aioraft drain`, "closes"; with `--leave`, "leaves". None if the node is not drained."""
     voters: int
     """The number of members that vote."""
     voters_connected: int

@@ -246,6 +246,8 @@ class Node(ReplicaCalls[R], ChangesMembers):
         self._is_memory_meant = False  # set by aioraft.testing
         self._faults: Faults | None = None  # set by aioraft.testing
         self._operate: Callable[[Operate], object] = lambda _: None  # set by a `Worker`
+        self._on_core: Callable[[Node[Any], Core, bool], None] = lambda *_: None  # set by a `MachineRun`
+        self._lends_vote = False  # likewise
         self._blueprint = Blueprint(objects or {}) if state_machine is None else None
         if objects is None and state_machine is not None:
             self._state_machine: StateMachine[R] = state_machine
@@ -528,6 +530,7 @@ class Node(ReplicaCalls[R], ChangesMembers):
         self._event_loop = asyncio.get_running_loop()
         try:
             self._address = await core.start()
+            self._on_core(self, core, place is not None and place.is_new and place.is_final)
             replica.attach()
             self._groups.attach(replica)
             self._inventory.attach()
@@ -588,8 +591,9 @@ class Node(ReplicaCalls[R], ChangesMembers):
         self._leaves |= leave
         try:
             await self._loops.rejoining.close()
-            if (self._leaves or self._hands_over) and self._running is not None and not self._is_starting:
-                await hand_over(self._running, self._id, leave=self._leaves, timeout=self._config.close_timeout)
+            leave, lend = self._leaves, self._lends_vote
+            if (leave or lend or self._hands_over) and self._running is not None and not self._is_starting:
+                await hand_over(self._running, self._id, leave=leave, lend=lend, timeout=self._config.close_timeout)
         except asyncio.CancelledError:
             self._close_core(self._config.close_timeout)
             raise

@@ -12,10 +12,11 @@ from .._config import check_text
 from .._core import Core
 from .._errors import ConfigError, FatalError, NodeClosedError, RaftError, WrongLoopError, safe_repr
 
-__all__ = ["PolicySettings", "check_policy", "hand_over"]
+__all__ = ["DRAIN_KEY", "PolicySettings", "check_policy", "hand_over"]
 
 _log = logging.getLogger("aioraft.node")
 
+DRAIN_KEY = "aioraft.drain"
 _KEYS = (
     "aioraft.voters",
     "aioraft.zone",
@@ -23,6 +24,8 @@ _KEYS = (
     "aioraft.forget_after",
     "aioraft.seed",
     "aioraft.departure",
+    DRAIN_KEY,
+    "aioraft.lends_vote",
 )
 _VOTERS_MAX = 15
 _PRIORITY_MAX = 1_000_000
@@ -69,10 +72,10 @@ def check_policy(
     return {key: str(value) for key, value in values if value is not None}
 
 
-async def hand_over(core: Core, node_id: int, *, leave: bool, timeout: float) -> None:
+async def hand_over(core: Core, node_id: int, *, leave: bool, lend: bool, timeout: float) -> None:
     """Wait until other members have taken a node's votes. The node closes in any case, so a failure is only logged."""
     try:
-        await core.hand_over(leave, timeout)
+        await core.hand_over(leave, lend, timeout)
     except WrongLoopError:
         raise
     except (NodeClosedError, FatalError):

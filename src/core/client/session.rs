@@ -227,6 +227,7 @@ impl<C: Connection> Client<C> {
             | Request::Repair { token, .. }
             | Request::TransferLeader { token, .. }
             | Request::HandOver { token, .. }
+            | Request::WatchDrain { token, .. }
             | Request::Change { token, .. } => {
                 let reason =
                     "a client cannot do this: call it on a node with a copy, or use `aioraft` on the command line"

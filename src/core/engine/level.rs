@@ -24,6 +24,8 @@ pub const EPOCHS: Level = 3;
 pub const PLACING: Level = 4;
 /// Adds commands with a fence, and transactions.
 pub const FENCES: Level = 5;
+/// A leader takes the votes that closing members lend. No entry needs this level.
+pub const LENT_VOTES: Level = 7;
 /// The level of this build. The engine has no entry that needs more than [`FENCES`]; objects tell releases apart by it.
 pub const OWN: Level = 7;
 

@@ -20,10 +20,16 @@ pub const FORGET_AFTER_KEY: &str = "aioraft.forget_after";
 pub const SEED_KEY: &str = "aioraft.seed";
 /// The key of the member's [`Departure`].
 pub const DEPARTURE_KEY: &str = "aioraft.departure";
+/// The key of the [`Departure`] that an operator has asked for. Older releases take it for the application's.
+pub const DRAIN_KEY: &str = "aioraft.drain";
+/// The key of a member without `voters=` that gives its vote up, and asks for it again when its departure is over. Older
+/// releases take it for the application's.
+pub const LENDS_VOTE_KEY: &str = "aioraft.lends_vote";
 
 /// Whether this key of a member's metadata belongs to the policy.
 pub fn is_key(key: &str) -> bool {
-    [VOTERS_KEY, ZONE_KEY, PRIORITY_KEY, FORGET_AFTER_KEY, SEED_KEY, DEPARTURE_KEY].contains(&key)
+    [VOTERS_KEY, ZONE_KEY, PRIORITY_KEY, FORGET_AFTER_KEY, SEED_KEY, DEPARTURE_KEY, DRAIN_KEY, LENDS_VOTE_KEY]
+        .contains(&key)
 }
 
 /// The part of `metadata` that belongs to the policy.
@@ -41,6 +47,11 @@ pub enum Departure {
 }
 
 impl Departure {
+    /// The reverse of [`Self::as_str`].
+    pub fn parse(text: &str) -> Option<Self> {
+        [Self::Closes, Self::Leaves].into_iter().find(|it| it.as_str() == text)
+    }
+
     /// Its value in the metadata.
     pub fn as_str(self) -> &'static str {
         match self {
@@ -78,8 +89,17 @@ impl Member {
 
     /// What it has announced about the end of its run. Its next run clears that.
     pub fn departure(&self) -> Option<Departure> {
-        let text = self.metadata.get(DEPARTURE_KEY)?;
-        [Departure::Closes, Departure::Leaves].into_iter().find(|it| it.as_str() == text)
+        Departure::parse(self.metadata.get(DEPARTURE_KEY)?)
+    }
+
+    /// Whether an operator has asked for its departure.
+    pub fn is_drained(&self) -> bool {
+        self.metadata.contains_key(DRAIN_KEY)
+    }
+
+    /// See [`LENDS_VOTE_KEY`].
+    pub fn lends_vote(&self) -> bool {
+        self.metadata.contains_key(LENDS_VOTE_KEY)
     }
 }
 

@@ -49,7 +49,7 @@ pub struct AdminRequest {
     /// The content of the request; `None` if only newer builds know its kind.
     #[prost(
         oneof = "AdminOperation",
-        tags = "3, 4, 5, 6, 7, 8, 9, 10, 11, 12, 13, 14, 15, 16, 17, 18, 19, 21, 22, 23, 24"
+        tags = "3, 4, 5, 6, 7, 8, 9, 10, 11, 12, 13, 14, 15, 16, 17, 18, 19, 21, 22, 23, 24, 25"
     )]
     pub ask: Option<AdminOperation>,
 }
@@ -123,6 +123,9 @@ pub enum AdminOperation {
     /// [`AdminOperation::GroupBackup`] requests open.
     #[prost(message, tag = "24")]
     GroupPiece(GroupPiece),
+    /// End this node's drain. The answer is [`Answer::Drain`], and a tool repeats this too.
+    #[prost(message, tag = "25")]
+    CancelDrain(()),
 }
 
 /// How far a node has handed its votes over.
@@ -669,6 +672,7 @@ mod tests {
             Just(Some(AdminOperation::Members(()))),
             Just(Some(AdminOperation::Snapshot(()))),
             Just(Some(AdminOperation::Clients(()))),
+            Just(Some(AdminOperation::CancelDrain(()))),
             any::<u64>().prop_map(|to| Some(AdminOperation::TransferLeader(to))),
             (any::<u64>(), ".{0,20}", ".{0,20}")
                 .prop_map(|(after, kind, name)| Some(AdminOperation::Groups(ListGroups { after, kind, name }))),

@@ -147,6 +147,7 @@ impl Node {
             AdminOperation::RemoveGroup(group) => return self.remove_for_operator(request, group),
             AdminOperation::ReviveGroup(group) => return self.begin_revival(request, &group),
             AdminOperation::Drain(leaves) => answer(Answer::Drain(self.drain(leaves, routes))),
+            AdminOperation::CancelDrain(()) => answer(Answer::Drain(self.cancel_drain())),
             AdminOperation::Groups(ListGroups { after, kind, name }) => {
                 answer(Answer::Groups(GroupList::new(self.groups_after(after, &Filter { kind, name }))))
             }

@@ -96,7 +96,9 @@ impl Node {
                 self.change_members(token, &changes, is_guarded, deadline_ns.unwrap_or(u64::MAX), routes);
             }
             Request::OfferGroups { kind, replicas } if is_first => self.offer_groups(kind, replicas),
-            Request::HandOver { token, departure, deadline_ns, goes_on } if is_first => {
+            Request::WatchDrain { token, recorded } if is_first => self.watch_drain(token, recorded),
+            Request::HandOver { token, departure, deadline_ns, goes_on, lends_vote } if is_first => {
+                self.roles.lends_vote |= lends_vote;
                 self.begin_hand_over(token, departure, deadline_ns.unwrap_or(u64::MAX), goes_on);
             }
             Request::PrepareToClose if is_first => self.closing.is_announced = true,

@@ -3,13 +3,14 @@
 //! - The leader *binds* a new member's id to its data directory: it records the directory's random *identity* in the
 //!   log, so that no other directory can use the id (rule M1).
 //! - A node that joined by name (`Node.join`) requests its promotion to a voter, unless it has `voters=`.
+//! - A node that has lent its vote requests it again (rule V7).
 //! - A node whose address or metadata have changed corrects them in the log, because the other nodes dial the address
 //!   in the log.
 
 use super::gate::Members;
 use crate::engine::formation::Identity;
 use crate::engine::membership::{Change, Member, Membership, Metadata};
-use crate::engine::policy::{self, Departure, DEPARTURE_KEY};
+use crate::engine::policy::{self, Departure, DEPARTURE_KEY, DRAIN_KEY, LENDS_VOTE_KEY};
 use crate::engine::{level, Engine, NodeId};
 use crate::mutants::{self, Mutant};
 
@@ -28,6 +29,10 @@ pub struct AutoChanges<'a> {
     pub metadata: Option<&'a Metadata>,
     /// How this node ends its run, once it has begun to.
     pub departure: Option<Departure>,
+    /// The departure that an operator has asked for.
+    pub drain: Option<Departure>,
+    /// Whether this node closes, and offers its vote until it returns.
+    pub lends_vote: bool,
     /// Whether this node is connected to the given one.
     pub is_connected: &'a dyn Fn(NodeId) -> bool,
 }
@@ -38,6 +43,7 @@ impl AutoChanges<'_> {
         self.engine.leader().0?;
         self.bind_new_member()
             .or_else(|| self.update_own_member())
+            .or_else(|| self.reclaim_vote())
             .map(|change| vec![change])
             .or_else(|| self.request_promotion())
     }
@@ -83,14 +89,36 @@ impl AutoChanges<'_> {
         Some(std::iter::once(Change::Promote(me)).chain(removals).collect())
     }
 
+    fn reclaim_vote(&self) -> Option<Change> {
+        let own = self.engine.membership().members.get(&self.id())?;
+        let is_back = self.departure.is_none() && own.leaving_since == 0 && self.engine.knows_members();
+        (own.lends_vote() && is_back && !own.auto_promote).then(|| Change::Promote(self.id()))
+    }
+
+    /// Whether the log should say that this node lends its vote. A learner by an operator's choice has none to lend.
+    fn is_lending(&self, own: &Member) -> bool {
+        let votes = || self.engine.conf_state().voters.contains(&self.id());
+        let offers = self.lends_vote || self.drain == Some(Departure::Leaves);
+        // The leader may take the vote for as long as the log has the departure.
+        let is_owed = own.lends_vote() && (own.departure().is_some() || !votes());
+        own.wanted_voters().is_none() && (is_owed || offers && (votes() || own.auto_promote))
+    }
+
     /// The application's metadata, or the `known` ones if it has set only a policy or nothing; and this run's policy, once
     /// all members can follow it (rule R1).
-    fn own_metadata(&self, known: &Metadata) -> Metadata {
+    fn own_metadata(&self, known: &Member) -> Metadata {
         let given = self.metadata.filter(|it| it.is_empty() || !it.keys().all(|key| policy::is_key(key)));
-        let mut metadata = given.unwrap_or(known).clone();
+        let mut metadata = given.unwrap_or(&known.metadata).clone();
         metadata.retain(|key, _| !policy::is_key(key));
-        let departure = self.departure.map(|it| (DEPARTURE_KEY.to_owned(), it.as_str().to_owned()));
-        let mut own = self.metadata.into_iter().flat_map(policy::part_of).chain(departure).peekable();
+        let ending = [
+            (DEPARTURE_KEY, self.departure.map(Departure::as_str)),
+            (DRAIN_KEY, self.drain.map(Departure::as_str)),
+            (LENDS_VOTE_KEY, self.is_lending(known).then_some("1")),
+        ];
+        let ending = ending.into_iter().filter_map(|(key, value)| value.map(|it| (key.to_owned(), it.to_owned())));
+        // The drain with which this node has started may be cancelled by now.
+        let settings = self.metadata.into_iter().flat_map(policy::part_of).filter(|(key, _)| key != DRAIN_KEY);
+        let mut own = settings.chain(ending).peekable();
         let is_certain = || self.engine.knows_members() || self.engine.membership().has_policy();
         if own.peek().is_some() && is_certain() && self.engine.members_below(level::FENCES).is_empty() {
             metadata.extend(own);
@@ -102,7 +130,7 @@ impl AutoChanges<'_> {
     fn update_own_member(&self) -> Option<Change> {
         let known = self.engine.membership().members.get(&self.id())?;
         let Members { record, advertise, .. } = self.members;
-        let metadata = metadata_update(self.name, Some(&self.own_metadata(&known.metadata)), &known.metadata);
+        let metadata = metadata_update(self.name, Some(&self.own_metadata(known)), &known.metadata);
         member_update(record.id, record.identity, advertise, metadata, known)
     }
 }

@@ -201,12 +201,23 @@ impl Node {
             return;
         }
         let departure = self.departure_to_announce(routes);
+        let (drain, lends_vote) = (self.roles.drain, self.roles.lends_vote);
         let changes = {
             let (members, Self { replica, settings, .. }) = (self.members.borrow(), &*self);
             let (name, metadata) = (settings.name.as_ref(), settings.metadata.as_ref());
             let is_connected = |id| routes.is_connected(id);
             let engine = &replica.engine;
-            AutoChanges { engine, members: &members, name, metadata, departure, is_connected: &is_connected }.next()
+            AutoChanges {
+                engine,
+                members: &members,
+                name,
+                metadata,
+                departure,
+                drain,
+                lends_vote,
+                is_connected: &is_connected,
+            }
+            .next()
         };
         let Some(changes) = changes else { return self.follow_policy() };
         self.request_internal_change(changes, false, self.internal_deadline_ns());

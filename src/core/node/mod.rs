@@ -247,7 +247,7 @@ impl Node {
             outputs: VecDeque::new(),
             records: Records::new(now.uptime),
             changes: PendingChanges::default(),
-            roles: Roles::default(),
+            roles: Roles::new(settings.metadata.as_ref()),
             hangs: Hangs::default(),
             ticks: Ticks::new(now.uptime + settings.tuning.tick_interval()),
             settings,

@@ -237,7 +237,7 @@ impl Replica {
                 deliver(Completion::Ended(token, CallEnd::Failed(Failure::Refused { reason })));
             }
             Request::Alarm { at_ns } => self.engine.handle_alarm(at_ns),
-            Request::Change { token, .. } | Request::HandOver { token, .. } => {
+            Request::Change { token, .. } | Request::HandOver { token, .. } | Request::WatchDrain { token, .. } => {
                 let reason = "a group's members follow the cluster's: change the cluster's members".to_owned();
                 deliver(Completion::Ended(token, CallEnd::Failed(Failure::Refused { reason })));
             }

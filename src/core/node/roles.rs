@@ -1,8 +1,9 @@
 //! A cluster that chooses its voters and its leader, and forgets absent members. The members state their
 //! [`policy`](crate::engine::policy) in the log, `choice` decides, and the leader carries that out. A closing node waits
-//! in `hand_over` until the cluster can do without it.
+//! in `hand_over` until the cluster can do without it, and an operator in `drain`.
 
 mod choice;
+mod drain;
 mod hand_over;
 mod linger;
 
@@ -10,6 +11,7 @@ use std::collections::BTreeMap;
 use std::time::Duration;
 
 use self::choice::{Health, Step, View};
+use self::drain::DrainRecord;
 use self::hand_over::HandOver;
 use self::linger::Linger;
 use super::members::OWN;
@@ -36,8 +38,19 @@ pub(super) struct Roles {
     /// How long this node puts off the announcement of its departure.
     linger: Option<Linger>,
     /// Set once the application has begun to close this node.
-    pub departure: Option<Departure>,
+    closing: Option<Departure>,
+    /// Whether it closes, and offers its vote until it returns (rule V7).
+    pub lends_vote: bool,
+    /// Set while an operator has it drained.
+    pub drain: Option<Departure>,
+    drain_record: Option<DrainRecord>,
     hand_over: HandOver,
+}
+
+impl Roles {
+    fn departure(&self) -> Option<Departure> {
+        self.closing.max(self.drain)
+    }
 }
 
 impl Node {
@@ -78,7 +91,8 @@ impl Node {
         };
         let health = membership.members.keys().map(|id| (*id, health(*id))).collect();
         let replace_after = self.settings.tuning.election_timeout * REPLACE_ELECTION_TIMEOUTS;
-        Some(View { membership, voters: conf.voters, leader, health, replace_after })
+        let founders = self.members.borrow().formation.stage().identities().map_or(0, BTreeMap::len);
+        Some(View { membership, voters: conf.voters, leader, health, replace_after, founders })
     }
 
     /// A node asks to join. If the cluster is full, forgets members that have closed, so that a later request succeeds.
@@ -98,11 +112,10 @@ impl Node {
         }
         let Some(view) = self.view(|id| engine.has_replicated(id, self.roles.commits[0])) else { return };
         let pause = view.replace_after;
-        let founders = self.members.borrow().formation.stage().identities().map_or(0, BTreeMap::len);
         let step = view
             .step_for_voters()
             .or_else(|| view.step_for_priority().filter(|_| now >= self.roles.transfer_at))
-            .or_else(|| view.step_for_removal(now >= self.roles.followed_at + pause, founders));
+            .or_else(|| view.step_for_removal(now >= self.roles.followed_at + pause));
         match step {
             Some(Step::Change(changes)) => {
                 tracing::info!(node = self.id, ?changes, "the leader changes the roles of members");

@@ -198,6 +198,17 @@ pub enum Request {
         deadline_ns: Option<u64>,
         /// Whether it goes on beyond that time, as long as it makes progress (rule V3).
         goes_on: bool,
+        /// Whether the node offers its vote until it returns, even without a replacement (rule V7).
+        lends_vote: bool,
+    },
+    /// The application has recorded this drain for the machine's next node. The call ends when the node's drain differs,
+    /// as a change whose ids are empty for no drain, or else say whether the node leaves. From then until the next such
+    /// call, no tool gets a success (rule V5).
+    WatchDrain {
+        /// The call.
+        token: Token,
+        /// The drain.
+        recorded: Option<Departure>,
     },
     /// The application ends its work, and then closes. From now on, calls fail if the nodes that they need have closed.
     PrepareToClose,

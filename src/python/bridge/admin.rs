@@ -271,6 +271,15 @@ impl AdminClient {
         }
     }
 
+    /// End the node's drain. Return at once how far that is, as `drain` does.
+    #[pyo3(signature = (timeout: "float"))]
+    fn cancel_drain<'py>(&self, py: Python<'py>, timeout: f64) -> PyResult<AnyDict<'py>> {
+        match self.call(py, AdminOperation::CancelDrain(()), timeout)? {
+            Answer::Drain(drain) => Ok(AnyDict(AsDict(drain).into_pyobject(py)?)),
+            _ => Err(wrong_answer_error()),
+        }
+    }
+
     /// Take the lock `name` from the holder with the fencing token `token`. A client can only lose all its locks at
     /// once: if it has others, this fails unless `with_others` is set.
     #[pyo3(signature = (
@@ -310,7 +319,7 @@ impl AdminClient {
         let join = Join { name, identity: identity.to_be_bytes().to_vec(), address, metadata };
         let (call, cancelled) = (self.prepare_call(AdminOperation::Join(join), timeout)?, self.is_cancelled.clone());
         if machines::is_simulated() {
-            return machines::join(py, call).map(FutureOf::from);
+            return machines::request(py, call).map(FutureOf::from);
         }
         let runtime = RareCalls::get(py)?;
         let answer = runtime.run_blocking(move || call.run(&cancelled))?;

@@ -623,14 +623,29 @@ impl Core {
 
     /// Announce that this node closes, or with `leave` that it leaves for good. The future resolves when other members
     /// have taken its votes, as far as they can, or fails with `MembershipError`. With `leave` it goes on after
-    /// `timeout`, while it makes progress.
-    #[pyo3(signature = (leave: "bool", timeout: "float"))]
-    fn hand_over<'py>(&self, py: Python<'py>, leave: bool, timeout: f64) -> PyResult<FutureOf<'py, (u64, Vec<u64>)>> {
+    /// `timeout`, while it makes progress. With `lend`, it offers its vote until it returns.
+    #[pyo3(signature = (leave: "bool", lend: "bool", timeout: "float"))]
+    fn hand_over<'py>(
+        &self,
+        py: Python<'py>,
+        leave: bool,
+        lend: bool,
+        timeout: f64,
+    ) -> PyResult<FutureOf<'py, (u64, Vec<u64>)>> {
         let (port, _, deadline_ns) = self.port_and_deadline(py, Some(timeout), errors::no_time_to_change)?;
         let departure = if leave { Departure::Leaves } else { Departure::Closes };
         self.call(py, Call::Change, |token| {
-            port.inbox.request(Request::HandOver { token, departure, deadline_ns, goes_on: leave })
+            port.inbox.request(Request::HandOver { token, departure, deadline_ns, goes_on: leave, lends_vote: lend })
         })
+    }
+
+    /// Confirm that this drain is recorded: "closes", "leaves" or None. The future resolves when the node has another
+    /// one. Its list is empty for none, or else says whether the node leaves.
+    #[pyo3(signature = (recorded: "str | None"))]
+    fn watch_drain<'py>(&self, py: Python<'py>, recorded: Option<String>) -> PyResult<FutureOf<'py, (u64, Vec<u64>)>> {
+        let (port, ..) = self.port_and_deadline(py, None, errors::no_time_to_change)?;
+        let recorded = recorded.as_deref().and_then(Departure::parse);
+        self.call(py, Call::Change, |token| port.inbox.request(Request::WatchDrain { token, recorded }))
     }
 
     /// Make the leader append an entry when replicated time (the timestamps that leaders write into entries) reaches

@@ -281,6 +281,7 @@ impl Echo {
                 | Request::Change { token, deadline_ns, .. } => {
                     self.without_majority.push(PendingCall { token, deadline_ns });
                 }
+                Request::WatchDrain { token, .. } => self.refuse(token, "the echo cannot be drained"),
                 Request::Unguarded(_) => {}
                 Request::Close { drain } => {
                     let at = now_ns().saturating_add(u64::try_from(drain.as_nanos()).unwrap_or(u64::MAX));

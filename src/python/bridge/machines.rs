@@ -16,6 +16,7 @@ use super::clock::{self, SimulatedClocks};
 use super::errors::RaftError;
 use super::futures::{Future, Futures};
 use super::start::Start;
+use crate::messages::admin::{AdminOperation, Answer};
 use crate::node::identity::NodeRecord;
 use crate::port::{Port, Wake};
 use crate::transport::admin::client::ToolCall;
@@ -36,7 +37,7 @@ struct Simulation {
     clock_step: Duration,
     readable: Readable,
     last_descriptor: i32,
-    joins: BTreeMap<u64, (Futures, Future)>,
+    requests: BTreeMap<u64, (Futures, Future)>,
 }
 
 thread_local! {
@@ -85,12 +86,12 @@ pub fn node_record(dir: &Path) -> Option<NodeRecord> {
     in_process(|it, owner| it.host.node_record(owner.machine, dir)).flatten()
 }
 
-/// In a simulated process: sends a request to join, and returns the future of `AdminClient.join`.
-pub fn join(py: Python<'_>, call: ToolCall) -> PyResult<Bound<'_, PyAny>> {
+/// In a simulated process: sends a request, and returns the future of `AdminClient.join` or `Machines.drain`.
+pub fn request(py: Python<'_>, call: ToolCall) -> PyResult<Bound<'_, PyAny>> {
     let futures = Futures::new(&py.import("asyncio")?.call_method0("get_running_loop")?)?;
     let future = futures.create(py)?;
     let waiter = (futures, future.clone().unbind());
-    in_process(|it, owner| it.joins.insert(it.host.send_request(owner.machine, call), waiter));
+    in_process(|it, owner| it.requests.insert(it.host.send_request(owner.machine, call), waiter));
     Ok(future)
 }
 
@@ -115,7 +116,7 @@ impl Machines {
             clock_step: Duration::from_nanos(clock_step.into()),
             readable: Readable::default(),
             last_descriptor: -1,
-            joins: BTreeMap::new(),
+            requests: BTreeMap::new(),
         }));
         Ok(Self)
     }
@@ -150,19 +151,30 @@ impl Machines {
     /// Run from `now` until `until`, or until a process has work. Return the time, and the descriptors of
     /// `loop.add_reader` that have become readable. Those are negative.
     fn run_until(&self, py: Python<'_>, now: u64, until: u64) -> PyResult<(u64, Vec<i32>)> {
-        let (now, readable, ended) = with_machines(&[], |Simulation { host, readable, joins, .. }| {
+        let (now, readable, ended) = with_machines(&[], |Simulation { host, readable, requests, .. }| {
             let now = host.run_until(now, until, || !readable.lock().is_empty());
             let ended = host.take_ended_requests().into_iter();
-            let ended = ended.filter_map(|(number, end)| Some((joins.remove(&number)?, end))).collect::<Vec<_>>();
+            let ended = ended.filter_map(|(number, end)| Some((requests.remove(&number)?, end))).collect::<Vec<_>>();
             (now, std::mem::take(&mut *readable.lock()), ended)
         })?;
         for ((futures, future), end) in ended {
+            if let Ok(Answer::Drain(drain)) = end {
+                futures.resolve(py, future.bind(py), (drain.is_finished, drain.has_failed, drain.detail));
+                continue;
+            }
             match joined(end) {
                 Ok(place) => futures.resolve(py, future.bind(py), place),
                 Err(error) => futures.fail(py, future.bind(py), error),
             }
         }
         Ok((now, readable))
+    }
+
+    /// Send one request of `aioraft drain`; with None, of `--cancel`. Return a future of whether it has finished,
+    /// whether it has failed, and the detail.
+    fn drain<'py>(&self, py: Python<'py>, address: String, leave: Option<bool>) -> PyResult<Bound<'py, PyAny>> {
+        let ask = leave.map_or(AdminOperation::CancelDrain(()), AdminOperation::Drain);
+        request(py, ToolCall { address, cluster: String::new(), ask, timeout: Duration::from_secs(1), tls: None })
     }
 
     /// End the node and the clients of a process at once.

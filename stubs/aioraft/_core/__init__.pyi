@@ -29,6 +29,10 @@ class AdminClient:
         backup is complete and durable, return its index, size, CRC-32, number of groups, and the kind and name of each
         group that it lacks. `timeout` applies separately to taking each snapshot, and to transferring each piece of it.
         """
+    def cancel_drain(self, /, timeout: "float") -> dict[str, Any]:
+        """
+        End the node's drain. Return at once how far that is, as `drain` does.
+        """
     def change(self, /, changes: "list[tuple[str, int, str, dict[str, str] | None]]", timeout: "float", force: "bool" = False) -> tuple[int, list[int]]:
         """
         Change the members, all of `changes` at once. Return the index of the change and the ids of the changed members,
@@ -397,11 +401,11 @@ class Core:
         Whether the pending proposals have reached `Config.max_pending_proposals` or `max_pending_bytes`. `propose` does
         not check this.
         """
-    def hand_over(self, /, leave: "bool", timeout: "float") -> Future[tuple[int, list[int]]]:
+    def hand_over(self, /, leave: "bool", lend: "bool", timeout: "float") -> Future[tuple[int, list[int]]]:
         """
         Announce that this node closes, or with `leave` that it leaves for good. The future resolves when other members
         have taken its votes, as far as they can, or fails with `MembershipError`. With `leave` it goes on after
-        `timeout`, while it makes progress.
+        `timeout`, while it makes progress. With `lend`, it offers its vote until it returns.
         """
     def has_copies_through(self, /, index: "int") -> bool:
         """
@@ -594,6 +598,11 @@ class Core:
         """
         Wait until the node is not `full`. The futures resolve in the order of the calls, a limited number at a time.
         Check `full` again afterwards.
+        """
+    def watch_drain(self, /, recorded: "str | None") -> Future[tuple[int, list[int]]]:
+        """
+        Confirm that this drain is recorded: "closes", "leaves" or None. The future resolves when the node has another
+        one. Its list is empty for none, or else says whether the node leaves.
         """
 
 @final
@@ -823,6 +832,11 @@ class Machines:
     def delay_link(self, /, one: SupportsIndex, other: SupportsIndex, delay: SupportsIndex) -> None:
         """
         Delay each packet from the node on one machine to that on the other by up to `delay`.
+        """
+    def drain(self, /, address: str, leave: bool | None) -> Any:
+        """
+        Send one request of `aioraft drain`; with None, of `--cancel`. Return a future of whether it has finished,
+        whether it has failed, and the detail.
         """
     def enter(self, /, machine: SupportsIndex, pid: SupportsIndex, now: SupportsIndex) -> tuple[int, int]:
         """

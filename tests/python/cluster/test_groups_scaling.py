@@ -125,6 +125,14 @@ async def test_v3_a_drain_says_whether_it_has_finished(site, capsys):
     assert voters(group) == {2, 3, 4}
     assert await site.run(2, "drain") == ExitStatus.OK
     assert "must come back" in capsys.readouterr().out
+    await site.run(2, "status")
+    assert "drain --cancel" in capsys.readouterr().out
+    assert await site.run(3, "drain") == ExitStatus.REFUSED
+    assert "majority" in capsys.readouterr().err
+    assert await site.run(2, "drain", "--cancel", "--json") == ExitStatus.OK
+    assert json.loads(capsys.readouterr().out) == {"cancelled": 2}
+    await site.run(2, "status", "--json")
+    assert json.loads(capsys.readouterr().out)["drain"] is None
 
 
 @pytest.mark.nightly

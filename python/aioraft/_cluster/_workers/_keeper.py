@@ -21,6 +21,7 @@ from ._declaration import Build
 from ._directory import is_log_locked, prepare_directory
 from ._environment import Environment
 from ._hosting import Hosting
+from ._machine_run import MachineRun
 from ._seat import Seat
 from ._socket import prepare_socket
 
@@ -70,6 +71,7 @@ class Keeper:
         try:
             prepare_directory(data_dir, environment)
             prepare_socket(settings["client_socket"])
+            self._run = MachineRun(data_dir)
             self._seat = Seat(data_dir, card)
         except OSError as error:
             raise ConfigError(f"data_dir = {data_dir!r} cannot be used ({error}): name a writable directory") from error
@@ -107,7 +109,12 @@ class Keeper:
         """Close the node if it runs here, so that another process takes over."""
         if not self._is_closing:
             self._is_closing = True
-            self.task.cancel()
+            try:
+                if not self.task.done():
+                    timeout = self._settings["config"].close_timeout
+                    await self._run.prepare_close(self._seat.name, lambda: self.node, timeout)
+            finally:
+                self.task.cancel()
         await asyncio.wait([self.task])
 
     async def _keep(self) -> None:
@@ -115,6 +122,7 @@ class Keeper:
             began = self._loop.time()
             try:
                 self._hosting = Hosting(self._build, self._seat, self._settings, has_peers=self._has_peers)
+                self._run.attach(self._hosting.node)
                 async with self._beside():
                     await self._hosting.run(self._on_running, self._describe)
             except Exception as error:
@@ -232,4 +240,5 @@ class Keeper:
         _counts[self._loop] -= 1
         self._hosting = self._session.log_here = None
         self._seat.close()
+        self._run.close()
         self._settle()

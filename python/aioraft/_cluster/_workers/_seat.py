@@ -18,7 +18,7 @@ from .._notice import LOCK_FILE
 from ._choice import Card
 from ._held_file import HeldFile, read_all, remove, try_lock
 
-__all__ = ["Seat"]
+__all__ = ["Seat", "living_cards"]
 
 _SUFFIX: Final = ".card"
 
@@ -90,6 +90,11 @@ class Seat:
             self.leave()  # a child may have a copy of the file between `fork` and `exec`
         self._own.close()
         runtime.close_file(self._lock)
+
+
+def living_cards(data_dir: str) -> set[str]:
+    """Return the `Seat.name` of each worker that takes part."""
+    return {os.path.basename(path) for path, _, lives in read_all(data_dir, _SUFFIX) if lives}
 
 
 def _request_to(pid: int) -> bytes:

@@ -45,6 +45,8 @@ pub struct View<'a> {
     pub health: BTreeMap<NodeId, Health>,
     /// How long a voter may be away before it is replaced.
     pub replace_after: Duration,
+    /// How many nodes have founded the cluster.
+    pub founders: usize,
 }
 
 impl View<'_> {
@@ -81,15 +83,17 @@ impl View<'_> {
 
     /// The change that begins the removal of a member that is gone. A connected member is never forgotten, however far
     /// it is behind. Without `trusts_absence`, no member is forgotten for its absence alone.
-    pub fn step_for_removal(&self, trusts_absence: bool, founders: usize) -> Option<Step> {
+    pub fn step_for_removal(&self, trusts_absence: bool) -> Option<Step> {
         // Rule V1. With `voters=`, a replaced voter is a learner by now. Without it every new member votes, so a voter
         // counts as replaced while there are more than at the beginning.
-        let has_spare_voter =
-            self.agreed(Member::wanted_voters).is_none() && self.voters.len() > founders.max(TOLERANT_VOTERS);
+        let has_spare_voter = self.has_spare_voter(&self.voters);
         let forget_after = self.agreed(Member::forget_after).filter(|_| trusts_absence);
         let (id, _) = self.members().find(|(id, member)| {
             let Some(away) = self.away(*id) else { return false };
-            let has_ended = member.departure() == Some(Departure::Leaves) || self.is_superseded(*id, member);
+            // Rule V5: the node of a drained machine may only be moving to another process.
+            let may_return = member.is_drained() && !self.stays_away(*id);
+            let has_ended =
+                member.departure() == Some(Departure::Leaves) && !may_return || self.is_superseded(*id, member);
             let is_overdue = forget_after.is_some_and(|limit| away >= limit || mutants::on(Mutant::ForgetAtOnce));
             match self.voters.contains(id) {
                 true => is_overdue && has_spare_voter,
@@ -110,9 +114,26 @@ impl View<'_> {
         BTreeSet::from_iter(closed).into_iter().take(count).map(|(.., id)| Change::Leave(id)).collect()
     }
 
-    /// The members that should vote. They are spread over as many zones as possible. Within that, higher priorities
-    /// come first, then seeds, and then voters stay.
+    /// The members that should vote: [`Self::best_voters`], without those whose lent votes are spare (rule V7).
     pub fn chosen_voters(&self) -> Vec<NodeId> {
+        let mut chosen = self.best_voters();
+        for (lender, _) in self.members().filter(|(_, it)| it.lends_vote() && it.departure().is_some()) {
+            let rest = chosen.iter().copied().filter(|id| *id != lender).collect::<Vec<_>>();
+            let connected = rest.iter().filter(|id| self.away(**id).is_none()).count();
+            if self.has_spare_voter(&chosen) && connected > rest.len() / 2 {
+                chosen = rest;
+            }
+        }
+        chosen
+    }
+
+    fn has_spare_voter(&self, voters: &[NodeId]) -> bool {
+        self.agreed(Member::wanted_voters).is_none() && voters.len() > self.founders.max(TOLERANT_VOTERS)
+    }
+
+    /// The best members for the votes. They are spread over as many zones as possible. Within that, higher priorities
+    /// come first, then seeds, and then voters stay.
+    pub fn best_voters(&self) -> Vec<NodeId> {
         let wanted = self.agreed(Member::wanted_voters).unwrap_or(self.voters.len());
         let zones = self.membership.zones();
         let (mut fit, mut unfit) = self.members().partition::<Vec<_>, _>(|(id, member)| self.is_fit(*id, member));
@@ -225,6 +246,7 @@ mod tests {
                 leader: 2,
                 health,
                 replace_after: Duration::MAX,
+                founders: 3,
             };
             match view.step_for_voters() {
                 Some(Step::Change(changes)) => changes,

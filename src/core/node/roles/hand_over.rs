@@ -6,7 +6,6 @@ use std::time::Duration;
 use crate::engine::membership::Member;
 use crate::engine::policy::Departure;
 use crate::engine::{level, CallEnd, Failure, NodeId, Token};
-use crate::messages::admin::Drain;
 use crate::mutants::{self, Mutant};
 use crate::node::{Node, Replica, Routes};
 use crate::port::Completion;
@@ -27,6 +26,15 @@ pub(super) struct HandOver {
     left: Option<(Remainder, Duration)>,
 }
 
+impl HandOver {
+    /// Gives the next attempt the whole time, unless a call still waits.
+    pub(super) fn begin_anew(&mut self) {
+        if self.calls.is_empty() {
+            self.left = None;
+        }
+    }
+}
+
 /// See [`Request::HandOver`](crate::port::Request::HandOver).
 struct Call {
     token: Token,
@@ -36,22 +44,24 @@ struct Call {
 
 /// What a hand-over waits for.
 #[derive(Clone, Copy, PartialEq, Eq)]
-enum Remainder {
+pub(super) enum Remainder {
     Cluster,
     Groups(usize),
+    Record,
 }
 
 impl fmt::Display for Remainder {
     fn fmt(&self, formatter: &mut fmt::Formatter<'_>) -> fmt::Result {
         match self {
             Self::Cluster => write!(formatter, "the cluster has yet to change its voters"),
+            Self::Record => write!(formatter, "its process has yet to record this in the data directory"),
             Self::Groups(1) => write!(formatter, "1 group has yet to move"),
             Self::Groups(count) => write!(formatter, "{count} groups have yet to move"),
         }
     }
 }
 
-enum Stage {
+pub(super) enum Stage {
     Finished,
     /// The node keeps its votes, for this reason. Only one that comes back may close so.
     Impossible(&'static str),
@@ -68,25 +78,10 @@ impl Node {
         goes_on: bool,
     ) {
         self.begin_to_linger(deadline_ns);
-        self.depart(departure);
+        // A node that leaves cannot take that back.
+        self.roles.closing = self.roles.closing.max(Some(departure));
+        self.roles.hand_over.begin_anew();
         self.roles.hand_over.calls.push(Call { token, deadline_ns, goes_on });
-    }
-
-    /// Begins a hand-over for an operator's tool, unless one has begun, and says how far it is.
-    pub(in crate::node) fn drain(&mut self, leaves: bool, routes: &dyn Routes) -> Drain {
-        if self.depart(if leaves { Departure::Leaves } else { Departure::Closes }) {
-            tracing::info!(node = self.id, leaves, "an operator drains this node");
-        }
-        let (is_finished, has_failed, detail) = match self.hand_over_stage(routes) {
-            Stage::Finished => (true, false, String::new()),
-            Stage::Impossible(reason) => (!self.leaves(), self.leaves(), reason.to_owned()),
-            Stage::Waiting(left) if self.has_stalled(left) => (false, true, self.describe_stall(left)),
-            Stage::Waiting(left) => (false, false, left.to_string()),
-        };
-        if (is_finished || has_failed) && self.roles.hand_over.calls.is_empty() {
-            self.roles.hand_over.left = None; // the next attempt gets the whole time
-        }
-        Drain { node: self.id, is_finished, has_failed, detail }
     }
 
     /// Ends the calls whose hand-over is complete, or has failed.
@@ -117,21 +112,12 @@ impl Node {
         }
     }
 
-    /// Returns whether this departure is new. A node that leaves cannot take that back.
-    fn depart(&mut self, departure: Departure) -> bool {
-        let is_new = Some(departure) > self.roles.departure;
-        if is_new {
-            (self.roles.departure, self.roles.hand_over.left) = (Some(departure), None);
-        }
-        is_new
-    }
-
-    fn leaves(&self) -> bool {
-        self.roles.departure == Some(Departure::Leaves)
+    pub(super) fn leaves(&self) -> bool {
+        self.roles.departure() == Some(Departure::Leaves)
     }
 
     /// Records what is `left`. Returns whether that has stayed the same for long, while no copy has received data.
-    fn has_stalled(&mut self, left: Remainder) -> bool {
+    pub(super) fn has_stalled(&mut self, left: Remainder) -> bool {
         let (last, now) = (&mut self.roles.hand_over.left, self.now.uptime);
         // An election in between is no progress.
         last.take_if(|(before, _)| *before != left && left != Remainder::Cluster);
@@ -139,13 +125,13 @@ impl Node {
         now >= since + STALL_MIN.max(self.settings.tuning.election_timeout * STALL_ELECTION_TIMEOUTS)
     }
 
-    fn describe_stall(&self, left: Remainder) -> String {
+    pub(super) fn describe_stall(&self, left: Remainder) -> String {
         let trouble = self.group_health().and_then(|health| health.trouble);
         let cause = trouble.unwrap_or_else(|| "see `aioraft status`, and the logs of the other members".to_owned());
         format!("{left}, and there is no progress: {cause}")
     }
 
-    fn hand_over_stage(&self, routes: &dyn Routes) -> Stage {
+    pub(super) fn hand_over_stage(&self, routes: &dyn Routes) -> Stage {
         let engine = &self.replica.engine;
         if !engine.has_quorum_without(&self.closing.closed_peers) || mutants::on(Mutant::CloseWithoutHandOver) {
             return Stage::Impossible("a majority of the voters has closed");
@@ -156,13 +142,17 @@ impl Node {
             return Stage::Impossible("a member runs an older release of aioraft");
         }
         let departure = |id: &NodeId| view.membership.members.get(id).and_then(Member::departure);
-        let chosen = view.chosen_voters();
+        // A leader of an older release takes no lent vote. A later leader does.
+        let is_leader_older = engine.members_below(level::LENT_VOTES).contains(&view.leader);
+        let chosen = if is_leader_older { view.best_voters() } else { view.chosen_voters() };
         // A member that has just joined has yet to state its policy.
         let is_joining = |(id, it): (&NodeId, &Member)| {
             it.auto_promote && it.wanted_voters().is_none() && it.departure().is_none() && routes.is_connected(*id)
         };
         let votes = view.voters.contains(&self.id);
-        if departure(&self.id) != self.roles.departure
+        let lends_vote = votes && self.roles.lends_vote && !self.leaves();
+        if departure(&self.id) != self.roles.departure()
+            || lends_vote && !view.membership.members.get(&self.id).is_some_and(Member::lends_vote)
             || votes && view.voters.iter().any(|id| !chosen.contains(id))
             || votes && view.membership.members.iter().any(is_joining)
         {

@@ -40,12 +40,12 @@ impl Node {
 
     /// The departure that the log should have for this node.
     pub(in crate::node) fn departure_to_announce(&mut self, routes: &dyn Routes) -> Option<Departure> {
-        let departure = self.roles.departure?;
+        let departure = self.roles.departure()?;
         self.begin_to_linger(u64::MAX);
         if departure == Departure::Closes && self.roles.linger.is_some_and(|it| self.waits_for_others(it, routes)) {
             return None;
         }
-        self.roles.linger = Some(Linger::default()); // an announcement is never taken back
+        self.roles.linger = Some(Linger::default()); // lingering never takes an announcement back
         Some(departure)
     }
 

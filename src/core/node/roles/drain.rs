@@ -1,0 +1,121 @@
+//! A drain: a hand-over that an operator begins or cancels, while the node goes on serving (rules V5, V6).
+
+use std::collections::BTreeSet;
+
+use super::hand_over::{Remainder, Stage};
+use super::linger::Linger;
+use super::Roles;
+use crate::engine::membership::{Member, Metadata};
+use crate::engine::policy::{Departure, DRAIN_KEY};
+use crate::engine::{CallEnd, Token};
+use crate::messages::admin::Drain;
+use crate::node::{Node, Routes};
+use crate::port::Completion;
+
+/// What an application that passes the drain on to the machine's next node has recorded.
+pub(super) struct DrainRecord {
+    drain: Option<Departure>,
+    /// The call that waits for a change.
+    watch: Option<Token>,
+}
+
+impl Roles {
+    /// A node whose own `metadata` have a drain continues it. It does not linger, which would take the announcement back.
+    pub(in crate::node) fn new(metadata: Option<&Metadata>) -> Self {
+        let drain = metadata.and_then(|it| Departure::parse(it.get(DRAIN_KEY)?));
+        Self { drain, linger: drain.map(|_| Linger::default()), ..Self::default() }
+    }
+}
+
+impl Node {
+    /// Begins a drain for an operator's tool, unless one has begun, and says how far it is.
+    pub(in crate::node) fn drain(&mut self, leaves: bool, routes: &dyn Routes) -> Drain {
+        let asked = Some(if leaves { Departure::Leaves } else { Departure::Closes });
+        if asked > self.roles.drain {
+            tracing::info!(node = self.id, leaves, "an operator drains this node");
+            self.change_drain(asked);
+        }
+        match (self.hand_over_stage(routes), self.cost_of_stop(routes)) {
+            (Stage::Waiting(left), _) => self.report_wait(left),
+            (Stage::Impossible(reason), _) if self.leaves() => self.report_end(Err(reason.to_owned())),
+            (_, Some(cost)) => self.report_end(Err(cost)),
+            (Stage::Impossible(reason), None) => self.report_end(Ok(reason.to_owned())),
+            (Stage::Finished, None) => self.report_end(Ok(String::new())),
+        }
+    }
+
+    /// Ends the drain, if there is one. That has finished once the log says so.
+    pub(in crate::node) fn cancel_drain(&mut self) -> Drain {
+        if self.roles.drain.is_some() {
+            tracing::info!(node = self.id, "an operator cancels the drain of this node");
+            self.change_drain(None);
+            if self.roles.closing.is_none() {
+                self.roles.linger = None;
+            }
+        }
+        match self.replica.engine.membership().members.get(&self.id).is_some_and(Member::is_drained) {
+            true => self.report_wait(Remainder::Cluster),
+            false => self.report_end(Ok(String::new())),
+        }
+    }
+
+    /// See [`Request::WatchDrain`](crate::port::Request::WatchDrain).
+    pub(in crate::node) fn watch_drain(&mut self, token: Token, recorded: Option<Departure>) {
+        self.roles.drain_record = Some(DrainRecord { drain: recorded, watch: Some(token) });
+        self.end_outdated_watch();
+    }
+
+    fn change_drain(&mut self, drain: Option<Departure>) {
+        self.roles.drain = drain;
+        self.roles.hand_over.begin_anew();
+        self.end_outdated_watch();
+    }
+
+    fn end_outdated_watch(&mut self) {
+        let drain = self.roles.drain;
+        let outdated = self.roles.drain_record.as_mut().filter(|it| it.drain != drain);
+        if let Some(token) = outdated.and_then(|it| it.watch.take()) {
+            let ids = drain.map(|it| u64::from(it == Departure::Leaves)).into_iter().collect();
+            self.deliver(Completion::Ended(token, CallEnd::Changed { index: 0, ids }));
+        }
+    }
+
+    /// Rule V6: says which majority this node's stop would cost. Other drained voters may stop at any time.
+    fn cost_of_stop(&self, routes: &dyn Routes) -> Option<String> {
+        let engine = &self.replica.engine;
+        let gone = engine.membership().members.iter().filter(|(id, member)| {
+            **id == self.id || !routes.is_connected(**id) || member.departure() == Some(Departure::Closes)
+        });
+        let gone = gone.map(|(id, _)| *id).collect::<BTreeSet<_>>();
+        let mut groups = self.groups.iter().filter(|it| !self.groups.has_moved_away(it.group));
+        let loser = if (engine.is_voter() || self.leaves()) && !engine.has_quorum_without(&gone) {
+            "the cluster"
+        } else if groups.any(|it| it.engine.is_voter() && !it.engine.has_quorum_without(&gone)) {
+            "a group"
+        } else {
+            return None;
+        };
+        Some(format!(
+            "its stop would cost {loser} the majority, because too few other voters are connected and not drained. \
+             Start more members, or run `aioraft drain --cancel`"
+        ))
+    }
+
+    fn report_wait(&mut self, left: Remainder) -> Drain {
+        match self.has_stalled(left) {
+            true => self.report_end(Err(self.describe_stall(left))),
+            false => Drain { node: self.id, is_finished: false, has_failed: false, detail: left.to_string() },
+        }
+    }
+
+    fn report_end(&mut self, end: Result<String, String>) -> Drain {
+        // Rule V5: this process may be killed right after the answer.
+        if end.is_ok() && self.roles.drain_record.as_ref().is_some_and(|it| it.watch.is_none()) {
+            return self.report_wait(Remainder::Record);
+        }
+        self.roles.hand_over.begin_anew();
+        let is_finished = end.is_ok();
+        let (Ok(detail) | Err(detail)) = end;
+        Drain { node: self.id, is_finished, has_failed: !is_finished, detail }
+    }
+}
