@@ -23,6 +23,7 @@ from ._declaration import Build
 from ._directory import is_log_locked, prepare_directory
 from ._environment import Environment
 from ._hosting import Hosting
+from ._machine_run import MachineRun
 from ._obstacles import Obstacles
 from ._seat import Seat
 from ._socket import prepare_socket
@@ -70,6 +71,7 @@ class Keeper:
         try:
             prepare_directory(data_dir, environment)
             prepare_socket(settings["client_socket"])
+            self._run = MachineRun(data_dir)
             self._seat = Seat(data_dir, card)
         except OSError as error:
             raise ConfigError(f"data_dir = {data_dir!r} cannot be used ({error}): name a writable directory") from error
@@ -80,6 +82,7 @@ class Keeper:
         self._hosting: Hosting | None = None
         self._is_closing = self._is_settled = False
         self._pause_s = 0.0
+        self._looks_at: list[float] = []
         self._failed_at = self._described_at = -math.inf
         self.trouble: str | None = None
         """Why the node has failed here, until it runs again in any process."""
@@ -109,7 +112,12 @@ class Keeper:
         """Close the node if it runs here, so that another process takes over."""
         if not self._is_closing:
             self._is_closing = True
-            self.task.cancel()
+            try:
+                if not self.task.done():
+                    timeout = self._settings["config"].close_timeout
+                    await self._run.prepare_close(self._seat.name, lambda: self.node, timeout)
+            finally:
+                self.task.cancel()
         await asyncio.wait([self.task])
 
     @property
@@ -127,12 +135,14 @@ class Keeper:
 
     async def _keep(self) -> None:
         self._loop = asyncio.get_running_loop()
+        self._looks_at = [self._loop.time() + it for it in LOOKS_S]
         while await self._wait_for_turn():
             began = self._loop.time()
             try:
                 self._hosting = Hosting(
                     self._build, self._seat, self._settings, has_peers=self._has_peers, is_apart=self._is_apart
                 )
+                self._run.attach(self._hosting.node)
                 if self._obstacles is not None:
                     self._obstacles.check_room()
                 await self._host(self._hosting)
@@ -219,11 +229,6 @@ class Keeper:
             self._described_at = now
             self._seat.publish(serves=card.serves or self._serves(looks=looks), is_main=self._build.own.is_main)
 
-    @functools.cached_property
-    def _looks_at(self) -> list[float]:
-        now = self._loop.time()
-        return [now + it for it in LOOKS_S]
-
     def _on_running(self) -> None:
         if self.trouble is not None:
             self.trouble = None
@@ -293,5 +298,6 @@ class Keeper:
     def _on_end(self, task: asyncio.Task[None]) -> None:
         self._hosting = self._session.log_here = None
         self._seat.close()
+        self._run.close()
         error = None if task.cancelled() else task.exception()  # as when no thread can be started
         self._settle(error if isinstance(error, Exception) else None)
