@@ -27,7 +27,9 @@ pub use self::messages::{
     Request, UnstartedClient, CLAIM_TEXT_BYTES_MAX, COPY_MOVED_REASON, UNCHECKED_TOKEN, URGENT_TOKEN,
 };
 use self::results::Results;
-pub use self::status::{ClientCommandMetrics, NodeMetrics, PeerStatus, PeerTraffic, Progress, SnapshotCounts, Status};
+pub use self::status::{
+    ClientCommandMetrics, NodeMetrics, PeerStatus, PeerTraffic, Progress, Roaming, SnapshotCounts, Status,
+};
 pub use crate::engine::coordination::{ClaimAnswer, ClaimId, CoordinationAction, HeldClaim, ListedTimer};
 pub use crate::engine::{AppliedCommand, CallEnd, Failure, Leadership, Token, WatchUntil};
 pub use crate::ids::DRIVER_TOKEN;

@@ -42,7 +42,7 @@ from .._state_machine import (
     read_durable_applied,
 )
 from .._wire._metrics import Metrics
-from .._wire._questions import ListContents, NodeQuestion, Operate
+from .._wire._questions import HasCode, ListContents, NodeQuestion, Operate
 from .._wire._status import GroupInfo, GroupOrder
 from ._calls import ReplicaCalls
 from ._changes import ChangesMembers, check_metadata
@@ -246,6 +246,7 @@ class Node(ReplicaCalls[R], ChangesMembers):
         self._is_memory_meant = False  # set by aioraft.testing
         self._faults: Faults | None = None  # set by aioraft.testing
         self._operate: Callable[[Operate], object] = lambda _: None  # set by a `Worker`
+        self._has_code: Callable[[dict[str, str]], bool] = lambda _: False  # likewise
         self._blueprint = Blueprint(objects or {}) if state_machine is None else None
         if objects is None and state_machine is not None:
             self._state_machine: StateMachine[R] = state_machine
@@ -544,6 +545,8 @@ class Node(ReplicaCalls[R], ChangesMembers):
     def _answer(self, question: NodeQuestion) -> object:
         if isinstance(question, ListContents):
             return self._inventory.answer(question.ticket)
+        if isinstance(question, HasCode):
+            return self._has_code(question.code)
         return self._operate(question) if isinstance(question, Operate) else self._groups.answer(question)
 
     def _close_core(self, seconds: float) -> asyncio.Future[None] | None:

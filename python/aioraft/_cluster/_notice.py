@@ -35,6 +35,10 @@ class Notice:
     members: list[tuple[int, dict[str, Any]]]
     secret: str = dataclasses.field(repr=False)
     """Tells workers from other clients, which may not operate the node."""
+    lineage: int = 0
+    """Identifies the cluster. 0 until that has formed, and from a former release."""
+    peers: list[str] = dataclasses.field(default_factory=list[str])
+    """The addresses of the other members, the connected ones first."""
 
     @classmethod
     def read(cls, data_dir: str) -> Notice | None:
@@ -42,7 +46,7 @@ class Notice:
         try:
             with open(_path(data_dir), "rb") as file:
                 found = json.load(file)
-            return cls(**{it.name: found[it.name] for it in dataclasses.fields(cls)})
+            return cls(**{it.name: found[it.name] for it in dataclasses.fields(cls) if it.name in found})
         except (OSError, ValueError, TypeError, KeyError):
             return None
 

@@ -109,12 +109,20 @@ class RemoteRoute(Route):
         self._negotiation, self._lifetime = Negotiation(core), KeyLifetime(core, self.config.key_lifetime)
 
     async def ask(
-        self, question: ObjectQuestion | NodeQuestion, hint: Any, seconds: float | None, *, stale: bool
+        self,
+        question: ObjectQuestion | NodeQuestion,
+        hint: Any,
+        seconds: float | None,
+        *,
+        stale: bool,
+        local: bool = False,
     ) -> Any:
-        """Return the host's answer, which has the type `hint`."""
+        """Return the host's answer, which has the type `hint`. With `local`, only this machine's node is asked."""
         try:
-            core = self.started_core()
-            _, answer = await await_query(core.query_in_task(encode_question(question), OBJECT, stale, seconds))
+            core, data = self.started_core(), encode_question(question)
+            _, answer = await await_query(
+                core.query_local(data, stale, seconds) if local else core.query_in_task(data, OBJECT, stale, seconds)
+            )
         except NotCommittedError as error:
             raise from_node(error) from None
         except ConfigError as error:

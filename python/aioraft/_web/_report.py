@@ -11,6 +11,7 @@ from .. import __version__
 from .._cluster._calls import Calls
 from .._cluster._groups._arrival import CopiesMissingError
 from .._cluster._node import Node
+from .._cluster._workers._roaming import AwayError
 from .._errors import (
     RaftError,
     ReadTimeoutError,
@@ -93,7 +94,7 @@ async def why_not_ready(node: Calls[Any]) -> str | None:
         if reason is None:
             await node.ready(timeout=_READY_TIMEOUT_S)
         return reason
-    except CopiesMissingError as error:
+    except (CopiesMissingError, AwayError) as error:
         return str(error)
     except ReadTimeoutError:
         return _why_read_timed_out(node.status())

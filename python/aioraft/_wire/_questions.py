@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import functools
+import json
 from collections.abc import Callable
 from typing import Any, Final, NamedTuple, TypeAlias
 
@@ -173,6 +174,13 @@ class HasCopies(NamedTuple):
     """Has the node got its copies of groups?"""
 
 
+class HasCode(NamedTuple):
+    """Does the node run all the replicated code of a worker on another machine?"""
+
+    code: dict[str, str]
+    """As `Card.code`."""
+
+
 class LifetimeOfKeys(NamedTuple):
     """Answered by the node's `Config.key_lifetime`; in a group of a former release, by None."""
 
@@ -206,7 +214,7 @@ ObjectQuestion: TypeAlias = (
     | Browse
     | ReportWait
 )
-NodeQuestion: TypeAlias = WhyStopped | HasGroup | HasCopies | LifetimeOfKeys | ListContents | Operate
+NodeQuestion: TypeAlias = WhyStopped | HasGroup | HasCopies | HasCode | LifetimeOfKeys | ListContents | Operate
 
 _TAGS: Final[dict[type, tuple[str, ...]]] = {
     RunQuery: ("query",),  # the most frequent come first, for `decode_object_question`
@@ -239,6 +247,8 @@ def encode_question(question: ObjectQuestion | NodeQuestion) -> bytes:
             return ABOUT_NODE + f"?{kind}/{name}".encode()
         case HasCopies():
             return ABOUT_NODE + b"!"
+        case HasCode(code):
+            return ABOUT_NODE + b"h" + json.dumps(code).encode()
         case LifetimeOfKeys():
             return ABOUT_NODE + b"k"
         case ListContents(ticket):
@@ -279,6 +289,8 @@ def decode_node_question(data: bytes) -> NodeQuestion:
     text = data.removeprefix(ABOUT_NODE).decode()
     if text.startswith("o"):
         return Operate(text[1:])
+    if text.startswith("h"):
+        return HasCode(msgspec().json.decode(text[1:], type=dict[str, str]))
     if text.startswith("c"):
         return ListContents(int(text[1:]))
     if text.startswith("?"):

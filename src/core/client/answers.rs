@@ -5,13 +5,14 @@ use prost::Message as _;
 use super::calls::{PendingCall, Question};
 use super::in_flight::InFlight;
 use super::link::{Connection, Host, Link};
+use super::roaming::{judge_trial, says_no_copy, CATCH_UP};
 use super::session::{Client, HEARTBEAT};
 use crate::engine::command::{Command, CommandKind};
 use crate::engine::{epoch, NodeId};
 use crate::former::{self, locks_unsupported};
 use crate::messages::admin::{ListedPeer, LockList, Status};
 use crate::messages::client::answers::{decode_claims, decode_range};
-use crate::messages::client::{read_answers, ClientRequest, ReadFailure, Reply};
+use crate::messages::client::{read_answers, ClientRead, ClientRequest, ReadFailure, Reply};
 use crate::messages::wire::printable;
 use crate::messages::Address;
 use crate::mutants::{self, Mutant};
@@ -30,16 +31,28 @@ impl<C: Connection> Client<C> {
     /// The reason to close the connection.
     pub(super) fn handle_answers(&mut self, link: &mut Link<C>) -> Result<(), String> {
         let Link { connection, host } = link;
-        let was_open = host.is_open;
+        let (was_open, was_on_trial) = (host.is_open, host.is_on_trial);
         while let Some(body) = connection.next_answers()? {
             for answer in read_answers(body) {
-                self.handle_answer(answer.map_err(|error| error.to_string())?, host)?;
+                let answer = answer.map_err(|error| error.to_string())?;
+                match was_on_trial {
+                    true => judge_trial(answer, host)?,
+                    false => self.handle_answer(answer, host)?,
+                }
             }
         }
-        if was_open && !host.is_open || !was_open && host.session != self.session.id {
+        if host.is_on_trial {
+            return Ok(());
+        }
+        if was_on_trial || was_open && !host.is_open || !was_open && host.session != self.session.id {
             self.request_session(link);
-        } else if !was_open && link.host.is_open && self.session.is_following {
-            link.put(&ClientRequest::Follow);
+        } else if !was_open && link.host.is_open {
+            if link.host.is_catching_up {
+                link.put(&ClientRequest::Ask { call: CATCH_UP, timeout_ms: u64::MAX, ask: ClientRead::Barrier });
+            }
+            if self.session.is_following {
+                link.put(&ClientRequest::Follow);
+            }
         }
         Ok(())
     }
@@ -57,6 +70,10 @@ impl<C: Connection> Client<C> {
                 self.rest.is_resting = is_attached;
                 (self.session.id, host.session, host.is_heartbeat_pending) = (session, session, false);
                 (host.is_open, host.payload_bytes_max, host.floor) = (true, payload_bytes_max, 0);
+                if host.address.is_local() {
+                    self.on_return();
+                }
+                host.is_catching_up = self.may_be_behind(host, applied);
                 self.on_session_opened(host, applied);
             }
             Reply::Expired if host.session == self.session.id && self.session.id != 0 => {
@@ -69,6 +86,9 @@ impl<C: Connection> Client<C> {
                 let reason = printable(reason);
                 if problem == ReadFailure::Refused {
                     self.fatal = Some(Fatal::new(reason.clone()));
+                }
+                if host.address.is_local() {
+                    self.roamer.lacks_own_copy = says_no_copy(&reason);
                 }
                 self.failures.is_redirected = !addresses.is_empty();
                 self.hosts.follow_redirect(addresses.lines().map(|address| Address::Tcp(printable(address))).collect());
@@ -102,6 +122,8 @@ impl<C: Connection> Client<C> {
                     Err(failure) => self.fail_refused_proposal(number, false, failure),
                 }
             }
+            Reply::Answered { call: CATCH_UP, .. } => host.is_catching_up = false,
+            Reply::Failed { call: CATCH_UP, reason, .. } => return Err(printable(reason)),
             Reply::Answered { call: HEARTBEAT, answer, .. } => {
                 self.handle_heartbeat_answer(host);
                 self.handle_status(host, answer);
@@ -255,7 +277,9 @@ impl<C: Connection> Client<C> {
                 let now_ns = locks.now_ns;
                 Completion::Locks { token, held: locks.held(), now_ns }
             }),
-            Question::Wait { .. } => return self.deliver_result(token, index, CommandKind::Object, answer),
+            Question::Wait { .. } | Question::LocalQuery { .. } => {
+                return self.deliver_result(token, index, CommandKind::Object, answer)
+            }
             Question::Query { kind, .. } => return self.deliver_result(token, index, kind, answer),
         };
         match completion {

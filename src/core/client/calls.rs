@@ -17,6 +17,7 @@ pub enum Question {
     WatchClaim { claim: ClaimId, until: WatchUntil },
     WatchHolders { name: String, seen: Vec<u64> },
     Query { kind: CommandKind, is_stale: bool, payload: Vec<u8> },
+    LocalQuery { is_stale: bool, payload: Vec<u8> },
     Wait { payload: Vec<u8> },
     Locks { most: u64, name: String },
 }
@@ -29,6 +30,9 @@ impl Question {
             Self::WatchClaim { claim, until } => ClientRead::WatchClaim { claim: *claim, until: *until },
             Self::WatchHolders { name, seen } => ClientRead::WatchHolders { name, seen: seen.clone() },
             Self::Query { kind, is_stale, payload } => ClientRead::Query { kind: *kind, is_stale: *is_stale, payload },
+            Self::LocalQuery { is_stale, payload } => {
+                ClientRead::Query { kind: CommandKind::Object, is_stale: *is_stale, payload }
+            }
             Self::Wait { payload } => ClientRead::Wait { payload },
             Self::Locks { most, name } => ClientRead::Locks { most: *most, name },
         }
@@ -37,8 +41,13 @@ impl Question {
     fn lane(&self) -> Lane {
         match self {
             Self::WatchClaim { .. } | Self::WatchHolders { .. } | Self::Wait { .. } => Lane::Watch,
-            Self::Barrier | Self::Query { is_stale: false, .. } => Lane::NeedsLeader,
-            Self::Range { .. } | Self::Locks { .. } | Self::Query { is_stale: true, .. } => Lane::NeedsHost,
+            Self::Barrier | Self::Query { is_stale: false, .. } | Self::LocalQuery { is_stale: false, .. } => {
+                Lane::NeedsLeader
+            }
+            Self::Range { .. }
+            | Self::Locks { .. }
+            | Self::Query { is_stale: true, .. }
+            | Self::LocalQuery { is_stale: true, .. } => Lane::NeedsHost,
         }
     }
 
@@ -47,7 +56,9 @@ impl Question {
         match self {
             Self::WatchClaim { .. } | Self::WatchHolders { .. } | Self::Wait { .. } => 0,
             Self::Barrier => REQUEST_BYTES_MIN,
-            Self::Range { .. } | Self::Locks { .. } | Self::Query { .. } => request_bytes.max(QUERY_BYTES_MIN),
+            Self::Range { .. } | Self::Locks { .. } | Self::Query { .. } | Self::LocalQuery { .. } => {
+                request_bytes.max(QUERY_BYTES_MIN)
+            }
         }
     }
 
@@ -100,6 +111,8 @@ pub struct Calls {
     /// Calls that were skipped, because they ask for a list of locks. Older hosts do not support that, so these calls
     /// are sent only once the host reports that it does.
     held_back: Vec<u64>,
+    /// Whether the host is behind a local socket. Otherwise a [`Question::LocalQuery`] waits for the next host.
+    pub has_local_host: bool,
     /// No deadline is earlier than this.
     next_deadline_ns: u64,
 }
@@ -113,6 +126,7 @@ impl Default for Calls {
             waits: BTreeMap::new(),
             holder_watches: BTreeMap::new(),
             held_back: Vec::new(),
+            has_local_host: false,
             next_deadline_ns: u64::MAX,
         }
     }
@@ -176,6 +190,9 @@ impl Calls {
                     self.held_back.push(number);
                     continue;
                 }
+                if !self.has_local_host && matches!(call.question, Question::LocalQuery { .. }) {
+                    continue;
+                }
                 if in_flight.is_too_late(call.times.made_ns, call.deadline_ns, now_ns) {
                     continue;
                 }
@@ -209,8 +226,12 @@ impl Calls {
         for (number, call) in self.pending.range(after.saturating_add(1)..) {
             let request = ClientRequest::Ask { call: *number, timeout_ms: u64::MAX, ask: call.question.ask() };
             // The host's limit is not known yet. Longer queries wait for the session.
-            if matches!(call.question, Question::Query { is_stale: true, .. }) && request.size() <= request_bytes_max(0)
-            {
+            let is_stale = match call.question {
+                Question::Query { is_stale, .. } => is_stale,
+                Question::LocalQuery { is_stale, .. } => is_stale && self.has_local_host,
+                _ => false,
+            };
+            if is_stale && request.size() <= request_bytes_max(0) {
                 put(&request);
             }
         }
@@ -236,6 +257,13 @@ impl Calls {
         let is_due =
             |question: &Question| matches!(question, Question::Query { is_stale, .. } if *is_stale || has_leader);
         self.pending.values().any(|call| call.is_sent && is_due(&call.question))
+    }
+
+    /// Whether a query is pending that the application has made before this time.
+    pub fn has_query_from_before(&self, time_ns: u64) -> bool {
+        self.pending
+            .values()
+            .any(|call| matches!(call.question, Question::Query { .. }) && call.times.made_ns < time_ns)
     }
 
     /// Removes and returns the calls for which `predicate` is true, with their numbers.

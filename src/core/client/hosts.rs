@@ -108,6 +108,11 @@ impl Hosts {
         }
     }
 
+    /// Keeps only the addresses that the application has given.
+    pub fn forget_added(&mut self) {
+        self.addresses.truncate(self.given_count);
+    }
+
     /// Adds the addresses to which a node has redirected the client. Those that the application has given too are
     /// dialled next, unless this round has tried them. The others keep their turn, because they may be unreachable.
     pub fn follow_redirect(&mut self, targets: Vec<Address>) {
@@ -169,6 +174,11 @@ impl Hosts {
     /// otherwise go from node to node, block each, and never be answered.
     pub fn hang_timeout(&self, first: Duration, now: Duration) -> Duration {
         first * (1 << self.recent_hangs(now))
+    }
+
+    /// Lets the next hang count as the first.
+    pub fn forget_hangs(&mut self) {
+        self.avoided = None;
     }
 
     fn recent_hangs(&self, now: Duration) -> u32 {

@@ -145,6 +145,10 @@ pub struct Host {
     pub since: Duration,
     /// Whether the host has opened the session on this connection, or has attached the resting client.
     pub is_open: bool,
+    /// Whether the node has yet to pass a worker's trial. The session is requested after that.
+    pub is_on_trial: bool,
+    /// Whether all calls but proposals wait for a read barrier at this host (rule W2).
+    pub is_catching_up: bool,
     /// Whether that session existed before.
     pub is_resumed: bool,
     /// See [`Hello::has_channels`].
@@ -197,6 +201,8 @@ pub struct HostHealth {
     pub stuck_at: Option<(u64, Duration)>,
     /// That has lasted so long that another host is needed.
     pub is_hung: bool,
+    /// A worker has waited so long for an answer that it looks for another host.
+    pub is_overdue: bool,
 }
 
 impl HostHealth {
@@ -211,7 +217,7 @@ impl HostHealth {
 impl Host {
     /// Whether to look for another host.
     pub fn needs_replacement(&self) -> bool {
-        self.health.cannot_serve || self.health.lacks_leader || self.health.is_hung
+        self.health.cannot_serve || self.health.lacks_leader || self.health.is_hung || self.health.is_overdue
     }
 
     /// When to send the next heartbeat. Its answer shows whether the host's application hangs, so it is sent sooner
@@ -247,6 +253,8 @@ impl<C: Connection> Link<C> {
             endpoint,
             since: now,
             is_open: false,
+            is_on_trial: false,
+            is_catching_up: false,
             is_resumed: false,
             has_channels,
             checks_and_waits,

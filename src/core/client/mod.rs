@@ -11,6 +11,7 @@
 //! | `session` | [`Client`], and the rounds of its loop |
 //! | `answers` | handles the host's answers |
 //! | `rest` | ends the session of an unused group, and opens the next one |
+//! | `roaming` | a worker uses other members while its own node cannot serve it |
 //! | `deliveries` | the results and other completions for the application |
 //! | `link` | connections to hosts |
 //! | `hosts` | which node to dial next, and when |
@@ -25,6 +26,7 @@ mod in_flight;
 mod link;
 mod proposals;
 mod rest;
+mod roaming;
 mod session;
 mod settings;
 mod status;

@@ -10,6 +10,7 @@ use super::in_flight::InFlight;
 use super::link::{Connection, DialError, Link, LinkEvent, LinkId, Links, ReachedNode};
 use super::proposals::{PendingProposal, Proposals};
 use super::rest::Rest;
+use super::roaming::Roamer;
 use super::settings::ClientSettings;
 use super::status::ClientStatus;
 use crate::engine::NodeId;
@@ -42,6 +43,7 @@ pub struct Client<C> {
     pub(super) status: ClientStatus,
     pub(super) session: SessionState,
     pub(super) rest: Rest,
+    pub(super) roamer: Roamer,
     pub(super) links: Links<C>,
     pub(super) hosts: Hosts,
     pub(super) proposals: Proposals,
@@ -104,6 +106,7 @@ impl<C: Connection> Client<C> {
             status: ClientStatus::default(),
             session: SessionState::default(),
             rest: Rest::default(),
+            roamer: Roamer::default(),
             links: Links { host: None, next_host: None, dialling: None },
             proposals: Proposals::default(),
             calls: Calls::default(),
@@ -142,6 +145,7 @@ impl<C: Connection> Client<C> {
         self.fail_timed_out_calls();
         self.fail_hopeless_calls();
         self.check_hosts(self.now, self.is_reading(unapplied_bytes));
+        self.review_roaming();
         self.rest_or_wake();
         let is_dial_due = self.next_dial_at().is_some_and(|due| self.now >= due);
         let address = if is_dial_due { self.dial(self.now) } else { None };
@@ -208,6 +212,10 @@ impl<C: Connection> Client<C> {
             Request::Query { token, kind, is_stale, payload, deadline_ns } => {
                 (token, deadline_ns, Question::Query { kind, is_stale, payload })
             }
+            Request::LocalQuery { token, is_stale, payload, deadline_ns } => {
+                (token, deadline_ns, Question::LocalQuery { is_stale, payload })
+            }
+            Request::Roam(terms) => return self.set_roaming(&terms),
             Request::Wait { token, payload } => (token, None, Question::Wait { payload }),
             Request::CancelWait { token } => {
                 if let (Some(call), Some(link)) = (self.calls.cancel_wait(token), &mut self.links.host) {
@@ -274,11 +282,16 @@ impl<C: Connection> Client<C> {
             };
             self.fail(token, failure);
         }
-        for (number, PendingCall { token, is_sent, .. }) in self.calls.take_timed_out(now_ns) {
+        for (number, PendingCall { token, is_sent, question, .. }) in self.calls.take_timed_out(now_ns) {
             if let Some(link) = self.links.host.as_mut().filter(|link| link.host.is_open && is_sent) {
                 link.put(&ClientRequest::Cancel { call: number });
             }
-            let reason = self.obstacle();
+            let reason = match question {
+                Question::LocalQuery { .. } if !self.calls.has_local_host => {
+                    "this machine's node did not answer".to_owned()
+                }
+                _ => self.obstacle(),
+            };
             self.fail(token, Failure::TimedOutUnsent { reason });
         }
     }
@@ -372,6 +385,9 @@ impl<C: Connection> Client<C> {
             return None;
         }
         match &self.links.host {
+            Some(link) if !link.host.needs_replacement() && self.roamer.roams() => {
+                self.return_at(&link.host).filter(|_| link.host.is_open && self.close_deadline_ns.is_none())
+            }
             Some(link) if !link.host.needs_replacement() => {
                 // Reads gain little from the leader, and thousands of watches would rush to a node that has returned.
                 let seeks_leader = link.host.is_open && !self.rest.is_resting && self.close_deadline_ns.is_none();
@@ -392,8 +408,16 @@ impl<C: Connection> Client<C> {
     /// Call this before each round of a group's client. `home` returns the status of the node or client that has opened
     /// the group. That one knows the current nodes, which may all have been replaced while this client was resting.
     pub fn learn_addresses<S: std::ops::Deref<Target = Status>>(&mut self, home: impl FnOnce() -> S) {
-        if self.hosts.has_any_failed() && self.links.host.as_ref().is_none_or(|link| link.host.needs_replacement()) {
-            let home = home();
+        let is_lost =
+            self.hosts.has_any_failed() && self.links.host.as_ref().is_none_or(|link| link.host.needs_replacement());
+        if !is_lost && !self.settings.addresses.iter().any(Address::is_local) {
+            return;
+        }
+        let home = home();
+        if let Some(terms) = &home.roaming {
+            self.set_roaming(terms);
+        }
+        if is_lost {
             let reached = home.peers.iter().filter(|peer| peer.connected).map(|peer| &peer.address);
             let reached = reached.chain([&home.address]).filter(|address| !address.is_empty());
             match &home.host_address {
@@ -404,6 +428,14 @@ impl<C: Connection> Client<C> {
     }
 
     fn dial(&mut self, now: Duration) -> Option<Address> {
+        match &self.links.host {
+            Some(link) if !link.host.needs_replacement() && self.roamer.roams() => {
+                self.links.dialling = self.begin_return();
+                return self.links.dialling.clone();
+            }
+            None if !self.hosts.has_any_failed() => {}
+            _ => self.add_roaming_addresses(),
+        }
         let host = self.links.host.as_ref().map(|link| &link.host);
         let address = match host {
             Some(host) if !host.needs_replacement() => self.hosts.leader_to_dial(now),
@@ -433,6 +465,9 @@ impl<C: Connection> Client<C> {
     pub fn handle_dialled(&mut self, now: ClockReading, dialled: Result<(ReachedNode, C), DialError>) {
         self.set_time(now);
         let (now, Some(address)) = (self.now, self.links.dialling.take()) else { return };
+        if let Some(reason) = dialled.as_ref().ok().and_then(|(reached, _)| self.why_unfit(&address, reached)) {
+            return self.handle_dial_failure(&address, reason, now);
+        }
         let hung_host = self.links.host.as_ref().filter(|link| link.host.health.is_hung).map(|link| link.host.id);
         match dialled {
             Ok((reached, _)) if Some(reached.host) == hung_host => {
@@ -446,7 +481,7 @@ impl<C: Connection> Client<C> {
                 self.hosts.add_addresses([address.clone()]);
                 self.check_recoveries(reached.recoveries, reached.lineage);
                 let mut link = Link::new(reached, connection, address, self.settings.silence_timeout, now);
-                self.request_session(&mut link);
+                self.greet(&mut link);
                 self.failures.consecutive_refusals = 0;
                 match &self.links.host {
                     None => {
@@ -455,6 +490,10 @@ impl<C: Connection> Client<C> {
                     }
                     Some(_) => self.links.next_host = Some(link),
                 }
+            }
+            // Another member's refusal must not stop a worker, which can wait for its own node.
+            Err(DialError { reason, .. }) if self.roamer.is_away_at(&address) => {
+                self.handle_dial_failure(&address, &reason, now);
             }
             Err(DialError { reason, is_misconfiguration }) => {
                 self.failures.consecutive_refusals =
@@ -497,7 +536,7 @@ impl<C: Connection> Client<C> {
         // A redirect needs no warning, unless all addresses have now failed in turn.
         if std::mem::take(&mut self.failures.is_redirected) && !is_round_over {
             tracing::debug!(%address, "the node at {address} redirects this client: {reason}");
-        } else if self.is_idle() {
+        } else if self.is_idle() || self.roamer.roams() && !needs_host {
             tracing::debug!(%address, "cannot reach a node of the cluster at {address}, still trying: {reason}");
         } else if self.failures.log_limiter.may_log((address.to_string(), reason), now) {
             match needs_host {
@@ -521,9 +560,10 @@ impl<C: Connection> Client<C> {
 
     fn handle_next_host(&mut self, received: Result<(), String>) {
         let Some(mut link) = self.links.next_host.take() else { return };
+        let was_on_trial = link.host.is_on_trial;
         match received.and_then(|()| self.handle_answers(&mut link)) {
             // Calls that the former host has not answered are sent again.
-            Ok(()) if link.host.is_open || self.session.id == 0 && !self.rest.is_resting => {
+            Ok(()) if link.host.is_open || self.session.id == 0 && !self.rest.is_resting && !was_on_trial => {
                 self.links.host = Some(link)
             }
             Ok(()) => self.links.next_host = Some(link),
@@ -560,6 +600,7 @@ impl<C: Connection> Client<C> {
         let (id, limit) = (link.host.id, link.host.payload_bytes_max);
         let (mut declined, mut declined_waits) = (Vec::new(), Vec::new());
         let request_bytes_max = request_bytes_max(link.host.payload_bytes_max);
+        self.calls.has_local_host = link.host.address.is_local();
         if link.host.is_open {
             let (floor, now_ns) = (self.proposals.floor(), self.now_ns);
             // To save a frame, the floor is sent only together with other requests.
@@ -594,12 +635,17 @@ impl<C: Connection> Client<C> {
                 declined_waits = self.calls.take_waits();
             }
             let lists_locks = link.host.lists_locks == Some(true);
-            too_long = self.calls.send(now_ns, request_bytes_max, lists_locks, |request| {
-                is_free(link).then(|| link.put(request)).is_some()
-            });
+            if !link.host.is_catching_up {
+                too_long = self.calls.send(now_ns, request_bytes_max, lists_locks, |request| {
+                    is_free(link).then(|| link.put(request)).is_some()
+                });
+            }
             let is_awaited = self.proposals.len() > 0 || self.calls.in_flight().any(|it| it.is_awaited());
             link.host.quiet_since = is_awaited.then(|| link.host.quiet_since.unwrap_or(self.now));
-        } else if !self.session.has_started && self.settings.group.is_none() {
+        } else if !self.session.has_started
+            && self.settings.group.is_none()
+            && !self.roamer.is_away_at(&link.host.address)
+        {
             // A session needs a majority, and a stale query does not. Once the client has had a session, its queries
             // wait for it: the host then has caught up with all that this client has seen.
             let after = link.host.stale_sent_through;
@@ -687,7 +733,8 @@ impl<C: Connection> Client<C> {
             let heartbeat = self.heartbeat_at(&link.host);
             until = heartbeat.into_iter().chain(link.host.silence_deadline(timeout)).fold(until, Duration::min);
         }
-        self.next_dial_at().into_iter().chain(self.rest_at()).fold(until, Duration::min)
+        let overdue_at = self.overdue_at().filter(|at| *at > now);
+        self.next_dial_at().into_iter().chain(self.rest_at()).chain(overdue_at).fold(until, Duration::min)
     }
 
     /// Whether the client has stopped by itself, or has closed.

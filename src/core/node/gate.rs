@@ -83,6 +83,15 @@ impl Members {
         }
     }
 
+    /// The number that identifies the cluster; 0 until that has formed.
+    pub fn lineage(&self) -> u128 {
+        if self.formation.is_formed() {
+            lineage(self.formation.stage().identities())
+        } else {
+            0
+        }
+    }
+
     /// Returns the peers to dial at the start, with their addresses. Addresses come from `listed` (the configured
     /// `members=`), the log and the last connections. Each source may be outdated, so all are tried. Nodes that are
     /// only in `listed` are dialled too, until this node [has a leader](Self::extra_peers): all members in its log may
@@ -309,7 +318,7 @@ impl messages::Gate for Gate {
         levels.set(record.id, record.boot, level::OWN);
         Hello {
             cluster: record.cluster.clone(),
-            lineage: if members.formation.is_formed() { lineage(members.formation.stage().identities()) } else { 0 },
+            lineage: members.lineage(),
             incarnation: members.formation.membership().incarnation,
             from: record.id,
             to,

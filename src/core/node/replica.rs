@@ -232,7 +232,7 @@ impl Replica {
                     (self.engine.coordination().list_held(most, name.as_deref()), self.engine.status().timestamp_ns);
                 deliver(Completion::Locks { token, held, now_ns });
             }
-            Request::Query { token, .. } | Request::Wait { token, .. } => {
+            Request::Query { token, .. } | Request::LocalQuery { token, .. } | Request::Wait { token, .. } => {
                 let reason = "only clients send queries: on a node, read its state machine".to_owned();
                 deliver(Completion::Ended(token, CallEnd::Failed(Failure::Refused { reason })));
             }
@@ -254,6 +254,7 @@ impl Replica {
             | Request::ReportUnswitched { .. }
             | Request::ReportMemory { .. }
             | Request::KeepSession
+            | Request::Roam(_)
             | Request::Follow => {}
             #[cfg(feature = "testing")]
             Request::Unguarded(message) => self.engine.step_unchecked(*message),

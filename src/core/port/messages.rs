@@ -188,6 +188,19 @@ pub enum Request {
     /// A client is about to close while work under its locks goes on. Its session must be left to expire, because
     /// closing the session would free the locks at once. Nodes have no such session.
     KeepSession,
+    /// Clients only: from now on, use other members while the node behind the local socket cannot serve.
+    Roam(std::sync::Arc<super::Roaming>),
+    /// As a [`Request::Query`] of the replicated objects, which is sent only through a local socket (rule W3).
+    LocalQuery {
+        /// The pending call.
+        token: Token,
+        /// Whether the host answers without a read barrier.
+        is_stale: bool,
+        /// The question.
+        payload: Vec<u8>,
+        /// When it times out, in nanoseconds of boottime; `None` for no timeout.
+        deadline_ns: Option<u64>,
+    },
     /// The node is going to close. The call ends when other members have taken its votes, as far as they can.
     HandOver {
         /// The call.

@@ -9,6 +9,17 @@ use crate::messages::admin::groups::{GroupCounts, GroupHealth};
 use crate::messages::Address;
 use crate::messages::MemoryReport;
 
+/// Which members a worker may use in place of its own node.
+#[derive(Debug, PartialEq, Eq)]
+pub struct Roaming {
+    /// The [`Status::lineage`] of its own node.
+    pub lineage: u128,
+    /// The addresses of that node's peers.
+    pub peers: Vec<String>,
+    /// A query that a member's application must answer with `true`.
+    pub question: Vec<u8>,
+}
+
 /// The status of a node, as of the last iteration of the driver's loop.
 #[derive(Clone, Debug, Default, PartialEq)]
 pub struct Status {
@@ -78,6 +89,10 @@ pub struct Status {
     pub obstacle: Option<String>,
     /// Clients only: the address at which the client has last opened its session.
     pub host_address: Option<Address>,
+    /// Workers only: which other members they may use. The clients of their groups read it here.
+    pub roaming: Option<std::sync::Arc<Roaming>>,
+    /// Nodes only: the number that identifies the cluster; 0 until that has formed.
+    pub lineage: u128,
     /// Metrics.
     pub measured: NodeMetrics,
 }

@@ -46,7 +46,7 @@ use crate::ids::{GroupId, NodeId};
 use crate::logging::Loggers;
 use crate::port::measures::Limit;
 use crate::port::{
-    ApplicationAnswer, Fatal, Port, Proposal, ReplayRequest, Request, Status, Token, Wake, UNCHECKED_TOKEN,
+    ApplicationAnswer, Fatal, Port, Proposal, ReplayRequest, Request, Roaming, Status, Token, Wake, UNCHECKED_TOKEN,
 };
 
 /// A node or a client of a cluster. Private: use `aioraft.Node`.
@@ -502,6 +502,32 @@ impl Core {
         Self::send_read(slf, port, Call::Query(begun_ns), request).map(Into::into)
     }
 
+    /// As a `query` of the replicated objects, which waits until the host is a node behind a `client_socket`.
+    #[pyo3(signature = (question: "bytes", stale: "bool", timeout: "float | None"))]
+    fn query_local<'py>(
+        &self,
+        py: Python<'py>,
+        question: Vec<u8>,
+        stale: bool,
+        timeout: Option<f64>,
+    ) -> PyResult<FutureOf<'py, Py<PyAny>>> {
+        let (port, begun_ns, deadline_ns) = self.port_and_deadline(py, timeout, errors::no_time_to_read)?;
+        self.call(py, Call::Query(begun_ns), |token| {
+            port.inbox.request(Request::LocalQuery { token, is_stale: stale, payload: question, deadline_ns });
+        })
+    }
+
+    /// For the client of a `client_socket`, and its groups: while that node cannot serve, use one of `peers` that has
+    /// this `lineage`, and answers `question` with True.
+    #[pyo3(signature = (lineage: "int", peers: "list[str]", question: "bytes"))]
+    fn roam(&self, lineage: u128, peers: Vec<String>, question: Vec<u8>) -> PyResult<()> {
+        self.check_owner()?;
+        if let Some(port) = self.port.get() {
+            port.inbox.request(Request::Roam(Arc::new(Roaming { lineage, peers, question })));
+        }
+        Ok(())
+    }
+
     /// For clients: as a stale `query` of the replicated objects, which the host answers only once it has news. Return a
     /// number for `cancel_wait`, and the future. That fails with `DeclinedError` at a host of a former release.
     #[pyo3(signature = (question: "bytes"))]
@@ -815,6 +841,13 @@ impl Core {
     fn obstacle(&self) -> PyResult<Option<String>> {
         self.check_process()?;
         Ok(self.last_status().obstacle)
+    }
+
+    /// For nodes: the number that tells the cluster from others of its name; 0 until it has formed.
+    #[getter]
+    fn lineage(&self) -> PyResult<u128> {
+        self.check_process()?;
+        Ok(self.port.get().map_or(0, |port| port.status.lock().lineage))
     }
 
     /// For clients: whether the session was last opened through a `client_socket`, and not through TCP.

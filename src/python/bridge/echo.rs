@@ -259,7 +259,7 @@ impl Echo {
                 Request::WatchClaim { token, .. } | Request::WatchHolders { token, .. } => {
                     self.refuse(token, "the echo has no locks");
                 }
-                Request::Query { token, .. } | Request::Wait { token, .. } => {
+                Request::Query { token, .. } | Request::LocalQuery { token, .. } | Request::Wait { token, .. } => {
                     self.refuse(token, "the echo has no state to look at")
                 }
                 Request::Repair { token, .. } => self.refuse(token, "the echo has no peers"),
@@ -272,6 +272,7 @@ impl Echo {
                 | Request::CancelWait { .. }
                 | Request::Follow
                 | Request::KeepSession
+                | Request::Roam(_)
                 | Request::PrepareToClose
                 | Request::ApplicationAnswers(_) => {}
                 // The echo has no groups.

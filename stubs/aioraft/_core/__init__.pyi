@@ -429,6 +429,11 @@ class Core:
         """
         Whether this node leads, and has applied everything that was committed before. Any thread may ask.
         """
+    @property
+    def lineage(self, /) -> int:
+        """
+        For nodes: the number that tells the cluster from others of its name; 0 until it has formed.
+        """
     def locks(self, /, most: "int", name: "str | None" = None) -> Future[list[tuple[str, int, int, int | None, int, str]]]:
         """
         List the holders of locks, or of the lock `name`, as this node or a client's host knows them. The future
@@ -498,6 +503,10 @@ class Core:
         """
         Like `query`, for a calling task that awaits the result at once: see `propose_in_task`.
         """
+    def query_local(self, /, question: "bytes", stale: "bool", timeout: "float | None") -> Future[Any]:
+        """
+        As a `query` of the replicated objects, which waits until the host is a node behind a `client_socket`.
+        """
     def read_applied(self, /, after: "int", max_bytes: "int") -> Future[tuple[list[Entry], int]]:
         """
         Read the applied entries after index `after` from the log, about `max_bytes` of them. The future resolves with
@@ -516,6 +525,11 @@ class Core:
         """
         Replace the state by that of the member `source`. No entry is applied meanwhile. The future resolves with the
         index of that state once it is durable.
+        """
+    def roam(self, /, lineage: "int", peers: "list[str]", question: "bytes") -> None:
+        """
+        For the client of a `client_socket`, and its groups: while that node cannot serve, use one of `peers` that has
+        this `lineage`, and answers `question` with True.
         """
     def set_alarm(self, /, at: "int | None") -> None:
         """

@@ -40,9 +40,9 @@ class Arrival:
 
 
 async def host_has_copies(client: Session, timeout: float | None) -> bool:
-    """Return `Arrival.is_complete` of a client's node."""
+    """Return `Arrival.is_complete` of a worker's own node."""
     try:
-        return bool(await client.ask(HasCopies(), bool, timeout, stale=False))
+        return bool(await client.ask(HasCopies(), bool, timeout, stale=False, local=True))
     except ValueError:  # the node runs a former release
         return True
 

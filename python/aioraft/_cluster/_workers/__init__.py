@@ -11,6 +11,7 @@ a read sends only its barrier through the socket (`RemoteRoute.log_here`).
 | `_directory`, `_held_file` | which processes may run the node at all; files that show that their process lives |
 | `_choice`, `_seat` | the rule that says which of them runs it; how they agree on that through files |
 | `_keeper`, `_hosting` | waits for the turn of this process, and tries again after failures; one run of the node |
+| `_roaming` | which other members a worker may use while its node cannot serve |
 | `_operations`, `_session_marks` | a worker's calls of `Node`'s own methods; frees the locks of killed workers |
 """
 

@@ -34,6 +34,7 @@ class Hosting:
         self.node = build.make(settings)
         self._operations = Operations(self.node, self._publish)
         self.node._operate = self._operations.answer
+        self.node._has_code = lambda code: code.items() <= seat.card.code.items()
         self.offer_kinds()
 
     def offer_kinds(self) -> None:
@@ -88,6 +89,8 @@ class Hosting:
                 address=status.address if self.node.config.tls else _dialled(listen),  # as in its certificate
                 members=[(id, dataclasses.asdict(it)) for id, it in members_from_status(status).items()],
                 secret=self._operations.secret,
+                lineage=self.node._log.core().lineage,
+                peers=[it.address for it in sorted(status.peers, key=lambda it: not it.connected) if it.address],
             )
             if notice != self._published:
                 notice.write(self._settings["data_dir"])

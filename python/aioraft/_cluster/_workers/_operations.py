@@ -87,7 +87,7 @@ async def operate(session: Session, data_dir: str, hint: Any, seconds: float | N
         secret = "" if (notice := Notice.read(data_dir)) is None else notice.secret
         question = Operate(json.dumps([secret, number, method, deadline.seconds(), *args], default=repr))
         try:
-            answer = await session.ask(question, Any, patience.seconds(), stale=True)
+            answer = await session.ask(question, Any, patience.seconds(), stale=True, local=True)
         except ValueError:  # its text has the secret
             raise _unknown_error(method) from None
         if answer is not None:

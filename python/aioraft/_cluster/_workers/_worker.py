@@ -30,6 +30,7 @@ from ._declaration import Build, Declaration
 from ._directory import why_unfit
 from ._keeper import Beside, Keeper
 from ._operations import operate
+from ._roaming import Roaming, wait_for_own_node
 from ._session_marks import SessionMarks
 
 __all__ = ["Worker"]
@@ -47,6 +48,8 @@ class Worker(Client, ChangesMembers):
     It is a `Client` of the machine's node, which runs in the event loop of one of these processes. When that process
     ends, another one starts the node, and the calls, locks and watches of the remaining processes continue.
 
+    While that node cannot serve, the worker uses another member that runs the same replicated code, and then returns.
+
     `members`, `snapshot`, `transfer_leader`, `list_groups` and the changes of members go to the machine's node, from
     any process. With AIORAFT_CONNECT there is none, and they raise `ConfigError`.
     """
@@ -57,6 +60,7 @@ class Worker(Client, ChangesMembers):
         found = self._environment = declaration.environment()
         self._keeper: Keeper | None = None
         self._marks: SessionMarks | None = None
+        self._roaming: Roaming | None = None
         self._beside_node: Callable[[str], Beside] = contextlib.nullcontext  # set by the admin application
         super().__init__(found.addresses, objects=objects, cluster=found.cluster, config=found.config)
 
@@ -89,6 +93,8 @@ class Worker(Client, ChangesMembers):
                 await self._take_part(found.node, deadline)
             connected = self._start_for_stale_queries()
             self._address = ", ".join(self._addresses)
+            if data_dir and found.has_peers and not unfit:
+                self._roaming = Roaming(self._session, Build(declaration), data_dir)
             await asyncio.wait([connected], timeout=deadline.seconds())
             if connected.done():
                 connected.result()
@@ -145,6 +151,8 @@ class Worker(Client, ChangesMembers):
         """As `Node.ready`, for the machine's node."""
         deadline = Deadline(check_timeout(timeout))
         await super().ready(timeout=timeout)
+        if self._environment.has_peers:
+            await wait_for_own_node(self._session, deadline)
         if self._declaration.kinds and self._environment.node is not None:
             await wait_for_copies("the node", lambda: host_has_copies(self._session, deadline.seconds()), deadline)
 
@@ -171,6 +179,8 @@ class Worker(Client, ChangesMembers):
         self._declaration.add_kind(kind, make, replicas)
         if (keeper := self._keeper) is not None and not keeper.task.done():
             keeper.offer_kinds()
+        if self._roaming is not None:
+            self._roaming.refresh()
         return super().groups(kind, make)
 
     # Methods of the machine's node

@@ -102,6 +102,7 @@ impl PortService<'_> {
         let (certificates_expire_s, certificates_trouble) = self.network.certificates();
         let mut status = Status {
             identity: members.record.identity,
+            lineage: members.lineage(),
             boot: members.record.boot,
             address: members.advertise.clone(),
             out_of_reach,

@@ -1,0 +1,60 @@
+"""Gives a worker's client the members that it may use in place of its own node (src/core/client/roaming.rs).
+
+They come from the node's last `Notice`, so a worker that starts while its node is down has them too.
+"""
+
+from __future__ import annotations
+
+import asyncio
+from typing import Final
+
+from ..._errors import ReadTimeoutError
+from ..._runtime._pacing import Deadline
+from ..._session._session import Session
+from ..._wire._questions import HasCode, encode_question
+from .._notice import Notice
+from ._declaration import Build
+
+__all__ = ["AwayError", "Roaming", "wait_for_own_node"]
+
+_REFRESH_S: Final = 1.0
+_POLL_S: Final = 0.05
+
+
+class AwayError(ReadTimeoutError):
+    """The worker is served, but not by its own node."""
+
+
+class Roaming:
+    def __init__(self, session: Session, build: Build, data_dir: str) -> None:
+        """Begin in the loop of the started `session`. This ends with it."""
+        self._session, self._build, self._data_dir = session, build, data_dir
+        self._loop = asyncio.get_running_loop()
+        self._terms: tuple[int, list[str], bytes] | None = None
+        self._repeat()
+
+    def refresh(self) -> None:
+        """Any thread may call this."""
+        if not self._session.is_open:
+            return
+        if asyncio._get_running_loop() is not self._loop:
+            self._loop.call_soon_threadsafe(self.refresh)
+        elif (notice := Notice.read(self._data_dir)) is not None and notice.lineage:
+            self._build.refresh()
+            terms = notice.lineage, notice.peers, encode_question(HasCode(self._build.code))
+            if terms != self._terms:
+                self._terms = terms
+                self._session.started_core().roam(*terms)
+
+    def _repeat(self) -> None:
+        if self._session.is_open:
+            self._loop.call_later(_REFRESH_S, self._repeat)
+            self.refresh()
+
+
+async def wait_for_own_node(session: Session, deadline: Deadline) -> None:
+    """Call this after a read barrier. A worker returns only to a node that has caught up with it (rule W3)."""
+    while not session.running_core().has_local_host:
+        if deadline.seconds() == 0:
+            raise AwayError("this machine's node does not serve, so this worker uses another member: see its log")
+        await asyncio.sleep(_POLL_S)

@@ -1,0 +1,172 @@
+//! A worker *roams*: while the node behind its local socket cannot serve it, it uses another member, and then returns.
+//!
+//! A node that is to replace the host first gets a *trial*: one linearizable query in the first group, without a
+//! session. Any answer shows that the node has a leader, has caught up, and that its application runs. Another member
+//! must also answer that it runs the worker's code (rule W1). The old connection stays until the new one has the
+//! session, so a false alarm delays no call.
+
+use std::sync::Arc;
+use std::time::Duration;
+
+use super::link::{Connection, Host, Link, ReachedNode};
+use super::session::Client;
+use crate::engine::command::CommandKind;
+use crate::engine::epoch;
+use crate::ids::FIRST_GROUP;
+use crate::messages::client::{ClientRead, ClientRequest, Reply};
+use crate::messages::Address;
+use crate::port::Roaming;
+
+/// The call numbers of a trial, and of the barrier of rule W2. The application's calls have lower ones.
+const TRIAL: u64 = 1 << 61;
+pub(super) const CATCH_UP: u64 = TRIAL + 1;
+
+/// The encoded result `true`.
+const YES: &[u8] = b"\0\xc3";
+
+/// A worker looks for another host once a heartbeat, or its request for the session, is unanswered for this long. After
+/// the whole `silence_timeout`, little would be left of its leases.
+const OVERDUE_AFTER: Duration = Duration::from_secs(1);
+
+/// The pauses between attempts to return. A worker may have thousands of groups.
+const RETURN_PAUSE: Duration = Duration::from_millis(200);
+const GROUP_RETURN_PAUSE: Duration = Duration::from_secs(2);
+
+/// What decides where a worker's client connects.
+#[derive(Default)]
+pub(super) struct Roamer {
+    /// `None` for a plain client.
+    terms: Option<Arc<Roaming>>,
+    /// The worker's own node has no usable copy of this group. Waiting for it would not help, so this is a plain client.
+    pub lacks_own_copy: bool,
+    return_at: Duration,
+}
+
+impl Roamer {
+    fn terms(&self) -> Option<&Roaming> {
+        self.terms.as_deref().filter(|_| !self.lacks_own_copy)
+    }
+
+    pub fn roams(&self) -> bool {
+        self.terms().is_some()
+    }
+
+    /// Whether this is a worker, and `address` is not its own node's socket.
+    pub fn is_away_at(&self, address: &Address) -> bool {
+        self.roams() && !address.is_local()
+    }
+}
+
+impl<C: Connection> Client<C> {
+    pub(super) fn set_roaming(&mut self, terms: &Arc<Roaming>) {
+        if self.roamer.terms.as_ref().is_some_and(|known| Arc::ptr_eq(known, terms)) {
+            return;
+        }
+        self.roamer.terms = Some(Arc::clone(terms));
+        self.status.edit().roaming = Some(Arc::clone(terms));
+        if self.roamer.roams() {
+            self.hosts.forget_added();
+        }
+    }
+
+    /// Lets the next attempts include the other members.
+    pub(super) fn add_roaming_addresses(&mut self) {
+        if let Some(terms) = self.roamer.terms() {
+            self.hosts.add_addresses(terms.peers.iter().cloned().map(Address::Tcp));
+        }
+    }
+
+    /// When the host becomes overdue. The first session of a group may wait for that group's first election.
+    pub(super) fn overdue_at(&self) -> Option<Duration> {
+        let can_be_overdue = self.roamer.roams() && (self.session.has_started || self.settings.group.is_none());
+        self.links.host.as_ref().filter(|_| can_be_overdue)?.host.silence_deadline(OVERDUE_AFTER)
+    }
+
+    /// Notes whether the host is overdue, and ends an attempt to replace it that has lost its purpose.
+    pub(super) fn review_roaming(&mut self) {
+        let now = self.now;
+        let is_overdue = self.overdue_at().is_some_and(|at| now >= at);
+        let Some(Link { host, .. }) = &mut self.links.host else { return };
+        host.health.is_overdue = is_overdue;
+        if self.roamer.roams() {
+            self.links.next_host.take_if(|next| match host.needs_replacement() {
+                // An own node that still hangs must not keep the worker from a third one.
+                true => next.host.address.is_local() && next.host.is_on_trial && now >= next.host.since + OVERDUE_AFTER,
+                false => !next.host.address.is_local(),
+            });
+        }
+    }
+
+    /// When to dial the own node, while `host` is healthy. An unused group returns with its next call.
+    pub(super) fn return_at(&self, host: &Host) -> Option<Duration> {
+        (!host.address.is_local() && !self.is_unused()).then_some(self.roamer.return_at)
+    }
+
+    /// The own node's address. Schedules the next attempt.
+    pub(super) fn begin_return(&mut self) -> Option<Address> {
+        let pause = if self.settings.group.is_some() { GROUP_RETURN_PAUSE } else { RETURN_PAUSE };
+        self.roamer.return_at = self.now + pause;
+        self.settings.addresses.iter().find(|address| address.is_local()).cloned()
+    }
+
+    /// The own node has opened the session. The worker leaves its next hang as soon as the first, unless it brings a slow
+    /// query, which may be the cause (see [`Hosts::hang_timeout`](super::hosts::Hosts::hang_timeout)).
+    pub(super) fn on_return(&mut self) {
+        self.roamer.lacks_own_copy = false;
+        let slow_before_ns = self.now_ns.saturating_sub(OVERDUE_AFTER.as_nanos() as u64);
+        if self.roamer.roams() && !self.calls.has_query_from_before(slow_before_ns) {
+            self.hosts.forget_hangs();
+        }
+    }
+
+    /// Rule W1: why the handshake rules a node out. In another cluster, the session's id may be another client's.
+    pub(super) fn why_unfit(&self, address: &Address, reached: &ReachedNode) -> Option<&'static str> {
+        let terms = self.roamer.terms().filter(|_| !address.is_local())?;
+        if reached.lineage != terms.lineage || reached.recoveries < self.session.recoveries {
+            return Some("it is not in the cluster of this worker's node");
+        }
+        (!reached.has_channels).then_some("it runs a former release of aioraft")
+    }
+
+    /// Begins the trial of a new connection, or requests the session if it needs none.
+    pub(super) fn greet(&mut self, link: &mut Link<C>) {
+        let is_served = self.links.host.as_ref().is_some_and(|it| it.host.is_open);
+        let needs_trial = link.host.has_channels && (is_served || !link.host.address.is_local());
+        let Some(terms) = self.roamer.terms().filter(|_| needs_trial) else { return self.request_session(link) };
+        let ask = ClientRead::Query { kind: CommandKind::Object, is_stale: false, payload: &terms.question };
+        let timeout_ms = u64::try_from(self.settings.silence_timeout.as_millis()).unwrap_or(u64::MAX);
+        link.host.is_on_trial = true;
+        link.put(&ClientRequest::Attach { group: FIRST_GROUP, seen: 0 });
+        link.put(&ClientRequest::Ask { call: TRIAL, timeout_ms, ask });
+    }
+
+    /// Rule W2: whether a host that has opened the session at `applied` may lack something that this worker has seen.
+    /// It has caught up before, but the former host went on answering meanwhile. A worker may also have read its own
+    /// node's copy of the first group directly, at an index that this client does not know.
+    pub(super) fn may_be_behind(&self, host: &Host, applied: u64) -> bool {
+        self.roamer.roams() && applied < epoch::plain(self.deliveries.through())
+            || self.roamer.is_away_at(&host.address) && self.settings.group.is_none()
+    }
+}
+
+/// Whether the reason of a [`Reply::NoGroup`] lasts, unlike that of a node that hangs, starts or closes. Former releases
+/// show that only by these words.
+pub(super) fn says_no_copy(reason: &str) -> bool {
+    ["has no copy", "has moved", "has stopped, because"].iter().any(|words| reason.contains(words))
+}
+
+/// Handles an answer of a node on trial.
+///
+/// # Errors
+/// Why the node has failed it.
+pub(super) fn judge_trial(answer: Reply<'_>, host: &mut Host) -> Result<(), String> {
+    match answer {
+        Reply::Answered { call: TRIAL, answer, .. } if answer == YES || host.address.is_local() => {
+            host.is_on_trial = false;
+            Ok(())
+        }
+        Reply::Answered { call: TRIAL, .. } => Err("it does not run this worker's replicated code".to_owned()),
+        Reply::Failed { .. } | Reply::NoGroup { .. } | Reply::HostClosing => Err("it cannot serve now".to_owned()),
+        _ => Ok(()),
+    }
+}
