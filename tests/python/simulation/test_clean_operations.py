@@ -161,8 +161,12 @@ def test_v7_only_the_last_worker_lends_the_vote_even_if_it_has_no_node_yet():
         await asyncio.gather(host_of(new).stop(), stay(one, {1, 2, 3, 4}))
         new.start()
         await asyncio.sleep(1)
-        await host_of(new).stop()
-        await new.stop()
+        host, node = host_of(new), new.node
+        stopping = asyncio.create_task(host.stop())
+        while not node._closing:
+            await asyncio.sleep(0.0001)
+        host.block(1)  # it has left the lending to its sibling, and still lives when that closes
+        await asyncio.gather(new.stop(), stopping)
         await become(one, {1, 2, 3})
 
     play(script)

@@ -1,0 +1,28 @@
+# mypy: ignore-errors
+"""`aioraft drain`, while its node moves to another worker."""
+
+import argparse
+from unittest import mock
+
+import pytest
+
+from aioraft._cli import _drain
+from aioraft._cli._command import CommandError, ExitStatus
+
+WAITING = {"node": 1, "finished": False, "failed": False, "detail": ""}
+AWAY = CommandError("cannot connect", ExitStatus.UNREACHABLE)
+
+
+def drain(*answers):
+    with mock.patch.multiple(_drain, call_cluster=mock.Mock(side_effect=answers), _POLL_S=0):
+        return _drain._run(argparse.Namespace(nodes=["app-1:7400"], timeout=60, cancel=False, json=False))
+
+
+def test_a_drain_waits_for_a_takeover():
+    assert drain(WAITING, AWAY, WAITING | {"finished": True}) == ExitStatus.OK
+
+
+def test_a_drain_fails_if_its_node_stays_away(monkeypatch):
+    monkeypatch.setattr(_drain, "_TAKEOVER_S", 0)
+    with pytest.raises(CommandError, match="connect"):
+        drain(WAITING, AWAY)
