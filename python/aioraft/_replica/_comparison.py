@@ -146,7 +146,7 @@ class StateComparison:
             if core.stopped is not None or not self._peers():  # a node that joins asks by itself
                 self._quiet.rest()
             elif core.leads or (not is_first and core.leadership[2] is not None):
-                self._propose(core, 0, {})
+                _ = self._propose(core, 0, {})
 
     def forget_group(self, group: str) -> None:
         """This node has no copy of `group` any more."""

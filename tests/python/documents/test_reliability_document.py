@@ -202,6 +202,9 @@ TESTS: dict[str, tuple[str, ...]] = {
         "test_all_nodes_report_a_replica_whose_state_differs",
         "test_a_difference_is_no_longer_reported_once_the_replicas_are_equal_again",
     ),
+    "a command of a ready-made object raises an exception that it should not": (
+        "test_each_node_logs_an_unexpected_exception_of_our_command_once",
+    ),
     "code changes an object outside of a command": (
         "test_changing_the_state_outside_a_command_is_refused",
         "test_state_mutated_in_place_on_one_node_is_reported_as_a_difference",

@@ -101,7 +101,12 @@ class Keeper:
 
     def offer_kinds(self) -> None:
         """Any thread may call this."""
-        post(self._loop, lambda: self._hosting and self._hosting.offer_kinds())
+
+        def offer() -> None:
+            if self._hosting is not None:
+                self._hosting.offer_kinds()
+
+        post(self._loop, offer)
 
     async def wait_for_kind(self, kind: str) -> None:
         """Wait while a node runs here that has yet to get this kind of groups, and so would refuse to create one."""
