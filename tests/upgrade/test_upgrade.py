@@ -4,6 +4,7 @@ import asyncio
 import contextlib
 import itertools
 import json
+import os
 import pathlib
 import subprocess
 import sys
@@ -23,6 +24,13 @@ pytestmark = pytest.mark.asyncio
 
 PROGRAM = pathlib.Path(__file__).with_name("upgraded_process.py")
 STEPS = {"key", "shops", "rooms", "lock", "queued", "worked"}
+
+
+def read_lines(file):
+    """Return the further lines of a growing file, except one that is still being written."""
+    *lines, rest = file.read().split(b"\n")
+    file.seek(-len(rest), os.SEEK_CUR)
+    return lines
 
 
 class Processes:
@@ -62,19 +70,22 @@ class Processes:
         self.start(name, release)
         await self.all_make_progress()
 
-    def ledger(self, after=0):
-        return [json.loads(line) for line in (self.folder / "ledger").read_bytes()[after:].split(b"\n")[:-1]]
+    def ledger(self):
+        return [json.loads(line) for line in (self.folder / "ledger").read_bytes().split(b"\n")[:-1]]
 
     async def all_make_progress(self):
-        after = (self.folder / "ledger").read_bytes().rfind(b"\n") + 1
         wanted = {(step, process.pid) for step in self.steps for process in self.running.values()}
 
         def have_progressed():
             for name, process in self.running.items():
                 assert process.poll() is None, self.errors(name).read_text()
-            return wanted <= {(step, pid) for step, pid, *_ in self.ledger(after)}
+            lines = read_lines(ledger)
+            wanted.difference_update((step, pid) for step, pid, *_ in map(json.loads, lines))
+            return not wanted
 
-        await until(have_progressed, "each process has succeeded with each kind of call")
+        with (self.folder / "ledger").open("rb") as ledger:
+            read_lines(ledger)
+            await until(have_progressed, "each process has succeeded with each kind of call")
 
     def formats(self):
         return {_core.inspect(str(self.folder / str(number)))["format"] for number in self.members}
@@ -167,7 +178,7 @@ async def test_an_unchanged_program_is_upgraded_and_goes_back_under_load(tmp_pat
             for number in processes.members:
                 await processes.restart(number, release, kills=kills)
         await check_ledger(processes)
-        for name in list(processes.running)[::-1]:
+        for name in ("former client", "new client", *processes.members):  # without nodes, a client closes slowly
             await processes.stop(name)
         assert max(processes.formats()) <= FORMER_FORMAT
 

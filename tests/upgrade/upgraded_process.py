@@ -66,9 +66,11 @@ class Load:
 
     async def repeat(self, step):
         while True:
+            began = time.monotonic()
             with contextlib.suppress(aioraft.RaftError):
                 await step()
-            await asyncio.sleep(0.02)
+            # On a busy machine, the load leaves time for the process that starts and catches up.
+            await asyncio.sleep(0.05 + min(0.5, 3 * (time.monotonic() - began)))
 
     def steps(self):
         in_groups = [functools.partial(self.put_in_group, kind) for kind in self.kinds]
