@@ -246,7 +246,7 @@ class Node(ReplicaCalls[R], ChangesMembers):
         self._faults: Faults | None = None  # set by aioraft.testing
         self._operate: Callable[[Operate], object] = lambda _: None  # set by a `Worker`
         self._has_code: Callable[[dict[str, str]], bool] = lambda _: False  # likewise
-        self._on_core: Callable[[Node[Any], Core, bool], None] = lambda *_: None  # set by a `MachineRun`
+        self._on_core: Callable[[Node[Any], Core, bool], None] = lambda node, core, is_new: None  # see `MachineRun`
         self._lends_vote = False  # likewise
         self._blueprint = Blueprint(objects or {}) if state_machine is None else None
         if objects is None and state_machine is not None:
