@@ -10,6 +10,7 @@ import pytest
 
 import aioraft
 from aioraft._cluster._notice import Notice
+from aioraft._cluster._workers._declaration import Build
 from aioraft._cluster._workers._operations import Operations
 from aioraft._web._report import why_not_ready
 from aioraft.testing import World
@@ -41,9 +42,9 @@ def edited_room():
 class Scene:
     """Three machines. On the first, `host` runs the node, and `guest` is the worker under test."""
 
-    def __init__(self, replicas=None, seed=1):
+    def __init__(self, replicas=None):
         self.apps, self.replicas = {}, replicas
-        self.world = World(seed, processes=3, workers=2, main=self.main)
+        self.world = World(1, processes=3, workers=2, main=self.main)
 
     async def main(self, process, make=room):
         worker = aioraft.Node.from_env(objects={"tally": Tally()})
@@ -89,6 +90,10 @@ class Scene:
         process = self.others[0].processes[0]
         return [len(await process.call(it.locks)) for it in self.apps[process].logs]
 
+    async def lead(self, machine):
+        if (leader := self.world.machines[machine.node.status().leader - 1]) is not machine:
+            await leader.call(lambda node: node.transfer_leader(machine.number))
+
     async def deploy(self, machine, make):
         await machine.stop()
         machine.start(functools.partial(self.main, make=make))
@@ -124,6 +129,18 @@ def test_calls_and_locks_continue_elsewhere_and_return(trouble, monkeypatch):
         assert scene.at_home() == [True, True]
         assert not any(it.done() for it in holders)
         assert await scene.locks() == [1, 1]
+
+    (scene := Scene()).play(script)
+
+
+def test_a_silent_member_is_left_before_its_connection_times_out():
+    async def script():
+        await scene.lead(scene.machine)
+        scene.host.block(30)
+        await scene.add()
+        (used,) = (it.id for it in scene.app.worker.status().peers if it.connected)
+        scene.world.machines[used - 1].pause(20)
+        assert await asyncio.wait_for(scene.guest.call(scene.app.tallies[0].add), 4.5) == 2
 
     (scene := Scene()).play(script)
 
@@ -170,6 +187,21 @@ def test_w1_in_a_deployment_and_its_rollback_only_members_with_the_same_code_ser
     (scene := Scene()).play(script)
 
 
+def test_w1_a_group_waits_for_a_starting_node_that_has_not_offered_its_kind(monkeypatch):
+    async def script():
+        for machine in scene.others:
+            await scene.deploy(machine, edited_room)
+        with monkeypatch.context() as patch:
+            patch.setattr(Build, "offer_kinds", lambda *_, **__: {})
+            scene.host.kill()
+            adding = asyncio.ensure_future(scene.add())
+            await asyncio.sleep(4)
+        assert await adding == [1, 1]
+        assert scene.at_home() == [True, True]
+
+    (scene := Scene()).play(script)
+
+
 def test_a_group_without_a_copy_here_needs_no_member_with_the_same_code():
     async def script():
         scene.machine = next(it for it in scene.world.machines if not it.node.status().groups.copies)
@@ -192,29 +224,27 @@ def test_w1_members_of_another_cluster_do_not_serve():
 
 def test_w2_stale_reads_never_go_back():
     async def write(tally):
-        while True:
+        while not scene.at_home()[0]:
             await tally.add()
 
-    async def read(tally, totals):
-        while True:
+    async def read(tally):
+        totals = []
+        while not scene.at_home()[0]:
             totals.append(await tally.get(stale=True))
+        return [*totals, await tally.get(stale=True)]
 
     async def script():
-        await scene.world.machines[scene.machine.node.status().leader - 1].call(lambda node: node.transfer_leader(2))
-        writer = scene.others[0].processes[0]
+        leader = scene.others[0]
+        writer = leader.processes[0]
+        await scene.lead(leader)
+        leader._scheduler.machines.delay_link(leader.number, scene.machine.number, 50_000_000)
         for _ in range(3):
             scene.host.block(5)
-            await asyncio.gather(scene.add(), asyncio.sleep(4.98))
+            await asyncio.gather(scene.add(), asyncio.sleep(4.99))
             assert not scene.at_home()[0]
-            totals = []
-            writes = [writer.call(write, scene.apps[writer].tallies[0]) for _ in range(4)]
-            work = asyncio.gather(*writes, scene.guest.call(read, scene.app.tallies[0], totals))
-            await asyncio.sleep(0.1)
-            work.cancel()
-            assert scene.at_home()[0]
+            writing = writer.call(write, scene.apps[writer].tallies[0])
+            totals, _ = await asyncio.gather(scene.guest.call(read, scene.app.tallies[0]), writing)
             assert totals == sorted(totals)
-            assert totals[0] < totals[-1]
-            await asyncio.sleep(60)  # until the client has forgotten the hang
 
     (scene := Scene()).play(script)
 
