@@ -156,6 +156,23 @@ def test_v7_three_jobs_leave_a_cluster_that_tolerates_a_failure():
     play(script, spares=3, replicas=3)
 
 
+def test_v7_a_job_whose_loop_ends_without_aclose_lends_its_vote():
+    async def main(_):
+        await aioraft.Node.from_env().start()
+        await asyncio.Event().wait()
+
+    async def script():
+        one, *_, job = world.machines
+        job.start()
+        await asyncio.sleep(8)
+        assert await voters(one) == {1, 2, 3, 4}
+        await asyncio.gather(host_of(job).stop(), stay(one, {1, 2, 3, 4}))
+        await job.stop()
+        await become(one, {1, 2, 3})
+
+    (world := World(1, processes=3, spares=1, workers=2, main=main)).play(script, timeout=200)
+
+
 def test_v7_only_the_last_worker_lends_the_vote_even_if_it_has_no_node_yet():
     async def script(one, _, __, new):
         await asyncio.gather(host_of(new).stop(), stay(one, {1, 2, 3, 4}))

@@ -46,7 +46,9 @@ class Hosting:
         if self._is_apart and self._build.runs_own_code and not self._must_move.done():
             self._must_move.set_result(None)
 
-    async def run(self, on_start: Callable[[], None], on_poll: Callable[[], None]) -> None:
+    async def run(
+        self, on_start: Callable[[], None], on_poll: Callable[[], None], on_cancel: Callable[[], None]
+    ) -> None:
         """Return when the node belongs to another worker or loop, and is closed. Raises the errors of the node."""
         running = asyncio.create_task(self._run_node(on_start))
         try:
@@ -61,6 +63,9 @@ class Hosting:
                 self._publish()
                 on_poll()
             running.result()
+        except asyncio.CancelledError:
+            on_cancel()
+            raise
         finally:
             running.cancel()
             await wait_uninterrupted(asyncio.ensure_future(self._close(running)))

@@ -174,7 +174,7 @@ class Keeper:
 
         try:
             begin_beside()
-            await hosting.run(self._on_running, review)
+            await hosting.run(self._on_running, review, lambda: self._run.lend_if_last(self._seat.name, self.node))
         finally:
             if beside and beside[0].cancel():
                 await asyncio.wait(beside)

@@ -48,7 +48,7 @@ class MachineRun:
 
     async def prepare_close(self, card: str, node_here: Callable[[], Node[Any] | None], timeout: float) -> None:
         """If a new member's last workers close, have its node lend its vote. They may have to take it over for that."""
-        if not self._has(_JOINED) or self._is_cluster_small():
+        if not self._may_lend():
             return
         with contextlib.suppress(OSError):
             self._closing = HeldFile(self._data_dir, _CLOSING_SUFFIX)
@@ -56,14 +56,18 @@ class MachineRun:
         began = runtime.monotonic()
         while self._has(_JOINED) and (waited := runtime.monotonic() - began) < timeout:
             node = node_here()
-            if living_cards(self._data_dir) - self._closing_cards() - {card}:
+            if self._do_others_stay(card):
                 if node is None or waited >= _SIGNALS_S:
                     return  # the worker that stays comes here later
             elif node is not None:
-                node._lends_vote = True
-                remove(str(self._path(_JOINED)))
+                self._lend(node)
                 return
             await asyncio.sleep(_POLL_S)
+
+    def lend_if_last(self, card: str, node: Node[Any] | None) -> None:
+        """As `prepare_close`, without a wait: a loop that ends without `aclose` only cancels its tasks."""
+        if node is not None and self._may_lend() and not self._do_others_stay(card):
+            self._lend(node)
 
     def close(self) -> None:
         """Call this once the worker has no card any more."""
@@ -99,9 +103,16 @@ class MachineRun:
             if other != drain:
                 self._path(other).unlink(missing_ok=True)
 
-    def _is_cluster_small(self) -> bool:
-        notice = Notice.read(self._data_dir)
-        return notice is None or len(notice.members) <= _TOLERANT_VOTERS
+    def _may_lend(self) -> bool:
+        notice = Notice.read(self._data_dir) if self._has(_JOINED) else None
+        return notice is not None and len(notice.members) > _TOLERANT_VOTERS
+
+    def _lend(self, node: Node[Any]) -> None:
+        node._lends_vote = True
+        remove(str(self._path(_JOINED)))
+
+    def _do_others_stay(self, card: str) -> bool:
+        return bool(living_cards(self._data_dir) - self._closing_cards() - {card})
 
     def _closing_cards(self) -> set[str]:
         cards: set[str] = set()
