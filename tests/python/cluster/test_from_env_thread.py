@@ -137,3 +137,16 @@ async def test_a_members_worker_boots_although_its_node_cannot_start_just_now(tr
         wrong = aioraft.Config(tls=dataclasses.replace(config.tls, key="misspelt.key"))
         with pytest.raises(aioraft.ConfigError, match="misspelt"):
             await from_env(id=1, members=members, data_dir="data", config=wrong).start()
+
+
+async def test_a_new_state_machine_that_cannot_start_fails_the_boot_of_a_member():
+    class Wrong(Kept):
+        def durable_applied(self):
+            return 7
+
+    settings = {"id": 1, "members": {1: "127.0.0.1:0"}, "data_dir": "data"}
+    async with from_env(state_machine=Kept, **settings) as worker:
+        await until(lambda: worker._node, "the start")
+    with pytest.raises(aioraft.ConfigError, match="returned 7"):
+        async with from_env(state_machine=Wrong, **settings):
+            pass

@@ -76,7 +76,7 @@ class Keeper:
         except OSError as error:
             raise ConfigError(f"data_dir = {data_dir!r} cannot be used ({error}): name a writable directory") from error
         self._session = session
-        self._obstacles = Obstacles(settings) if self._has_peers else None
+        self._obstacles = Obstacles(settings, build.code.get("state machine")) if self._has_peers else None
         self._loop = self._callers_loop = asyncio.get_running_loop()
         """Where the work is done; and where the futures and the task below belong."""
         self._hosting: Hosting | None = None

@@ -30,9 +30,10 @@ def is_disk_full(error: BaseException | None) -> bool:
 
 
 class Obstacles:
-    def __init__(self, settings: dict[str, Any]) -> None:
+    def __init__(self, settings: dict[str, Any], machine_code: str | None) -> None:
+        """The state machine counts as a setting, because `Node.start` raises `ConfigError` for its mistakes too."""
         self._data_dir: str = settings["data_dir"]
-        self._digest = digest_of(repr(sorted(settings.items())))
+        self._digest = digest_of(repr(sorted(settings.items())), machine_code)
         self._proof = pathlib.Path(self._data_dir, FOLDER, "settings")
         """Has a digest of the settings with which the node has last started."""
 
