@@ -29,6 +29,7 @@ import dataclasses
 import functools
 import logging
 import math
+import weakref
 from collections import OrderedDict
 from collections.abc import Callable, Iterable, Iterator
 from typing import TYPE_CHECKING, Any, Final, TypeAlias
@@ -75,6 +76,7 @@ __all__ = [
     "check_ttl",
     "default_note",
     "holder_from_core",
+    "is_work_past_its_lease",
 ]
 
 _log = logging.getLogger("aioraft.locks")
@@ -507,6 +509,7 @@ class Claims:
         if self._core.stopped is not None:  # raises if called from the wrong thread, before anything changes
             return
         self._is_closing = True
+        _closed[self] = None
         claims = list(self._claims.values())
         self._slices.add(claim.mark_lost if claim.token else functools.partial(self.drop, claim) for claim in claims)
         if self._claims:
@@ -716,6 +719,15 @@ class Claims:
         self._has_node_ended = True
         self._finish_if_idle()
         self._slices.add([claim.mark_lost for claim in self._claims.values() if claim.token])
+
+
+_closed = weakref.WeakKeyDictionary[Claims, None]()
+
+
+def is_work_past_its_lease() -> bool:
+    """Whether a body still runs after the lease that its closing node or client has left it. Any thread may ask."""
+    closed = filter(None, (reference() for reference in _closed.keyrefs()))
+    return any(it.token and not it.is_idle and it.seconds_left() <= 0 for of in closed for it in [*of._claims.values()])
 
 
 def _loss_jobs(lease: Lease) -> Iterator[Callable[[], None]]:

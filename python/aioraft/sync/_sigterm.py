@@ -8,19 +8,25 @@ import sys
 from typing import Final
 
 from .._core import defer_sigterm, end_by_sigterm
+from .._log._claims import is_work_past_its_lease
 from .._runtime import runtime
 from ._process import close_all_soon, process_state
 
 __all__ = ["close_all", "close_at_sigterm"]
 
 _CLOSE_S: Final = 30
+_CHECK_S: Final = 0.01
 
 
 def close_all() -> None:
-    """Unlike at `atexit`, locks stay held, also those of this thread: other threads or processes may work for it."""
+    """Unlike at `atexit`, locks stay held, also those of this thread: other threads or processes may work for it.
+
+    The caller ends the process. That must not wait for a slow hand-over until another one may have a lock (rule L1).
+    """
     end = runtime.monotonic() + _CLOSE_S
     for thread in close_all_soon():
-        thread.join(end - runtime.monotonic())
+        while not thread.is_over and runtime.monotonic() < end and not is_work_past_its_lease():
+            thread.join(_CHECK_S)
 
 
 def close_at_sigterm() -> None:

@@ -128,6 +128,7 @@ async def test_the_smallest_voter_decides_and_a_refused_command_is_not_in_the_lo
         assert MOST - 1000 < await state_bytes(cluster.nodes[2]) <= MOST
         items, pairs = List[Any].on(node, "list"), Map[Any, Any].on(node, "map")
         names, jobs = Set[str].on(node, "set"), Queue[Any].on(node, "queue")
+        await items.pop()  # the first one also writes an entry of its own (rule R2)
         last_index = await node.read_barrier()
         for call in (
             *(keys.put("a", VALUE), keys.setdefault("a", VALUE), keys.compare_and_set("a", None, VALUE)),

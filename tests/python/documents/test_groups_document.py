@@ -20,7 +20,7 @@ TEXT = (ROOT / "docs/groups.md").read_text(encoding="utf-8")
 
 @pytest.mark.asyncio
 async def test_the_program(tmp_path: pathlib.Path) -> None:
-    (said,) = re.findall(r"and prints `([^`]+)`", TEXT)
+    (said,) = re.findall(r"program prints `([^`]+)`", TEXT)
     process = await asyncio.create_subprocess_exec(
         sys.executable, "-c", PROGRAM, cwd=tmp_path, stdout=subprocess.PIPE, stderr=subprocess.PIPE
     )

@@ -83,6 +83,20 @@ c.pthread_mutex_lock(mutex)
     assert run(program) == -signal.SIGTERM
 
 
+def test_l1_sigterm_ends_the_work_under_a_lock_with_its_lease_however_long_the_closing_takes():
+    program = """
+import asyncio
+aioraft.sync._sigterm._CLOSE_S = 600
+aioraft.Node.aclose = lambda _: asyncio.sleep(600)
+config = aioraft.Config(close_timeout=0.1)
+node = aioraft.sync.Node.from_env(id=1, members={1: "localhost:0"}, data_dir="data", config=config)
+with node.lock("export", ttl=2):
+    terminate()
+    time.sleep(600)
+"""
+    assert run(program) == -signal.SIGTERM
+
+
 @pytest.mark.parametrize("rest", ["while True: node.read_barrier()", "pass"])
 def test_the_main_thread_reports_neither_a_failure_nor_a_success_after_sigterm(rest):
     slowly = "it = aioraft.sync._sigterm; it.close_all = lambda close=it.close_all: (close(), time.sleep(0.3))\n"
