@@ -14,6 +14,7 @@ from .._errors import RaftError
 from .._state_machine import LOCAL_ERRORS
 from .._transactions._scopes import ready_made_methods
 from ..objects._methods import Method
+from ..objects._ready_made import Set
 
 __all__ = ["log_if_defect"]
 
@@ -34,6 +35,8 @@ def log_if_defect(method: Method, error: Exception) -> None:
     if method.has_defect or isinstance(error, _OF_ANY_COMMAND) or type(error) is _OF_COMMAND.get(method.command):
         return
     target = method.target
+    if type(error) is TypeError and issubclass(target.__class__, Set):  # `Set[Any]` refuses an element only here
+        return
     modules = (frame.f_globals.get("__name__", "") for frame, _ in traceback.walk_tb(error.__traceback__))
     # Outside of the catalog, a command can run the application's code, such as the `__eq__` of a value.
     is_ours = method.is_kept or all(it.startswith("aioraft.") for it in modules)

@@ -3,12 +3,13 @@
 
 import asyncio
 import dataclasses
+from typing import Any
 
 import pytest
 
 import aioraft
 from aioraft._replica._comparison import StateComparison
-from aioraft.objects import Counter, Dict, List
+from aioraft.objects import Counter, Dict, List, Set
 from aioraft.testing import World
 from machines import Kept
 
@@ -136,4 +137,15 @@ def test_refusals_and_the_applications_exceptions_are_no_defects(caplog):
                 await call
 
     play(lambda _, call: call(fail), lambda: {"objects": {"own": Own(), "keys": Dict[int]()}})
+    assert not defects(caplog)
+
+
+def test_an_element_that_no_set_can_hold_is_no_defect(caplog):
+    async def fail(worker):
+        tags = worker.objects["tags"]
+        for call in tags.add(1.5), tags.discard([1]), tags.update([None]):
+            with pytest.raises(aioraft.ApplyError, match="TypeError"):
+                await call
+
+    play(lambda _, call: call(fail), lambda: {"objects": {"tags": Set[Any]()}})
     assert not defects(caplog)
