@@ -30,7 +30,7 @@ from ._fences import Holding, fence_of
 from ._lines import Lines
 from ._room import propose_slices, wait_for_room
 from ._route import Call, Outgoing, Plain, Request, Route, Version
-from ._starts import STARTING, Start, reads_before, wait_for_starts
+from ._starts import STARTING, HeldWrites, Start
 
 __all__ = ["Log"]
 
@@ -62,6 +62,7 @@ class Log:
         would wake thousands of them at once (rule G3)."""
         self.starts: dict[str | None, Start] = {}
         """The newest one that is being read, for each topic; under None, for `commits`."""
+        self.held_writes = HeldWrites()
         self.lines = Lines()
         self.numbers = itertools.count(runtime.random.getrandbits(63))
         """For the entries of transactions."""
@@ -124,10 +125,11 @@ class Log:
                     outgoing = await _negotiate(route, request, declined, deadline)
                     seconds = deadline.seconds()
                 data, kind, key, is_unchecked, fence, size_bytes, version = outgoing
-                if STARTING and (reads := reads_before(self, request)):
+                if STARTING and self.held_writes.must_wait(self, request):
                     data = bytes(data) if type(data) in (bytearray, memoryview) else data  # its owner may reuse it
                     deadline = deadline or Deadline(seconds, began)
-                    seconds, size_bytes = await wait_for_starts(reads, deadline), None  # the memory may be taken by now
+                    seconds = await self.held_writes.wait(self, request, deadline)
+                    size_bytes = None  # the memory may be taken by now
                 if size_bytes is None or core.full:
                     deadline = deadline or Deadline(seconds, began)
                     if core.full:
@@ -169,9 +171,9 @@ class Log:
     async def propose_many(self, items: list[Data], seconds: float | None) -> list[Any]:
         """Return a result or an exception for each item. If this raises, nothing was proposed."""
         most = self.config.max_entry_bytes
-        if STARTING and items and (reads := reads_before(self, Plain(items[0], None))):
+        if STARTING and items and self.held_writes.must_wait(self, first := Plain(items[0], None)):
             items = [*map(bytes, items)]
-            seconds = await wait_for_starts(reads, Deadline(seconds))
+            seconds = await self.held_writes.wait(self, first, Deadline(seconds))
         results = await self.read(
             lambda left: propose_slices(self.current().started_core(), items, left, most), seconds
         )

@@ -10,6 +10,7 @@ from __future__ import annotations
 import asyncio
 import contextvars
 import weakref
+from collections import Counter, OrderedDict
 from collections.abc import Awaitable, Callable
 from typing import Any, Final, Protocol, TypeAlias
 
@@ -18,7 +19,7 @@ from .._runtime._pacing import Deadline
 from ._fences import LogId
 from ._route import Compound, Plain, Request, Route, Target, not_sent_error
 
-__all__ = ["STARTING", "Start", "reads_before", "wait_for_starts"]
+__all__ = ["STARTING", "HeldWrites", "Start"]
 
 
 class Log(Protocol):
@@ -27,13 +28,14 @@ class Log(Protocol):
     id: LogId
     route: Route
     starts: dict[str | None, Start]
+    held_writes: HeldWrites
 
 
 Read: TypeAlias = Callable[[Any, Target | None], Awaitable[Any]]
 """Takes a log, and returns the position of its object; with None, its own. It is linearizable, and has no deadline."""
 
 STARTING: Final[dict[weakref.ref[Log], int]] = {}
-"""The logs that have `starts`, on any thread, with the id of their process. Usually empty."""
+"""The logs that have `starts` or `held_writes`, on any thread, with the id of their process. Usually empty."""
 
 
 class Start:
@@ -51,7 +53,7 @@ class Start:
         self.own_read = self._read_through(log, target)
         self.own_read.add_done_callback(self._end)
         log.starts[self._name] = self
-        STARTING[weakref.ref(log, lambda it: STARTING.pop(it, None))] = runtime.pid()
+        _register(log)
 
     @classmethod
     def now(cls, log: Log, target: Target | None, read: Read) -> Start:
@@ -93,11 +95,60 @@ class Start:
             newest = newest._earlier
         if newest is not None:
             starts[self._name] = newest
-        elif starts.pop(self._name, None) and not starts:
-            del STARTING[weakref.ref(self._log)]
+        elif starts.pop(self._name, None) is not None:
+            _register(self._log)
 
 
-def reads_before(log: Log, request: Request) -> list[asyncio.Task[None]]:
+class HeldWrites:
+    """The writes of one log that wait for starts. They leave in their order, and later ones of their objects follow."""
+
+    def __init__(self) -> None:
+        self.counts = Counter[str | None]()
+        """How many have yet to resume, by the keys of `Log.starts`."""
+        self._waiting = OrderedDict[asyncio.Future[None], list[asyncio.Task[None]]]()
+
+    def must_wait(self, log: Log, request: Request) -> bool:
+        return bool(self.counts.keys() & _targets_of(request) or _reads_before(log, request))
+
+    async def wait(self, log: Log, request: Request, deadline: Deadline) -> float | None:
+        """Return the seconds that are left. If a read fails with its route, the write gets an error of its own."""
+        loop, names = asyncio.get_running_loop(), Counter(_targets_of(request).keys())
+        self._waiting[turn := loop.create_future()] = _reads_before(log, request)
+        self.counts += names
+        _register(log)
+        loop.call_soon(self._release)
+        try:
+            async with asyncio.timeout(deadline.seconds()):
+                await turn
+        except TimeoutError:
+            reason = "no leader has answered in time; check that a majority is connected"
+            raise not_sent_error("the proposal", reason) from None
+        finally:
+            self.counts -= names
+            _register(log)
+            if self._waiting.pop(turn, None) is not None:
+                self._release()
+        return deadline.seconds()
+
+    def _release(self, _: object = None) -> None:
+        while self._waiting:
+            turn, reads = next(iter(self._waiting.items()))
+            if (read := next((it for it in reads if not it.done()), None)) is not None:
+                read.remove_done_callback(self._release)
+                return read.add_done_callback(self._release)
+            del self._waiting[turn]
+            if not turn.done():
+                turn.set_result(None)
+
+
+def _register(log: Log) -> None:
+    if log.starts or log.held_writes.counts:
+        STARTING[weakref.ref(log, lambda it: STARTING.pop(it, None))] = runtime.pid()
+    else:
+        STARTING.pop(weakref.ref(log), None)
+
+
+def _reads_before(log: Log, request: Request) -> list[asyncio.Task[None]]:
     """Return the reads that must end before `request` is sent, and begin those that `log` has to make."""
     return [
         start._read_through(log, target)
@@ -106,13 +157,6 @@ def reads_before(log: Log, request: Request) -> list[asyncio.Task[None]]:
         for name, target in _targets_of(request).items()
         if (start := other.starts.get(name)) is not None and start._holds_back(log)
     ]
-
-
-async def wait_for_starts(reads: list[asyncio.Task[None]], deadline: Deadline) -> float | None:
-    """Return the seconds that are left. If a read fails because its route has ended, the write gets its own error."""
-    if (await asyncio.wait(reads, timeout=deadline.seconds()))[1]:
-        raise not_sent_error("the proposal", "no leader has answered in time; check that a majority is connected")
-    return deadline.seconds()
 
 
 def _name_of(target: Target | None) -> str | None:

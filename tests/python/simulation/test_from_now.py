@@ -263,3 +263,19 @@ def test_c7_a_thread_does_not_overtake_the_start(slow_reads):
             writer.propose(b"1")
             reader.propose(b"2", timeout=DEADLINE_S)
             assert next(entries).data == b"1"
+
+
+@each(Entries, Messages)
+@pytest.mark.asyncio
+async def test_iterations_that_begin_leave_concurrent_writes_in_their_order(kind, tmp_path):
+    async with aioraft.Node.from_env(objects=objects(), state_machine=Kept, data_dir=tmp_path) as worker:
+        await kind.write(worker, 0)
+        followed, writes = kind.follow(worker), []
+        for number in range(400):
+            if number % 100 == 0:
+                kind.follow(worker)
+            writes.append(asyncio.create_task(kind.write(worker, number)))
+            await asyncio.sleep(0)
+        await asyncio.gather(*writes)
+        assert [await kind.first(followed) for _ in writes] == [*range(400)]
+        assert not worker._log.held_writes.counts
