@@ -168,6 +168,7 @@ def main() -> None:
         return asyncio.run(run_worker(*options.worker))
     if (missing := contenders.glide(0).missing_dependency()) is not None:
         print(f"{REDIS} is left out: {missing}", file=sys.stderr)
+    pathlib.Path(options.dir).mkdir(parents=True, exist_ok=True)
     run = report.describe_run(report.machine_info(), options.rounds, options.seconds)
     systems = [THREAD, SHARED] if missing else [THREAD, SHARED, REDIS]
     print(text := f"{run}\n\n{asyncio.run(measure(systems, options.dir, options.rounds, options.seconds))}")

@@ -119,15 +119,22 @@ def test_a_server_that_lacks_code_uses_the_node_of_a_job_process(monkeypatch):
     assert (attempts, totals) == ([2, 1, 2], [1, 2])
 
 
-def test_all_workers_open_groups_with_their_own_code_right_after_their_start():
-    totals = []
+def test_all_workers_open_groups_with_their_own_code_right_after_their_start(monkeypatch):
+    totals, close = [], aioraft.Node.aclose
+
+    async def close_slowly(node):
+        await asyncio.sleep(0.5)
+        await close(node)
+
+    monkeypatch.setattr(aioraft.Node, "aclose", close_slowly)
 
     async def main(process):
+        assert process.pid <= 6, "a worker has failed, and starts again"
         async with aioraft.Node.from_env(voters=3) as worker:
             await worker.ready()
             await asyncio.sleep(20 - asyncio.get_running_loop().time())
             rooms = worker.groups("rooms", lambda: Counter())
-            await asyncio.sleep(0.002)
+            await asyncio.sleep(0.1)
             totals.append(await (await rooms.open("lobby")).state.add())
             await worker.wait_stopped()
 
