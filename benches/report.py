@@ -210,7 +210,7 @@ def _first_line(*command: str) -> str | None:
     if shutil.which(command[0]) is None:
         return None
     output = subprocess.run(command, cwd=HERE, capture_output=True, text=True, check=False).stdout
-    return output.partition("\n")[0].rpartition(" ")[2]
+    return output.partition("\n")[0].partition(" (")[0].rpartition(" ")[2]
 
 
 def _version(package: str) -> str | None:
