@@ -164,10 +164,8 @@ class Registrar:
     # Mended commands (rule R2)
 
     def lacks_mends(self, method: Method) -> bool:
-        """Whether a command would do what it did in format 6. In a group, that is the same: no `Blueprint` makes its
-        objects.
-        """
-        return method.is_mended and not self._known.has_mends and not self._site.is_group
+        """Whether a command would do what it did in format 6."""
+        return method.is_mended and not self._known.has_mends
 
     def request_mends(self, method: Method) -> bool:
         """Begin the mends if this command lacks them, and all members have them. Return whether it should wait.

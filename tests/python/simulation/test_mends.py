@@ -105,9 +105,8 @@ def test_r2_the_way_back_stays_until_a_command_needs_the_mends(monkeypatch):
         await site.fill()
         for number in range(3):
             await site.at(number, lambda worker, _: worker.groups("plans", List[int]))
-        assert await site.at(0, pop_in_a_group) == 7
         assert not begun
-        await site.at(0, CALLS["pop"][0])
+        assert await site.at(0, pop_in_a_group) == 7
         assert begun
 
     begun, begin = [], KnownCommands.begin_mends
