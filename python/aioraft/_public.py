@@ -80,7 +80,7 @@ from ._wire._status import (
     Status,
 )
 from .coordination import Shard
-from .objects import Replicated, command, migration, query, rename, retire_migrations
+from .objects import Replicated, added, command, migration, query, removed, rename, retire_migrations
 
 __all__ = [
     "DEFAULT_TIMEOUT",
@@ -171,10 +171,12 @@ __all__ = [
     "UpdateMember",
     "Worker",
     "WrongLoopError",
+    "added",
     "command",
     "connect",
     "migration",
     "query",
+    "removed",
     "rename",
     "retire_migrations",
     "transactional",

@@ -5,6 +5,7 @@ refuses values that would be misread.
 from __future__ import annotations
 
 import functools
+import itertools
 from collections.abc import Callable, Mapping
 from typing import Any
 
@@ -26,9 +27,11 @@ from ._pairing import (
     over_parts,
     part_of,
     remedy_for,
+    remedy_for_added,
     swap_message,
 )
 from ._shapes import TAG, UNSET_KEY, VALUE_KEY, Shape, dump, is_labelled, load
+from ._traits import declared_fields, traits_in
 from ._values import checked_decoder, encoder, writer
 
 __all__ = ["Conversion", "TypeChanged", "builtin", "first_version_of", "migrate", "newer_version_message"]
@@ -147,7 +150,31 @@ class Conversion:
             (self._doubts if is_doubt else self.refusals).append(change_message(old, new, place))
             if not is_doubt:
                 return unchanged
-        return _chain(*self._plan_checks(old, new, place), self._plan_parts(old, new, place, is_loose=False))
+        checks = self._plan_checks(old, new, place)
+        return _chain(*checks, self._plan_parts(old, new, place, is_loose=False), *self._plan_declared(old, new))
+
+    def _plan_declared(self, old: Shape, new: Shape) -> list[Step]:
+        """Plan for `aioraft.added` and `aioraft.removed`."""
+        added, removed = declared_fields(new)
+        added = {key: it for key, it in added.items() if key not in old.parts}
+        gone = {key for key in removed if key in old.parts and key not in new.parts}
+        if not (added or gone):
+            return []
+        self._has_steps = True
+
+        def step(value: Any) -> Any:
+            if is_map(value):
+                missing = {key: builtin(it) for key, it in added.items() if key not in value}
+                return {key: it for key, it in value.items() if key not in gone} | missing
+            if new.kind != "row" or value.__class__ is not list:
+                return value
+            start, defaults = "tag" in new.detail, traits_in(new)[0].get("defaults", {})
+            rest = [added.get(key, defaults.get(key)) for key in new.parts][len(value) - start :]
+            is_shorter = gone.issuperset([*old.parts][len(new.parts) :])
+            kept = value[: start + len(new.parts)] if is_shorter else value
+            return [*kept, *(builtin(it) for it in itertools.takewhile(bool, rest) if it)]
+
+        return [step]
 
     def _plan_member(self, union: Shape, old: Shape, new: Shape, place: Place) -> Step:
         """Plan for one member of the former type `union`."""
@@ -238,12 +265,20 @@ class Conversion:
         return self._plan_field_checks(old, new) if new.is_record else []
 
     def _plan_field_checks(self, old: Shape, new: Shape) -> list[Step]:
-        gone = [key for key in old.parts if key not in new.parts]
+        declared, removed = declared_fields(new)
+        gone = [key for key in old.parts if key not in new.parts and key not in removed]
         added = [field for field in new.fields if field.key not in old.parts]
         checks: list[Step] = []
+        for key in removed if self._is_sure and old.traits else ():
+            # An entry does not name its sender's build, so it could mean either field.
+            if key in old.parts and key in new.parts and key not in declared_fields(old)[1]:
+                message = f"{new}.{key} is another field now: remove it in a release of its own, or {remedy_for(new)}"
+                checks.append(self._refuse(message, lambda _: True))
         if new.kind == "row":
             pairs = zip(old.parts, new.parts, strict=False)
-            moved = [one for one, other in pairs if one != other and (one in new.parts or other in old.parts)]
+            moved = [
+                one for one, other in pairs if one != other and (one in (*new.parts, *removed) or other in old.parts)
+            ]
             if moved and self._is_sure:
                 message = f"{new}.{moved[0]} has another position than it was stored with: {remedy_for(new)}"
                 checks.append(self._refuse(message, lambda _: True))
@@ -255,12 +290,15 @@ class Conversion:
             checks.append(self._refuse(message, lambda it: is_map(it) and not it.keys().isdisjoint(gone)))
         for field in added:
             self._adds_fields = True
+            if field.key in declared:
+                continue
+            remedy = remedy_for_added(new, field.key)
             if field.default is None:
-                self.refusals.append(f"{new}.{field.key} is new and has no default: give it one, or {remedy_for(new)}")
+                self.refusals.append(f"{new}.{field.key} is new and has no default: give it one, or {remedy}")
             elif field.is_fresh:
                 self.refusals.append(
                     f"{new}.{field.key} is new, and its default_factory may give each node another value: give it a "
-                    f"constant default, or {remedy_for(new)}"
+                    f"constant default, or {remedy}"
                 )
         defaults = new.detail.get("defaults", {})
         for key, default in old.detail.get("defaults", {}).items() if self._is_sure else ():

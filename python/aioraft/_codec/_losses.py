@@ -161,7 +161,7 @@ def _of_array(value: Any, sent: Shape, held: Shape, place: str) -> Iterator[Loss
 
 
 def _is_default(item: Any, sent: Shape, key: str) -> bool:
-    default = sent.traits.get("defaults", {}).get(key)
+    default = sent.traits.get("added", {}).get(key) or sent.traits.get("defaults", {}).get(key)
     return default is not None and bool(_without_unset(item) == _without_unset(builtin(default)))
 
 

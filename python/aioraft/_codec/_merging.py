@@ -1,6 +1,6 @@
 """`Merging`: when a value is overwritten, the fields that its writer does not know stay (rule E7).
 
-A removal and a rollback look alike, so a missing field never counts as removed. Every replica does this in `apply`:
+A removal and a rollback look alike, so only a declared field counts as removed. Every replica does this in `apply`:
 later releases must give the same results.
 """
 
@@ -8,17 +8,38 @@ from __future__ import annotations
 
 import dataclasses
 from collections import Counter, defaultdict
-from typing import Any
+from collections.abc import Sequence, Set
+from typing import Any, TypeAlias
 
 from ._conversion import builtin
-from ._descent import fields_in, matching_keys, record_of
+from ._descent import fields_in, is_removed, matching_keys, matching_records, record_of
 from ._lowering import as_key
 from ._pairing import counterpart, is_map, member_of
-from ._shapes import TAG, UNSET_KEY, Shape
+from ._shapes import SPARE, TAG, UNSET_KEY, Past, Shape
 from ._translation import Manner, Misfit, Rivals, Translation
 from ._values import encoder
 
-__all__ = ["Merging", "combined"]
+__all__ = ["BlockedEdit", "Editing", "Merging", "combined", "removed_by"]
+
+Fields: TypeAlias = Set[tuple[Shape, str]]
+
+
+class BlockedEdit(Misfit):
+    def __init__(self, field: str) -> None:
+        super().__init__(f"this build has no field {field}, and has changed an item of a list that has it", field)
+
+
+def removed_by(members: Sequence[Shape], stored: Shape) -> Fields:
+    """Return the fields in a stored shape whose removal each of these shapes declares (rule E14)."""
+    found = list[set[tuple[Shape, str]]]()
+    for member in members:
+        removed, others = set[tuple[Shape, str]](), set[tuple[Shape, str]]()  # a class may have been split in two
+        for old, new in matching_records(stored, member):
+            for key in old.parts:
+                is_gone = key not in matching_keys(old, new) and is_removed(old, key, new)
+                (removed if is_gone else others).add((old, key))
+        found.append(removed - others)
+    return found[0].intersection(*found) if found else frozenset()
 
 
 def combined(new: Shape, old: Shape, rivals: Rivals) -> Shape:
@@ -39,15 +60,22 @@ def combined(new: Shape, old: Shape, rivals: Rivals) -> Shape:
         for key, part in old.parts.items():
             if key in keys:
                 both.parts[keys[key]] = combine(new.parts[keys[key]], part)
-            elif key not in both.parts:
-                both.parts[key], both.origins[key] = part, old.origins[key]
+            elif (spare := _spare_key(key, old, new)) not in both.parts:
+                both.parts[spare], both.origins[spare] = part, old.origins[key]
         if new.is_record:
+            both.past = Past(*map(frozenset[Any].union, new.past, old.past))._replace(added=new.past.added)
             both.traits = {**new.traits, "is_partial": True}
             if old.traits.get("unknown") == "kept":
                 both.traits["unknown"] = "kept"
         return both
 
     return combine(new, old)
+
+
+def _spare_key(key: str, old: Shape, new: Shape) -> str:
+    """Return the key under which a field stays that `new` lacks. Another field may have taken its name."""
+    is_taken = key in new.parts and any(key in it.past.removed or key in it.past.targets for it in (old, new))
+    return f"{old.origins[key].key}{SPARE}" if is_taken else key
 
 
 def _continues(old: Shape, new: Shape, rivals: Rivals) -> bool:
@@ -64,8 +92,11 @@ class Merging:
     value itself if nothing has to stay.
     """
 
-    def __init__(self, rivals: Rivals) -> None:
-        self._rivals = rivals
+    def __init__(self, rivals: Rivals, removed: Fields = frozenset(), *, keeps_defaults: bool = False) -> None:
+        """`keeps_defaults`: a field also stays if it has its default, which a later build may declare otherwise."""
+        self._rivals, self._removed, self._keeps_defaults = rivals, removed, keeps_defaults
+        self._strict = Merging(rivals, removed) if keeps_defaults else self
+        """Keeps only the fields whose loss refuses a write."""
         self._views: dict[tuple[Shape, Shape], Translation] = {}
         self._last_kept = ""
 
@@ -107,18 +138,22 @@ class Merging:
             if own is not None and own in after:
                 if (merged := self.merge(item, old.parts[key], after[own], new.parts[own])) is not after[own]:
                     kept[own] = merged
-            elif _is_unknown(key, old, own, new) and not _is_default(item, old, key):
-                self._last_kept = f"{old}.{key}"
+            elif _is_unknown(key, old, own, new) and (old, key) not in self._removed:
+                spare = key if own is not None else _spare_key(key, old, new)
+                has_place = own is not None or spare not in new.parts
+                if not (self._keeps_defaults and has_place) and _is_default(item, old, key):
+                    continue
+                self._last_kept = f"{old}.{key.removesuffix(SPARE)}"
                 if own is not None:
                     seen = self._seen(item, old.parts[key], new.parts[own])
                     kept[own] = self.merge(item, old.parts[key], seen, new.parts[own])
-                elif key in new.parts:
+                elif not has_place:
                     raise Misfit(f"{old}.{key} is another field than in this build", self._last_kept)
-                elif key not in after:
-                    kept[key] = item
+                elif spare not in after:
+                    kept[spare] = item
         if kept and new.kind == "row":  # it has no gaps
             seen = fields_in(new, self._seen(stored, old, new)) if "is_partial" in new.traits else {}
-            rest = {key: before[key] for key in old.parts if key in before and key not in keys}
+            rest = {_spare_key(key, old, new): before[key] for key in old.parts if key in before and key not in keys}
             after = fields_in(new, self._seen(written, new, new)) | seen | after | rest
         return record_of(new, after | kept) if kept else written
 
@@ -159,12 +194,23 @@ class Merging:
         # An item that is left over was removed, unless a new one is its edit, or one of its twins was removed instead.
         for seen, twins in alike.items():
             for item in twins if taken[seen] < len(twins) else ():
-                if self.merge(item, old, read := as_read(item, old), new) is not read and (has_new or taken[seen]):
-                    problem = (
-                        f"this build has no field {self._last_kept}, and has changed an item of a list that has it"
-                    )
-                    raise Misfit(problem, self._last_kept)
+                read = as_read(item, old)
+                if self._strict.merge(item, old, read, new) is not read and (has_new or taken[seen]):
+                    raise BlockedEdit(self._strict._last_kept)
         return merged
+
+
+class Editing(Merging):
+    """Tries what would happen if a writer changed every item of every list."""
+
+    def check(self, stored: Any, old: Shape, new: Shape) -> None:
+        """Raises `BlockedEdit`."""
+        self.merge(stored, old, self._seen(stored, old, new), new)
+
+    def _of_list(self, stored: Any, old: Shape, written: Any, new: Shape) -> list[Any]:
+        if any(self.merge(item, old, read, new) is not read for item, read in zip(stored, written, strict=True)):
+            raise BlockedEdit(self._last_kept)
+        return [*written]
 
 
 def _is_unknown(key: str, old: Shape, own: str | None, new: Shape) -> bool:

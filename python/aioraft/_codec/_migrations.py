@@ -1,7 +1,8 @@
-"""What a program declares about the history of its types: `migration`, `retire_migrations` and `rename`."""
+"""What a program declares about the history of its types: migrations, and renamed, added and removed fields."""
 
 from __future__ import annotations
 
+import copy
 import typing
 from collections.abc import Callable, Mapping
 from typing import Annotated, Any, NewType, NoReturn, TypeAlias, TypeVar
@@ -11,9 +12,13 @@ from ._hints import field_names, style_of
 
 __all__ = [
     "Migrations",
+    "added",
+    "additions_of",
     "label_of",
     "migration",
     "migrations_of",
+    "removals_of",
+    "removed",
     "rename",
     "renames_of",
     "retire_migrations",
@@ -28,6 +33,10 @@ Migrations: TypeAlias = Mapping[int, Callable[[Any], Any]]
 _declared: dict[Any, dict[int, Callable[[Any], Any]]] = {}
 
 _renames: dict[type, dict[str, str]] = {}
+
+_additions: dict[type, dict[str, object]] = {}
+
+_removals: dict[type, set[str]] = {}
 
 _in_use: set[Any] = set()
 """The types whose versions have been looked up. A later migration would come too late for the objects that use them."""
@@ -94,18 +103,85 @@ def rename(kind: type, /, **fields: str) -> None:
     Ready-made objects store this with the type, so former builds go on reading and writing `count`, and no call waits.
     The state of your own classes needs a `migration` instead. Raises `ConfigError`.
     """
-    if (style := style_of(kind)) is None:
-        raise ConfigError(f"rename({safe_repr(kind)}): it must be a class with fields, such as a dataclass or model")
+    names = _names_for("rename", kind)
     what, renames = f"rename({kind.__name__})", _renames.get(kind, {}) | fields
-    if kind in _in_use:
-        raise ConfigError(f"{what}: an object uses this type already: declare the rename right after the type")
-    names = [*kind.__annotations__] if style == "typed dict" else field_names(kind)
     for old, new in fields.items():
         if old in names:
             raise ConfigError(f'{what}: {old} is still a field: write it as former_name="new_name"')
         if new not in [*names, *renames] or new == old or [*renames.values()].count(new) > 1:
             raise ConfigError(f"{what}: {safe_repr(new)} must be a field, and have one former name")
     _renames[kind] = renames
+
+
+def added(kind: type, /, **fields: object) -> None:
+    """Declare what the values read as that were stored without these fields: `aioraft.added(User, is_admin=False)`.
+
+    Write it right after the class, with constants, and keep it. The fields' own defaults then serve new values only,
+    and may be factories, or missing. Raises `ConfigError`; for a value of another type, the object's creation does.
+    """
+    names = _names_for("added", kind)
+    for name in fields:
+        if name not in names or name in _additions.get(kind, ()):
+            raise ConfigError(f"added({kind.__name__}): {name} must be a field, by its present name, and be added once")
+    _additions.setdefault(kind, {}).update(copy.deepcopy(fields))
+
+
+def removed(kind: type, /, *fields: str) -> None:
+    """Declare that fields are gone for good: `aioraft.removed(Line, "note")`, right after the class.
+
+    Once every member declares this, a write to a ready-made object drops them. Keep the line for older backups and
+    exports. Another field may take such a name by a later `added`, or by `rename`: it gets none of the former values.
+
+    Raises `ConfigError`; if the class still has the field, the object's creation does.
+    """
+    _names_for("removed", kind)
+    for name in fields:
+        if type(name) is not str or not name:
+            raise ConfigError(f"removed({kind.__name__}): {safe_repr(name)} is no name: give each field as a string")
+        if name in _additions.get(kind, ()):
+            raise _still_a_field_error(kind, name)
+    _removals.setdefault(kind, set()).update(fields)
+
+
+def _still_a_field_error(kind: type, name: str) -> ConfigError:
+    return ConfigError(
+        f"removed({kind.__name__}): {name} is still a field: delete it from the class. If it is a new field with that "
+        f"name, declare aioraft.added({kind.__name__}, {name}=...) after the removal"
+    )
+
+
+def _names_for(declaration: str, kind: type) -> list[str]:
+    """Return the fields of a class that can still get a declaration."""
+    if style_of(kind) is None:
+        raise ConfigError(
+            f"{declaration}({safe_repr(kind)}): it must be a class with fields, such as a dataclass or model"
+        )
+    if kind in _in_use:
+        raise ConfigError(
+            f"{declaration}({kind.__name__}): an object uses this type already: declare this right after the type"
+        )
+    return _names_of(kind)
+
+
+def _names_of(kind: type) -> list[str]:
+    return [*kind.__annotations__] if style_of(kind) == "typed dict" else field_names(kind)
+
+
+def additions_of(kind: type) -> dict[str, object]:
+    """Return the declared values of a record's fields, also those of its base classes."""
+    return {name: it for base in reversed(kind.__mro__) for name, it in _additions.get(base, {}).items()}
+
+
+def removals_of(kind: type) -> set[str]:
+    """Return the removed fields of a record and its base classes, unless they have only moved to a subclass."""
+    found = set[str]()
+    for base in kind.__mro__:
+        for name in _removals.get(base, ()):
+            if name in _names_of(base) and name not in (*_additions.get(base, ()), *renames_of(base).values()):
+                raise _still_a_field_error(base, name)
+            if name in _names_of(base) or name not in _names_of(kind):
+                found.add(name)
+    return found
 
 
 def renames_of(kind: type) -> dict[str, str]:

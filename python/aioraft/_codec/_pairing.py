@@ -24,6 +24,7 @@ __all__ = [
     "over_parts",
     "part_of",
     "remedy_for",
+    "remedy_for_added",
     "swap_message",
 ]
 
@@ -69,7 +70,7 @@ def may_fit(old: Shape, new: Shape) -> bool:
 def swap_message(record: Shape, gone: str, added: str) -> str:
     return (
         f"{record}.{gone} is gone and {record}.{added} is new, so the stored {gone} would be lost if the field was "
-        f"renamed: {remedy_for(record)}"
+        f'renamed: if it was not, declare aioraft.removed({record}, "{gone}"); otherwise {remedy_for(record)}'
     )
 
 
@@ -85,6 +86,10 @@ def remedy_for(shape: Shape | None) -> str:
             "@aioraft.migration(Name, version=2)"
         )
     return f"convert stored values by a function with @aioraft.migration({shape}, version={shape.version + 1})"
+
+
+def remedy_for_added(record: Shape, key: str) -> str:
+    return f"declare what older values read as, by aioraft.added({record}, {key}=...), or {remedy_for(record)}"
 
 
 def counterpart(union: Shape, old: Shape, new: Shape) -> Shape | None:

@@ -27,10 +27,12 @@ from ._migrations import Migrations, label_of, migrations_of
 from ._scalars import Scalar, literal_of, scalar_of, without_enum
 
 __all__ = [
+    "SPARE",
     "TAG",
     "UNSET_KEY",
     "VALUE_KEY",
     "Origin",
+    "Past",
     "Shape",
     "Traits",
     "dump",
@@ -49,6 +51,9 @@ VALUE_KEY: Final = "_value"
 UNSET_KEY: Final = "_unset"
 """A model lists the fields under this key that are not in its `model_fields_set`."""
 
+SPARE: Final = " (kept)"
+"""Ends the key of a field that stays in a value whose writer has another field of that name."""
+
 
 class Traits(typing.TypedDict, total=False):
     """What decides, beside its shape, which values a type can hold."""
@@ -64,6 +69,10 @@ class Traits(typing.TypedDict, total=False):
     """The name of a class that is stored as text, such as `HttpUrl`."""
     renames: dict[str, list[str]]
     """The former keys of a record's fields, newest first."""
+    added: dict[str, bytes]
+    """What the values read as that lack these fields, by `aioraft.added`."""
+    removed: list[str]
+    """The keys that `aioraft.removed` names."""
     derives: bool
     """Whether a hook of the record may set the fields that a value lacks."""
     is_partial: bool
@@ -78,6 +87,23 @@ class Origin(typing.NamedTuple):
     default: bytes | None
     part: Shape
     """The shape of `default`."""
+
+
+class Past(typing.NamedTuple):
+    """What a record and its ancestors have declared about their fields, since its latest migration."""
+
+    lost: frozenset[tuple[str, str]] = frozenset()
+    """The last and the first key of each field that it has lost, declared or not."""
+    removed: frozenset[str] = frozenset()
+    """Both keys of those whose removal is declared."""
+    targets: frozenset[str] = frozenset()
+    """The keys to which fields were renamed."""
+    added: frozenset[str] = frozenset()
+    """The fields whose `Origin.default` is declared."""
+
+    def disowns(self, key: str, origin: Origin) -> bool:
+        """Whether another shape's field is none of this record, even if their keys are equal."""
+        return origin.key in self.removed or (key in self.targets and (key, origin.key) in self.lost)
 
 
 @dataclasses.dataclass(eq=False, repr=False)
@@ -98,7 +124,8 @@ class Shape:
     traits: Traits = dataclasses.field(default_factory=Traits)
     """Only shapes that were loaded have them: see `_traits`."""
     origins: dict[str, Origin] = dataclasses.field(default_factory=dict[str, Origin])
-    """Those of a record's fields. Only the shapes of a `Lineage` have this, and the next two."""
+    """Those of a record's fields. Only the shapes of a `Lineage` have this, and the next three."""
+    past: Past = dataclasses.field(default_factory=Past)
     removed: frozenset[str] = frozenset()
     """The first keys of the fields that a record has lost since its latest migration."""
     earlier: Shape | None = None

@@ -8,12 +8,13 @@ import enum
 from collections.abc import Mapping
 from typing import Any, Final
 
+from .._errors import ConfigError
 from ._hints import Field, constant, hook_of, msgspec
-from ._migrations import renames_of
+from ._migrations import additions_of, removals_of, renames_of
 from ._shapes import Shape, Traits, shape_of
-from ._values import writer
+from ._values import checked_decoder, writer
 
-__all__ = ["add_traits", "former_keys", "traits_in"]
+__all__ = ["add_traits", "declared_fields", "former_keys", "traits_in"]
 
 _LIMITS: Final = ("gt", "ge", "lt", "le", "multiple_of", "pattern", "min_length", "max_length")
 
@@ -31,6 +32,12 @@ def _traits_of(shape: Shape) -> Traits:
         }
         if renames := former_keys(shape):
             traits["renames"] = renames
+        added, removed = declared_fields(shape)
+        if added:
+            traits["added"] = added
+            traits["defaults"] |= {key: it for key, it in added.items() if key not in traits["defaults"]}
+        if removed:
+            traits["removed"] = removed
         if shape.style != "model" and hook_of(shape.cls):
             traits["derives"] = True
     if shape.style == "model" and shape.cls.model_config.get("extra") == "allow":
@@ -45,6 +52,26 @@ def _traits_of(shape: Shape) -> Traits:
     if limits := {name: getattr(it, name) for it in metas for name in _LIMITS if getattr(it, name) is not None}:
         traits["limits"] = limits
     return traits
+
+
+def declared_fields(record: Shape) -> tuple[dict[str, bytes], list[str]]:
+    """Return the traits "added" and "removed" of a record, which may be stored or of this build."""
+    if record.style is None:
+        return record.traits.get("added", {}), record.traits.get("removed", [])
+    values, keys = additions_of(record.cls), {it.name: it.key for it in record.fields}
+    added = {it.key: _encode_added(record, it, values[it.name]) for it in record.fields if it.name in values}
+    return added, sorted(keys.get(it, it) for it in removals_of(record.cls))
+
+
+def _encode_added(record: Shape, field: Field, value: object) -> bytes:
+    what, shape = f"added({record}, {field.name}=...)", shape_of(field.hint)
+    if shape.has_secrets and value:
+        raise ConfigError(f"{what}: types are stored openly, so a secret must be empty: use a migration")
+    try:
+        write = writer(field.hint)
+        return write(checked_decoder(field.hint)(write(value)))
+    except (AttributeError, TypeError, ValueError, OverflowError):
+        raise ConfigError(f"{what}: the value does not fit the field: give one of the type {shape}") from None
 
 
 def former_keys(record: Shape) -> dict[str, list[str]]:

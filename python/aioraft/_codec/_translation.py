@@ -10,7 +10,7 @@ from collections.abc import Callable, Set
 from typing import Any, Final, TypeAlias
 
 from ._conversion import builtin, first_version_of, newer_version_message
-from ._descent import fields_in, fingerprint, matching_keys, record_of, unmatched_keys
+from ._descent import fields_in, fingerprint, is_removed, matching_keys, record_of, unmatched_keys
 from ._losses import SCALARS, losses
 from ._lowering import unchanged
 from ._offsets import Zoned
@@ -25,9 +25,10 @@ from ._pairing import (
     over_parts,
     part_of,
     remedy_for,
+    remedy_for_added,
     swap_message,
 )
-from ._shapes import TAG, UNSET_KEY, VALUE_KEY, Shape
+from ._shapes import SPARE, TAG, UNSET_KEY, VALUE_KEY, Shape
 from ._values import decoder, encoder
 
 __all__ = ["WHOLE", "LosesField", "Manner", "Misfit", "NeedsReader", "Rivals", "Translation"]
@@ -205,6 +206,7 @@ class Translation:
             step = unchanged if source is None else self._plan(old.parts.get(source, _ANY), part, place)
             fields.append((key, source, step, self._plan_default(old, former.get(key), new, key)))
         used = {*keys, *new.parts, TAG, UNSET_KEY, *old.detail.get("tag", ())[:1]}
+        used |= {it for it in old.parts if is_removed(old, it, new) or (keeps_rest and it.endswith(SPARE))}
         aliases = [(it.key, key) for key, it in new.origins.items() if is_generous and it.key not in new.parts]
         is_lossless = Manner.LOSSLESS in self._manner and not keeps_rest
 
@@ -233,7 +235,9 @@ class Translation:
         is_optional = key in new.traits.get("defaults", ())
         if source in old.detail.get("defaults", ()) and source is not None:  # its writer has left out its own default
             default, part = old.traits.get("defaults", {}).get(source), old.parts[source]
-        elif is_optional and new.traits.get("derives"):
+        elif old is new and key in new.past.added:  # a caller without types has left it out of a new value
+            default, part = new.traits.get("defaults", {}).get(key), new.parts[key]
+        elif is_optional and new.traits.get("derives") and key not in new.past.added:
             return None
         if default is not None:
             # Planned apart, and only when it is needed: its changes say nothing about the stored values.
@@ -241,7 +245,7 @@ class Translation:
             return lambda _: translation().builtin(default)
         if is_optional or Manner.LENIENT in self._manner:
             return None
-        message = f"{new}.{key} is new and has no default, or none that is constant: give it one, or {remedy_for(new)}"
+        message = f"{new}.{key} is new and has no default, or none that is constant: {remedy_for_added(new, key)}"
         if source is None:
             self.refusals.append(message)
         self.has_doubts |= source is None or source in old.traits.get("defaults", ()) or "is_partial" in old.traits

@@ -161,6 +161,8 @@ class Agreement:
             return f"there was no leader: {why_no_leader(status)}"
         if self.site.id in lacking and self._known_commands.types.lacks_own_note(method.target._name):
             return self._note_error or "a majority did not answer in time"
+        if (reason := self.registrar.why_shape_waits(method)) is not None:
+            return reason
         if lacking == [self.site.id] and (
             method.is_kept or method.is_mended or self.registrar.is_awaited(method.target._name)
         ):
@@ -197,7 +199,7 @@ class Agreement:
             if awaited:
                 self._loop.call_soon(self._request_notes, self._serving(method)[0])
             elif method.generation == self._lookup.generation(method.target) and self._is_newest(method):
-                self._agree(key, method, is_lasting=not self.registrar.behind(method))
+                self._agree(key, method, is_lasting=self.registrar.is_lasting(method))
             return awaited
         serving, absent = self._serving(method)
         if lacking := known.lacking(serving, method):

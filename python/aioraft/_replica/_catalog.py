@@ -12,10 +12,11 @@ from typing import Any
 
 from .._codec._conversion import TypeChanged
 from .._errors import ConfigError
-from .._wire._catalog import NAME_BYTES_MAX, NO_LIMITS, Declaration, Limits, Registration
+from .._wire._catalog import NAME_BYTES_MAX, NO_LIMITS, Declaration, Limits, Mend, Registration
 from .._wire._notes import Note
 from ..objects._declarations import declaration_of, held_class, is_plain
 from ..objects._replicated import Replicated, schema_of
+from ._accepted import AcceptedBuilds
 from ._fields import InitialFields, read_fields
 from ._held import Held, link_of
 from ._own_classes import hand_over
@@ -40,6 +41,7 @@ class Catalog:
         """Entries that were under way may still name these."""
         self.stamps: dict[int, dict[str, tuple[int, int]]] = {}
         """`Note.stamps` of each member."""
+        self.accepted = AcceptedBuilds()
         self.is_in_use = False
         """Whether the log has had an entry that former releases cannot apply."""
         self.is_new = True
@@ -96,12 +98,14 @@ class Catalog:
         before = self.stamps.get(note["node"])
         self.is_new &= "stamps" in note
         stamps = self.stamps[note["node"]] = note.get("stamps", {})
+        self.accepted.receive(note)
         self.limits.pop(note["node"], None)
         if limits := note.get("limits", {}):
             self.limits[note["node"]] = limits
         for name, held in self.held.items():
             if name in note["knows"]:
                 held.set_limits(held.limits.widened(limits.get(name, NO_LIMITS)))
+                held.add_member(stamps.get(name, (0, 0))[0])
             if name in stamps and (number := held.lineage.numbers.get(stamps[name][0], held.current)) != held.current:
                 held.current = number
                 self.on_change(name, False)
@@ -120,9 +124,17 @@ class Catalog:
                     self.on_change(name, False)
             elif fields is not None:
                 self._add(name, own, fields, takes_rows=takes_rows)
+            if fields is not None:
+                self.accepted.accept(name, own)
             if limits is not None and name in self.held:
                 is_outdated = noted_at is not None and noted_at < self.noted_at  # its proposer reviews it again
                 self.held[name].set_limits(limits.widened(self.held[name].limits) if is_outdated else limits)
+
+    def mend(self, mend: Mend) -> None:
+        if (held := self.held.get(mend.name)) is not None:
+            is_valid = mend.noted_at >= self.noted_at and {*mend.members} <= held.lineage.removing
+            held.update(held.lineage.mended(), (mend.members if is_valid else ()) or held.members)
+            self.on_change(mend.name, False)
 
     def _add(self, name: str, declaration: Declaration, fields: dict[str, bytes], *, takes_rows: bool) -> None:
         if name in self.declared and has_rows(self.declared[name]):
@@ -134,7 +146,8 @@ class Catalog:
                     "that ran at `aioraft switch`, or take a peer's state: `aioraft replay DATA_DIR --from NODE`"
                 )
         self._initial.receive({name: fields}, {})
-        held = self.held[name] = self._make(name, declaration.kind, declaration.keys, [link_of(declaration, 0)], 0)
+        first = link_of(declaration, 0, is_mended=False)
+        held = self.held[name] = self._make(name, declaration.kind, declaration.keys, [first], 0)
         if held.own is None:
             read_fields(held.target, self._initial.logged_values[name])
         for table, values in held.tables.items():
@@ -192,6 +205,9 @@ class Catalog:
         if self.limits or any(any(it.limits) for it in self.held.values()):
             caches = {name: it.limits for name, it in sorted(self.held.items()) if any(it.limits)}
             saved |= {"limits": dict(sorted(self.limits.items())), "caches": caches}
+        saved["accepted"] = self.accepted.save()
+        if members := {name: it.members for name, it in sorted(self.held.items()) if it.members}:
+            saved["members"] = members
         held = {name: it.save() for name, it in sorted(self.held.items())}
         in_use = {"held": held, "dropped": sorted(self.dropped), "noted_at": self.noted_at}
         return saved | in_use if self.is_in_use else saved
@@ -206,6 +222,9 @@ class Catalog:
         self.limits, self.noted_at = saved.get("limits", {}), saved.get("noted_at", 0)
         for name, it in (*self.held.items(), *held.items()):
             it.set_limits(Limits(*saved.get("caches", {}).get(name, NO_LIMITS)))
+        for name, members in saved.get("members", {}).items():
+            held[name].update(held[name].lineage, tuple(members))
+        self.accepted.restore(saved.get("accepted"), held, self.stamps)
         self.held, self.dropped = held, set(saved.get("dropped", ()))
         self._update_targets()
         for name in sorted(changed):

@@ -170,14 +170,32 @@ class InitialFields:
                 others = [(described, [it for it in fields if it not in known]) for described, fields in notes]
                 self.logged_types[name] = [(own, sorted(known)), *(note for note in others if note[1])]
 
-    def restore(self, logged: dict[str, Fields], types: Mapping[str, list[tuple[Described, list[str]]]]) -> None:
-        """Replace the values from the log by those in a snapshot."""
+    def restore(
+        self,
+        logged: dict[str, Fields],
+        types: Mapping[str, list[tuple[Described, list[str]]]],
+        changed: Mapping[str, Iterable[str]],
+    ) -> None:
+        """Replace the values from the log by those in a snapshot, in which the fields `changed` have other values."""
         self.logged_values = logged
         self.logged_types = {name: types.get(name) or [(None, list(fields))] for name, fields in logged.items()}
         self._adopted.clear()
         for name in logged:
             if name in self._targets:
+                for field in changed.get(name, ()):
+                    self._replace_unreadable(name, field)
                 self.fields[name] |= self._mark_adopted(name, self._converted(name))
+
+    def _replace_unreadable(self, name: str, field: str) -> None:
+        """An initial value that its field no longer has must not stop a build that lacks that member of an enum."""
+        try:
+            for upgrade, fields in self._notes(name):
+                if field in fields and not upgrade.migrates_object:
+                    upgrade.field(field, fields[field])
+        except TypeChanged:
+            self.logged_values[name][field] = self.fields[name][field]
+            others = [(types, [it for it in fields if it != field]) for types, fields in self.logged_types[name]]
+            self.logged_types[name] = [*others, (types_of(self._targets[name]._schema()).described, [field])]
 
     def _mark_adopted(self, name: str, fields: Fields) -> Fields:
         """Return the object's fields in `fields` that have no value from the log yet, and add them to `_adopted`."""

@@ -6,6 +6,7 @@ import functools
 from collections.abc import Iterable, Iterator
 from typing import Any
 
+from .._codec._descent import mended
 from .._codec._lineage import SHAPES_MAX, Lineage, Link, lineage_of, split
 from .._codec._shapes import shape_of
 from .._codec._translation import Misfit, NeedsReader
@@ -21,8 +22,25 @@ from ._views import UntypedView, View
 __all__ = ["Held", "link_of"]
 
 
-def link_of(declaration: Declaration, parent: int) -> Link:
-    return Link(declaration.stamp, declaration.values, declaration.generation, parent)
+def link_of(declaration: Declaration, parent: int, *, is_mended: bool = True) -> Link:
+    return Link(declaration.stamp, mended(declaration.values, is_so=is_mended), declaration.generation, parent)
+
+
+def _extended(lineage: Lineage, parent: int, declarations: Iterable[Declaration]) -> Lineage:
+    for it in declarations:
+        if it.stamp not in lineage.numbers and len(lineage.links) < SHAPES_MAX:
+            lineage = lineage.extended(link_of(it, parent, is_mended=lineage.is_mended))
+        parent = lineage.numbers.get(it.stamp, parent)
+    return lineage
+
+
+@functools.lru_cache(256)
+def _as_meant(lineage: Lineage, parent: int, declarations: tuple[Declaration, ...]) -> Lineage:
+    plain = _extended(lineage, parent, declarations)
+    if plain is lineage or lineage.is_mended:
+        return plain
+    meant, new = _extended(lineage.mended(), parent, declarations), range(len(lineage.links), len(plain.links))
+    return plain if all(plain.meaning(it) == meant.meaning(it) for it in new) else meant
 
 
 @functools.lru_cache(1024)
@@ -34,13 +52,15 @@ def _view(kind: Any, held: Schema, lineage: Lineage, number: int, declared: Sche
 class Held:
     """Its state is in the application's own instance if that has this kind and these keys, and otherwise in another."""
 
-    __slots__ = ("current", "keys", "kind", "lineage", "own", "schema", "tables", "target")
+    __slots__ = ("current", "keys", "kind", "lineage", "members", "own", "schema", "tables", "target")
 
     def __init__(self, kind: str, keys: bytes, links: Iterable[Any], current: int, declared: Replicated | None) -> None:
         self.kind, self.keys = kind, keys
         self.lineage = lineage_of(tuple(Link(*it) for it in links))
         self.current = current
         """The shape of the node that has started last. It becomes the parent of the next new shape."""
+        self.members: tuple[int, ...] = ()
+        """The shapes of all members, or none. A write drops the fields whose removal each declares (rule E14)."""
         self.schema = schema_of(held_class(kind, keys))
         own = None if declared is None else declaration_of(declared._schema())
         self.own = own if own is not None and self.matches(own) else None
@@ -70,18 +90,23 @@ class Held:
         return self.lineage.links[self.current] if self.own is None else link_of(self.own, self.current)
 
     def with_shapes(self, declarations: Iterable[Declaration]) -> Lineage:
-        """Return the lineage after `Registration.declarations`."""
-        lineage, parent = self.lineage, self.current
-        for it in declarations:
-            if it.stamp not in lineage.numbers and len(lineage.links) < SHAPES_MAX:
-                lineage = lineage.extended(link_of(it, parent))
-            parent = lineage.numbers.get(it.stamp, parent)
-        return lineage
+        """Return the lineage after `Registration.declarations`, and after a mend if they need one."""
+        return _as_meant(self.lineage, self.current, (*declarations,))
 
     def register(self, declarations: Iterable[Declaration]) -> None:
-        self.lineage = self.with_shapes(declarations)
+        self.update(_extended(self.lineage, self.current, declarations), self.members)
+
+    def add_member(self, stamp: int) -> None:
+        """A member has started, perhaps with a build that needs a removed field. A shape that is not in the lineage
+        yet will inherit the removals of its parent.
+        """
+        if self.members and (number := self.lineage.numbers.get(stamp)) is not None:
+            self.update(self.lineage, tuple(sorted({*self.members, number})))
+
+    def update(self, lineage: Lineage, members: tuple[int, ...]) -> None:
+        self.lineage, self.members = lineage, members
         for values in self.tables.values():
-            values.lineage = self.lineage
+            values.lineage, values.members = lineage, members
 
     def view(self, lineage: Lineage, generation: int, *, preferred: int = 0) -> View | None:
         """Return the view for callers that name `generation`. Those without a stamp get the shape `preferred`, if that

@@ -63,7 +63,7 @@ def _source_of(exported: Exported, own: Declaration, held: Held | None) -> _Sour
         for number, link in enumerate(held.lineage.links):
             if builtin(link.described)[0] == exported.shape:
                 return _Source(held.lineage, held.current, (number,))
-    if any("renames" in it.traits for it in shape_in(own.values).walk()):
+    if any(it.traits.keys() & {"renames", "added", "removed"} for it in shape_in(own.values).walk()):
         return _Source(lineage_of((Link(0, encoder()((exported.shape, dict[int, Traits]())), 0, 0),)), 0, (0,))
     return None
 

@@ -9,6 +9,7 @@ from typing import Any
 from .._codec._values import encoder
 from .._wire._notes import Note, Versions, decode_note
 from ..objects._methods import Method
+from ._accepted import digest_of_defaults
 from ._catalog import Catalog
 from ._fields import InitialFields
 from ._logged_types import LoggedTypes
@@ -48,6 +49,7 @@ class KnownCommands:
         note = Note(node=node, knows=self._own, new=fields, asks=asks, types=types, gone=gone)
         if self.catalog.own_limits:
             note["limits"] = {**self.catalog.own_limits}
+        note["defaults"] = {name: digest_of_defaults(it) for name, it in self.catalog.plain.items()}
         return encoder()({**note, "stamps": self.catalog.own_stamps, **(more or {})})
 
     def encode_report(self, node: int, report: bytes) -> bytes:
@@ -91,15 +93,16 @@ class KnownCommands:
     def forget_others(self, members: Container[int]) -> None:
         self.nodes = {node: known for node, known in self.nodes.items() if node in members}
         self.catalog.stamps = {node: it for node, it in self.catalog.stamps.items() if node in members}
+        self.catalog.accepted.forget_others(members)
 
     def save(self) -> dict[str, Any]:
         self.initial_fields.update_types()
         types = {"own": self.types.own, "nodes": self.types.save(), "new": self.initial_fields.logged_types}
         return {"nodes": dict(sorted(self.nodes.items())), "new": self.initial_fields.logged_values, "types": types}
 
-    def restore(self, saved: dict[str, Any]) -> None:
-        """Replace everything by what a snapshot contains."""
+    def restore(self, saved: dict[str, Any], changed: Mapping[str, Iterable[str]]) -> None:
+        """Replace everything by what a snapshot contains. `changed` has the fields that it stores of each object."""
         self.nodes = saved["nodes"]
         self.agreed.clear()
         self.types.restore(saved.get("types", {}).get("nodes", {}))
-        self.initial_fields.restore(saved["new"], saved.get("types", {}).get("new", {}))
+        self.initial_fields.restore(saved["new"], saved.get("types", {}).get("new", {}), changed)

@@ -2,10 +2,11 @@
 
 from __future__ import annotations
 
-from collections.abc import Callable
+from collections.abc import Callable, Iterable
 from typing import Final
 
-from .._codec._lineage import Lineage
+from .._codec._descent import mended
+from .._codec._lineage import Lineage, Link
 from .._errors import ConfigError
 from .._transactions._scopes import ready_made_methods
 from .._wire._catalog import NEEDS_CATALOG, STAMP_MIN, UNCHECKED, Declaration, split_version, version_on_wire
@@ -16,7 +17,7 @@ from ..objects._replicated import Replicated
 from ..objects._signature import Signature
 from ..objects._stored_types import types_of
 from ._catalog import Catalog, has_rows
-from ._held import Held
+from ._held import Held, link_of
 from ._own_classes import decoding
 from ._views import View, ViewSignature
 
@@ -46,6 +47,11 @@ def unknown_method_error(target: Replicated, method: str) -> ConfigError:
     )
 
 
+def _declaration_of(held: Held, link: Link) -> Declaration:
+    described = mended(link.described, is_so=False)  # each log has its own mend
+    return Declaration(held.kind, held.keys, link.stamp, described, link.generation)
+
+
 class Lookup:
     def __init__(self, catalog: Catalog, methods: Methods) -> None:
         """`methods` are those of this build's classes, which run for the objects outside of the catalog."""
@@ -61,6 +67,8 @@ class Lookup:
             name in catalog.unswitched and not has_rows(catalog.targets[name])
         )
         """Whether an object outside of the catalog is empty, and about to enter it."""
+        self.members: Callable[[], Iterable[int]] = tuple
+        self.refusal: Callable[[str, int], str | None] = lambda name, stamp: None
         self.wrap_query: Callable[[Replicated, str, Signature], Signature] = lambda target, query, signature: signature
 
     def forget(self) -> None:
@@ -151,10 +159,21 @@ class Lookup:
         for lineage in self.relatives:
             number, skipped = lineage.numbers.get(declaration.stamp, 0), list[Declaration]()
             while number and (link := lineage.links[number := lineage.links[number].parent]).stamp != start:
-                skipped.insert(0, Declaration(held.kind, held.keys, *link[:3]))
+                skipped.insert(0, _declaration_of(held, link))
             if lineage.links[number].stamp == start and len(skipped) > len(longest):
                 longest = skipped
-        return [*longest, declaration]
+        return [*(longest or self._before_removal(held, declaration)), declaration]
+
+    def _before_removal(self, held: Held, declaration: Declaration) -> list[Declaration]:
+        """Return another parent for a shape that has a field which a canary has removed, and a member still uses."""
+        if declaration.stamp in held.lineage.numbers or held.current not in held.lineage.removing:
+            return []
+        lineage, stamps = held.lineage.mended(), self._catalog.stamps
+        running = {stamps.get(node, {}).get(held.target._name, (0, 0))[0] for node in self.members()}
+        for number, link in enumerate(lineage.links):
+            if link.stamp in running and lineage.extended(link_of(declaration, number)).takes_back(held.current):
+                return [_declaration_of(held, link)]
+        return []
 
     def _view(self, name: str, held: Held, generation: int, preferred: int = 0) -> View | None:
         stamp, lineage = generation & ~UNCHECKED if generation >= STAMP_MIN else preferred, held.lineage
@@ -224,6 +243,8 @@ class Lookup:
         target, held = self.target(name), self._catalog.held.get(name)
         signature, is_lasting = target._schema().queries.get(query), generation < STAMP_MIN
         if held is not None and signature is not None:
+            if (refusal := self.refusal(name, generation)) is not None:
+                raise ConfigError(refusal)
             view = self._view(name, held, generation, held.usual.stamp)
             is_own = getattr(target.__class__, query) is not getattr(held.schema.cls, query, None)
             signature = decoding(held, signature) if is_own else None if view is None else view.signature(query)

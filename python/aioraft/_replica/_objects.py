@@ -28,7 +28,7 @@ from .._state_machine import (
     has_batch,
     has_snapshot,
 )
-from .._wire._catalog import DECLARE, DROP, RELEASE, Registration
+from .._wire._catalog import DECLARE, DROP, MEND_TYPES, RELEASE, Mend, Registration
 from .._wire._entries import OBJECT, TIME
 from .._wire._headers import split_header
 from .._wire._levels import BEGIN_MENDS
@@ -148,6 +148,7 @@ class Objects(StateMachine[Any]):
         for head, change, hint in (
             (DECLARE, self._declare, tuple[list[Registration]]),
             (RELEASE, catalog.release, tuple[str]),
+            (MEND_TYPES, self._mend_types, tuple[Mend]),
             (DROP, catalog.drop, tuple[str]),
         ):
             self._dispatch_info[head] = (
@@ -349,6 +350,12 @@ class Objects(StateMachine[Any]):
         self.move_alarm()
         if self.agreement is not None:
             self.agreement.registrar.share()
+
+    def _mend_types(self, mend: Mend) -> None:
+        self._known_commands.begin_mends()
+        self.catalog.mend(mend)
+        if self.agreement is not None:  # this build's shape may have waited for it
+            asyncio.get_running_loop().call_soon(self.copies.chores.add, self.agreement.registrar.review)
 
     def _declare(self, registrations: list[Registration]) -> None:
         if not self.catalog.is_in_use:

@@ -14,12 +14,24 @@ from .._codec._lineage import SHAPES_MAX, Lineage
 from .._codec._values import encoder
 from .._errors import FatalError, NodeClosedError, ProposalTooLargeError
 from .._runtime import runtime
-from .._wire._catalog import CATALOG_LEVEL, DECLARE, RELEASE, STAMP_MIN, UNCHECKED, Limits, Registration
+from .._wire._catalog import (
+    CATALOG_LEVEL,
+    DECLARE,
+    MEND_TYPES,
+    RELEASE,
+    STAMP_MIN,
+    UNCHECKED,
+    Declaration,
+    Limits,
+    Mend,
+    Registration,
+)
 from .._wire._entries import OBJECT
 from .._wire._levels import BEGIN_MENDS, MENDS_LEVEL
 from ..objects._methods import Method
 from ..objects._replicated import Replicated
 from ._catalog import has_rows
+from ._field_changes import FieldChanges
 from ._held import Held
 from ._known_commands import KnownCommands
 from ._lookup import Lookup
@@ -46,13 +58,14 @@ class Registrar:
             lookup,
             serving,
         )
+        self._fields = FieldChanges(site, known, lookup, serving)
         self._proposed: dict[bytes, asyncio.Future[Any]] = {}
         self._verdicts: dict[str, tuple[Lineage, str | None]] = {}
         self._obstacles: dict[str, tuple[float, str]] = {}
         self._too_large: ProposalTooLargeError | None = None
         self.has_caught_up = False
         """Whether this run's note is applied. Before that, the catalog may be outdated."""
-        lookup.is_awaited = self.is_awaited
+        lookup.is_awaited, lookup.members, lookup.refusal = self.is_awaited, site.members, self._fields.refusal_in_group
         if site.is_group:
             lookup.relatives = site.catalogs.lineages
         else:
@@ -109,6 +122,8 @@ class Registrar:
         if stamp >= STAMP_MIN and stamp not in (held := self._catalog.held[name]).lineage.numbers:
             self._request_shape(name, held, stamp)
             return [self._site.id]
+        if (refusal := self._fields.refusal_in_group(name, stamp)) is not None:
+            raise FatalError(refusal, False)
         return (behind := self.behind(method)) and [node for node in self._serving() if node in behind]
 
     def behind(self, method: Method) -> list[int]:
@@ -159,27 +174,66 @@ class Registrar:
                 raise FatalError(refusal, False)
             loop.call_soon(self.review)
         elif (declaration := self._lookup.declaration(name, stamp)) is not None:
-            loop.call_soon(self._propose, DECLARE, [Registration(name, self._lookup.path(held, declaration), None)])
+            path = self._lookup.path(held, declaration)
+            if self._is_ready_for(name, held, path):
+                loop.call_soon(self._propose, DECLARE, [Registration(name, path, None)])
+
+    def _is_ready_for(self, name: str, held: Held, path: list[Declaration]) -> bool:
+        """Shapes that format 6 would take otherwise wait for a mend, which this requests."""
+        if held.with_shapes(path).is_mended == held.lineage.is_mended:
+            return True
+        self._request(MEND_TYPES, self._fields.mend(name))
+        return False
+
+    def why_shape_waits(self, method: Method) -> str | None:
+        held, signature = self._catalog.held.get(method.target._name), method.signature
+        if held is None or held.lineage.is_mended or not isinstance(signature, ViewSignature):
+            return None
+        if not (signature.view.lineage.is_mended and (former := self._site.nodes_below(MENDS_LEVEL))):
+            return None
+        nodes = " and ".join(f"node {it}" for it in former)
+        return f"what this build declares about its fields needs format {MENDS_LEVEL}: upgrade aioraft on {nodes}"
 
     # Mended commands (rule R2)
 
     def lacks_mends(self, method: Method) -> bool:
         """Whether a command would do what it did in format 6."""
-        return method.is_mended and not self._known.has_mends
+        return (method.is_mended and not self._known.has_mends) or self._mend_for(method) is not None
+
+    def _writer_of(self, method: Method) -> int | None:
+        """Return the number of the shape in which a command writes values, if the log has that."""
+        held, signature = self._catalog.held.get(method.target._name), method.signature
+        if held is None or not (isinstance(signature, ViewSignature) and signature.writes_values):
+            return None
+        return signature.view.number if signature.view.number < len(held.lineage.links) else None
+
+    def _mend_for(self, method: Method) -> Mend | None:
+        return None if (writer := self._writer_of(method)) is None else self._fields.due(method.target._name, writer)
+
+    def is_lasting(self, method: Method) -> bool:
+        """Whether only a note or a change of the catalog can make this command wait."""
+        writer = self._writer_of(method)
+        return not (
+            self.behind(method) or (writer is not None and self._fields.awaits_members(method.target._name, writer))
+        )
 
     def request_mends(self, method: Method) -> bool:
         """Begin the mends if this command lacks them, and all members have them. Return whether it should wait.
 
         That ends the way back to format 6, so it is not done before a command needs it.
         """
-        if not self.lacks_mends(method):
-            return False
+        if (mend := self._mend_for(method)) is not None:
+            return self._request(MEND_TYPES, mend)
+        return self.lacks_mends(method) and self._request(BEGIN_MENDS)
+
+    def _request(self, head: bytes, *content: Any) -> bool:
+        """Propose an entry of format 7 if all members have that, and return whether they do."""
         # A learner that has never run must not keep the command failing. If it starts with format 6, it stops.
         if unseen := set(self._site.nodes_below(1)):
             unseen -= {*self._serving(), *self._known.nodes}
         if not unseen.issuperset(self._site.nodes_below(MENDS_LEVEL)):
             return False
-        asyncio.get_running_loop().call_soon(self._propose, BEGIN_MENDS)
+        asyncio.get_running_loop().call_soon(self._propose, head, *content)
         return True
 
     # This build's declarations
@@ -192,7 +246,7 @@ class Registrar:
         if held.own is None:
             return why_no_heir(name, held, declared)
         if held.own.stamp in held.lineage.numbers:
-            return None
+            return self._fields.refusal(name, held)
         lineage = held.with_shapes(self._lookup.path(held, held.own))
         if held.own.stamp not in lineage.numbers:
             return f"the type of {name!r} has had {SHAPES_MAX} shapes, which is the limit: copy it to another name"
@@ -202,7 +256,7 @@ class Registrar:
         if name not in self._verdicts or self._verdicts[name][0].links != lineage.links:
             problem = held.why_misread(lineage)
             self._verdicts[name] = lineage, problem and f"a stored value of {name!r} cannot be read: {problem}"
-        return self._verdicts[name][1]
+        return self._verdicts[name][1] or self._fields.refusal(name, held)
 
     def first_refusal(self) -> str | None:
         return next(filter(None, map(self.refusal, self._catalog.declared)), None)
@@ -210,11 +264,15 @@ class Registrar:
     def on_own_note(self) -> None:
         self.has_caught_up = True
         self._verdicts.clear()
+        for name, held in self._catalog.held.items():
+            if self.refusal(name) is None:
+                self._fields.warn(name, held)
         for name in self._catalog.own_limits:
             if name not in self._catalog.held and not self._catalog.is_new and not self.is_awaited(name):
                 _log.warning("the size limit of %r takes effect only after `aioraft switch`", name)
         if self._site.is_group and (refusal := self.first_refusal()) is not None:
             _log.error("this node's calls to a group fail: %s", refusal)
+            self._lookup.forget()
 
     def review(self) -> asyncio.Future[Any] | None:
         """Propose what is due."""
@@ -231,9 +289,14 @@ class Registrar:
                     registrations.append(Registration(name, [catalog.plain[name]], fields, limits=self._limits(name)))
             elif self.refusal(name) is None:
                 if held.own is not None and held.own.stamp not in held.lineage.numbers:
-                    registrations.append(Registration(name, self._lookup.path(held, held.own), fields))
+                    if self._is_ready_for(name, held, path := self._lookup.path(held, held.own)):
+                        registrations.append(Registration(name, path, fields))
+                elif held.own is not None and not catalog.accepted.has_run(name, held.own):
+                    registrations.append(Registration(name, [held.own], fields))
                 elif held.own is not None and (limits := self._limits(name)) not in (None, held.limits):
                     registrations.append(Registration(name, [held.own], None, limits=limits, noted_at=catalog.noted_at))
+                if (mend := self._fields.due(name)) is not None:
+                    self._request(MEND_TYPES, mend)
                 if (held.own is None or name not in catalog.plain) and not self._still_plain(name):
                     self._release(name, held)
         return self._propose(DECLARE, registrations) if registrations else None

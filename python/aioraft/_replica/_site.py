@@ -28,6 +28,7 @@ class NodeCatalogs:
         self.is_new: Callable[[], bool | None] = lambda: False
         """Whether this release has founded the cluster. None while that is not known."""
         self.lineages: dict[Lineage, None] = {}
+        self.warnings: set[str] = set()
         self._unswitched: dict[Callable[[], bool], bool] = {}
         self._count = 0
         self._counted_with: tuple[bool, bool | None] | None = None

@@ -109,7 +109,7 @@ class SnapshotCodec:
         The entry is None if the snapshot is from a node without objects. `is_new` says that no entry was applied yet.
         """
         self._catalog.restore((staged.head or {}).get("catalog", {}), staged.held)
-        entry = None if staged.head is None else self._restore_head(staged.head)
+        entry = None if staged.head is None else self._restore_head(staged.head, staged.changed_fields())
         self._known_commands.has_mends = staged.has_mends
         fields = staged.install(self._known_commands.initial_fields)
         machine, is_single_value = staged.machine, staged.is_single_value
@@ -135,8 +135,8 @@ class SnapshotCodec:
         initial, held = self._known_commands.initial_fields, self._catalog.held.get(name)
         return initial.logged_values[name] if held is not None and held.own is None else initial.fields[name]
 
-    def _restore_head(self, head: dict[str, Any]) -> Entry:
-        self._known_commands.restore(head)
+    def _restore_head(self, head: dict[str, Any], changed: dict[str, Fields]) -> Entry:
+        self._known_commands.restore(head, changed)
         entry = Entry(head["index"], head["term"], b"", timestamp_ns=head["timestamp_ns"])
         count, index = head.get("migrated", (0, 0))
         self.migrated = self.count_migrations((count, index))

@@ -69,6 +69,9 @@ class StagedSnapshot:
                 yield
                 until = runtime.monotonic() + _STEP_S
 
+    def changed_fields(self) -> dict[str, Fields]:
+        return {name: self._reader(name)._fields for name in self._targets}
+
     def install(self, initial: InitialFields) -> dict[int, Fields]:
         """Replace the tables and alarms. Return the fields that do not have their initial values, by `id(object)`."""
         fields = {key: reader.finish(initial) for key, reader in self._readers.items()}

@@ -14,8 +14,11 @@ DROP: Final = b"\x01x"
 """The headers of the entries with a list of `Registration`, and with the name of an object that leaves the catalog:
 for a class of the application, or for good."""
 
+MEND_TYPES: Final = b"\x0eformat 7 types"
+"""The header of the entry with a `Mend`. It also does what `BEGIN_MENDS` does, and former releases stop at it."""
+
 CATALOG_LEVEL: Final = 6
-"""The level (rule R1) that has added them."""
+"""The level (rule R1) that has added the catalog."""
 
 GENERATION: Final = 2**48
 """An entry names the version of its command plus this number for each migration. So it says which migrations its
@@ -75,6 +78,16 @@ class Declaration(NamedTuple):
     """The described shape of its values."""
     generation: int
     """The number of their migrations."""
+
+
+class Mend(NamedTuple):
+    """From here on, an object follows `added` and `removed`, and its merges keep written defaults."""
+
+    name: str
+    members: tuple[int, ...]
+    """The new `Held.members`, unless it is empty."""
+    noted_at: int
+    """`Catalog.noted_at` of its proposer. A later note may be that of a rollback."""
 
 
 class Plan(NamedTuple):

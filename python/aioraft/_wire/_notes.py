@@ -31,6 +31,8 @@ class Note(_FirstNote, total=False):
     """Former members, whose types no longer count."""
     stamps: dict[str, tuple[int, int]]
     """The stamp and the number of migrations of each object that the catalog can hold. Former releases lack this."""
+    defaults: dict[str, int]
+    """A digest of the defaults of each of those. Format 6 lacks this."""
     limits: dict[str, tuple[int, ...]]
     """The `Limits` of its caches and topics."""
     run: int

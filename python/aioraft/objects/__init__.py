@@ -33,7 +33,7 @@ arithmetic of `increment`. In the tables of other classes, `_originals` keeps th
 import importlib as _importlib
 import typing as _typing
 
-from .._codec._migrations import migration, rename, retire_migrations
+from .._codec._migrations import added, migration, removed, rename, retire_migrations
 from ._deadlines import Deadlines
 from ._dict import Dict
 from ._jobs import FailedJob, Job, JobCounts, JobStatus
@@ -86,10 +86,12 @@ __all__ = [
     "Update",
     "Waiters",
     "Watch",
+    "added",
     "command",
     "current_job",
     "migration",
     "query",
+    "removed",
     "rename",
     "retire_migrations",
     "wait_until",

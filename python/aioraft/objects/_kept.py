@@ -43,11 +43,12 @@ def _for_clients(key: object) -> object:
 
 
 class KeptValues:
-    __slots__ = ("lineage", "read", "write")
+    __slots__ = ("lineage", "members", "read", "write")
 
     def __init__(self, row: Any, lineage: Lineage) -> None:
         """`row` is the type of a row: a value, or a pair that ends with one."""
         self.lineage = lineage
+        self.members: tuple[int, ...] = ()
         self.read, self.write = _codec_of(row)
 
     def may_refuse(self, written: Any) -> bool:
@@ -57,11 +58,13 @@ class KeptValues:
     def over(self, key: object, stored: Any, written: Any) -> Any:
         """Return what to store in the place of a value. Raises `UnknownFieldError`."""
         try:
-            return raw()(self.lineage.over(bytes(stored), bytes(written)))
+            lineage = self.lineage
+            return raw()(lineage.over(bytes(stored), bytes(written), self.members, keeps_defaults=lineage.is_mended))
         except Misfit as problem:
             raise UnknownFieldError(
                 f"the value of {safe_repr(key)} was not replaced: {problem}. Write it from a build that knows this, "
-                "or delete it first. rewrite() erases the fields that are removed for good",
+                "or delete it first. If the field is gone for good, declare aioraft.removed on every member, or call "
+                "rewrite()",
                 _for_clients(key),
                 problem.field,
             ) from None

@@ -12,7 +12,7 @@ from collections import defaultdict, deque
 from collections.abc import Callable, Iterable, Iterator
 from typing import Any
 
-from .._codec._descent import describe, describe_stored, fingerprint, shape_in
+from .._codec._descent import describe, describe_stored, fingerprint, mended, shape_in
 from .._codec._lineage import Link, lineage_of, prefix_of, split
 from .._codec._pairing import is_map
 from .._codec._shapes import Shape
@@ -45,7 +45,7 @@ class Originals:
 
     def _number_of(self, described: bytes) -> int:
         if (stamp := _stamp_of(described)) not in self.lineage.numbers:
-            self.lineage = self.lineage.extended(Link(stamp, described, 0, len(self.lineage.links)))
+            self.lineage = self.lineage.extended(Link(stamp, mended(described), 0, len(self.lineage.links)))
         return self.lineage.numbers[stamp]
 
     def keep(self, key: Any, original: bytes | None, row: bytes) -> None:

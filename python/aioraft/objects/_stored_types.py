@@ -95,6 +95,9 @@ class StoredTypes:
         self.version: int = stored["version"]
         self.form = encoder()((self.generation, self.version, stored["shapes"][:3]))
         """Equal for two builds that encode all values alike."""
+        parts = [it for section in sections for root in section.values() for it in root.walk()]
+        if reused := [(it.name, key) for it in parts for key in it.traits.get("removed", ()) if key in it.parts]:
+            self.form += encoder()(reused)
 
 
 @functools.cache
