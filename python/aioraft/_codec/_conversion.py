@@ -5,7 +5,10 @@ refuses values that would be misread.
 from __future__ import annotations
 
 import functools
+import operator
+import traceback
 from collections.abc import Callable, Mapping
+from pathlib import Path
 from typing import Any
 
 from .._errors import ConfigError, safe_repr
@@ -287,10 +290,17 @@ class Conversion:
 
 
 def migrate(
-    value: Any, name: str, migrations: Migrations, versions: range, checked: set[Any], *, is_secret: bool
+    value: Any,
+    name: str,
+    migrations: Migrations,
+    versions: range,
+    checked: set[Any],
+    *,
+    is_secret: bool,
+    call: Callable[[Any, Any], Any] = operator.call,
 ) -> Any:
     """Run the migrations from each of `versions` to the next. A function that is not in `checked` runs twice, to find
-    one that would give each node another result, and is added. If `is_secret`, errors do not show the value.
+    one that would give each node another result, and is added. If `is_secret`, errors have no cause.
     """
     for version in versions:
         function = migrations.get(version + 1)
@@ -299,14 +309,12 @@ def migrate(
         what = f"the migration of {name} to version {version + 1}"
         try:
             given = encoder()(value)
-            data = _encode_result(function(value))
-            is_stable = function in checked or data == _encode_result(function(builtin(given)))
+            data = _encode_result(call(function, value))
+            is_stable = function in checked or data == _encode_result(call(function, builtin(given)))
         except LOCAL_ERRORS:
             raise
         except Exception as error:
-            if is_secret:
-                raise TypeChanged(f"{what} failed with {type(error).__name__}: correct it") from None
-            raise TypeChanged(f"{what} failed with {safe_repr(error)}, for {safe_repr(value)}: correct it") from error
+            raise TypeChanged(f"{what} failed with {_failure(error)}: correct it") from None if is_secret else error
         if not is_stable:
             raise TypeChanged(
                 f"{what} returns different results for one value, so the nodes would differ: derive new fields from "
@@ -317,6 +325,16 @@ def migrate(
         if version + 1 < versions.stop and is_map(value):
             value.pop(TAG, None)
     return value
+
+
+def _failure(error: Exception) -> str:
+    """The message ends up in logs, so it has the place of the error, and not its text: that may quote the value."""
+    frames = [
+        it for it in traceback.extract_tb(error.__traceback__) if Path(it.filename).parent != Path(__file__).parent
+    ]
+    if not frames:
+        return safe_repr(error) if isinstance(error, ConfigError | TypeError) else type(error).__name__
+    return f"{type(error).__name__} in line {frames[0].lineno} of {Path(frames[0].filename).name}"
 
 
 def _encode_result(value: object) -> bytes:

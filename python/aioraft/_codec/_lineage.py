@@ -112,10 +112,12 @@ class Lineage:
     def _translation(self, tag: Tag, reader: int, manner: Manner = Manner.PLAIN) -> Translation:
         return Translation(self.shape(tag), self.shapes[reader], self._rivals, manner)
 
-    def _migrating(self, tag: Tag, reader: int, own: Shape, manner: Manner = Manner.PLAIN) -> Translation:
+    def _migrating(
+        self, tag: Tag, reader: int, own: Shape, manner: Manner = Manner.PLAIN, kind: type[Migrating] = Migrating
+    ) -> Migrating:
         """`own` is the type of this build that has the number `reader`."""
         declared = dict(zip(self.shapes[reader].walk(), own.walk(), strict=True))
-        return Migrating(self.shape(tag), self.shapes[reader], self._rivals, declared, manner)
+        return kind(self.shape(tag), self.shapes[reader], self._rivals, declared, manner)
 
     def over(self, stored: bytes, written: bytes) -> bytes:
         """Return what to store when a value is overwritten. Raises `Misfit`."""

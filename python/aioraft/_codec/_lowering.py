@@ -295,4 +295,4 @@ def as_key(key: Any) -> Any:
     """Make a value of builtin types hashable."""
     if type(key) in (tuple, list):
         return tuple(map(as_key, key))
-    return _MapKey(cast("dict[object, object]", key)) if type(key) is dict else key
+    return _MapKey(cast("dict[object, object]", key)) if isinstance(key, dict) else key

@@ -3,22 +3,27 @@
 from __future__ import annotations
 
 import dataclasses
+import functools
 from collections.abc import Callable, Mapping
 from typing import Any
 
 from ._conversion import TypeChanged, builtin, migrate
-from ._descent import matching_keys
+from ._descent import fields_in, matching_keys
 from ._lowering import unchanged
-from ._migrations import retired
-from ._pairing import Place, Step, is_map, part_of
-from ._shapes import TAG, UNSET_KEY, Shape
-from ._translation import Manner, Misfit, Rivals, Translation
+from ._migrations import base_with_migration, retired
+from ._pairing import Place, Step, change_message, counterpart, is_map, moved_members, over_records, part_of, remedy_for
+from ._shapes import TAG, UNSET_KEY, Shape, shape_of
+from ._stored_fields import Showing, with_beyond
+from ._translation import Manner, Misfit, Rivals, Translation, values_of, without
 
-__all__ = ["Migrating"]
+__all__ = ["Migrating", "with_present_keys"]
 
 
 class Migrating(Translation):
-    """A function gets a value as the last build before it has declared it, with its inner types as they are today."""
+    """A function gets a value as the last build before it has declared it, with its inner types as they are today.
+
+    It also finds the stored fields that those have lost: see `_stored_fields`.
+    """
 
     def __init__(
         self, old: Shape, new: Shape, rivals: Rivals, declared: Mapping[Shape, Shape], manner: Manner = Manner.PLAIN
@@ -27,41 +32,108 @@ class Migrating(Translation):
         self._declared = declared
         self._named = {it.name: it for it in declared if it.name}
         self._checked: set[Callable[[Any], Any]] = set()
+        self.narrowings: list[str] = []
+        """The changes that some values of `old` do not survive, and that a migration would mend."""
         super().__init__(old, new, rivals, manner)
 
     def _between(self, old: Shape, new: Shape) -> Translation:
-        return Migrating(old, new, self._rivals, self._declared)
+        return type(self)(old, new, self._rivals, self._declared)
 
     def _leave_to_reader(self, problem: str, place: Place) -> Step:
         self.has_doubts = True
         return unchanged  # its decoder judges the value
+
+    def _plan_scalar(self, old: Shape, new: Shape, place: Place) -> Step:
+        if old.kind == new.kind == "enum" and (moved := moved_members(old, new)) is not None:
+            self.narrowings.append(moved[0])
+        elif new.kind in ("enum", "literal") and not set() < values_of(old) <= values_of(new):
+            self.narrowings.append(f"{place[0]} takes fewer values now: {remedy_for(new if new.name else place[1])}")
+        elif old.kind in ("str", "float") and new.kind not in (old.kind, "Decimal"):
+            self.narrowings.append(change_message(old, new, place))
+        return super()._plan_scalar(old, new, place)
+
+    def _plan_member(self, union: Shape, old: Shape, new: Shape, place: Place) -> Step:
+        if counterpart(union, old, new) is None and not old.is_record:  # a record could never leave its union
+            self.narrowings.append(change_message(union, new, place))
+        return super()._plan_member(union, old, new, place)
+
+    def _plan_record(self, old: Shape, new: Shape) -> Step:
+        translate, keys = super()._plan_record(old, new), matching_keys(old, new)
+        lost = {key: self._plan_lost(part) for key, part in old.parts.items() if key not in keys}
+        names = {name: key for key in new.parts for name in _former_names(new, key)} | keys
+        renamed: dict[str, Any] = {name: key for name, key in names.items() if name not in new.parts}
+        has_extra = old.traits.get("unknown") == "kept"
+        if new.kind != "record" or not (lost or renamed or has_extra):
+            return translate
+
+        def step(value: Any) -> Any:
+            stored, result = fields_in(old, value), translate(value)
+            beyond = without(stored, *old.parts, TAG, UNSET_KEY) if has_extra else {}
+            for key in lost.keys() & stored:
+                beyond[key] = beyond[old.origins[key].key] = lost[key](stored[key])
+            present = {name: key for name, key in renamed.items() if key in result}
+            return with_beyond(result, beyond | {name: result[key] for name, key in present.items()}, present)
+
+        return step
+
+    def _plan_lost(self, old: Shape) -> Step:
+        """A function may move such a field to another record, so the types in it get today's form too."""
+        if not any(it.name in self._named for it in old.walk()):
+            return unchanged
+        present = self._named.get(old.name) or self._with_present_parts(old, None, {})
+        translation = functools.cache(lambda: self._between(old, present))
+
+        def step(value: Any) -> Any:
+            try:
+                return translation().step(value)
+            except Misfit:  # most functions do not use it
+                return value
+
+        return step
 
     def _plan_migration(self, old: Shape, new: Shape, place: Place) -> Step:
         own, versions = self._declared.get(new, new), range(old.version, new.version)
         for version in versions:
             if own.migrations.get(version + 1, retired) is retired:
                 message = f"{new} was stored in version {version}: declare its migration to version {version + 1}"
+                self.refusals.append(message)
                 return self._refuse(message, place)
+        self.has_doubts = True  # a function may fail
         last = {new.version: new}
         while (earlier := last[min(last)].earlier) is not None and earlier.version < min(last):
             last[earlier.version] = earlier
         given = _with_stray_fields(last.get(old.version, old), old, new)
         prepare = self._plan(old, self._with_present_parts(given, new if new.kind == given.kind else None, {}), place)
 
+        bases = {version: base_with_migration(own.cls, version + 1) for version in versions}
+
         def step(value: Any) -> Any:
-            value = prepare(value)
+            value, replaced, shown = prepare(value), dict[str, Any](), set[str]()
             for version in versions:
-                if is_map(value) and last.get(version, old).kind == "record":
-                    value = {key: it for key, it in value.items() if key not in (TAG, UNSET_KEY)}
-                try:
-                    one = range(version, version + 1)
-                    value = migrate(value, new.name, own.migrations, one, self._checked, is_secret=own.has_secrets)
-                except TypeChanged as error:
-                    raise Misfit(str(error), new.name) from error.__cause__
-                value = _completed(value, last.get(version + 1))
-            return value
+                if is_record := is_map(value) and last.get(version, old).kind == "record":
+                    replaced |= (value := without(value, TAG, UNSET_KEY))
+                showing = Showing(value, last.get(version, old if version == old.version else Shape("Any", new.name)))
+                result = self._run(showing, own, version)
+                if is_record and is_map(result) and (base := bases[version]) is not None:
+                    result = _as_subclass(result, value, shape_of(base), last.get(version + 1, new))
+                value = _completed(result, last.get(version + 1))
+                shown |= showing.keys
+            value = over_records(value, new, functools.partial(_without_shown, shown))
+            replaced = without(replaced, *new.parts)
+            return with_beyond(value, replaced, dict.fromkeys(replaced)) if new.kind == "record" else value
 
         return step
+
+    def _run(self, showing: Showing, own: Shape, version: int) -> Any:
+        try:
+            one = range(version, version + 1)
+            return showing.settled(
+                migrate(
+                    None, own.name, own.migrations, one, self._checked, is_secret=own.has_secrets, call=showing.call
+                )
+            )
+        except TypeChanged as error:
+            raise Misfit(str(error), own.name) from error.__cause__
 
     def _with_present_parts(self, old: Shape, new: Shape | None, made: dict[Shape, Shape]) -> Shape:
         if old not in made:
@@ -106,10 +178,39 @@ def _completed(value: Any, record: Shape | None) -> Any:
     """Add to a function's result what its version of the record has gained or renamed since it was written."""
     if record is None or not is_map(value) or value.get(TAG, record.name) != record.name:
         return value
-    for key, (first, default, _) in record.origins.items():
-        names = *record.traits.get("renames", {}).get(key, ()), first
-        if key not in value and (former := [it for it in names if it in value and it not in record.parts]):
-            value[key] = value.pop(former[0])
-        elif key not in value and default is not None and not record.traits.get("derives"):
-            value[key] = builtin(default)
+    listed = with_present_keys(value, record).keys()
+    for key, origin in record.origins.items():
+        if key not in listed and origin.default is not None and not record.traits.get("derives"):
+            value[key] = builtin(origin.default)
     return value
+
+
+def _former_names(record: Shape, key: str) -> list[str]:
+    return [
+        it for it in (*record.traits.get("renames", {}).get(key, ()), record.origins[key].key) if it not in record.parts
+    ]
+
+
+def with_present_keys(fields: Any, record: Shape) -> Any:
+    """Follow the renames of a record, in a map whose shape is not known."""
+    listed = fields.keys()
+    for key in record.parts:
+        if key not in listed and (former := [it for it in _former_names(record, key) if it in listed]):
+            fields[key] = fields.pop(former[0])
+    return fields
+
+
+def _without_shown(shown: set[str], fields: Any, record: Shape) -> Any:
+    """Take back the former fields that a function has passed on: some classes would refuse or keep them."""
+    if fields.get(TAG, record.name) != record.name:
+        return fields
+    passed = (shown & with_present_keys(fields, record).keys()) - record.parts.keys()
+    return with_beyond(fields, {key: fields.pop(key) for key in passed}, {})
+
+
+def _as_subclass(result: Any, argument: Any, base: Shape, record: Shape) -> Any:
+    """The function of a base class may return only the fields that it knows, or an instance of that class."""
+    if result.get(TAG, base.name) != base.name:
+        return result
+    further = {name for key in record.parts.keys() - base.parts for name in (key, *_former_names(record, key))}
+    return {key: it for key, it in argument.items() if key in further} | without(result, TAG)

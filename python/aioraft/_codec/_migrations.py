@@ -2,6 +2,8 @@
 
 from __future__ import annotations
 
+import functools
+import logging
 import typing
 from collections.abc import Callable, Mapping
 from typing import Annotated, Any, NewType, NoReturn, TypeAlias, TypeVar
@@ -11,6 +13,7 @@ from ._hints import field_names, style_of
 
 __all__ = [
     "Migrations",
+    "base_with_migration",
     "label_of",
     "migration",
     "migrations_of",
@@ -132,12 +135,34 @@ def _can_have_migrations(kind: Any) -> bool:
 
 
 def migrations_of(kind: Any) -> Migrations:
-    """Return the migrations of a type. A class without any has those of its nearest base class that has some."""
-    found: Migrations = {}
+    """Return the migrations of a type. A class also has those of its bases, up to its own latest version."""
+    found: dict[int, Callable[[Any], Any]] = {}
     for candidate in kind.__mro__ if isinstance(kind, type) else [_key(kind)]:
         try:
             _in_use.add(candidate)
         except TypeError:  # `Annotated` with metadata that cannot be hashed
             break
-        found = found or _declared.get(candidate, {})
+        further = _declared.get(candidate, {})
+        if found and (earlier := {at: it for at, it in further.items() if at < max(found) and at not in found}):
+            found |= earlier  # in place: a type is counted by the identity of this dict
+        found = found or further
+        for version, function in further.items():
+            if function not in (retired, *found.values()) and found.get(version) is not retired:
+                _warn_of_hidden(kind, candidate, version, max(found))
     return found
+
+
+@functools.cache
+def _warn_of_hidden(kind: type, base: type, version: int, latest: int) -> None:
+    """Running it unasked would also convert the values that were written since: their version does not tell."""
+    logging.getLogger("aioraft.objects").warning(
+        "the migration of %s to version %d does not run for its subclass %s, which counts its own versions: if its "
+        "stored values need that function, add @aioraft.migration(%s, version=%d) to it",
+        *(base.__name__, version, kind.__name__, kind.__name__, latest + 1),
+    )
+
+
+def base_with_migration(kind: Any, version: int) -> type | None:
+    """Return the base class for which the function of this version of a record was written, if there is one."""
+    function = migrations_of(kind).get(version) if isinstance(kind, type) else None
+    return function and next((it for it in kind.__mro__[:0:-1] if function in _declared.get(it, {}).values()), None)

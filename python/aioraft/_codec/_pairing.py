@@ -22,7 +22,9 @@ __all__ = [
     "member_of",
     "moved_members",
     "over_parts",
+    "over_records",
     "part_of",
+    "places_in",
     "remedy_for",
     "swap_message",
 ]
@@ -137,6 +139,30 @@ def over_parts(old: Shape, steps: dict[str, Step]) -> Step:
         return [part(item) for part, item in zip(in_order, value, strict=False)] + [*value[len(in_order) :]]
 
     return step
+
+
+def over_records(value: Any, shape: Shape, change: Callable[[Any, Shape], Any]) -> Any:
+    """Pass each map in a value that `shape` takes for a record through `change`, outer ones first. Works in place."""
+    member = member_of(shape, value)[0]
+    if member is not None and member.kind == "record" and is_map(value):
+        value = change(value, member)
+    for at, part in places_in(value, member):
+        if part.parts:
+            value[at] = over_records(value[at], part, change)
+    return value
+
+
+def places_in(value: Any, shape: Shape | None) -> list[tuple[Any, Shape]]:
+    """Return the keys or positions of a value's parts, with their shapes; none if it has another form."""
+    family = shape and _FAMILIES.get(shape.kind)
+    if shape is None or not (is_map(value) if family == "map" else family and value.__class__ is list):
+        return []
+    if shape.kind == "record":
+        return [(key, shape.parts[key]) for key in value if key in shape.parts]
+    if shape.kind == "dict":
+        return [(key, shape.parts["1"]) for key in value]
+    parts = [*shape.parts.values()] * (len(value) if shape.kind == "list" else 1)
+    return [*zip(range("tag" in shape.detail, len(value)), parts, strict=False)]
 
 
 def member_of(union: Shape, value: Any) -> tuple[Shape | None, Any]:

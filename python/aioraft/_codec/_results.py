@@ -1,71 +1,202 @@
-"""`result_decoder`: reads the kept result of a job or transaction, which is stored without its writer's shape."""
+"""The kept results of jobs and of idempotency keys. `Migrating` reads them, as it reads the values of objects.
+
+A result is *bare*, as former releases have it, or *marked*: then each typed part has the stamp of its writer's shape.
+Replicas store each shape once. A reader gets a *parcel*, which is a marked result with its shapes.
+"""
 
 from __future__ import annotations
 
+import enum
 import functools
-from collections.abc import Callable, Iterator
-from typing import Any, cast
+import types
+import zlib
+from collections.abc import Callable, Mapping
+from typing import Any, Final, TypeAlias
 
 from ._conversion import builtin
+from ._descent import describe, fingerprint, shape_in
+from ._hints import msgspec, style_of
+from ._lineage import Link, lineage_of
+from ._lowering import unchanged
+from ._migrating import Migrating, with_present_keys
+from ._pairing import Place, Step, is_map, member_of, places_in
 from ._shapes import TAG, UNSET_KEY, Shape, shape_of
-from ._traits import former_keys
-from ._values import decoder, encoder
+from ._translation import Manner
+from ._values import PLAIN, decoder, encoder, raw, writer
 
-__all__ = ["result_decoder"]
+__all__ = [
+    "STAMP_BYTES",
+    "Stamped",
+    "bare",
+    "is_marked",
+    "marked",
+    "parcel_of",
+    "parcel_of_declared",
+    "result_decoder",
+    "stamped_shape",
+]
+
+Stamped: TypeAlias = bytes
+"""A stamp, followed by its compressed shape."""
+
+STAMP_BYTES: Final = 4
+
+_MARKED: Final = b"\xc1"
+"""No MessagePack begins with this byte."""
+
+_DECLARED: Final = 0x64
+_INSTANCE: Final = 0x69
+"""The codes of the typed parts, as extensions of MessagePack: a whole result with its function's annotation, and an
+instance that a handler has returned."""
+
+
+@functools.lru_cache(1024)
+def _stamped(shape: Shape) -> Stamped:
+    return fingerprint(shape_in(described := describe(shape)))[:STAMP_BYTES] + zlib.compress(described)
+
+
+def stamped_shape(hint: Any) -> Stamped:
+    """Return the shape to keep with the results of this declared type; empty if that says nothing."""
+    return b"" if (shape := shape_of(hint)).kind in ("Any", "None", "other") else _stamped(shape)
+
+
+def is_marked(kept: bytes) -> bool:
+    return kept.startswith(_MARKED)
+
+
+def marked(result: object) -> tuple[bytes, set[Stamped]]:
+    """Encode each record and enum in a result by its own class. Also return their shapes; without any it is bare."""
+    shapes = set[Stamped]()
+
+    def mark(value: Any) -> Any:
+        kind = value.__class__
+        if (codec := _codec_of(kind, False)) is None:
+            if not issubclass(kind, (dict, list, tuple, set, frozenset)):
+                return value
+            if (kinds := {*map(type, value.values() if is_map(value) else value)}) <= PLAIN:
+                return value
+            if is_map(value):
+                return {key: mark(it) for key, it in value.items()}
+            if kind is not list or len(kinds) > 1 or (codec := _codec_of(kinds.pop(), True)) is None:
+                return [*map(mark, value)]
+        shapes.add(codec[0])
+        return msgspec().msgpack.Ext(_INSTANCE, codec[0][:STAMP_BYTES] + codec[1](value))
+
+    data = _untyped_writer()(mark(result))
+    return _MARKED + data if shapes else data, shapes
+
+
+@functools.lru_cache(1024)
+def _codec_of(kind: type, is_list: bool) -> tuple[Stamped, Callable[[object], bytes]] | None:
+    if style_of(kind) is None and not issubclass(kind, enum.Enum):
+        return None
+    hint = types.GenericAlias(list, kind) if is_list else kind
+    return _stamped(shape_of(hint)), writer(hint)
+
+
+@functools.cache
+def _untyped_writer() -> Callable[[object], bytes]:
+    return writer(Any)
+
+
+def _is_part(value: Any) -> bool:
+    return value.__class__ is msgspec().msgpack.Ext and value.code in (_DECLARED, _INSTANCE)
+
+
+def _over_parts(value: Any, change: Callable[[bytes], Any]) -> Any:
+    if value.__class__ is list:
+        return [_over_parts(it, change) for it in value]
+    if is_map(value):
+        return {key: _over_parts(it, change) for key, it in value.items()}
+    return change(value.data) if _is_part(value) else value
+
+
+def _without_stamps(value: Any) -> bytes:
+    return encoder()(_over_parts(value, lambda part: raw()(part[STAMP_BYTES:])))
+
+
+def bare(kept: bytes) -> bytes:
+    """Return a result as readers of former releases take it."""
+    return _without_stamps(builtin(kept[1:])) if is_marked(kept) else kept
+
+
+def parcel_of(kept: bytes, find: Callable[[bytes], Stamped | None]) -> bytes:
+    """`find` returns the shape with a stamp. A bare result stays as it is."""
+    if not is_marked(kept):
+        return kept
+    stamps = set[bytes]()
+    _over_parts(builtin(kept[1:]), lambda part: stamps.add(part[:STAMP_BYTES]))
+    return _MARKED + encoder()(([*filter(None, map(find, sorted(stamps)))], raw()(kept[1:])))
+
+
+def parcel_of_declared(data: bytes, shape: Stamped) -> bytes:
+    return _MARKED + encoder()(([shape], msgspec().msgpack.Ext(_DECLARED, shape[:STAMP_BYTES] + data)))
 
 
 @functools.lru_cache(1024)
 def result_decoder(hint: Any) -> Callable[[bytes], Any]:
-    """As `decoder`, but follows the renames that this build declares, and refuses what looks like another one."""
-    shape, decode = shape_of(hint), decoder(hint)
-    if not any(it.kind == "record" for it in shape.walk()):
-        return decode
+    """As `decoder`, for a parcel or a bare result."""
+    own, decode = shape_of(hint), decoder(hint)
+    has_records = any(it.kind == "record" for it in own.walk())
 
     def read(data: bytes) -> Any:
-        value, renamed = builtin(data), 0
-        for fields, record in _records(value, shape):
-            renamed += _rename(fields, record)
-        return decode(encoder()(value) if renamed else data)
+        if not (is_marked(data) or has_records):
+            return decode(data)
+        shapes, value = builtin(data[1:]) if is_marked(data) else ((), builtin(data))
+        return decode(_without_stamps(_fitted(value, own, {it[:STAMP_BYTES]: it for it in shapes})))
 
     return read
 
 
-def _records(value: Any, shape: Shape) -> Iterator[tuple[dict[str, Any], Shape]]:
-    """Yield each record before looking into its fields, so that the caller can rename them."""
-    if isinstance(value, dict):
-        fields = cast("dict[str, Any]", value)
-        members = [it for it in _members(shape) if it.kind in ("record", "dict")]
-        for member in members:
-            tag_key, tag = member.detail.get("tag", (TAG, member.name))
-            if len(members) > 1 and fields.get(tag_key) != tag:
-                continue
-            if member.kind == "record":
-                yield fields, member
-            for key, item in fields.items():
-                if part := member.parts.get(key if member.kind == "record" else "1"):
-                    yield from _records(item, part)
-    elif isinstance(value, list):
-        items = cast("list[object]", value)
-        for member in _members(shape):
-            if member.kind in ("list", "tuple", "row"):
-                parts = [*member.parts.values()] * (len(items) if member.kind == "list" else 1)
-                for item, part in zip(items[1:] if "tag" in member.detail else items, parts, strict=False):
-                    yield from _records(item, part)
+def _fitted(value: Any, own: Shape, shapes: Mapping[bytes, Stamped]) -> Any:
+    """Translate the typed parts. The rest counts as written in this build's version, perhaps before a rename."""
+    if _is_part(value):
+        shape, data = shapes.get(value.data[:STAMP_BYTES]), value.data[STAMP_BYTES:]
+        if shape is not None and (translate := _translator(shape, own, value.code)) is not None:
+            return raw()(translate(data))
+        value = builtin(data)
+    member = member_of(own, value)[0]
+    if member is not None and member.kind == "record" and is_map(value):
+        missing = member.parts.keys() - with_present_keys(value, _as_stored(member))
+        if missing and value.keys() - {*member.parts, member.detail.get("tag", [TAG])[0], UNSET_KEY}:
+            raise ValueError(
+                f"it lacks {member}.{min(missing)} and has an unknown field, as after a rename by another build"
+            )
+    for at, part in places_in(value, member):
+        if part.parts or part.name:
+            value[at] = _fitted(value[at], part, shapes)
+    return value
 
 
-def _members(shape: Shape) -> list[Shape]:
-    return [*shape.members] if shape.kind == "union" else [shape]
+@functools.lru_cache(1024)
+def _as_stored(own: Shape) -> Shape:
+    return shape_in(describe(own))
 
 
-def _rename(fields: dict[str, Any], record: Shape) -> int:
-    """Return how many keys were renamed. Raises ValueError if a default might take the place of a renamed field."""
-    renamed = 0
-    for key, names in former_keys(record).items():
-        if key not in fields and (former := next((it for it in names if it in fields), None)):
-            fields[key] = fields.pop(former)
-            renamed += 1
-    tag_key = record.detail.get("tag", [TAG])[0]
-    missing = [it for it in record.parts if it not in fields]
-    if missing and fields.keys() - {*record.parts, tag_key, UNSET_KEY}:
-        raise ValueError(f"it lacks {record}.{missing[0]} and has an unknown field, as after a rename by another build")
-    return renamed
+@functools.lru_cache(1024)
+def _translator(shape: Stamped, own: Shape, code: int) -> Callable[[bytes], bytes] | None:
+    """Return None if the reader asks for a type that is no later or earlier build of the writer's."""
+    if own.kind == "Any" or shape[:STAMP_BYTES] == _stamped(own)[:STAMP_BYTES]:
+        return unchanged
+    lineage = lineage_of((Link(0, zlib.decompress(shape[STAMP_BYTES:]), 0, 0), Link(1, describe(own), 0, 0)))
+    written, asked = lineage.shapes[0], own.members
+    if code == _INSTANCE:  # the caller of `Queue.result` may name any class
+        if written.kind == "list":
+            written, asked = (
+                written.parts["0"],
+                [it for outer in asked for part in outer.parts.values() for it in part.members],
+            )
+        if all(it.name != written.name for it in asked):
+            if all(it.version == 1 for it in own.walk()):
+                return None
+            if all(it.version != written.version for it in asked if it.name):
+                raise ValueError(
+                    f"it is a {written} of version {written.version}, and {own} has other migrations: read it as {written}, or without a type"
+                )
+    return lineage.migrating((0,), 1, own, Manner.PLAIN, _OfResult).of
+
+
+class _OfResult(Migrating):
+    def _plan_untyped(self, new: Shape, place: Place) -> Step:
+        """Today's build may have written it: an instance of a generic class does not name its parameters."""
+        return functools.partial(_fitted, own=self._declared[new], shapes={}) if new in self._declared else unchanged

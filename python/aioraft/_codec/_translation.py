@@ -30,7 +30,7 @@ from ._pairing import (
 from ._shapes import TAG, UNSET_KEY, VALUE_KEY, Shape
 from ._values import decoder, encoder
 
-__all__ = ["WHOLE", "LosesField", "Manner", "Misfit", "NeedsReader", "Rivals", "Translation"]
+__all__ = ["WHOLE", "LosesField", "Manner", "Misfit", "NeedsReader", "Rivals", "Translation", "values_of", "without"]
 
 WHOLE: Final = "the value"
 """The place of a value that is no field."""
@@ -172,8 +172,8 @@ class Translation:
         if found.kind != "record" or not (new.is_tagged or union.is_tagged):
             return step
         if new.is_tagged:  # a migration may return another member, with its tag
-            return lambda value: {TAG: found.name, **step(value)}
-        return lambda value: {key: it for key, it in step(value).items() if key != TAG}
+            return lambda value: {TAG: found.name} | step(value)
+        return lambda value: without(step(value), TAG)
 
     def _plan_scalar(self, old: Shape, new: Shape, place: Place) -> Step:
         step = _canonical(new.kind) if Manner.CANONICAL in self._manner else unchanged
@@ -182,7 +182,11 @@ class Translation:
         if old.kind == new.kind == "enum" and (moved := moved_members(old, new)) is not None:
             step = self._refuse(moved[0], place, moved[1])
         is_wider = old.kind == new.kind or (old.kind, new.kind) == ("int", "float")
-        if is_wider and _values(old) <= _values(new) and new.traits.get("limits") in (None, old.traits.get("limits")):
+        if (
+            is_wider
+            and values_of(old) <= values_of(new)
+            and new.traits.get("limits") in (None, old.traits.get("limits"))
+        ):
             return step
         return self._checking(_whole if new.kind == "int" else step, old, new, place)
 
@@ -268,6 +272,13 @@ class Translation:
         return unchanged if Manner.LENIENT in self._manner else _raising(message, place, applies)
 
 
+def without(record: Any, *keys: str) -> Any:
+    record = record.copy()
+    for key in keys:
+        record.pop(key, None)
+    return record
+
+
 def _raising(message: str, place: Place, applies: Callable[[Any], bool]) -> Step:
     def step(value: Any) -> Any:
         if applies(value):
@@ -277,7 +288,7 @@ def _raising(message: str, place: Place, applies: Callable[[Any], bool]) -> Step
     return step
 
 
-def _values(shape: Shape) -> set[str]:
+def values_of(shape: Shape) -> set[str]:
     """Return those of an enum or literal."""
     return set(shape.detail["values"].values() if shape.kind == "enum" else shape.detail.get("values", ()))
 

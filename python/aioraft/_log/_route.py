@@ -26,6 +26,7 @@ from .._wire._entries import APPLICATION, Data
 from .._wire._moved import CopyMovedError
 from .._wire._questions import Browse, ReadTogether
 from .._wire._transactions import (
+    AS_PARCEL,
     RECEIPTS,
     Ask,
     Commit,
@@ -298,7 +299,7 @@ class Route(abc.ABC):
 
     async def find_receipt(self, digest: str, mark: bytes, deadline: Deadline) -> Receipt | None:
         """Return what the first call with a key has left. This read is linearizable."""
-        reading = await self.read(None, (), [Ask(RECEIPTS, 0, digest, mark, ())], deadline)
+        reading = await self.read(None, (), [Ask(RECEIPTS, AS_PARCEL, digest, mark, ())], deadline)
         receipt: Receipt | None = reading and decoder_of(Receipt | None)(reading[1][0][1])
         return receipt
 

@@ -100,20 +100,33 @@ class Held:
             table: Table[Any, Any] = getattr(self.target, name)
             yield from (bytes(value_in(row)) for _, row in table._under(""))
 
-    def why_misread(self, lineage: Lineage) -> str | None:
-        """Return why this build, whose shape is the last of `lineage`, cannot read a value that the nodes can."""
+    def why_misread(self, lineage: Lineage, passed: set[int]) -> str | None:
+        """Return why this build, whose shape is the last of `lineage`, cannot read a value that the nodes can.
+
+        `passed` collects the hashes of the values that it has read, so that a second verdict takes little time.
+        """
         number, hint = len(lineage.links) - 1, value_hint(self.target._schema())
         own, read = shape_of(hint), decoder(hint)
         if not any(lineage.migrating((it,), number, own).has_doubts for it in range(len(self.lineage.links))):
             return None
-        for tag, data in map(split, self.values()):
+        for stored in self.values():
+            tag, data = split(stored)
             try:
-                if (translation := lineage.migrating(tag, number, own)).has_doubts:
+                if hash(stored) not in passed and (translation := lineage.migrating(tag, number, own)).has_doubts:
                     read(translation.of(data))
+                    passed.add(hash(stored))
             except ValueError as problem:
                 if self._was_readable(tag, data):
                     return str(problem)
         return None
+
+    def why_writes_misread(self, lineage: Lineage, stamp: int) -> str | None:
+        """As `why_misread`, for the values that the build with this stamp has yet to write."""
+        if (writer := self.lineage.numbers.get(stamp)) is None:  # it was refused, or is being judged too
+            return None
+        reading = lineage.migrating((writer,), len(lineage.links) - 1, shape_of(value_hint(self.target._schema())))
+        # Jobs and messages pass through, so the stored ones do not show which values are in use.
+        return next(iter(reading.refusals + (reading.narrowings if self.kind in ("Queue", "Topic") else [])), None)
 
     def _was_readable(self, tag: tuple[int, ...], data: bytes) -> bool:
         try:

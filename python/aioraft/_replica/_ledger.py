@@ -10,7 +10,7 @@ from .._codec._values import encoder
 from .._errors import ConfigError, NotCommittedError
 from .._state_machine import LOCAL_ERRORS
 from .._transactions._keys import converter_of
-from .._transactions._marks import NO_MARK, mark_in, mark_of_command
+from .._transactions._marks import NO_MARK, mark_in, mark_of_command, result_shape_in
 from .._transactions._scopes import keyed_table, ready_made_methods
 from .._wire._entries import epoch_of
 from .._wire._outcomes import of_error
@@ -37,7 +37,7 @@ from ..objects._history import History, Recent, shortened
 from ._defects import log_if_defect
 from ._draft import Draft
 from ._favour import Favours, Written
-from ._receipts import Receipts
+from ._receipts import RESULT_SHAPES, Receipts
 from ._state import State
 
 if TYPE_CHECKING:
@@ -79,6 +79,8 @@ class SavedLedger:
     def read(self, part: str, *content: Any) -> None:
         if part == "history" and content[0] == RECEIPTS:
             self.receipts.restore_shards(content[1])
+        elif part == "history" and content[0] == RESULT_SHAPES:
+            self.receipts.shapes = content[1]
         elif part == "history":
             self.histories[content[0]] = content[1]
         elif part == "receipts":
@@ -166,7 +168,9 @@ class Ledger:
         for step in steps:
             self._run(step, entry)
         if commit.key is not None:
-            self._remember(commit.key, mark_in(commit.reads), Receipt(entry.index, commit.result))
+            self._remember(
+                commit.key, mark_in(commit.reads), Receipt(entry.index, commit.result), result_shape_in(commit.reads)
+            )
         return _APPLIED
 
     def _try_steps(self, steps: list[Step], entry: Entry) -> None:
@@ -212,7 +216,8 @@ class Ledger:
         method, _ = step = self.host.decode_step(guarded.step)
         if key is not None:
             mark = mark_of_command(method, lambda: guarded.step[len(method.head) :], guarded.fingerprint)
-            if (receipt := self.receipts.find(key.digest, entry.timestamp, mark)) is not None:
+            receipt = self.receipts.find(key.digest, entry.timestamp, mark, as_parcel=not method.is_kept)
+            if receipt is not None:
                 return receipt._replace(result=receipt.result and method.signature.from_receipt(receipt.result))
             try:
                 self.receipts.make_room(entry.timestamp)
@@ -227,15 +232,17 @@ class Ledger:
                 self._remember(key, mark, Receipt(entry.index, None, kept))
             raise
         if key is not None:
-            self._remember(key, mark, Receipt(entry.index, _if_small(method.signature.for_receipt(returned, result))))
+            receipt = Receipt(entry.index, _if_small(method.signature.for_receipt(returned, result)))
+            # In the catalog, the values in a result have their own tags.
+            self._remember(key, mark, receipt, b"" if method.is_kept else method.signature.result_shape)
         return Receipt(entry.index, result)
 
     def lift_limit(self) -> None:
         self.receipts.is_limited = False
 
-    def _remember(self, key: RequestKey, mark: bytes, receipt: Receipt) -> None:
+    def _remember(self, key: RequestKey, mark: bytes, receipt: Receipt, shape: bytes = b"") -> None:
         now, first_end = self.host.entry.timestamp, self.receipts.first_end()
-        self.receipts.add(key, mark, now, receipt)
+        self.receipts.add(key, mark, now, receipt, shape)
         if first_end is None or now + key.lifetime_s < first_end:
             self.host.move_alarm()
 

@@ -12,6 +12,7 @@ from .._transactions._scopes import Earlier, narrowed, read_of, ready_made_metho
 from .._wire._catalog import STAMP_MIN
 from .._wire._entries import epoch_of
 from .._wire._transactions import (
+    AS_PARCEL,
     KEY,
     NEW_DRAFT_BYTES,
     PREFIX,
@@ -91,7 +92,9 @@ class Reader:
     def _answer(self, ask: Ask, moment: Moment | None) -> Answer:
         name, generation, query, data, steps = ask
         if name == RECEIPTS:
-            receipt = self._ledger.receipts.find(query, self._host.entry.timestamp, data)
+            receipt = self._ledger.receipts.find(
+                query, self._host.entry.timestamp, data, as_parcel=generation == AS_PARCEL
+            )
             return (RECEIPTS, KEY, query), encoder()(receipt), None
         target = self._lookup.target(name)
         self._ledger.history(target)

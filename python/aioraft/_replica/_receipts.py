@@ -14,6 +14,7 @@ import struct
 from collections.abc import Iterator
 from typing import Any, Final
 
+from .._codec._results import STAMP_BYTES, Stamped, parcel_of_declared
 from .._codec._values import encoder
 from .._core import Rows
 from .._errors import NotCommittedError
@@ -21,15 +22,23 @@ from .._memory import Size
 from .._transactions._marks import NO_MARK, reused_key_receipt
 from .._wire._transactions import RECEIPTS, Receipt, RequestKey, decoder_of
 
-__all__ = ["Receipts"]
+__all__ = ["RESULT_SHAPES", "Receipts"]
+
+RESULT_SHAPES: Final = "\0shapes"
+"""In a snapshot, former releases take this for the name of an unknown object, and ignore its part."""
 
 _KEYS_MAX: Final = 1 << 20
 """The limit of format 5. All replicas must use it until it is lifted."""
 
 _RECORD: Final = struct.Struct("20s9s8s19p")
-"""The digest, the expiry, the mark, and the receipt unless it is long. An encoded time sorts as its bytes do."""
+"""The digest, the expiry, the mark, and the receipt unless it is long. An encoded time sorts as its bytes do.
+
+The padding of the receipt ends with the stamp of its result's shape, where former releases do not look."""
 
 _SHORT_BYTES_MAX: Final = 18
+_STAMPED_BYTES_MAX: Final = _SHORT_BYTES_MAX - STAMP_BYTES
+_WIDE_HEADER: Final = b"\xdd\0\0\0\3"
+"""Makes a receipt long that leaves no room for a stamp: `restore_rows` knows the long ones by their size."""
 _SHARD_BYTES: Final = 200
 """What a shard takes besides its records."""
 
@@ -42,6 +51,8 @@ class Receipts:
     def __init__(self) -> None:
         self.count = 0
         self.is_limited = True
+        self.shapes: dict[bytes, Stamped] = {}
+        """Those of the results, by their stamps."""
         self._shards: dict[int, bytes] = {}
         self._first_ends, self._long = Rows(), Rows()
         self._first_ends.index_times()
@@ -58,7 +69,7 @@ class Receipts:
     def first_end(self) -> float | None:
         return self._first_ends.first_time()
 
-    def find(self, digest: object, now: float, mark: bytes = NO_MARK) -> Receipt | None:
+    def find(self, digest: object, now: float, mark: bytes = NO_MARK, *, as_parcel: bool = False) -> Receipt | None:
         """Return the receipt of the key's first call; or one with a `KeyReusedError`, if that had another `mark`."""
         _, shard, at = self._locate(digest)
         if at < 0:
@@ -67,6 +78,9 @@ class Receipts:
         if end <= encoder()(now):
             return None
         receipt: Receipt = decoder_of(Receipt)(data or self._long.get(digest) or b"")
+        shape = self.shapes.get(shard[at : at + _RECORD.size][-STAMP_BYTES:])
+        if as_parcel and shape and receipt.result and len(data) <= _STAMPED_BYTES_MAX:
+            receipt = receipt._replace(result=parcel_of_declared(receipt.result, shape))
         return reused_key_receipt(receipt.applied_at, first_mark, mark) or receipt
 
     def make_room(self, now: float) -> None:
@@ -78,8 +92,12 @@ class Receipts:
                 "release of aioraft: upgrade it, call without a key, or lower Config.key_lifetime"
             )
 
-    def add(self, key: RequestKey, mark: bytes, now: float, receipt: Receipt) -> None:
-        self._put(key.digest, encoder()(now + key.lifetime_s), mark, encoder()(receipt))
+    def add(self, key: RequestKey, mark: bytes, now: float, receipt: Receipt, shape: Stamped = b"") -> None:
+        data = encoder()(receipt)
+        if stamp := shape[:STAMP_BYTES]:
+            self.shapes.setdefault(stamp, shape)
+            data = _WIDE_HEADER + data[1:] if len(data) > _STAMPED_BYTES_MAX else data
+        self._put(key.digest, encoder()(now + key.lifetime_s), mark, data, stamp)
 
     def expire(self, now: float, most: int = 500) -> None:
         """Remove the expired keys of `most` shards."""
@@ -103,7 +121,7 @@ class Receipts:
             at = shard.find(wanted, at + 1)
         return number, shard, at
 
-    def _put(self, digest: str, end: bytes, mark: bytes, data: bytes) -> None:
+    def _put(self, digest: str, end: bytes, mark: bytes, data: bytes, stamp: bytes = b"") -> None:
         number, shard, at = self._locate(digest)
         if at >= 0:
             shard = shard[:at] + shard[at + _RECORD.size :]
@@ -112,7 +130,8 @@ class Receipts:
             self._long.put(digest, data)
             data = b""
         at = _position_after(shard, end)
-        self._replace(number, shard[:at] + _RECORD.pack(_packed(digest), end, mark, data) + shard[at:])
+        record = _RECORD.pack(_packed(digest), end, mark, data)[: _RECORD.size - len(stamp)] + stamp
+        self._replace(number, shard[:at] + record + shard[at:])
 
     def _replace(self, number: int, shard: bytes) -> None:
         self.count += (len(shard) - len(self._shards.pop(number, b""))) // _RECORD.size
@@ -132,8 +151,11 @@ class Receipts:
         """
         shards, long, is_limited = sorted(self._shards.items()), self._long.snapshot(), self.is_limited
         step = max(1, len(shards) * _CHUNK_BYTES // max(1, self.count * _RECORD.size))
+        shapes = dict(self.shapes)
 
         def parts() -> Iterator[tuple[Any, ...]]:
+            if shapes and shards:
+                yield "history", RESULT_SHAPES, shapes
             for some in (shards[start : start + step] for start in range(0, len(shards), step)):
                 yield "history", RECEIPTS, some
                 if is_limited:

@@ -48,6 +48,7 @@ class Registrar:
         )
         self._proposed: dict[bytes, asyncio.Future[Any]] = {}
         self._verdicts: dict[str, tuple[Lineage, str | None]] = {}
+        self._passed: dict[tuple[str, object], set[int]] = {}
         self._obstacles: dict[str, tuple[float, str]] = {}
         self._too_large: ProposalTooLargeError | None = None
         self.has_caught_up = False
@@ -200,9 +201,16 @@ class Registrar:
         if any(it.numbers.get(own, SHAPES_MAX) < it.numbers.get(current, 0) for it in self._lookup.relatives):
             return None  # a rollback, to a build that is older than this group
         if name not in self._verdicts or self._verdicts[name][0].links != lineage.links:
-            problem = held.why_misread(lineage)
+            problem = held.why_misread(lineage, self._passed.setdefault((name, lineage.links), set()))
             self._verdicts[name] = lineage, problem and f"a stored value of {name!r} cannot be read: {problem}"
-        return self._verdicts[name][1]
+        return self._verdicts[name][1] or self._why_members_misread(name, held, lineage)
+
+    def _why_members_misread(self, name: str, held: Held, lineage: Lineage) -> str | None:
+        for node in sorted({*self._serving()} - {self._site.id}):
+            stamp, _ = self._catalog.stamps.get(node, {}).get(name, (0, 0))
+            if (problem := held.why_writes_misread(lineage, stamp)) is not None:
+                return f"this build could not read what the build of node {node} writes to {name!r}: {problem}"
+        return None
 
     def first_refusal(self) -> str | None:
         return next(filter(None, map(self.refusal, self._catalog.declared)), None)
@@ -220,6 +228,7 @@ class Registrar:
         """Propose what is due."""
         if not self.has_caught_up or self._site.core.stopped is not None:
             return None
+        self._passed.clear()
         catalog, registrations = self._catalog, list[Registration]()
         for name in catalog.declared:
             held, fields = catalog.held.get(name), self._known.initial_fields.fields[name]

@@ -6,6 +6,7 @@ No verdict depends on a mark. A call with a used key is not applied in any case:
 
 from __future__ import annotations
 
+import base64
 import functools
 import hashlib
 import re
@@ -31,6 +32,7 @@ __all__ = [
     "mark_in",
     "mark_of_command",
     "mark_of_function",
+    "result_shape_in",
     "reused_key_receipt",
 ]
 
@@ -68,9 +70,20 @@ def _name_of(function: Any) -> str:
     return str(getattr(function, "__qualname__", None) or function.__class__.__qualname__)
 
 
-def as_read(mark: bytes, digest: str) -> Read:
-    """A `Commit` of format 5 has no field for a mark. So its last read carries it, as a key that no call can have."""
-    return RECEIPTS, KEY, f" {mark.hex()}{digest}"
+def as_read(mark: bytes, digest: str, shape: bytes = b"") -> Read:
+    """A `Commit` of format 5 has no field for a mark. So its last read carries it, as a key that no call can have.
+
+    The same goes for the shape of its result.
+    """
+    return RECEIPTS, KEY, f" {mark.hex()}{digest} {base64.b64encode(shape).decode()}".rstrip()
+
+
+def result_shape_in(reads: list[Read]) -> bytes:
+    name, _, key = reads[-1] if reads else (None, None, None)
+    try:
+        return base64.b64decode(str(key)[1:].partition(" ")[2]) if name == RECEIPTS else b""
+    except ValueError:
+        return b""
 
 
 def mark_in(reads: list[Read]) -> bytes:

@@ -12,7 +12,7 @@ from collections.abc import Awaitable, Callable
 from typing import TYPE_CHECKING, Any, Final, Literal, NamedTuple
 
 from .._codec._hints import hints_of
-from .._codec._results import result_decoder
+from .._codec._results import Stamped, result_decoder, stamped_shape
 from .._codec._values import writer
 from .._errors import (
     AppliedWithoutResultError,
@@ -34,6 +34,7 @@ from .._runtime._pacing import Deadline
 from .._runtime._tracing import tracing
 from .._wire._outcomes import error_of
 from .._wire._transactions import (
+    AS_PARCEL,
     KEY,
     RECEIPTS,
     RESULT_BYTES_MAX,
@@ -166,7 +167,9 @@ class Run:
             self._attempt = attempt
             if self._key is not None:
                 # This is a read like any other, so the function never sees the effects of its own first call.
-                [(read, found, _)] = await attempt._read([Ask(RECEIPTS, 0, self._key.digest, self._key.mark, ())])
+                [(read, found, _)] = await attempt._read(
+                    [Ask(RECEIPTS, AS_PARCEL, self._key.digest, self._key.mark, ())]
+                )
                 attempt._note_read(read, None)
                 if (receipt := decoder_of(Receipt | None)(found)) is not None:
                     self.first_result = result_of(receipt, _WHAT, _codec_of(self.function)[1])
@@ -280,9 +283,11 @@ class Run:
         route, index = self._log.current(), attempt._index or 0
         reads, key, kept = [*attempt._reads], None, None
         if self._key is not None:
-            reads.append(as_read(self._key.mark, self._key.digest))
             key = RequestKey(self._key.digest, await route.key_lifetime(self._deadline))
-            kept = _encode_result(self.function, result, (self._log.config.max_entry_bytes - attempt._step_bytes) // 2)
+            kept, shape = _encode_result(
+                self.function, result, (self._log.config.max_entry_bytes - attempt._step_bytes) // 2
+            )
+            reads.append(as_read(self._key.mark, self._key.digest, shape))
         commit = Commit(next(self._log.numbers), index, reads, attempt._steps, age, self._favour_s(), key, kept)
         after = index or route.started_core().applied
         record = Compound(_WHAT, commit, attempt._methods)
@@ -333,16 +338,16 @@ class Run:
             self._attempt._has_ended = True
 
 
-def _encode_result(function: Callable[..., Any], result: object, room_bytes: int) -> bytes | None:
+def _encode_result(function: Callable[..., Any], result: object, room_bytes: int) -> tuple[bytes | None, Stamped]:
     """Return the result for later calls with the same key; None unless they would get an equal one."""
-    write, read = _codec_of(function)
+    write, read, shape = _codec_of(function)
     with contextlib.suppress(Exception):  # a result may be any object
         if len(data := write(result)) <= min(RESULT_BYTES_MAX, room_bytes) and read(data) == result:
-            return data
-    return None
+            return data, shape if 2 * len(shape) <= room_bytes else b""
+    return None, b""
 
 
-def _codec_of(function: Any) -> tuple[Callable[[object], bytes], Callable[[bytes], Any]]:
+def _codec_of(function: Any) -> tuple[Callable[[object], bytes], Callable[[bytes], Any], Stamped]:
     """Return the codec for the declared type of a function's result, or else for builtin types."""
     function = getattr(function, "func", function)  # of a `functools.partial`
     try:
@@ -360,5 +365,5 @@ def _resolved(annotation: str, module: str) -> Any:
 
 
 @functools.lru_cache(1024)
-def _codec(hint: Any) -> tuple[Callable[[object], bytes], Callable[[bytes], Any]]:
-    return writer(hint), result_decoder(hint)
+def _codec(hint: Any) -> tuple[Callable[[object], bytes], Callable[[bytes], Any], Stamped]:
+    return writer(hint), result_decoder(hint), stamped_shape(hint)

@@ -46,6 +46,9 @@ KEY_CHARS_MAX: Final = 256
 RECEIPTS: Final = ""
 """In the place of an object's name: the read has found that an idempotency key is unused."""
 
+AS_PARCEL: Final = 1
+"""In the place of a generation, for `RECEIPTS`: the caller takes a result with its shape. Former hosts ignore it."""
+
 
 class RequestKey(NamedTuple):
     """An idempotency key."""

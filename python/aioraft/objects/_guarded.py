@@ -6,6 +6,7 @@ import dataclasses
 from collections.abc import Awaitable, Callable
 from typing import Any, NamedTuple
 
+from .._codec._results import is_marked
 from .._config import Timeout, resolve_timeout
 from .._errors import (
     AppliedWithoutResultError,
@@ -139,11 +140,13 @@ class _GuardedCall:
     async def _first_call(self, key: RequestKey, error: RaftError | None) -> tuple[int | None, Receipt] | None:
         """Raises `error` if the receipts cannot be read."""
         log, (target, command, _, _) = self.log, self.call
-        signature = next(iter(target._schema().commands[command].values()))
+        signature = max(target._schema().commands[command].items())[1]
         mark = b"" if self.guards.mark is None else self.guards.mark(self.call, self.guards.fingerprint)
         try:
             receipt = await log.on_route(lambda route: route.find_receipt(key.digest, mark, self.deadline))
-            if receipt and receipt.result and signature.returns_values:
+            if receipt and receipt.result and is_marked(receipt.result):
+                receipt = receipt._replace(result=signature.from_receipt(receipt.result))
+            elif receipt and receipt.result and signature.returns_values:
                 receipt = receipt._replace(result=await self._recall(receipt.result))
         except RaftError as failure:
             if error is not None:

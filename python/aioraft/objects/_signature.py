@@ -11,6 +11,7 @@ from typing import Any, Final, Protocol, TypeAlias
 
 from .._codec._hints import fill_in, hints_of, signature_of
 from .._codec._offsets import ZONED
+from .._codec._results import Stamped, is_marked, result_decoder, stamped_shape
 from .._codec._shapes import shape_of
 from .._codec._validation import roles_of
 from .._codec._values import (
@@ -203,7 +204,14 @@ class Signature:
 
     def from_receipt(self, kept: bytes) -> bytes | None:
         """Return such a result as `write` would; None if its type is not known any more."""
-        return kept
+        try:
+            return self.write(result_decoder(self.hint)(kept)) if is_marked(kept) else kept
+        except (TypeError, ValueError):
+            return None
+
+    @functools.cached_property
+    def result_shape(self) -> Stamped:
+        return stamped_shape(self.hint)
 
     def is_true(self, result: Any) -> bool:
         """Whether `wait_until` may end with this result."""

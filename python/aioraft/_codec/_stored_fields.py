@@ -1,0 +1,144 @@
+"""What a migration sees beyond today's types: the stored fields that were removed, renamed or migrated away."""
+
+from __future__ import annotations
+
+from collections.abc import Callable
+from typing import Any, Final
+
+from ._conversion import TypeChanged, builtin
+from ._lowering import encoder
+from ._pairing import is_map, over_records
+from ._shapes import Shape
+
+__all__ = ["Fields", "Showing", "with_beyond"]
+
+_PLACE: Final = "_place"
+"""Identifies a record through the copies that a function makes, if it has a field under two names."""
+
+
+class Fields(dict[Any, Any]):
+    """A record in today's form. The keys `beyond` that are found by name, but are neither listed nor encoded."""
+
+    __slots__ = ("beyond", "successors")
+
+    beyond: dict[str, Any]
+    successors: dict[str, str | None]
+    """Today's key for each renamed one. None for a key that a migration has replaced."""
+
+    def __missing__(self, key: Any) -> Any:
+        return self.beyond[key]
+
+    def __contains__(self, key: object) -> bool:
+        return super().__contains__(key) or key in self.beyond
+
+    def __delitem__(self, key: Any) -> None:
+        self.pop(key)
+
+    def __ror__(self, other: Any) -> Any:
+        return with_beyond({**other, **self}, self.beyond, self.successors)
+
+    def copy(self) -> Any:
+        return self.__ror__({})
+
+    def get(self, key: Any, default: Any = None, /) -> Any:
+        return super().get(key, self.beyond.get(key, default))
+
+    def pop(self, key: Any, /, *default: Any) -> Any:
+        return super().pop(key, *([self.beyond.pop(key)] if key in self.beyond else default))
+
+
+def with_beyond(record: Any, beyond: dict[str, Any], successors: dict[str, str | None]) -> Any:
+    """Return a record that also finds these keys."""
+    if not (beyond and is_map(record)):
+        return record
+    fields = Fields(record)
+    fields.beyond = getattr(record, "beyond", {}) | beyond
+    fields.successors = getattr(record, "successors", {}) | successors
+    return fields
+
+
+class Showing:
+    """One call of a migration. Its records also list the fields that they had in `last`, the build before it."""
+
+    def __init__(self, value: Any, last: Shape) -> None:
+        self._value, self._last = value, last
+        self._twins: list[list[tuple[str, str | None, Any]]] = []
+        """By `_PLACE`: a former key, its successor, and the value that was shown."""
+        self.keys: set[str] = set()
+        """Those that it has added to some record."""
+
+    def call(self, function: Callable[[Any], Any], _: object) -> Any:
+        try:
+            return function(over_records(_copied(self._value), self._last, self._show))
+        except Exception:
+            if not self.keys:
+                raise
+        return function(_copied(self._value))  # it may take only today's fields, as `Address(**fields)` does
+
+    def _show(self, fields: Any, record: Shape) -> Any:
+        listed, beyond, successors = fields.keys(), getattr(fields, "beyond", {}), getattr(fields, "successors", {})
+        for key, (first, default, _) in record.origins.items():
+            source = key if key in beyond else first
+            if key not in listed:
+                self.keys.add(key)
+                if source in beyond:
+                    fields[key] = _copied(beyond[source])
+                elif default is not None and not record.traits.get("derives"):
+                    fields[key] = builtin(default)
+            if successors.get(source, key) != key:
+                self._note_twin(fields, key, successors[source])
+        return fields
+
+    def _note_twin(self, fields: Any, key: str, successor: str | None) -> None:
+        if fields.setdefault(_PLACE, len(self._twins)) == len(self._twins):
+            self._twins.append([])
+        self._twins[fields[_PLACE]].append((key, successor, _copied(fields[key])))
+
+    def settled(self, result: Any) -> Any:
+        """Return the function's result, with all that the next migration must see. Raises `TypeChanged`."""
+        return self._settle(result, self._value)
+
+    def _settle(self, after: Any, before: Any) -> Any:
+        if after.__class__ is list:
+            items: Any = before if before.__class__ is list and len(before) == len(after) else [None] * len(after)
+            return [*map(self._settle, after, items)]
+        if not is_map(after):
+            return after
+        if not (is_map(before) and (before is self._value or self._agree(before, after))):
+            before = {}
+        after = {key: self._settle(it, before.get(key)) for key, it in after.items()}
+        beyond, successors = getattr(before, "beyond", {}), getattr(before, "successors", {})
+        for key, successor, shown in self._twins[after.pop(_PLACE)] if self._twins and _PLACE in after else ():
+            if key in after and self._is_changed(shown, after[key]):
+                if successor is not None:
+                    after[successor] = after[key]
+                elif after[key] is not None:
+                    raise TypeChanged(
+                        f"a migration of {self._last} changes the field {key} of an inner record, whose own migration "
+                        "has run first and has replaced it: change the new field instead"
+                    )
+            if successor in after:
+                beyond, successors = beyond | {key: after[successor]}, successors | {key: successor}
+                if key in after:
+                    after[key] = after[successor]
+        return with_beyond(after, beyond, successors)
+
+    def _agree(self, before: Any, after: Any) -> bool:
+        """Whether a record of the result is the argument's record at that place, as far as its values show."""
+        return not any(self._is_changed(before[key], after[key]) for key in before.keys() & after.keys())
+
+    def _is_changed(self, before: Any, after: Any) -> bool:
+        if is_map(before) and is_map(after):
+            return bool((before.keys() ^ after.keys()) - {*self.keys, _PLACE}) or not self._agree(before, after)
+        if before.__class__ is after.__class__ is list:
+            return len(before) != len(after) or any(map(self._is_changed, before, after))
+        return encoder()(before) != encoder()(after)
+
+
+def _copied(value: Any) -> Any:
+    if value.__class__ is list:
+        return [*map(_copied, value)]
+    if not is_map(value):
+        return value
+    copy = {key: _copied(it) for key, it in value.items()}
+    return with_beyond(copy, _copied(value.beyond), value.successors) if value.__class__ is Fields else copy
