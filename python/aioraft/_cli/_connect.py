@@ -32,6 +32,7 @@ __all__ = [
     "client_config",
     "connect_client",
     "exit_status_of",
+    "has_group",
     "open_group",
     "parse_group",
     "tls_from_arguments",
@@ -278,20 +279,22 @@ async def connect_client(
 
 async def open_group(client: Client, group: tuple[str, str], make: Callable[[], T], *, creates: bool) -> Group[T]:
     """Open the group of `--group`. Raises CommandError if there is none, unless the command `creates` it."""
+    kind, name = group
+    if not creates and not await has_group(client, group):
+        raise CommandError(f"there is no group {f'{kind}/{name}'!r}: `aioraft groups` lists all", ExitStatus.REFUSED)
+    return await client.groups(kind, make).open(name)
+
+
+async def has_group(client: Client, group: tuple[str, str]) -> bool:
+    """Raises CommandError if the node cannot tell."""
     from aioraft._wire._questions import HasGroup  # only clients need it
 
-    kind, name = group
-    if not creates:
-        path = f"{kind}/{name}"
-        try:
-            exists = await client._session.ask(HasGroup(kind, name), bool, client.config.read_timeout, stale=False)
-        except ValueError as error:
-            raise CommandError(
-                "the node runs a release that cannot look up a group: upgrade it", ExitStatus.REFUSED
-            ) from error
-        if not exists:
-            raise CommandError(f"there is no group {path!r}: `aioraft groups` lists all", ExitStatus.REFUSED)
-    return await client.groups(kind, make).open(name)
+    try:
+        return bool(await client._session.ask(HasGroup(*group), bool, client.config.read_timeout, stale=False))
+    except ValueError as error:
+        raise CommandError(
+            "the node runs a release that cannot look up a group: upgrade it", ExitStatus.REFUSED
+        ) from error
 
 
 def add_group_argument(parser: argparse._ActionsContainer) -> None:

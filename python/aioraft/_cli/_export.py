@@ -141,6 +141,7 @@ class _BackupObjects:
 
         The class is recognised by its commands: `versions` must list exactly those of one of its releases.
         """
+        from aioraft._codec._conversion import builtin
         from aioraft._wire._catalog import GENERATION
         from aioraft.objects._methods import Methods
 
@@ -151,6 +152,8 @@ class _BackupObjects:
             now = Methods({"": target}).versions()[""]
             if versions == {it: now[it] for it in now if it in versions or it not in kind.later_commands}:
                 target._name = name
+                for table in getattr(target, "_value_tables", ()):
+                    getattr(target, table)._read = builtin
                 self.targets[name] = target
 
     def _fill(self, name: str, fields: dict[str, bytes], *tables: str) -> None:
@@ -197,7 +200,7 @@ _EXPORT = Subcommand(
 Writes the content of ready-made replicated objects to standard output, a line of JSON for each item: all of them as of
 one moment, with everything that was committed before.
 
-With --group it writes the state of that group, whose lines have the object name "state".
+With --group it writes the objects of that group. A state that is a single object has the name "state".
 """,
     add_arguments=_export_arguments,
     run=_run_export,

@@ -18,16 +18,24 @@ from collections.abc import AsyncGenerator, Callable, Iterable, Iterator
 from typing import Any, Final, cast
 
 from aioraft._cluster import _client
+from aioraft._cluster._groups._group import STATE
 from aioraft._codec._json import from_json, to_hashable
 from aioraft._config import Config
 from aioraft._errors import AppliedWithoutResultError, ConfigError, Outcome, ProposalTooLargeError, RaftError
 
 from ._command import CommandError, ExitStatus, Subcommand
-from ._connect import add_cluster_arguments, add_group_argument, client_addresses, exit_status_of, tls_from_arguments
+from ._connect import (
+    add_cluster_arguments,
+    add_group_argument,
+    client_addresses,
+    exit_status_of,
+    has_group,
+    tls_from_arguments,
+)
 from ._content import Record, records
 from ._files import LineError, progress
 from ._import_types import Choices, TypedLine, check_types, convert_lines, share_lineages
-from ._kinds import KINDS, Call, is_whole, ready_made_class
+from ._kinds import KINDS, Call, is_whole
 from ._output import printable
 from ._parser import seconds
 
@@ -180,10 +188,6 @@ def _run_import(arguments: argparse.Namespace) -> ExitStatus:
             line.types = types[line.object] = line.types or types[line.object]
     names = ", ".join(map(repr, kind_by_object)) or "no object"
     if arguments.group is not None and lines:
-        if len(kind_by_object) > 1:
-            raise CommandError(
-                f"a group has one object, and the file has {names}; nothing was imported", ExitStatus.USAGE
-            )
         names = "/".join(arguments.group)
     if lines:
         done = _Progress()
@@ -216,9 +220,7 @@ async def _put_lines(
     arguments: argparse.Namespace, lines: list[_Line], kind_by_object: dict[str, str], done: _Progress
 ) -> None:
     group: tuple[str, str] | None = arguments.group
-    targets: dict[str, Any] = (
-        {name: ready_made_class(kind)() for name, kind in kind_by_object.items()} if group is None else {}
-    )
+    targets = _new_objects(kind_by_object) if group is None else {}
     timeout, tls = arguments.timeout, tls_from_arguments(arguments)
     choices = Choices(arguments.migrate, arguments.drop_fields)
     try:
@@ -229,11 +231,11 @@ async def _put_lines(
             if group is None:
                 batches = await _check_on_nodes(targets, lines, choices, done)
             else:
-                [(name, kind)] = kind_by_object.items()
-                groups = client.groups(group[0], ready_made_class(kind))
-                async with _temporary_state(groups) as state:
-                    batches = await _check_on_nodes({name: state}, lines, choices, done)
-                targets[name] = (await groups.open(group[1])).state
+                groups = client.groups(group[0], lambda: _new_state(kind_by_object))
+                async with _group_for_checks(client, groups, group) as checked:
+                    targets = await _objects_in(checked, kind_by_object)
+                    batches = await _check_on_nodes(targets, lines, choices, done)
+                targets = await _objects_in(await groups.open(group[1]), kind_by_object)
             for name, kind in kind_by_object.items():
                 await _check_empty(name, kind, targets[name], batches)
             for batch in batches:
@@ -251,16 +253,52 @@ async def _put_lines(
         raise CommandError(f"{error}; {state}", exit_status_of(error)) from error
 
 
-@contextlib.asynccontextmanager
-async def _temporary_state(groups: Any) -> AsyncGenerator[Any]:
-    """Yield the state of a new group, which is removed afterwards.
+def _new_objects(kind_by_object: dict[str, str]) -> dict[str, Any]:
+    """They leave their values encoded: `Any` cannot decode a dict whose keys are records."""
+    from aioraft._codec._values import encoder
+    from aioraft.objects._declarations import held_class
 
-    Only a group knows the types of its kind. The user's group is not opened for a check: that would create it, and
-    removing it again could remove what another process has written meanwhile.
+    return {name: held_class(kind, encoder()("Any"))() for name, kind in kind_by_object.items()}
+
+
+def _new_state(kind_by_object: dict[str, str]) -> Any:
+    from aioraft.objects import Objects  # most commands do not need it
+
+    return Objects(_new_objects({STATE: next(iter(kind_by_object.values())), **kind_by_object}))
+
+
+async def _objects_in(group: Any, kind_by_object: dict[str, str]) -> dict[str, Any]:
+    """A group whose state is a single object takes a file with one object, whatever its name."""
+
+    async def exists(target: Any) -> bool:
+        try:
+            await (target.size() if hasattr(target, "size") else target.value())
+        except ConfigError:
+            return False
+        return True
+
+    (name, *others), objects = kind_by_object, group.objects
+    if not others and not await exists(objects[name]) and await exists(objects[STATE]):
+        return {name: objects[STATE]}
+    return dict(objects)
+
+
+@contextlib.asynccontextmanager
+async def _group_for_checks(client: _client.Client, groups: Any, group: tuple[str, str]) -> AsyncGenerator[Any]:
+    """Yield the user's group if it exists. Otherwise yield a new one, which is removed afterwards.
+
+    Only a group knows the types of its kind. The user's group is not created for a check: removing it again could
+    remove what another process has written meanwhile.
     """
+    exists = False
+    with contextlib.suppress(CommandError):
+        exists = await has_group(client, group)
+    if exists:
+        yield await groups.open(group[1])
+        return
     name = f"aioraft-import-{secrets.token_hex(8)}"
     try:
-        yield (await groups.open(name)).state
+        yield await groups.open(name)
     finally:
         with contextlib.suppress(RaftError):
             await groups.remove(name)
@@ -354,8 +392,8 @@ Puts the items that `aioraft export` has written into the objects of the same na
 replaced, and everything else stays. Every line is checked before anything is written. Values whose type has changed
 since the export are migrated, or refused.
 
-With --group it puts them into the state of that group, which is created if there is none. The lines are checked with a
-temporary group of the same kind.
+With --group it puts them into the objects of that group. If there is none, the lines are checked with a temporary group
+of the same kind, and then it is created.
 """,
     add_arguments=_import_arguments,
     run=_run_import,

@@ -12,6 +12,9 @@ import math
 from datetime import datetime
 from typing import Any, Final, cast
 
+from ._lowering import as_key
+from ._offsets import Zoned
+
 __all__ = ["from_json", "to_hashable", "to_json"]
 
 _TAG_PREFIX: Final = "$"
@@ -45,7 +48,7 @@ def from_json(value: Any, *, typed: bool = False) -> Any:
     """Reverse `to_json`, but return lists for tuples. Raises ValueError for JSON that `to_json` never returns.
 
     `typed`: a user has typed the value. Then an object such as `{"$ref": "a"}`, whose key is not in `_TAGS`, is an
-    ordinary dict.
+    ordinary dict, and a time becomes a timestamp, which is a time for readers of any type.
     """
     if isinstance(value, list):
         return [from_json(item, typed=typed) for item in cast("list[object]", value)]
@@ -68,11 +71,12 @@ def _decode_tagged(tag: str, value: Any, *, typed: bool) -> Any:
         case "$bytes":
             return base64.b64decode(value, validate=True)
         case "$time":
-            return datetime.fromisoformat(value)
+            time = datetime.fromisoformat(value)
+            return Zoned.fromisoformat(value) if time.utcoffset() and not typed else time
         case "$float" if value in ("nan", "inf", "-inf"):
             return float(value)
         case "$dict":
-            return {to_hashable(from_json(key, typed=typed)): from_json(item, typed=typed) for key, item in value}
+            return {as_key(from_json(key, typed=typed)): from_json(item, typed=typed) for key, item in value}
         case _:
             raise ValueError(f"{tag} is an unknown tag, or has a wrong value: write a dict with this key as a $dict")
 

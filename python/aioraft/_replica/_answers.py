@@ -82,7 +82,7 @@ class Answers:
                 method = self.lookup.command(head)
                 return [] if agreement is None or method is None else [*agreement.holders(method).items()]
             case Convert(target, exported):
-                return convert_exported(self.lookup.target(target), self.lookup.held(target), exported)
+                return convert_exported(self.lookup, target, exported)
             case Browse(target):
                 return browse(self.lookup.target(target), self.lookup.held(target), question)
             case ReportWait(head, reason):

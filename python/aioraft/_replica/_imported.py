@@ -1,47 +1,36 @@
-"""Converts the values of an exported file to a node's types, for `aioraft import`. Only nodes have the migrations."""
+"""Converts the values of an exported file to a node's types, for `aioraft import`. Only nodes have the migrations.
+
+The file's shapes and the node's form a `Lineage`, so a line is read as a stored value would be.
+"""
 
 from __future__ import annotations
 
 import base64
+import functools
 import zlib
-from typing import NamedTuple
+from collections.abc import Sequence
+from typing import Any, Final, NamedTuple
 
-from .._codec._conversion import Conversion, TypeChanged, builtin, first_version_of
-from .._codec._descent import shape_in
+from .._codec._conversion import builtin, first_version_of
+from .._codec._descent import describe, describe_stored, shape_in
 from .._codec._lineage import Lineage, Link, Tag, lineage_of, unpack_lineage
 from .._codec._losses import losses
-from .._codec._shapes import Traits, load, shape_of
+from .._codec._offsets import ZONED, encode_in_utc
+from .._codec._shapes import dump, load, shape_of
 from .._codec._translation import LosesField, Manner
 from .._codec._values import checked_decoder, encoder, writer
-from .._wire._catalog import Declaration
 from .._wire._questions import Converted, Exported
-from ..objects._declarations import declaration_of, value_hint
-from ..objects._replicated import Replicated
-from ..objects._stored_types import stored_types, types_of
-from ._held import Held, link_of
+from ..objects._declarations import declaration_of, key_hint, value_hint
+from ._held import link_of
+from ._lookup import Lookup
 
 __all__ = ["convert_exported"]
 
+_FILE_STAMP: Final = 0
+_OWN_STAMP: Final = 1
+"""For shapes that no catalog has."""
 
-def convert_exported(target: Replicated, held: Held | None, exported: Exported) -> Converted:
-    if held is not None and held.own is None:
-        if exported.shape is None and not held.lineage.has_names:
-            return Converted(exported.values)
-        return Converted(
-            [],
-            f"this node's build does not declare {target._name!r}, so it lacks the types to check the values: deploy "
-            "a build that declares it, or leave out its lines",
-        )
-    own = declaration_of(target._schema())
-    if own is None or exported.shape is None or (own.kind in ("Map", "Set") and exported.position == 0):
-        return _convert_by_names(target, exported)
-    try:
-        source = _source_of(exported, own, held)
-    except (AttributeError, LookupError, TypeError, ValueError, zlib.error):
-        return Converted([], "its types are not as `aioraft export` has written them: export it again")
-    if source is None:
-        return _convert_by_names(target, exported)
-    return _read_as_stored(target, exported, _continued(source, own, held), source.tag, own)
+_UNDECLARED: Final = object()
 
 
 class _Source(NamedTuple):
@@ -52,83 +41,127 @@ class _Source(NamedTuple):
     tag: Tag
 
 
-def _source_of(exported: Exported, own: Declaration, held: Held | None) -> _Source | None:
-    """Return None if nothing says more about the fields of these values than their names do."""
+class _Reader(NamedTuple):
+    """The type that the values get."""
+
+    link: Link
+    hint: Any
+    """`_UNDECLARED` if only the catalog knows it."""
+    histories: Sequence[Lineage] = ()
+    """Those that may know the releases since the export."""
+
+
+def convert_exported(lookup: Lookup, name: str, exported: Exported) -> Converted:
+    if (reader := _reader_of(lookup, name, exported)) is None:
+        return Converted(exported.values)  # it has another class, as the check of its command will say
+    own, advice = shape_in(reader.link.described), ""
+    if exported.shape is None:
+        if not own.has_datetimes:  # `Any` would read a time with an offset as text
+            in_utc = [encode_in_utc(builtin(it)) if ZONED.search(it) else it for it in exported.values]
+            exported = exported._replace(values=in_utc)
+        if not any(it.name for it in own.walk()):
+            return Converted(exported.values)
+        # Exports leave out builtin types only. So a file without types may be from before such a migration.
+        if not exported.migrates and (part := next((it for it in own.walk() if it.version > 1), None)) is not None:
+            advice = "; or give --migrate if the file is older than the migrations"
+            if exported.migrates is None and not any(it.is_record for it in own.walk()):
+                return Converted(
+                    [], f"the file does not say whether {part} is migrated: give --migrate or --no-migrate"
+                )
+    try:
+        source = _source_of(exported, reader)
+    except (AttributeError, LookupError, TypeError, ValueError, zlib.error):
+        return Converted([], "its types are not as `aioraft export` has written them: export it again")
+    values, refusal = _read_as_stored(exported, _continued(source, reader), source.tag, reader)
+    return Converted(values, refusal and refusal + advice)
+
+
+def _reader_of(lookup: Lookup, name: str, exported: Exported) -> _Reader | None:
+    schema, held = lookup.target(name)._schema(), lookup.held(name)
+    is_declared = held is None or held.own is not None
+    if (own := declaration_of(schema)) is None:
+        signature = schema.commands.get(exported.command, {}).get(1)
+        if signature is None or exported.position >= len(signature.hints):
+            return None
+        hint = [*signature.hints.values()][exported.position]
+    elif own.kind not in ("Map", "Set") or exported.position:
+        link = link_of(own, 0) if held is None else held.usual
+        history = [] if held is None else [held.with_shapes(lookup.path(held, own) if is_declared else ())]
+        return _Reader(link, value_hint(schema) if is_declared else _UNDECLARED, [*history, *lookup.relatives])
+    elif held is not None and not is_declared:
+        return _Reader(_link_without_traits(_OWN_STAMP, builtin(held.keys)), _UNDECLARED)
+    else:
+        hint = key_hint(schema)
+    return _Reader(Link(_OWN_STAMP, describe(shape_of(hint)), 0, 0), hint)
+
+
+def _source_of(exported: Exported, reader: _Reader) -> _Source:
     if exported.descent is not None:
         (packed, current), tag = exported.descent
         lineage = unpack_lineage(base64.b64decode(packed))
         lineage.shape((*tag, current))  # checks the numbers
         return _Source(lineage, current, (tag[0], *tag[1:]))
-    if held is not None and len(held.lineage.links) > 1:
-        for number, link in enumerate(held.lineage.links):
-            if builtin(link.described)[0] == exported.shape:
-                return _Source(held.lineage, held.current, (number,))
-    if any("renames" in it.traits for it in shape_in(own.values).walk()):
-        return _Source(lineage_of((Link(0, encoder()((exported.shape, dict[int, Traits]())), 0, 0),)), 0, (0,))
-    return None
+    link = reader.link
+    if exported.shape is not None:
+        known = [link, *(it for history in reader.histories for it in history.links)]
+        same = (it for it in known if encoder()(builtin(it.described)[0]) == encoder()(exported.shape))
+        link = next(same, None) or _link_without_traits(_FILE_STAMP, exported.shape)
+    elif exported.migrates:
+        link = _link_without_traits(_FILE_STAMP, dump(first_version_of(shape_in(link.described)), {}))
+    return _Source(lineage_of((link._replace(parent=0),)), 0, (0,))
 
 
-def _continued(source: _Source, own: Declaration, held: Held | None) -> Lineage:
-    """Add this build's shape, after those that its cluster has had since the export."""
-    lineage, later = source.lineage, list[Link]()
-    if held is not None and held.lineage.links[0].stamp in lineage.numbers:
-        link = held.lineage.links[held.lineage.numbers.get(own.stamp, held.current)]
-        while link.stamp not in lineage.numbers:
-            later.insert(0, link)
-            link = held.lineage.links[link.parent]
-    parent = source.current
-    for link in (*later, link_of(own, 0)):
+def _link_without_traits(stamp: int, dumped: Any) -> Link:
+    """Its records may lack any field, and have others. The reader's type judges each value."""
+    root = load(dumped, [])
+    for record in (it for it in root.walk() if it.is_record):
+        left_out = record.detail.get("defaults", {})
+        record.traits["defaults"] = {key: bytes.fromhex(left_out.get(key, "")) or None for key in record.parts}
+        if record.kind == "record":
+            record.traits["unknown"] = "kept"
+    return Link(stamp, describe_stored(root), 0, 0)
+
+
+def _continued(source: _Source, reader: _Reader) -> Lineage:
+    """Add the reader's shape, after those that its cluster has had since the export."""
+    lineage, parent = source.lineage, source.current
+    paths = (_path(history, lineage, reader.link) for history in reader.histories)
+    for link in (*next(filter(None, paths), ()), reader.link):
         if link.stamp not in lineage.numbers:
             lineage = lineage.extended(link._replace(parent=parent))
         parent = lineage.numbers[link.stamp]
     return lineage
 
 
-def _read_as_stored(target: Replicated, exported: Exported, lineage: Lineage, tag: Tag, own: Declaration) -> Converted:
+def _path(history: Lineage, exported: Lineage, own: Link) -> list[Link]:
+    """Return the shapes that lead from one of `exported` to `own`; none if `history` does not connect them."""
+    path, number = list[Link](), history.numbers.get(own.stamp)
+    while number is not None:
+        if (link := history.links[number]).stamp in exported.numbers:
+            return path
+        path.insert(0, link)
+        number = None if link.parent == number else link.parent
+    return []
+
+
+def _read_as_stored(exported: Exported, lineage: Lineage, tag: Tag, reader: _Reader) -> Converted:
     """Return the values that this build would read, if the exported object were its own."""
-    hint, old = value_hint(target._schema()), lineage.shape(tag)
+    old, number, hint = lineage.shape(tag), lineage.numbers[reader.link.stamp], reader.hint
     manner = Manner.PLAIN if exported.drops_fields else Manner.LOSSLESS
-    translation = lineage.migrating(tag, lineage.numbers[own.stamp], shape_of(hint), manner)
-    read, write, values = checked_decoder(hint), writer(hint, keeps_unset=True), list[bytes]()
+    if hint is _UNDECLARED:
+        steps: list[Any] = [lineage.translation(tag, number, manner).of]
+    else:
+        translation = lineage.migrating(tag, number, shape_of(hint), manner)
+        steps = [translation.of, checked_decoder(hint), writer(hint, keeps_unset=True)]
+    values = list[bytes]()
     for data in exported.values:
         try:
             for loss in () if exported.drops_fields else losses(builtin(data), old, old, "value"):
                 if loss.is_silent:  # the line was edited
                     return Converted(values, f"its type {loss.problem}: give --drop-fields to lose it")
-            values.append(write(read(translation.of(data))))
+            values.append(functools.reduce(lambda value, step: step(value), steps, data))
         except LosesField as error:
             return Converted(values, f"the nodes' build has no field {error.field}: give --drop-fields to lose it")
         except (TypeError, ValueError) as error:
             return Converted(values, str(error))
-    return Converted(values)
-
-
-def _convert_by_names(target: Replicated, exported: Exported) -> Converted:
-    types, name, position = types_of(target._schema()), f"{exported.command}/1", str(exported.position)
-    if name not in types.arguments or position not in types.arguments[name].parts:
-        return Converted(exported.values)  # it has another class, as the check of its command will say
-    own, held = (it.arguments[name].parts[position] for it in (types, stored_types(types.described)))
-    if exported.shape is not None:
-        old = load(exported.shape, [])
-    elif exported.migrates:
-        old = first_version_of(own)
-    else:
-        old = held
-        # Exports leave out builtin types only. So a file without types may be from before such a migration.
-        part = next((it for it in own.walk() if it.migrations), None)
-        if exported.migrates is None and part is not None and not any(it.is_record for it in own.walk()):
-            return Converted([], f"the file does not say whether {part} is migrated: give --migrate or --no-migrate")
-    advice = ", or --migrate if the file is older than the migrations" if old is held and types.generation else ""
-    conversion = Conversion(old, own, repr(target._name), types.named)
-    values = list[bytes]()
-    for data in exported.values:
-        try:
-            converted = conversion.convert(data)
-            if loss := next((it for it in losses(builtin(data), old, held, "value") if it.is_silent), None):
-                if not exported.drops_fields:
-                    return Converted(values, f"the nodes' build {loss.problem}: give --drop-fields to lose it{advice}")
-                converted = writer(own.hint)(checked_decoder(own.hint)(converted))
-        except (TypeChanged, ValueError) as error:
-            return Converted(values, str(error))
-        values.append(converted)
     return Converted(values)

@@ -11,6 +11,7 @@ import functools
 from collections.abc import Callable, Coroutine
 from typing import Any, Final, TypeAlias
 
+from .._codec._values import raw
 from .._errors import ConfigError, RemoteError
 from .._runtime import runtime
 from .._runtime._pacing import Deadline
@@ -108,4 +109,4 @@ def _introduction(name: str, schema: Schema) -> Introduce | None:
     declaration = declaration_of(schema)
     if declaration is None or value_hint(schema) is None or not is_plain(schema) or len(name.encode()) > NAME_BYTES_MAX:
         return None
-    return Introduce(name, declaration, value_hint(schema) is Any)
+    return Introduce(name, declaration, value_hint(schema) in (Any, raw()))

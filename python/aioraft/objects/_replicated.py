@@ -31,6 +31,7 @@ from .._codec._values import (
     check_encodable,
     decoder,
     plain_types,
+    raw,
     writer,
 )
 from .._config import DEFAULT_TIMEOUT, Timeout
@@ -663,8 +664,8 @@ class Schema:
         known = parameters(kind)
         self.kind, self.cls = kind, cls
         variables = [variable for base in cls.__mro__ for variable in getattr(base, "__parameters__", ())]
-        self.is_bare = bool(variables) and all(known.get(variable, Any) is Any for variable in variables)
-        """Whether the class has type parameters, and all of them are left open."""
+        self.is_bare = bool(variables) and all(known.get(variable, Any) in (Any, raw()) for variable in variables)
+        """Whether the class has type parameters, and all of them are left open, or left encoded."""
         self.fields: dict[str, Callable[[bytes], Any]] = {}
         self.writers: dict[str, Callable[[object], bytes]] = {}
         self.hints: dict[str, Any] = {}

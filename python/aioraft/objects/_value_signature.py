@@ -119,7 +119,7 @@ class ValueSignature(Signature):
             self._validate_and_write = argument_writer(self.arguments, roles, keeps_unset=False)
             if any(it.style for it in shape.walk()):
                 self._check_written = mirrored_check(shape_of(self.arguments), self.check)
-            elif self.value is float or (self.value is not Any and not any(self.value is it for it in PLAIN)):
+            elif self.value is float or not any(self.value is it for it in (Any, raw(), *PLAIN)):
                 write = self._validate_and_write  # no replica turns 1 into 1.0, or a text into a time
                 self._validate_and_write = lambda args: self._written_again(write(args))
         for filled in getattr(function, "_fills", ()):

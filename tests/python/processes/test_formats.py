@@ -368,8 +368,6 @@ async def test_a_stored_catalog_is_exported_and_imported(
     async with make_archive.node_with(folder / "data", **catalog_archive.objects()) as node:
         assert await tool(node, "export") == 0
         file.write_text(capsys.readouterr().out)
-        assert await tool(node, "import", str(file)) == 5
-        assert "does not declare 'undeclared'" in capsys.readouterr().err
     for exported in (file, folder / "export.jsonl"):
         objects = catalog_archive.objects() | {"undeclared": List[Any]()}
         async with make_archive.node_with(tmp_path / f"from {exported.name}", **objects) as node:

@@ -262,8 +262,8 @@ async def test_the_state_of_a_group_is_imported_into_another_group(
         assert "nothing was imported" in refused
         with file.open("a") as more:
             more.write('{"object": "hits", "kind": "Counter", "value": 7}\n')
-        refused = await typed("import", str(file), "--group", "carts/bob", *asked, status=Status.USAGE)
-        assert "a group has one object, and the file has 'state', 'hits'" in refused
+        refused = await typed("import", str(file), "--group", "carts/bob", *asked, status=Status.REFUSED)
+        assert "no object 'hits'" in refused
 
 
 @pytest.mark.asyncio
