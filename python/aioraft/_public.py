@@ -80,7 +80,7 @@ from ._wire._status import (
     Status,
 )
 from .coordination import Shard
-from .objects import Replicated, command, migration, query, rename, retire_migrations
+from .objects import Replicated, command, deterministic, migration, query, rename, retire_migrations
 
 __all__ = [
     "DEFAULT_TIMEOUT",
@@ -173,6 +173,7 @@ __all__ = [
     "WrongLoopError",
     "command",
     "connect",
+    "deterministic",
     "migration",
     "query",
     "rename",

@@ -2,7 +2,7 @@
 
 Former releases ran the hook at each read, and commands rely on that. A read no longer changes a field, so the hook runs
 when a command stores the record. It updates only a field that still has the value which it gives to the record's
-*origin*: the record before the command. Any other value is the command's own.
+*origin*: the record before the command. Any other value is the command's own, unless the hook is `deterministic`.
 """
 
 from __future__ import annotations
@@ -16,7 +16,7 @@ from itertools import chain, repeat
 from typing import Any, Final
 
 from ._composite import native_decoder
-from ._determinism import have_deterministic_hooks
+from ._determinism import have_deterministic_hooks, is_vouched_for
 from ._hints import field_names, hook_of, setter_of, style_of
 from ._lowering import revealing_encoder
 from ._records import attempt
@@ -32,6 +32,7 @@ _ORIGINS_MAX: Final = 1024
 
 _KEPT: Final = "is stored as the command left it, though its hook gives another value, which former releases read"
 _VARIES: Final = "is not updated by its hook, as it was in former releases: the result may differ between nodes or runs"
+_UNPROVEN: Final = f"{_VARIES}. If it cannot, vouch for that with @aioraft.deterministic above the hook"
 _GUESSED: Final = "of a new record was updated by its hook, since it had the value for empty lists and dicts"
 
 _derivers: Final = weakref.WeakKeyDictionary[object, dict[Shape, "Deriver"]]()
@@ -81,13 +82,16 @@ class Deriver:
         names = [name for name in field_names(cls) if not _agree(value, new, name)]
         if old is None and not all(_agree(value, before, name) for name in names):
             before = None  # so the record was not made empty
+        is_vouched = is_vouched_for(cls)
         for name in names:
-            if not (_is_deterministic(self._shape) and _agree(new, again, name)):
+            if not _agree(new, again, name):
                 _warn_once(cls, name, _VARIES)
-            elif not _agree(value, before, name):
+            elif not (is_vouched or _is_deterministic(self._shape)):
+                _warn_once(cls, name, _UNPROVEN)
+            elif not (is_vouched or _agree(value, before, name)):
                 _warn_once(cls, name, _KEPT)
             else:
-                if old is None and not is_former:
+                if old is None and not (is_former or is_vouched):
                     _warn_once(cls, name, _GUESSED)
                 setter_of(cls)(value, name, getattr(new, name))
                 changes += 1

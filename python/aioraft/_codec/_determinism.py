@@ -1,4 +1,4 @@
-"""Judges by its code whether a hook gives the same result on every replica."""
+"""Whether a hook gives the same result on every replica: the program vouches for it, or its code shows that."""
 
 from __future__ import annotations
 
@@ -10,15 +10,50 @@ import enum
 import math
 import re
 import types
-from collections.abc import Iterator
-from typing import Any, Final
+from collections.abc import Callable, Iterator
+from typing import Any, Final, TypeVar
 
-__all__ = ["have_deterministic_hooks"]
+from .._errors import ConfigError, safe_repr
+from ._hints import hook_of
+from ._shapes import Shape
 
+__all__ = ["deterministic", "have_deterministic_hooks", "is_vouched_for", "vouched_in"]
+
+F = TypeVar("F", bound=Callable[..., object])
+
+_HOOKS: Final = ("__post_init__", "__attrs_post_init__")
 _VARYING_BUILTINS: Final = {"frozenset", "getattr", "hash", "id", "open", "set"}
 _VARYING_METHODS: Final = {"astimezone", "timestamp"}
 _CONSTANTS: Final = (bool, bytes, float, int, str, type(None), decimal.Decimal, datetime.timedelta, re.Pattern)
 _PURE: Final[tuple[object, ...]] = (decimal, math, *_CONSTANTS, *filter(callable, vars(math).values()))
+
+
+def deterministic(hook: F) -> F:
+    """Vouch that a `__post_init__` or `__attrs_post_init__` gives the same fields on every node and in every run.
+
+    ```python
+    @aioraft.deterministic
+    def __post_init__(self) -> None:
+        self.total = sum(self.prices) * RATES["eu"]
+    ```
+
+    A `Table` then stores each record as the hook leaves it, also if a command has set such a field itself. The rows
+    from before are updated once, at the node's start. A later change of the hook or its constants is a change of the
+    commands that store these records. Raises `ConfigError` for any other function.
+    """
+    if getattr(hook, "__name__", None) not in _HOOKS:
+        raise ConfigError(f"deterministic({safe_repr(hook)}): put it above a method {' or '.join(_HOOKS)}")
+    vars(hook)["_is_vouched_for"] = True
+    return hook
+
+
+def is_vouched_for(cls: Any) -> bool:
+    return hasattr(hook_of(cls), "_is_vouched_for")
+
+
+def vouched_in(shape: Shape) -> list[str]:
+    """Return the names of the records in a type whose hooks are `deterministic`."""
+    return sorted(it.name for it in shape.walk() if it.style is not None and is_vouched_for(it.cls))
 
 
 def have_deterministic_hooks(classes: list[Any]) -> bool:
@@ -29,7 +64,7 @@ def have_deterministic_hooks(classes: list[Any]) -> bool:
 class _Judge:
     def __init__(self, classes: list[Any]) -> None:
         self._classes = {*classes}
-        self._names = {"__post_init__", "__attrs_post_init__"}
+        self._names = set[str](_HOOKS)
         self._seen = set[object]()
 
     def accepts_hooks(self) -> bool:
@@ -49,6 +84,8 @@ class _Judge:
         if function in self._seen:
             return True
         self._seen.add(function)
+        if hasattr(function, "_is_vouched_for"):
+            return True
         steps = [*_instructions(function.__code__)]
         names = {it.argval for it in steps if it.opcode in dis.hasname}
         self._names |= names

@@ -101,4 +101,5 @@ def _form(schema: Schema, name: str, *, is_check: bool) -> int:
     # Former releases let hooks change stored fields, leave out hidden ones, and tell 0 from 0.0 in comparisons.
     is_revised = shape.has_hooks or any(part.has_hidden_fields for part in shape.walk())
     is_revised |= not is_check and _may_gain_floats(schema, name)
-    return form(schema.hints[name]) + types_of(schema).version - 1 + is_revised * REVISED
+    vouched = crc32(" ".join(types_of(schema).vouched.get(name, ())).encode())
+    return (form(schema.hints[name]) ^ vouched) + types_of(schema).version - 1 + is_revised * REVISED

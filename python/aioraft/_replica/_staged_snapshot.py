@@ -201,6 +201,8 @@ class _ObjectReader:
         self._check_known(name, table, self._target._schema().tables)
         self._upgrade.check_whole(table, () if self.may_drop else values)
         staged, (keys, converted) = self._tables[table], self._upgrade.rows(table, keys, values)
+        if staged._deriver is not None and self._upgrade.vouches_anew(table):
+            converted = [staged._deriver.derive(it, it) for it in converted]
         staged._restore(
             keys,
             converted,

@@ -33,6 +33,7 @@ arithmetic of `increment`. In the tables of other classes, `_originals` keeps th
 import importlib as _importlib
 import typing as _typing
 
+from .._codec._determinism import deterministic
 from .._codec._migrations import migration, rename, retire_migrations
 from ._deadlines import Deadlines
 from ._dict import Dict
@@ -88,6 +89,7 @@ __all__ = [
     "Watch",
     "command",
     "current_job",
+    "deterministic",
     "migration",
     "query",
     "rename",

@@ -9,6 +9,7 @@ from collections.abc import Iterable
 from typing import TYPE_CHECKING, Any, Final, TypeAlias, cast
 
 from .._codec._conversion import Conversion, TypeChanged, builtin, first_version_of, migrate, newer_version_message
+from .._codec._determinism import vouched_in
 from .._codec._losses import losses
 from .._codec._migrations import migrations_of
 from .._codec._shapes import Shape, dump, load, shape_of
@@ -51,6 +52,10 @@ class ObjectTypes:
         }
         """The fields, and the values of the tables."""
         self.keys = {name: shape_of(hint) for name, hint in schema.keys.items() if name in self.state}
+        self.vouched = {
+            name: found for name in self.keys if schema.is_own(name) and (found := vouched_in(self.state[name]))
+        }
+        """The records with `deterministic` hooks in each table."""
         signatures = {f"{name}/{at}": it for name, versions in schema.listed.items() for at, it in versions.items()}
         self.arguments = {name: shape_of(signature.arguments) for name, signature in signatures.items()}
         results = [shape_of(it.hint) for it in (*signatures.values(), *schema.queries.values())]
@@ -74,7 +79,8 @@ class ObjectTypes:
         sections = self.state, self.keys, named, others
         shapes = [{name: dump(shape, seen) for name, shape in section.items()} for section in sections]
         traits = [{name: found for name, it in section.items() if (found := traits_in(it))} for section in sections]
-        return encoder()({"generation": self.generation, "version": self.version, "shapes": shapes, "traits": traits})
+        described = {"generation": self.generation, "version": self.version, "shapes": shapes, "traits": traits}
+        return encoder()(described | ({"vouched": self.vouched} if self.vouched else {}))
 
 
 class StoredTypes:
@@ -93,6 +99,7 @@ class StoredTypes:
         self.has_all_arguments = bool(others)
         self.generation: int = stored["generation"]
         self.version: int = stored["version"]
+        self.vouched: dict[str, list[str]] = stored.get("vouched", {})
         self.form = encoder()((self.generation, self.version, stored["shapes"][:3]))
         """Equal for two builds that encode all values alike."""
 
@@ -177,6 +184,10 @@ class Upgrade:
     def keeps_rows(self, table: str) -> bool:
         """Whether that build is known to have this table, with the same type of values."""
         return table in self._keys and repr(dump(self._state[table], {})) == repr(dump(self._own.state[table], {}))
+
+    def vouches_anew(self, table: str) -> bool:
+        """Whether that build may have stored rows without running a hook that is `deterministic` now."""
+        return not {*self._own.vouched.get(table, ())} <= {*self._stored.vouched.get(table, ())}
 
     def richer_rows(self, table: str) -> Shape | None:
         """Return the shape of that build's rows in a table, if they have fields that this build lacks."""
