@@ -19,6 +19,7 @@ from ..objects._replicated import Replicated, schema_of
 from ._fields import InitialFields, read_fields
 from ._held import Held, link_of
 from ._own_classes import hand_over
+from ._uses import Uses
 
 __all__ = ["Catalog", "has_rows"]
 
@@ -60,9 +61,10 @@ class Catalog:
             name: limits for name, it in declared.items() if any(limits := getattr(it, "_declared_limits", NO_LIMITS))
         }
         for name in self.own_limits.keys() - self.plain.keys():
-            raise ConfigError(f"objects[{name!r}]: a cache or a Topic must have one name, and no methods of your own")
+            raise ConfigError(f"objects[{name!r}]: a cache or a Topic must have one name, and no commands of your own")
         self.limits: dict[int, dict[str, tuple[int, ...]]] = {}
         """`Note.limits` of each member that has some."""
+        self.uses = Uses()
         self.noted_at = 0
         """The index of the last note of a member, once the catalog is in use."""
         self.on_change: Callable[[str, bool], None] = lambda name, has_left: None
@@ -105,18 +107,19 @@ class Catalog:
             if name in stamps and (number := held.lineage.numbers.get(stamps[name][0], held.current)) != held.current:
                 held.current = number
                 self.on_change(name, False)
+        self.uses.receive(note, self.held)
         return stamps != before
 
-    def declare(self, registrations: list[Registration]) -> None:
+    def declare(self, registrations: list[Registration], *, has_mends: bool) -> None:
         """Raises `TypeChanged` if this build cannot take part in a switch."""
         self.is_in_use = True
         for name, declarations, fields, takes_rows, limits, noted_at in registrations:
             own = declarations[-1]
             if (held := self.held.get(name)) is not None:
-                if held.matches(own):
+                if held.matches(own) and (has_mends or own.keys == held.keys):
                     held.register(declarations)
                     if fields is not None:
-                        held.current = held.lineage.numbers.get(own.stamp, held.current)
+                        held.current, held.keys = held.lineage.numbers.get(own.stamp, held.current), own.keys
                     self.on_change(name, False)
             elif fields is not None:
                 self._add(name, own, fields, takes_rows=takes_rows)
@@ -159,6 +162,7 @@ class Catalog:
             return
         target = held.target
         held.set_limits(NO_LIMITS)
+        vars(target).pop("_catalog_uses", None)
         if "clear" in held.schema.commands:
             held.schema.commands["clear"][1].function(target)
         for table in held.tables:
@@ -189,6 +193,7 @@ class Catalog:
 
     def save(self) -> dict[str, Any]:
         saved: dict[str, Any] = {"is_new": self.is_new, "stamps": dict(sorted(self.stamps.items()))}
+        saved["uses"] = self.uses.save(self.held)
         if self.limits or any(any(it.limits) for it in self.held.values()):
             caches = {name: it.limits for name, it in sorted(self.held.items()) if any(it.limits)}
             saved |= {"limits": dict(sorted(self.limits.items())), "caches": caches}

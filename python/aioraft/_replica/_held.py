@@ -6,6 +6,7 @@ import functools
 from collections.abc import Iterable, Iterator
 from typing import Any
 
+from .._codec._keys import key_form
 from .._codec._lineage import SHAPES_MAX, Lineage, Link, lineage_of, split
 from .._codec._shapes import shape_of
 from .._codec._translation import Misfit, NeedsReader
@@ -54,7 +55,7 @@ class Held:
         return self.kind, self.keys, self.lineage.links, self.current
 
     def matches(self, declaration: Declaration) -> bool:
-        return (declaration.kind, declaration.keys) == (self.kind, self.keys)
+        return (declaration.kind, key_form(declaration.keys)) == (self.kind, key_form(self.keys))
 
     @property
     def limits(self) -> Limits:
@@ -94,6 +95,11 @@ class Held:
             numbers = lineage.numbers.get(preferred, self.current), *reversed(range(len(lineage.links)))
             kind, number = FormerView, next((it for it in numbers if lineage.links[it].generation == generation), None)
         return None if number is None else _view(kind, self.schema, lineage, number, declared)
+
+    def stored_keys(self) -> Iterator[Any]:
+        """Those of a `Map` or `Set`."""
+        target: Any = self.target
+        return iter(target.elements) if self.kind == "Set" else (row[0] for _, row in target._items._under(""))
 
     def values(self) -> Iterator[bytes]:
         for name in self.tables:

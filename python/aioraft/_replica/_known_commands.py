@@ -45,7 +45,7 @@ class KnownCommands:
         theirs. `gone` are former members, whose types no longer count.
         """
         fields, types = self.initial_fields.fields, self.types.announced
-        note = Note(node=node, knows=self._own, new=fields, asks=asks, types=types, gone=gone)
+        note = Note(node=node, knows=self._own, new=fields, asks=asks, types=types, gone=gone, heeds_uses=True)
         if self.catalog.own_limits:
             note["limits"] = {**self.catalog.own_limits}
         return encoder()({**note, "stamps": self.catalog.own_stamps, **(more or {})})
@@ -100,6 +100,7 @@ class KnownCommands:
     def restore(self, saved: dict[str, Any]) -> None:
         """Replace everything by what a snapshot contains."""
         self.nodes = saved["nodes"]
+        self.catalog.uses.restore(saved.get("catalog", {}), self.catalog.held, self.nodes)
         self.agreed.clear()
         self.types.restore(saved.get("types", {}).get("nodes", {}))
         self.initial_fields.restore(saved["new"], saved.get("types", {}).get("new", {}))

@@ -13,7 +13,7 @@ from typing import TYPE_CHECKING, Any, TypeAlias
 
 from .._codec._conversion import TypeChanged, builtin
 from ..objects._builds import describe_loss, losses_of_call
-from ..objects._declarations import is_plain
+from ..objects._declarations import was_always_plain
 from ..objects._stored_types import (
     Described,
     can_follow,
@@ -177,7 +177,7 @@ class LoggedTypes:
         own = self.own[method.target._name]
         later = later_builds(self._builds.get(method.target._name, {}), node, own)
         later = [it for it in later if upgrade_of(it, schema).takes_other_values(method.key)]
-        tables = schema.tables if has_catalog or not is_plain(schema) else ()
+        tables = schema.tables if has_catalog or not was_always_plain(schema) else ()
         richer = {table: shape for it in reversed(upgrades) for table in tables if (shape := it.richer_rows(table))}
         if refusal is None and not conversions and not later and not richer:
             return decode

@@ -5,7 +5,10 @@ from __future__ import annotations
 from collections.abc import Callable
 from typing import Final
 
+from .._codec._conversion import builtin
+from .._codec._keys import why_keys_misread
 from .._codec._lineage import Lineage
+from .._codec._shapes import load
 from .._errors import ConfigError
 from .._transactions._scopes import ready_made_methods
 from .._wire._catalog import NEEDS_CATALOG, STAMP_MIN, UNCHECKED, Declaration, split_version, version_on_wire
@@ -17,7 +20,7 @@ from ..objects._signature import Signature
 from ..objects._stored_types import types_of
 from ._catalog import Catalog, has_rows
 from ._held import Held
-from ._own_classes import decoding
+from ._own_classes import check_caller, decoding
 from ._views import View, ViewSignature
 
 __all__ = ["Lookup", "ObjectGoneError", "name_in", "unknown_method_error"]
@@ -135,6 +138,10 @@ class Lookup:
         lineage = held.with_shapes(self.path(held, declaration))
         if not held.matches(declaration) or (number := lineage.numbers.get(declaration.stamp)) is None:
             return declaration.generation
+        if declaration.keys != held.keys and (
+            moved := why_keys_misread(held.keys, load(builtin(declaration.keys), []))
+        ):
+            raise TypeError(f"the nodes have other keys for {name!r}: {moved}; nothing was sent")
         reading, writing = lineage.translation((held.current,), number), lineage.translation((number,), held.current)
         if reading.has_swap:
             raise TypeError(f"the nodes have another type for {name!r}: {reading.refusals[0]}; nothing was sent")
@@ -226,6 +233,8 @@ class Lookup:
         if held is not None and signature is not None:
             view = self._view(name, held, generation, held.usual.stamp)
             is_own = getattr(target.__class__, query) is not getattr(held.schema.cls, query, None)
+            if is_own and view is not None:
+                check_caller(held, signature, view.lineage, view.number)
             signature = decoding(held, signature) if is_own else None if view is None else view.signature(query)
             is_lasting = view is not None and len(view.lineage.links) == len(held.lineage.links)
         if signature is None:

@@ -147,7 +147,7 @@ class Objects(StateMachine[Any]):
         self._hooks: dict[str, Callable[[], None]] = {}
         for head, change, hint in (
             (DECLARE, self._declare, tuple[list[Registration]]),
-            (RELEASE, catalog.release, tuple[str]),
+            (RELEASE, self._release, tuple[str]),
             (DROP, catalog.drop, tuple[str]),
         ):
             self._dispatch_info[head] = (
@@ -353,7 +353,7 @@ class Objects(StateMachine[Any]):
     def _declare(self, registrations: list[Registration]) -> None:
         if not self.catalog.is_in_use:
             self._ledger.begin_ranges()
-        self.catalog.declare(registrations)
+        self.catalog.declare(registrations, has_mends=self._known_commands.has_mends)
         for held in self.catalog.held.values():
             if held.kind == "Topic" and has_rows(held.target):
                 held.target.wake_at(self.entry.timestamp)
@@ -364,6 +364,17 @@ class Objects(StateMachine[Any]):
         if self.agreement is not None and any(it.takes_rows for it in registrations):
             site = self.agreement.site
             site.unawaited(lambda: site.core.snapshot(None))  # so that no other build replays the entries before
+
+    def _release(self, name: str) -> None:
+        was_held = name in self.catalog.held
+        self.catalog.release(name)
+        if was_held and self._core is not None and self._core.leads:  # it may have left only to convert its keys
+            self._take_back_soon()
+
+    def _take_back_soon(self) -> None:
+        if self.orders is not None and self.agreement is not None and self.catalog.unswitched:
+            take_back = functools.partial(self.orders.take_back, self.agreement.registrar.strays)
+            asyncio.get_running_loop().call_soon(self.copies.chores.add, take_back)
 
     def _on_catalog_change(self, name: str, has_left: bool) -> None:
         if has_left:
@@ -387,6 +398,8 @@ class Objects(StateMachine[Any]):
         if (method := self.lookup.logged_command(head)) is None:
             raise KeyError(head)
         self._dispatched[head], signature = method, method.signature
+        if method.is_kept and method.command in method.target._unlisted and not method.command.startswith("_"):
+            method.target._note_use(method.command)
         call = self.wrap_command(method, types.MethodType(signature.function, method.target))
         if (hook := self._hooks.get(method.target._name)) is not None:
             call = functools.partial(_after, hook, call)
@@ -474,6 +487,7 @@ class Objects(StateMachine[Any]):
             agreement.registrar.on_own_note()
             if not agreement.site.is_group and (refusal := agreement.registrar.first_refusal()) is not None:
                 raise ObjectsMismatch(refusal)
+            self._take_back_soon()
         agreement.registrar.report()
         # One entry is enough for a new log. Beside a state machine it waits for a call: a rollback may have no objects.
         if self.catalog.is_in_use or (agreement.site.core.leads and self.own is None):

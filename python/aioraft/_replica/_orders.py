@@ -1,15 +1,16 @@
-"""`Orders`: the changes of the catalog that only an operator makes."""
+"""`Orders`: the changes of the catalog that an operator makes, or that need a comparison of the copies."""
 
 from __future__ import annotations
 
 import asyncio
 import contextlib
+import logging
 import zlib
-from collections.abc import Iterable
+from collections.abc import Callable, Iterable
 from typing import Final
 
 from .._codec._values import encoder
-from .._errors import AppliedWithoutResultError, ConfigError, NotCommittedError
+from .._errors import AppliedWithoutResultError, ConfigError, NotCommittedError, RaftError
 from .._runtime import runtime
 from .._wire._catalog import CATALOG_LEVEL, DECLARE, DROP, Plan, Registration
 from .._wire._entries import NOTE, OBJECT
@@ -17,8 +18,11 @@ from .._wire._notes import Note
 from ._fields import write_fields
 from ._known_commands import KnownCommands
 from ._site import CopySite
+from ._snapshot_codec import originals_of
 
 __all__ = ["Orders"]
+
+_log: Final = logging.getLogger("aioraft.objects")
 
 _ANSWER_S: Final = 10.0
 
@@ -26,8 +30,9 @@ _ANSWER_S: Final = 10.0
 class Orders:
     def __init__(self, site: CopySite, known: KnownCommands) -> None:
         self._site, self._known, self._catalog = site, known, known.catalog
-        self._copies: dict[int, dict[int, dict[str, tuple[int, int]]]] = {}
+        self._copies: dict[int, dict[int, Note]] = {}
         """The members' answers, for each comparison that this node has asked for."""
+        self._taking_back: asyncio.Task[None] | None = None
 
     async def run(self, kind: str, name: str) -> list[str]:
         """Drop the object `name`, or switch all objects. Return the names of those that this has changed."""
@@ -59,7 +64,7 @@ class Orders:
             raise _absence_error(down)
         if former := self._site.nodes_below(CATALOG_LEVEL):
             raise NotCommittedError(f"nothing was switched: first upgrade aioraft on {_names(former)}")
-        copies = await self._compare()
+        copies = {node: _copy_in(it) for node, it in (await self._compare()).items()}
         own = copies[self._site.id]
         for name in sorted({name for it in copies.values() for name in it}):
             stamp, _ = own.get(name, (0, 0))
@@ -73,13 +78,43 @@ class Orders:
                     f"nothing was switched: the copy of {name!r} on {_names(others)} differs from that on node "
                     f"{self._site.id}. `aioraft repair --from NODE` makes them equal"
                 )
-        fields = self._known.initial_fields.fields
-        registrations = [Registration(name, [catalog.plain[name]], fields[name], takes_rows=True) for name in own]
-        if len(entry := DECLARE + encoder()((registrations,))) <= self._site.config.max_entry_bytes:
-            return Plan([*own], [entry])
-        return Plan([*own], [DECLARE + encoder()(([it],)) for it in registrations])
+        return Plan([*own], self._entries_for(own))
 
-    async def _compare(self) -> dict[int, dict[str, tuple[int, int]]]:
+    def _entries_for(self, names: Iterable[str]) -> list[bytes]:
+        plain, fields = self._catalog.plain, self._known.initial_fields.fields
+        registrations = [Registration(name, [plain[name]], fields[name], takes_rows=True) for name in names]
+        if len(entry := DECLARE + encoder()((registrations,))) <= self._site.config.max_entry_bytes:
+            return [entry]
+        return [DECLARE + encoder()(([it],)) for it in registrations]
+
+    def take_back(self, strays: Callable[[], list[str]]) -> asyncio.Task[None] | None:
+        """Switch the `Registrar.strays`, as far as that loses nothing."""
+        if self._site.core.stopped is not None or not strays():
+            return None
+        self._taking_back = asyncio.create_task(self._take_back(strays))
+        return self._taking_back
+
+    async def _take_back(self, strays: Callable[[], list[str]]) -> None:
+        try:
+            answers = (await self._compare()).values()
+            names = [
+                name
+                for name in strays()
+                if all(name in it.get("lossless", ()) for it in answers)
+                and len({_copy_in(it)[name] for it in answers}) == 1
+            ]
+            for entry in self._entries_for(names) if names else ():
+                await self._propose(entry, OBJECT)
+        except RaftError:  # a member is down, and tries again at its start
+            return
+        for name in {*strays()} - {*names}:
+            _log.warning(
+                "%r has the limits of a class with commands of its own until `aioraft switch`: a member has an older "
+                "aioraft, another copy, or fields that this build lacks, which the switch erases",
+                name,
+            )
+
+    async def _compare(self) -> dict[int, Note]:
         """Return what each member has after one entry. From there on the same build applies the same entries."""
         core, request = self._site.core, runtime.random.getrandbits(63)
         copies = self._copies[request] = {}
@@ -98,10 +133,12 @@ class Orders:
     def receive(self, note: Note) -> None:
         """Called inside `apply`."""
         if "copy" in note and note["copy"][0] in self._copies:
-            self._copies[note["copy"][0]][note["node"]] = note["copy"][1]
+            self._copies[note["copy"][0]][note["node"]] = note
         if "compares" in note:
             copy = {name: (self._catalog.plain[name].stamp, self._digest(name)) for name in self._catalog.unswitched}
-            answer = self._known.note(self._site.id, asks=False, more={"copy": (note["compares"], copy)})
+            lossless = [name for name in copy if not originals_of(self._catalog.targets[name])]
+            more = {"copy": (note["compares"], copy), "lossless": lossless}
+            answer = self._known.note(self._site.id, asks=False, more=more)
             self._site.unawaited(lambda: self._site.core.propose(answer, _ANSWER_S, NOTE))
 
     def _digest(self, name: str) -> int:
@@ -113,6 +150,10 @@ class Orders:
     async def _propose(self, data: bytes, kind: int) -> None:
         with contextlib.suppress(AppliedWithoutResultError):
             await self._site.core.propose(data, self._site.config.propose_timeout, kind)
+
+
+def _copy_in(answer: Note) -> dict[str, tuple[int, int]]:
+    return answer["copy"][1] if "copy" in answer else {}
 
 
 def _absence_error(nodes: Iterable[int]) -> NotCommittedError:

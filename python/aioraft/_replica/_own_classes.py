@@ -14,8 +14,9 @@ from typing import Any
 from .._codec._conversion import Conversion, TypeChanged, builtin
 from .._codec._lineage import Lineage, Tag, prefix_of, split
 from .._codec._shapes import Shape, load, shape_of
-from .._codec._translation import Misfit
+from .._codec._translation import WHOLE, Misfit
 from .._codec._values import decoder, encoder, raw
+from .._errors import ConfigError, UnreadableValueError
 from ..objects._declarations import declaration_of, key_hint, value_hint
 from ..objects._kept import value_in, with_value
 from ..objects._replicated import Replicated
@@ -24,7 +25,7 @@ from ..objects._stored_types import types_of
 from ..objects._table import Table
 from ._held import Held
 
-__all__ = ["decoding", "hand_over", "why_no_heir", "why_unreadable"]
+__all__ = ["check_caller", "decoding", "hand_over", "why_no_heir", "why_unreadable"]
 
 
 def why_no_heir(name: str, held: Held, heir: Replicated | None) -> str | None:
@@ -79,11 +80,20 @@ def hand_over(name: str, held: Held, heir: Replicated | None) -> None:
 
 
 def decoding(held: Held, query: Signature) -> Signature:
-    """Return a query of the application's class, for which the tables decode their values until it has them."""
-    read_value = _reader(held, held.target)
+    """Return a query of the application's class, for which the tables decode their values."""
+    read_value, read_key = _reader(held, held.target), decoder(key_hint(held.target._schema()))
 
     def read_row(read: Callable[[bytes], Any], data: bytes) -> Any:
-        return with_value(row := read(data), read_value(value_in(row)))
+        row = read(data)
+        try:
+            value = read_value(value_in(row))
+            return (read_key(encoder()(row[0])), value) if held.kind == "Map" else with_value(row, value)
+        except ValueError as problem:
+            raise UnreadableValueError(
+                f"{query.what} has met a value that its node's build cannot read: {problem}",
+                None,
+                getattr(problem, "field", WHOLE),
+            ) from None
 
     def run(target: Replicated, *args: Any) -> Any:
         with contextlib.ExitStack() as undo:
@@ -96,6 +106,25 @@ def decoding(held: Held, query: Signature) -> Signature:
     decoded = copy.copy(query)
     decoded.function = run
     return decoded
+
+
+def check_caller(held: Held, query: Signature, lineage: Lineage, number: int) -> None:
+    """A query of the application takes and returns its node's types, which a caller reads by the names of fields.
+
+    Raises `ConfigError` if the caller, which has the shape `number`, would misread them.
+    """
+
+    def history(lineage: Lineage, number: int) -> object:
+        parts = [*lineage.shapes[number].walk()]
+        renames = {(it.key, key) for part in parts for key, it in part.origins.items() if it.key != key}
+        return lineage.links[number].generation, renames
+
+    has_names = any(it.name for hint in (query.arguments, query.hint) for it in shape_of(hint).walk())
+    if has_names and history(lineage, number) != history(*_shape_of_heir(held, held.target)):
+        raise ConfigError(
+            f"the types of {query.what} have other migrations or renames on the node than in this client: run the same "
+            "build in both"
+        )
 
 
 def _key_conversion(name: str, held: Held, heir: Replicated) -> Conversion:

@@ -96,6 +96,23 @@ class Registrar:
         ]
         return self._is_wanted() is not False and not (others and self._site.members().keys() & others)
 
+    def strays(self) -> list[str]:
+        """Return the objects with rows that are outside of the catalog, though the log needs no switch, and all members
+        declare them alike: their commands were rolled back, or format 6 has left them out.
+        """
+        catalog = self._catalog
+        if not (self.has_caught_up and (catalog.is_in_use or (catalog.is_new and self._is_wanted()))):
+            return []
+        return [
+            name
+            for name in catalog.unswitched
+            if has_rows(catalog.targets[name])
+            and all(
+                catalog.stamps.get(node, {}).get(name, (0, 0))[0] == catalog.plain[name].stamp
+                for node in self._site.members()
+            )
+        ]
+
     # Commands
 
     def lacking(self, method: Method) -> list[int] | None:
@@ -189,6 +206,8 @@ class Registrar:
         held, declared = self._catalog.held.get(name), self._catalog.declared.get(name)
         if held is None or declared is None:
             return None
+        if name not in self._catalog.plain and (lost := self._catalog.uses.why_refused(name, held, declared)):
+            return why_no_heir(name, held, declared) or lost
         if held.own is None:
             return why_no_heir(name, held, declared)
         if held.own.stamp in held.lineage.numbers:

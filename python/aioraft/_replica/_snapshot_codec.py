@@ -27,7 +27,7 @@ from ._staged_snapshot import StagedSnapshot
 if TYPE_CHECKING:
     from .._state_machine import StateMachine
 
-__all__ = ["SnapshotCodec"]
+__all__ = ["SnapshotCodec", "originals_of"]
 
 
 class SnapshotCodec:
@@ -67,7 +67,7 @@ class SnapshotCodec:
         position |= {} if migrated is None else {"migrated": migrated}
         position["catalog"] = self._catalog.save()
         position |= save_watches(self._targets)
-        originals = {name: found for name, it in self._targets.items() if (found := _originals_of(it))}
+        originals = {name: found for name, it in self._targets.items() if (found := originals_of(it))}
         position["originals"] = {
             name: {at: it.lineage.links for at, it in of.items()} for name, of in originals.items()
         }
@@ -151,7 +151,7 @@ def _table_chunks(name: str, table: str, rows: Any) -> Iterator[bytes]:
     return (encoder()(("rows", name, table, keys, values)) for keys, values in rows._snapshot())
 
 
-def _originals_of(target: Replicated) -> dict[str, Originals]:
+def originals_of(target: Replicated) -> dict[str, Originals]:
     return {it: found for it in target._schema().tables if (found := getattr(target, it)._originals) and found.rows}
 
 

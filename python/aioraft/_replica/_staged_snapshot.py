@@ -12,7 +12,7 @@ from .._codec._values import decoder, encoder
 from .._errors import ConfigError, safe_repr
 from .._memory import is_half_used
 from .._runtime import runtime
-from ..objects._declarations import is_plain
+from ..objects._declarations import was_always_plain
 from ..objects._kept import KeptValues
 from ..objects._replicated import Replicated
 from ..objects._stored_types import Upgrade, types_of, upgrade_of
@@ -106,7 +106,7 @@ class StagedSnapshot:
             )
             later = later_builds(dict(builds.get(name, ())), self._node, types_of(target._schema()).described)
             reader.links = (self.head or {}).get("originals", {}).get(name, {})
-            reader.keeps_originals = "held" in catalog or not is_plain(target._schema())
+            reader.keeps_originals = "held" in catalog or not was_always_plain(target._schema())
             reader.may_drop = described.get(name) not in later
         if self.head is not None:
             yield from self._read_objects(data)

@@ -23,8 +23,10 @@ from .._wire._outcomes import Encoded
 from ..objects._declarations import declaration_of
 from ..objects._kept import TOKEN, unreadable_error
 from ..objects._numbers import Numbers
+from ..objects._ready_made import Set
 from ..objects._replicated import Schema
 from ..objects._signature import Signature
+from ..objects._unknown_keys import MembersSignature
 from ..objects._value_signature import ENVELOPE, Envelope, ValueSignature, each_value
 
 __all__ = ["UntypedView", "View", "ViewSignature"]
@@ -128,6 +130,10 @@ class ViewSignature(Signature):
             self._encode_shown, self._held = trusting_writer(held.hint), held
             self.function, self.write, self.reply = self._showing(held), self._write, unchanged
             self.plain = frozenset({type(None)})
+        elif isinstance(self._typed, MembersSignature):  # only the caller's build may judge the elements
+            self.reply = lambda result: Encoded(result, held.write(result), self.read)
+        elif view.held.cls is Set and method in ("add", "update") and self._typed is not None:
+            self.check = self._check_elements
         elif method == "_recall":
             self.function = self._recall
         elif method == "increment":
@@ -161,6 +167,11 @@ class ViewSignature(Signature):
         for at in self._places:
             if not self._is_no_value(at, arguments[at]):
                 each_value(arguments[at], lambda value, _: self.view.check(bytes(value)))
+        return self.decode(data)
+
+    def _check_elements(self, data: bytes) -> Sequence[Any]:
+        """The clients of a `Set` name no shape, so this build's type judges what they add."""
+        cast("Signature", self._typed).check(data)
         return self.decode(data)
 
     def _showing(self, held: Signature) -> Callable[..., Any]:
@@ -217,6 +228,8 @@ class ViewSignature(Signature):
         return data
 
     def copy(self, result: Any) -> Any:
+        if isinstance(self._typed, MembersSignature):
+            return self.read_answer(self.write(result))
         return self.read_answer(self._write(result)) if self._returns_values else super().copy(result)
 
     def for_receipt(self, result: Any, written: bytes) -> bytes:

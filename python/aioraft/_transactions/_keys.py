@@ -1,6 +1,6 @@
 """The keys of a `Map` or `Set` in reads and histories, when builds declare different types for them (rule X2).
 
-A type is *plain* if it has no class of the application, no migration, and no number that an `int` may be widened to.
+A type is *plain* if it has no record, no migration, and no number that an `int` may be widened to.
 Only a build with a plain type reads single keys. A later build converts those keys as it converts the commands.
 """
 
@@ -53,5 +53,5 @@ def _shape_unless_plain(schema: Any) -> Shape | None:
     if Map not in bases and Set not in bases:
         return None
     shape = shape_of(schema.tables["_items"].__args__[0] if Map in bases else schema.keys["elements"])
-    is_plain = not any(part.name or part.kind in ("float", "Decimal") for part in shape.walk())
+    is_plain = not any(part.is_record or part.version > 1 or part.kind in ("float", "Decimal") for part in shape.walk())
     return None if is_plain else shape

@@ -39,6 +39,10 @@ class Note(_FirstNote, total=False):
     """A random number, which asks each member for `copy` before a switch."""
     copy: tuple[int, dict[str, tuple[int, int]]]
     """That number, and for each object that would be switched, its stamp and a digest of its content."""
+    lossless: list[str]
+    """Beside `copy`: the objects that keep no fields beside their rows, which a switch would erase. Since format 7."""
+    heeds_uses: bool
+    """Whether the node refuses a new class that lacks something in use. Since format 7."""
     watches: str
     """The name of a `Dict` whose changes every replica records from now on."""
     state: bytes

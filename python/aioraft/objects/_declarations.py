@@ -5,14 +5,13 @@ from __future__ import annotations
 import functools
 import hashlib
 import inspect
-import types
 from collections.abc import Callable
-from typing import Any, Final, Union, cast
+from typing import Any, Final
 
 from .._codec._conversion import builtin
 from .._codec._descent import describe, fingerprint, shape_in
 from .._codec._hints import fill_in, parameters
-from .._codec._losses import SCALARS
+from .._codec._keys import builtin_hint, has_members, is_holdable
 from .._codec._shapes import Shape, dump, load, shape_of
 from .._codec._values import encoder, raw
 from .._wire._catalog import STAMP_MIN, Declaration
@@ -20,12 +19,12 @@ from ._collection import Collection
 from ._dict import Dict
 from ._queue import Queue
 from ._ready_made import Counter, List, Map, Set
-from ._replicated import Schema, schema_of
+from ._replicated import Replicated, Schema, schema_of
 from ._stored_types import types_of
 from ._topic import Topic
 from ._value_signature import K, V
 
-__all__ = ["builtin_hint", "declaration_of", "held_class", "is_plain", "key_hint", "ready_made_base", "value_hint"]
+__all__ = ["declaration_of", "held_class", "is_plain", "key_hint", "ready_made_base", "value_hint", "was_always_plain"]
 
 _CLASSES: Final[dict[str, Any]] = {it.__name__: it for it in (Counter, Dict, List, Map, Queue, Set, Topic)}
 
@@ -53,40 +52,50 @@ def declaration_of(schema: Schema) -> Declaration | None:
     if (base := ready_made_base(schema.cls)) is None:
         return None
     keys, values = encoder()(dump(shape_of(key_hint(schema)), {})), describe(shape_of(value_hint(schema)))
-    digest = hashlib.blake2b(base.__name__.encode() + keys + fingerprint(shape_in(values)), digest_size=5).digest()
-    return Declaration(
-        base.__name__, keys, STAMP_MIN | int.from_bytes(digest) & ~1, values, types_of(schema).generation
-    )
+    described, generation = base.__name__.encode() + keys + fingerprint(shape_in(values)), types_of(schema).generation
+    if is_plain(schema) and any(it.version > 1 for it in _types_of_own_queries(schema)):
+        described += b"%d" % generation  # a host must notice a caller that lacks such a migration
+    digest = hashlib.blake2b(described, digest_size=5).digest()
+    return Declaration(base.__name__, keys, STAMP_MIN | int.from_bytes(digest) & ~1, values, generation)
+
+
+def _own_queries(schema: Schema) -> set[str]:
+    base = ready_made_base(schema.cls)
+    return {name for name in schema.queries if getattr(schema.cls, name) is not getattr(base, name, None)}
+
+
+def _types_of_own_queries(schema: Schema) -> list[Shape]:
+    """Return the parts of their arguments and results, apart from those of the object's values."""
+    of_values = {it.name for it in shape_of(value_hint(schema)).walk()}
+    hints = [hint for it in map(schema.queries.__getitem__, _own_queries(schema)) for hint in (it.arguments, it.hint)]
+    return [it for hint in hints for it in shape_of(hint).walk() if it.name not in of_values]
+
+
+def _overridden(schema: Schema) -> list[str]:
+    functions = inspect.getmembers(ready_made_base(schema.cls), inspect.isfunction)
+    return [name for name, it in functions if not name.startswith("__") and getattr(schema.cls, name) is not it]
 
 
 @functools.cache
 def is_plain(schema: Schema) -> bool:
-    """Whether a class behaves as a ready-made one, with keys of builtin types. Keys cannot be converted at a read."""
-    base, keys = ready_made_base(schema.cls), shape_of(key_hint(schema))
-    if base is None or any(it.is_set or it.is_foreign or not _is_builtin(it) for it in keys.walk()):
+    """Whether entries do to a class what they do to a ready-made one. Queries and the callers' methods do not count."""
+    if (base := ready_made_base(schema.cls)) is None or not is_holdable(shape_of(key_hint(schema))):
         return False
     own = schema_of(base)
-    functions = [(name, it) for name, it in inspect.getmembers(base, inspect.isfunction) if not name.startswith("__")]
     return (
-        (schema.state, schema.commands.keys(), schema.queries.keys())
-        == (own.state, own.commands.keys(), own.queries.keys())
+        (schema.state, schema.commands.keys()) == (own.state, own.commands.keys())
+        and schema.queries.keys() >= own.queries.keys()
         and types_of(schema).version == 1
-        and all(getattr(schema.cls, name) is it for name, it in functions)
+        and not any(it.startswith("_") or it in own.commands or hasattr(Replicated, it) for it in _overridden(schema))
     )
 
 
-def _is_builtin(shape: Shape) -> bool:
-    return not shape.name and shape.kind in (*SCALARS, "Any", "list", "tuple", "union")
-
-
-def builtin_hint(shape: Shape) -> Any:
-    """Return the annotation for a stored shape of hashable builtin types."""
-    parts = tuple(map(builtin_hint, shape.parts.values()))
-    if shape.kind == "union":
-        return cast("Any", Union)[parts]
-    if shape.kind in ("list", "tuple"):
-        return types.GenericAlias(tuple, (*parts, ...) if shape.kind == "list" else parts)
-    return SCALARS.get(shape.kind, Any)
+@functools.cache
+def was_always_plain(schema: Schema) -> bool:
+    """Whether a class is plain in format 6 too. Others have `Originals` even in a log without a catalog."""
+    return is_plain(schema) and not (
+        _own_queries(schema) or _overridden(schema) or has_members(shape_of(key_hint(schema)))
+    )
 
 
 @functools.cache

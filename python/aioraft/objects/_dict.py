@@ -371,8 +371,10 @@ class Dict(Collection[V]):
 
     def _set_key_expiry(self, key: str, ttl: Any) -> None:
         date = None if ttl is None or ttl > 0 else date_in(ttl)
-        if (date is not None or ttl == KEEP) and self._items._kept is None:  # a member may run a former release
-            raise ValueError(f'a date or "keep" as ttl {NEEDS_CATALOG}')
+        if date is not None or ttl == KEEP:
+            if self._items._kept is None:  # a member may run a former release
+                raise ValueError(f'a date or "keep" as ttl {NEEDS_CATALOG}')
+            self._note_use('ttl="keep"' if date is None else "a date as ttl")
         if ttl == KEEP:
             return
         if ttl is None or date is not None:

@@ -196,6 +196,8 @@ class QueueState(Collection[V]):
     def _status_of_job(self, number: int) -> JobStatus:
         state = self._state_of_job(number, record := self._record_of_job(number))
         attempts = record.attempts or self._count_returns(number) + (state == "running")
+        if state == "failed" and record is NO_RECORD:  # it has used all, and nothing has kept their number
+            attempts = max(self._attempts_max, 1)
         ended_at = None if record.ended_at is None else datetime.datetime.fromtimestamp(record.ended_at, datetime.UTC)
         return JobStatus(record.id or f"{UNNAMED}{number}", state, attempts, record.error, ended_at)
 

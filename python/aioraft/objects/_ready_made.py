@@ -8,6 +8,8 @@ import functools
 from collections.abc import AsyncIterator, Callable, Iterable, Iterator, Mapping
 from typing import Any, Generic, TypeVar, Unpack, cast
 
+from .._codec._hints import fill_in
+from .._codec._keys import has_members
 from .._codec._offsets import in_utc
 from .._codec._shapes import shape_of
 from .._codec._validation import looks_up
@@ -19,7 +21,9 @@ from ._growth import grows, is_no_longer
 from ._options import Reads, Writes, command, query
 from ._replicated import Replicated
 from ._scan import Scan, page_of
+from ._signature import Signature
 from ._table import Table
+from ._unknown_keys import MembersSignature
 from ._value_signature import K, V
 
 __all__ = ["Counter", "List", "Map", "Set"]
@@ -74,6 +78,15 @@ class Set(Replicated, Generic[E]):
     """A set, which keeps the order in which elements were added: `Set[str]()`."""
 
     elements: Table[E, None]
+
+    @classmethod
+    def _signature_of(
+        cls, function: Callable[..., Any], known: Mapping[Any, Any], what: str, raises: Any, *, is_command: bool
+    ) -> Signature:
+        returns_elements = function.__module__ == __name__ and function.__name__ in ("all", "pop", "_scan_page")
+        if returns_elements and has_members(shape_of(fill_in(E, dict(known)))):
+            return MembersSignature(function, known, what, E)
+        return Signature(function, known, what, raises)
 
     @command
     @grows(unless=_has_element)

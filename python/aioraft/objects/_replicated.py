@@ -334,6 +334,11 @@ class Replicated:
     ) -> Signature:
         return Signature(function, known, what, raises)
 
+    def _note_use(self, use: str) -> None:
+        """An entry has needed the catalog. See `Uses`."""
+        if use not in (uses := vars(self).get("_catalog_uses", ())):
+            vars(self)["_catalog_uses"] = *uses, use
+
     def _adopt_by(self, home: Home, name: str) -> None:
         self._home, self._name = home, name
         self._known_schema = self._schema()  # `__new__` lacked the type parameters

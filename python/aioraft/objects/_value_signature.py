@@ -13,6 +13,7 @@ from typing import Any, Final, NamedTuple, TypeVar
 
 from .._codec._conversion import builtin
 from .._codec._hints import fill_in, hints_of, msgspec
+from .._codec._keys import has_members
 from .._codec._lineage import is_tagged, split, unpack_lineage
 from .._codec._lowering import as_key
 from .._codec._mirrors import mirrored_check
@@ -26,6 +27,7 @@ from ._growth import check_decodable
 from ._kept import unreadable_error
 from ._raised import check_raises
 from ._signature import Signature
+from ._unknown_keys import raise_for_unknown_keys
 from ._waiting import Update
 
 __all__ = ["ENVELOPE", "Envelope", "K", "V", "ValueSignature", "each_value", "fills", "first_had", "has_values"]
@@ -115,6 +117,11 @@ class ValueSignature(Signature):
             self.steps = choose(shape)
         if self.returns_values:
             self._read_plain, self.read = self.read, self._read
+        if K in getattr(hints["return"], "__parameters__", ()) and has_members(
+            shape_of(key := fill_in(K, dict(known)))
+        ):
+            split_keys = decoder(_encoded(hints["return"], {**known, K: Any}))
+            self.read = functools.partial(self._read_with_members, key, split_keys)
         if self.takes_values:
             self._validate_and_write = argument_writer(self.arguments, roles, keeps_unset=False)
             if any(it.style for it in shape.walk()):
@@ -165,6 +172,18 @@ class ValueSignature(Signature):
 
     def _read(self, data: bytes) -> Any:
         return self._open(data) if data[:1] == ENVELOPE else self._read_plain(data)
+
+    def _read_with_members(self, key: Any, split_keys: Callable[[bytes], Any], data: bytes) -> Any:
+        try:
+            return self._read(data)
+        except ValueError:
+            envelope = decoder_of(Envelope)(data[1:]) if data[:1] == ENVELOPE else None
+            raise_for_unknown_keys(
+                split_keys(data if envelope is None else envelope.result),
+                key,
+                lambda it: self._read(it if envelope is None else ENVELOPE + encoder()(envelope._replace(result=it))),
+            )
+            raise
 
     def _open(self, data: bytes) -> Any:
         """Raises `UnreadableValueError`."""
