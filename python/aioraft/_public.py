@@ -80,7 +80,7 @@ from ._wire._status import (
     Status,
 )
 from .coordination import Shard
-from .objects import Replicated, added, command, migration, query, removed, rename, retire_migrations
+from .objects import Replicated, added, command, deterministic, migration, query, removed, rename, retire_migrations
 
 __all__ = [
     "DEFAULT_TIMEOUT",
@@ -174,6 +174,7 @@ __all__ = [
     "added",
     "command",
     "connect",
+    "deterministic",
     "migration",
     "query",
     "removed",

@@ -46,7 +46,7 @@ class KnownCommands:
         theirs. `gone` are former members, whose types no longer count.
         """
         fields, types = self.initial_fields.fields, self.types.announced
-        note = Note(node=node, knows=self._own, new=fields, asks=asks, types=types, gone=gone)
+        note = Note(node=node, knows=self._own, new=fields, asks=asks, types=types, gone=gone, heeds_uses=True)
         if self.catalog.own_limits:
             note["limits"] = {**self.catalog.own_limits}
         note["defaults"] = {name: digest_of_defaults(it) for name, it in self.catalog.plain.items()}
@@ -103,6 +103,7 @@ class KnownCommands:
     def restore(self, saved: dict[str, Any], changed: Mapping[str, Iterable[str]]) -> None:
         """Replace everything by what a snapshot contains. `changed` has the fields that it stores of each object."""
         self.nodes = saved["nodes"]
+        self.catalog.uses.restore(saved.get("catalog", {}), self.catalog.held, self.nodes)
         self.agreed.clear()
         self.types.restore(saved.get("types", {}).get("nodes", {}))
         self.initial_fields.restore(saved["new"], saved.get("types", {}).get("new", {}), changed)

@@ -12,7 +12,7 @@ from .._codec._values import decoder, encoder
 from .._errors import ConfigError, safe_repr
 from .._memory import is_half_used
 from .._runtime import runtime
-from ..objects._declarations import is_plain
+from ..objects._declarations import was_always_plain
 from ..objects._kept import KeptValues
 from ..objects._replicated import Replicated
 from ..objects._stored_types import Upgrade, types_of, upgrade_of
@@ -109,7 +109,7 @@ class StagedSnapshot:
             )
             later = later_builds(dict(builds.get(name, ())), self._node, types_of(target._schema()).described)
             reader.links = (self.head or {}).get("originals", {}).get(name, {})
-            reader.keeps_originals = "held" in catalog or not is_plain(target._schema())
+            reader.keeps_originals = "held" in catalog or not was_always_plain(target._schema())
             reader.may_drop = described.get(name) not in later
         if self.head is not None:
             yield from self._read_objects(data)
@@ -204,6 +204,8 @@ class _ObjectReader:
         self._check_known(name, table, self._target._schema().tables)
         self._upgrade.check_whole(table, () if self.may_drop else values)
         staged, (keys, converted) = self._tables[table], self._upgrade.rows(table, keys, values)
+        if staged._deriver is not None and self._upgrade.vouches_anew(table):
+            converted = [staged._deriver.derive(it, it) for it in converted]
         staged._restore(
             keys,
             converted,
