@@ -25,6 +25,8 @@ FIELDS = {
     "list": {"count": (int, ...)},
     "list under from_env": {"count": (int, ...)},
     "paid": {"count": (int, ...), "paid": (bool, False)},
+    "added": {"count": (int, ...), "paid": (bool, False)},
+    "removed": {"count": (int, ...)},
     "renamed": {"amount": (int, ...), "paid": (bool, False)},
 }
 AT = datetime.datetime.fromisoformat("2027-01-01T00:30:00+09:00")
@@ -33,6 +35,10 @@ Order = pydantic.create_model(
 )
 if BUILD == "renamed":
     aioraft.rename(Order, count="amount")
+if BUILD == "added":
+    aioraft.added(Order, paid=True)
+if BUILD == "removed":
+    aioraft.removed(Order, "paid")
 
 
 @dataclasses.dataclass

@@ -159,7 +159,7 @@ class Conversion:
     def _plan_declared(self, old: Shape, new: Shape) -> list[Step]:
         """Plan for `aioraft.added` and `aioraft.removed`."""
         added, removed = declared_fields(new)
-        added = {key: it for key, it in added.items() if key not in old.parts}
+        added = {key: it for key, it in added.items() if key not in old.parts or key in removed}
         gone = {key for key in removed if key in old.parts and key not in new.parts}
         if not (added or gone):
             return []
@@ -273,10 +273,12 @@ class Conversion:
         added = [field for field in new.fields if field.key not in old.parts]
         checks: list[Step] = []
         for key in removed if self._is_sure and old.traits else ():
-            # An entry does not name its sender's build, so it could mean either field.
             if key in old.parts and key in new.parts and key not in declared_fields(old)[1]:
                 message = f"{new}.{key} is another field now: remove it in a release of its own, or {remedy_for(new)}"
-                checks.append(self._refuse(message, lambda _: True))
+                # A snapshot has one shape. An entry does not name its sender's build, so it could mean either field.
+                refuse = self._refuse(message, lambda _: True)
+                is_reset = key in declared and new.kind == "record"
+                checks.append(functools.partial(_without, key) if is_reset else refuse)
         if new.kind == "row":
             pairs = zip(old.parts, new.parts, strict=False)
             moved = [
@@ -401,6 +403,10 @@ def _any_decoder() -> Callable[[bytes], Any]:
 
 
 # Steps. They pass on values of an unexpected form, which the decoder then refuses.
+
+
+def _without(key: str, value: Any) -> Any:
+    return {it: item for it, item in value.items() if it != key} if is_map(value) else value
 
 
 def _lacks(key: str, value: Any) -> bool:

@@ -217,9 +217,9 @@ def matching_keys(old: Shape, new: Shape) -> dict[str, str]:
     def may_match(stored: str, key: str) -> bool:
         if stored not in old.parts or key not in new.parts or key in found.values():
             return False
-        if stored in old.origins and new.past.disowns(stored, old.origins[stored]):
+        if stored in old.origins and new.past.disowns(stored, old.origins[stored].key):
             return False
-        return not (key in new.origins and old.past.disowns(key, new.origins[key]))
+        return not (key in new.origins and old.past.disowns(key, new.origins[key].key))
 
     found = {key: key for key in old.parts if may_match(key, key)} | found
     # A rename may have been declared only after a build had run with the new name.

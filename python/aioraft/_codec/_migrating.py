@@ -116,6 +116,9 @@ class Migrating(Translation):
                 result = self._run(showing, own, version)
                 if is_record and is_map(result) and (base := bases[version]) is not None:
                     result = _as_subclass(result, value, shape_of(base), last.get(version + 1, new))
+                if is_map(result) and TAG not in result and version + 1 in last:
+                    for key in _former_fields(result, value if is_record else {}, given, last[version + 1]):
+                        del result[key]
                 value = _completed(result, last.get(version + 1))
                 shown |= showing.keys
             value = over_records(value, new, functools.partial(_without_shown, shown))
@@ -174,13 +177,27 @@ def _with_stray_fields(last: Shape, stored: Shape, new: Shape) -> Shape:
     )
 
 
+def _former_fields(result: Any, argument: Any, given: Shape, record: Shape) -> set[str]:
+    """Return the keys in a function's result that stand for former fields, whose names `record` uses again."""
+    if not (record.past.removed or record.past.targets):
+        return set()
+    listed = result.keys() & record.parts.keys()
+    passed = {(key, it.key) for key, it in given.origins.items() if key in listed and argument.get(key) == result[key]}
+    return {
+        key
+        for key, first in record.past.lost | passed
+        if key in listed and first != record.origins[key].key and record.past.disowns(key, first)
+    }
+
+
 def _completed(value: Any, record: Shape | None) -> Any:
     """Add to a function's result what its version of the record has gained or renamed since it was written."""
     if record is None or not is_map(value) or value.get(TAG, record.name) != record.name:
         return value
     listed = with_present_keys(value, record).keys()
     for key, origin in record.origins.items():
-        if key not in listed and origin.default is not None and not record.traits.get("derives"):
+        is_derived = record.traits.get("derives") and key not in record.past.added
+        if key not in listed and origin.default is not None and not is_derived:
             value[key] = builtin(origin.default)
     return value
 

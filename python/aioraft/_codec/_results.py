@@ -14,7 +14,7 @@ from collections.abc import Callable, Mapping
 from typing import Any, Final, TypeAlias
 
 from ._conversion import builtin
-from ._descent import describe, fingerprint, shape_in
+from ._descent import describe, fingerprint, mended, shape_in
 from ._hints import msgspec, style_of
 from ._lineage import Link, lineage_of
 from ._lowering import unchanged
@@ -157,7 +157,11 @@ def _fitted(value: Any, own: Shape, shapes: Mapping[bytes, Stamped]) -> Any:
         value = builtin(data)
     member = member_of(own, value)[0]
     if member is not None and member.kind == "record" and is_map(value):
-        missing = member.parts.keys() - with_present_keys(value, _as_stored(member))
+        with_present_keys(value, stored := _as_stored(member))
+        for key in {*stored.traits.get("removed", ())} - member.parts.keys():
+            value.pop(key, None)
+        value.update({key: builtin(it) for key, it in stored.traits.get("added", {}).items() if key not in value})
+        missing = member.parts.keys() - value
         if missing and value.keys() - {*member.parts, member.detail.get("tag", [TAG])[0], UNSET_KEY}:
             raise ValueError(
                 f"it lacks {member}.{min(missing)} and has an unknown field, as after a rename by another build"
@@ -178,7 +182,9 @@ def _translator(shape: Stamped, own: Shape, code: int) -> Callable[[bytes], byte
     """Return None if the reader asks for a type that is no later or earlier build of the writer's."""
     if own.kind == "Any" or shape[:STAMP_BYTES] == _stamped(own)[:STAMP_BYTES]:
         return unchanged
-    lineage = lineage_of((Link(0, zlib.decompress(shape[STAMP_BYTES:]), 0, 0), Link(1, describe(own), 0, 0)))
+    lineage = lineage_of(
+        (Link(0, mended(zlib.decompress(shape[STAMP_BYTES:])), 0, 0), Link(1, mended(describe(own)), 0, 0))
+    )
     written, asked = lineage.shapes[0], own.members
     if code == _INSTANCE:  # the caller of `Queue.result` may name any class
         if written.kind == "list":

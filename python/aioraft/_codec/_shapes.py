@@ -101,9 +101,9 @@ class Past(typing.NamedTuple):
     added: frozenset[str] = frozenset()
     """The fields whose `Origin.default` is declared."""
 
-    def disowns(self, key: str, origin: Origin) -> bool:
-        """Whether another shape's field is none of this record, even if their keys are equal."""
-        return origin.key in self.removed or (key in self.targets and (key, origin.key) in self.lost)
+    def disowns(self, key: str, first: str) -> bool:
+        """Whether another shape's field, with this key and this first key, is none of this record."""
+        return first in self.removed or (key in self.targets and (key, first) in self.lost)
 
 
 @dataclasses.dataclass(eq=False, repr=False)

@@ -14,7 +14,7 @@ from ._migrations import additions_of, removals_of, renames_of
 from ._shapes import Shape, Traits, shape_of
 from ._values import checked_decoder, writer
 
-__all__ = ["add_traits", "declared_fields", "former_keys", "traits_in"]
+__all__ = ["add_traits", "declared_fields", "former_keys", "reused_keys", "traits_in"]
 
 _LIMITS: Final = ("gt", "ge", "lt", "le", "multiple_of", "pattern", "min_length", "max_length")
 
@@ -61,6 +61,11 @@ def declared_fields(record: Shape) -> tuple[dict[str, bytes], list[str]]:
     values, keys = additions_of(record.cls), {it.name: it.key for it in record.fields}
     added = {it.key: _encode_added(record, it, values[it.name]) for it in record.fields if it.name in values}
     return added, sorted(keys.get(it, it) for it in removals_of(record.cls))
+
+
+def reused_keys(root: Shape) -> list[tuple[str, str]]:
+    """Return the records and keys in a stored shape whose fields have the names of removed ones."""
+    return [(it.name, key) for it in root.walk() for key in it.traits.get("removed", ()) if key in it.parts]
 
 
 def _encode_added(record: Shape, field: Field, value: object) -> bytes:

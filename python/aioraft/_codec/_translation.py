@@ -244,9 +244,20 @@ class Translation:
         elif is_optional and new.traits.get("derives") and key not in new.past.added:
             return None
         if default is not None:
-            # Planned apart, and only when it is needed: its changes say nothing about the stored values.
+            # Planned apart, and only when it is needed: its changes concern only the values that lack the field.
             translation = functools.cache(lambda: self._between(part, new.parts[key]))
-            return lambda _: translation().builtin(default)
+            self.has_doubts |= source is None and fingerprint(part) != fingerprint(new.parts[key])
+
+            def step(_: object) -> Any:
+                try:
+                    return translation().builtin(default)
+                except Misfit as problem:
+                    if type(problem) is not Misfit:
+                        raise
+                    message = f"it lacks {new}.{key}, whose first default no longer fits: {remedy_for_added(new, key)}"
+                    raise Misfit(message, problem.field) from None
+
+            return step
         if is_optional or Manner.LENIENT in self._manner:
             return None
         message = f"{new}.{key} is new and has no default, or none that is constant: {remedy_for_added(new, key)}"

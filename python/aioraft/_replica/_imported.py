@@ -12,11 +12,12 @@ from collections.abc import Sequence
 from typing import Any, Final, NamedTuple
 
 from .._codec._conversion import builtin, first_version_of
-from .._codec._descent import describe, describe_stored, shape_in
+from .._codec._descent import describe, describe_stored, mended, shape_in
 from .._codec._lineage import Lineage, Link, Tag, lineage_of, unpack_lineage
 from .._codec._losses import losses
 from .._codec._offsets import ZONED, encode_in_utc
 from .._codec._shapes import dump, load, shape_of
+from .._codec._traits import reused_keys
 from .._codec._translation import LosesField, Manner
 from .._codec._values import checked_decoder, encoder, writer
 from .._wire._questions import Converted, Exported
@@ -92,7 +93,7 @@ def _reader_of(lookup: Lookup, name: str, exported: Exported) -> _Reader | None:
         return _Reader(_link_without_traits(_OWN_STAMP, builtin(held.keys)), _UNDECLARED)
     else:
         hint = key_hint(schema)
-    return _Reader(Link(_OWN_STAMP, describe(shape_of(hint)), 0, 0), hint)
+    return _Reader(Link(_OWN_STAMP, mended(describe(shape_of(hint))), 0, 0), hint)
 
 
 def _source_of(exported: Exported, reader: _Reader) -> _Source:
@@ -104,6 +105,8 @@ def _source_of(exported: Exported, reader: _Reader) -> _Source:
     link = reader.link
     if exported.shape is not None:
         known = [link, *(it for history in reader.histories for it in history.links)]
+        # Such a file is older than any removal, so a name that was used again means its former field.
+        known = [it for it in known if not reused_keys(shape_in(it.described))]
         same = (it for it in known if encoder()(builtin(it.described)[0]) == encoder()(exported.shape))
         link = next(same, None) or _link_without_traits(_FILE_STAMP, exported.shape)
     elif exported.migrates:
@@ -130,7 +133,7 @@ def _continued(source: _Source, reader: _Reader) -> Lineage:
         if link.stamp not in lineage.numbers:
             lineage = lineage.extended(link._replace(parent=parent))
         parent = lineage.numbers[link.stamp]
-    return lineage
+    return lineage.mended()
 
 
 def _path(history: Lineage, exported: Lineage, own: Link) -> list[Link]:

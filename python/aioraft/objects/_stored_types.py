@@ -13,7 +13,7 @@ from .._codec._determinism import vouched_in
 from .._codec._losses import losses
 from .._codec._migrations import migrations_of
 from .._codec._shapes import Shape, dump, load, shape_of
-from .._codec._traits import add_traits, traits_in
+from .._codec._traits import add_traits, reused_keys, traits_in
 from .._codec._values import decoder, encoder
 from ._originals import drops_fields
 
@@ -102,8 +102,7 @@ class StoredTypes:
         self.vouched: dict[str, list[str]] = stored.get("vouched", {})
         self.form = encoder()((self.generation, self.version, stored["shapes"][:3]))
         """Equal for two builds that encode all values alike."""
-        parts = [it for section in sections for root in section.values() for it in root.walk()]
-        if reused := [(it.name, key) for it in parts for key in it.traits.get("removed", ()) if key in it.parts]:
+        if reused := [it for section in sections for root in section.values() for it in reused_keys(root)]:
             self.form += encoder()(reused)
 
 

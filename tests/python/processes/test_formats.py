@@ -16,6 +16,7 @@ import catalog_archive
 import jobs_archive
 import lists_archive
 import make_archive
+import merges_archive
 import topics_archive
 import typed_archive
 from aioraft import _cli, _core
@@ -339,6 +340,14 @@ async def test_r2_stored_commands_of_lists_do_what_they_did(tmp_path: pathlib.Pa
         async with lists_archive.start(way, folder / way) as node:
             assert await lists_archive.describe(node) == expected
             assert await node.objects["texts"].pop(1) == expected["texts"].pop(1)
+
+
+@pytest.mark.parametrize("name", ["merges-6", "merges-7"])
+@pytest.mark.asyncio
+async def test_r2_stored_merges_do_what_they_did(tmp_path: pathlib.Path, name: str) -> None:
+    data_dir, expected = unpacked(make_archive.HERE / f"{name}.tar.gz", tmp_path, "data")
+    async with merges_archive.start(data_dir, merges_archive.BUILDS[0]) as node:
+        assert await merges_archive.describe(node) == expected
 
 
 @pytest.mark.asyncio

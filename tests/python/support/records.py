@@ -42,6 +42,16 @@ def renamed(kind: Any, **fields: str) -> Any:
     return kind
 
 
+def added(kind: Any, **fields: Any) -> Any:
+    aioraft.added(kind, **fields)
+    return kind
+
+
+def removed(kind: Any, *fields: str) -> Any:
+    aioraft.removed(kind, *fields)
+    return kind
+
+
 def doubled(old: dict[str, Any]) -> dict[str, Any]:
     return {"name": old["name"], "amount": 2 * old["count"]}
 

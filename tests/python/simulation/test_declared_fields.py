@@ -1,0 +1,211 @@
+# mypy: ignore-errors
+"""Rules E13 and E14: `aioraft.added` and `aioraft.removed` through canaries, deployments and rollbacks."""
+
+import asyncio
+import enum
+
+import pytest
+
+import aioraft
+from aioraft import FatalError, UnknownFieldError
+from aioraft.objects import Dict
+from records import OwnDict, added, record, removed, renamed
+from services import played
+
+Role, FewRoles = enum.StrEnum("Role", "GUEST USER"), enum.StrEnum("Role", "USER")
+
+
+def user(**fields):
+    return record("User", name=str, **fields)
+
+
+Plain, Wrong, Right = user(), user(is_admin=(bool, True)), user(is_admin=(bool, False))
+Declared = added(user(is_admin=(bool, False)), is_admin=False)
+Noted, Gone = user(note=(str, "")), removed(user(), "note")
+Again = added(removed(user(note=(str, "")), "note"), note="")
+
+
+@played(3)
+async def test_e13_a_wrong_default_ends_with_its_rollback_and_a_written_one_stays(service):
+    await (await service.deploy(Dict[Plain])).put("old", Plain("a"))
+    await (await service.deploy(Dict[Wrong], 2)).put("root", Wrong("a", True))
+    await service[0].put("root", Plain("b"))
+    await service.deploy(Dict[Plain], 2)
+    for build in Right, Right, user(is_admin=(bool, False), age=(int, 0)):  # a refused build has not run
+        with pytest.raises(FatalError, match=r"aioraft.added\(User, is_admin"):
+            await service.deploy(Dict[build], 2)
+    await service.deploy(Dict[Wrong], 2)
+    users = await service.deploy(Dict[Declared], 2, 1, 0)
+    assert await users.items() == {"old": Declared("a", False), "root": Declared("b", True)}
+    with pytest.raises(FatalError, match="lost the declaration"):
+        await service.deploy(Dict[Right], 0)
+
+
+@played(3)
+async def test_e13_a_canary_is_not_corrected_by_its_default_alone(service):
+    await service.deploy(Dict[Plain])
+    await service.deploy(Dict[Wrong], 2)
+    with pytest.raises(FatalError, match="another default"):
+        await service.deploy(Dict[Right], 2)
+
+
+@pytest.mark.parametrize("crash", [False, True])
+@played(1)
+async def test_e13_a_changed_default_serves_new_values_and_its_build_always_starts_again(service, crash):
+    await (await service.deploy(Dict[Plain])).put("old", Plain("a"))
+    for build in Wrong, Right, Plain, Right:
+        users = await service.deploy(Dict[build], crash=crash)
+    assert await users.get("old") == Right("a", True)
+
+
+@played(1)
+async def test_e13_a_default_may_differ_in_every_process(service):
+    for started in None, 1, 2, 3, None, 4:
+        await service.deploy(Dict[user(started=(int, started)) if started else Plain])
+
+
+@pytest.mark.parametrize("kind", [Dict, OwnDict])
+@played(1)
+async def test_a_factory_needs_the_declaration_that_its_refusal_names(service, kind):
+    bare, declared = (user(roles=(list[Role], lambda: [Role.USER])) for _ in range(2))
+    aioraft.added(declared, roles=[Role.GUEST])
+    await (await service.deploy(kind[Plain])).put("old", Plain("a"))
+    with pytest.raises(FatalError, match=r"aioraft.added\(User, roles"):
+        await service.deploy(kind[bare])
+    assert await (await service.deploy(kind[declared])).get("old") == declared("a", [Role.GUEST])
+
+
+@played(3)
+async def test_an_own_class_holds_back_a_default_that_would_read_as_the_declared_value(service):
+    new = added(user(is_admin=(bool, False)), is_admin=True)
+    await service.deploy(OwnDict[Plain])
+    await (await service.deploy(OwnDict[new], 0)).put("a", new("a", True))
+    with pytest.raises(aioraft.NotCommittedError, match="is_admin"):
+        await service[0].put("b", new("b", False))
+    assert await (await service.deploy(OwnDict[new], 1, 2)).items() == {"a": new("a", True)}
+
+
+def settings(roles):
+    class Settings(aioraft.Replicated):
+        role: roles = next(iter(roles))
+
+        @aioraft.command
+        def swap(self, role: roles) -> roles:
+            role, self.role = self.role, role
+            return role
+
+    return Settings
+
+
+@played(1)
+async def test_a_member_of_an_enum_can_go_once_no_field_has_it_as_its_initial_value(service):
+    old, new = settings(Role), settings(FewRoles)
+    await (await service.deploy(old)).swap(Role.GUEST)
+    with pytest.raises(FatalError, match="role"):
+        await service.deploy(new)
+    await (await service.deploy(old)).swap(Role.USER)
+    for build, role in (new, FewRoles.USER), (new, FewRoles.USER), (old, Role.USER):
+        assert await (await service.deploy(build)).swap(role) is role
+
+
+@played(1)
+async def test_a_member_of_an_enum_can_go_once_no_value_reads_as_it(service):
+    first, last = user(role=(Role, Role.GUEST)), user(role=(FewRoles, FewRoles.USER))
+    await (await service.deploy(Dict[Plain])).put("a", Plain("a"))
+    await service.deploy(Dict[first])
+    with pytest.raises(FatalError, match=r"aioraft.added\(User, role"):
+        await service.deploy(Dict[last])
+    await (await service.deploy(Dict[first])).put("a", first("a", Role.USER))
+    assert await (await service.deploy(Dict[last])).get("a") == last("a")
+
+
+@played(3)
+async def test_e14_writes_drop_a_field_only_while_every_member_declares_its_removal(service):
+    old, new, gift = Dict[list[Noted]], Dict[list[Gone]], [Noted("a", "gift")]
+    await (await service.deploy(old)).update(dict.fromkeys("abcd", gift))
+    lists = await service.deploy(new, 1, 0)
+    await service.world.machines[2].stop()
+    with pytest.raises(UnknownFieldError, match="gone for good"):
+        await lists.put("a", [Gone("b")])
+    await service.deploy(new, 2)
+    await lists.put("a", [Gone("b")])
+    await service.deploy(new, 1)  # from a snapshot
+    await lists.process.call(lists.worker.transact, lambda t: t.on(lists.target).put("b", [Gone("a")]))
+    await service.deploy(old, 2)
+    await lists.put("c", [Gone("a")])
+    assert await service[2].items() == {"a": [Noted("b")], "b": [Noted("a")], "c": gift, "d": gift}
+    await service.world.settle()
+    await service.world.machines[2].stop(leave=True)
+    await asyncio.sleep(2)
+    await lists.put("d", [Gone("b")])
+
+
+@played(3)
+async def test_e14_a_new_build_takes_back_the_removal_of_a_canary(service):
+    fixed = user(note=(str, ""), age=(int, 0))
+    await (await service.deploy(Dict[Noted])).put("a", Noted("a", "gift"))
+    await (await service.deploy(Dict[Gone], 2)).put("a", Gone("b"))
+    assert await (await service.deploy(Dict[fixed], 2)).get("a") == fixed("b", "gift")
+
+
+@played(1)
+async def test_the_start_warns_only_if_edits_will_be_refused(service, caplog):
+    async def warns(item):
+        caplog.clear()
+        await service.deploy(Dict[list[item]])
+        return 'aioraft.removed(User, "note")' in caplog.text
+
+    await (await service.deploy(Dict[list[Noted]])).update({str(it): [Noted("a")] for it in range(120)})
+    assert not await warns(Plain)
+    await service[0].put("0", [Plain("b")])
+    await (await service.deploy(Dict[list[Noted]])).put("last", [Noted("a", "gift")])
+    assert [await warns(Gone), await warns(Plain)] == [False, True]
+    assert "gift" not in caplog.text
+    await service[0].rewrite()
+    assert not await warns(Plain)
+
+
+@pytest.mark.parametrize("kind", [Dict, OwnDict])
+@played(1)
+async def test_a_name_never_gets_the_values_of_its_removed_field(service, kind):
+    swapped = removed(user(age=(int, 0)), "note")
+    again = added(removed(user(age=(int, 0), note=(str, "")), "note"), note="")
+    await (await service.deploy(kind[Noted])).put("a", Noted("a", "gift"))
+    assert await (await service.deploy(kind[swapped])).get("a") == swapped("a")
+    await (await service.deploy(kind[again])).put("b", again("b", 0, "new"))
+    await (await service.deploy(kind[swapped])).put("c", swapped("c"))
+    assert [it.note for it in (await (await service.deploy(kind[again])).items()).values()] == ["", "new", ""]
+
+
+@played(1)
+async def test_an_own_class_uses_a_name_again_after_a_snapshot_but_not_after_commands(service):
+    await (await service.deploy(OwnDict[Noted])).put("a", Noted("a", "gift"))
+    with pytest.raises(FatalError, match="another field"):
+        await service.deploy(OwnDict[Again], crash=True)
+    await service.deploy(OwnDict[Noted])
+    assert await (await service.deploy(OwnDict[Again])).get("a") == Again("a")
+
+
+@played(1)
+async def test_a_group_follows_the_declarations_and_refuses_its_calls_without_them(service):
+    service.in_group = True
+    await (await service.deploy(Dict[list[Noted]])).update({it: [Noted("a", "gift")] for it in "ab"})
+    for build in Gone, Wrong, Gone:
+        await (await service.deploy(Dict[list[build]])).put("a", [build("b")] * (build is Gone))
+    users = await service.deploy(Dict[list[Right]])
+    for call in users.get, users.delete:
+        with pytest.raises(aioraft.RaftError, match="another default"):
+            await call("b")
+    assert await (await service.deploy(Dict[list[Declared]])).get("b") == [Declared("a", False)]
+
+
+@played(1)
+async def test_the_target_of_a_rename_never_gets_the_values_of_its_former_field(service):
+    euros, both, cents = user(price=(int, 0)), user(price=(int, 0), cents=(int, 0)), user(cents=(int, 0))
+    last = renamed(user(price=(int, 0)), cents="price")
+    await (await service.deploy(Dict[euros])).put("a", euros("a", 7))
+    await (await service.deploy(Dict[both])).put("b", both("b", 5, 500))
+    await service.deploy(Dict[cents])
+    assert await (await service.deploy(Dict[last])).items() == {"a": last("a", 0), "b": last("b", 500)}
+    await service[0].put("b", last("b", 600))
+    assert await (await service.deploy(Dict[both])).get("b") == both("b", 5, 600)
