@@ -9,5 +9,6 @@ refuses the values or runs their `_migrations`. `_losses` says what another buil
 
 Ready-made objects store each value with the shape that wrote it: begin with `_lineage`. `_descent` identifies fields
 through the shapes, `_translation` shows a value in another one, `_migrating` adds a reader's functions, and `_merging`
-keeps what a writer does not know. They share `_pairing` with `_conversion`. Kept `_results` have no stored shape.
+keeps what a writer does not know. They share `_pairing` with `_conversion`. `_stored_fields` shows a migration
+what today's types lack, and `_results` keeps the shapes of results for the same translation.
 """

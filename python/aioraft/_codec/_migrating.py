@@ -118,7 +118,7 @@ class Migrating(Translation):
                     result = _as_subclass(result, value, shape_of(base), last.get(version + 1, new))
                 value = _completed(result, last.get(version + 1))
                 shown |= showing.keys
-            value = over_records(value, new, functools.partial(_without_shown, shown))
+            value = over_records(value, new, functools.partial(_without_shown, shown), shown)
             replaced = without(replaced, *new.parts)
             return with_beyond(value, replaced, dict.fromkeys(replaced)) if new.kind == "record" else value
 

@@ -6,7 +6,7 @@ Replicas decide by this what an entry stores (`_merging`), so later releases mus
 from __future__ import annotations
 
 import enum
-from collections.abc import Callable
+from collections.abc import Callable, Set
 from typing import Any, Final, TypeAlias
 
 from ._lowering import as_key, unchanged
@@ -141,14 +141,18 @@ def over_parts(old: Shape, steps: dict[str, Step]) -> Step:
     return step
 
 
-def over_records(value: Any, shape: Shape, change: Callable[[Any, Shape], Any]) -> Any:
-    """Pass each map in a value that `shape` takes for a record through `change`, outer ones first. Works in place."""
-    member = member_of(shape, value)[0]
+def over_records(value: Any, shape: Shape, change: Callable[[Any, Shape], Any], foreign: Set[str] = frozenset()) -> Any:
+    """Pass each map in a value that `shape` takes for a record through `change`, outer ones first. Works in place.
+
+    A member of a union may have these `foreign` keys.
+    """
+    if (member := member_of(shape, value)[0]) is None and is_map(value):
+        member = member_of(shape, {key: it for key, it in value.items() if key not in foreign})[0]
     if member is not None and member.kind == "record" and is_map(value):
         value = change(value, member)
     for at, part in places_in(value, member):
         if part.parts:
-            value[at] = over_records(value[at], part, change)
+            value[at] = over_records(value[at], part, change, foreign)
     return value
 
 

@@ -46,8 +46,9 @@ _MARKED: Final = b"\xc1"
 
 _DECLARED: Final = 0x64
 _INSTANCE: Final = 0x69
-"""The codes of the typed parts, as extensions of MessagePack: a whole result with its function's annotation, and an
-instance that a handler has returned."""
+_INSTANCES: Final = 0x6C
+"""The codes of the typed parts, as extensions of MessagePack: a whole result with its function's annotation, an
+instance that a handler has returned, and a list of such instances of one class."""
 
 
 @functools.lru_cache(1024)
@@ -80,7 +81,9 @@ def marked(result: object) -> tuple[bytes, set[Stamped]]:
             if kind is not list or len(kinds) > 1 or (codec := _codec_of(kinds.pop(), True)) is None:
                 return [*map(mark, value)]
         shapes.add(codec[0])
-        return msgspec().msgpack.Ext(_INSTANCE, codec[0][:STAMP_BYTES] + codec[1](value))
+        return msgspec().msgpack.Ext(
+            _INSTANCES if kind is list else _INSTANCE, codec[0][:STAMP_BYTES] + codec[1](value)
+        )
 
     data = _untyped_writer()(mark(result))
     return _MARKED + data if shapes else data, shapes
@@ -91,7 +94,7 @@ def _codec_of(kind: type, is_list: bool) -> tuple[Stamped, Callable[[object], by
     if style_of(kind) is None and not issubclass(kind, enum.Enum):
         return None
     hint = types.GenericAlias(list, kind) if is_list else kind
-    return _stamped(shape_of(hint)), writer(hint)
+    return _stamped(shape_of(kind)), writer(hint)
 
 
 @functools.cache
@@ -100,7 +103,7 @@ def _untyped_writer() -> Callable[[object], bytes]:
 
 
 def _is_part(value: Any) -> bool:
-    return value.__class__ is msgspec().msgpack.Ext and value.code in (_DECLARED, _INSTANCE)
+    return value.__class__ is msgspec().msgpack.Ext and value.code in (_DECLARED, _INSTANCE, _INSTANCES)
 
 
 def _over_parts(value: Any, change: Callable[[bytes], Any]) -> Any:
@@ -151,10 +154,18 @@ def result_decoder(hint: Any) -> Callable[[bytes], Any]:
 def _fitted(value: Any, own: Shape, shapes: Mapping[bytes, Stamped]) -> Any:
     """Translate the typed parts. The rest counts as written in this build's version, perhaps before a rename."""
     if _is_part(value):
-        shape, data = shapes.get(value.data[:STAMP_BYTES]), value.data[STAMP_BYTES:]
-        if shape is not None and (translate := _translator(shape, own, value.code)) is not None:
+        stamp, data = value.data[:STAMP_BYTES], value.data[STAMP_BYTES:]
+        if stamp not in shapes:
+            value = builtin(data)
+        elif value.code == _INSTANCES:
+            if own.kind == "list" and _translator(shapes[stamp], own.parts["0"], _INSTANCE) is unchanged:
+                return value
+            items = decoder(types.GenericAlias(list, raw()))(data)
+            value = [msgspec().msgpack.Ext(_INSTANCE, stamp + bytes(it)) for it in items]
+        elif (translate := _translator(shapes[stamp], own, value.code)) is not None:
             return raw()(translate(data))
-        value = builtin(data)
+        else:
+            value = builtin(data)
     member = member_of(own, value)[0]
     if member is not None and member.kind == "record" and is_map(value):
         missing = member.parts.keys() - with_present_keys(value, _as_stored(member))
@@ -179,20 +190,15 @@ def _translator(shape: Stamped, own: Shape, code: int) -> Callable[[bytes], byte
     if own.kind == "Any" or shape[:STAMP_BYTES] == _stamped(own)[:STAMP_BYTES]:
         return unchanged
     lineage = lineage_of((Link(0, zlib.decompress(shape[STAMP_BYTES:]), 0, 0), Link(1, describe(own), 0, 0)))
-    written, asked = lineage.shapes[0], own.members
-    if code == _INSTANCE:  # the caller of `Queue.result` may name any class
-        if written.kind == "list":
-            written, asked = (
-                written.parts["0"],
-                [it for outer in asked for part in outer.parts.values() for it in part.members],
+    written = lineage.shapes[0]
+    if code == _INSTANCE and all(it.name != written.name for it in own.members):  # `Queue.result` takes any class
+        if all(it.version == 1 for it in own.walk()):
+            return None
+        if all(it.version != written.version for it in own.members if it.name):
+            raise ValueError(
+                f"it is a {written} of version {written.version}, and {own} has other migrations: read it as "
+                f"{written}, or without a type"
             )
-        if all(it.name != written.name for it in asked):
-            if all(it.version == 1 for it in own.walk()):
-                return None
-            if all(it.version != written.version for it in asked if it.name):
-                raise ValueError(
-                    f"it is a {written} of version {written.version}, and {own} has other migrations: read it as {written}, or without a type"
-                )
     return lineage.migrating((0,), 1, own, Manner.PLAIN, _OfResult).of
 
 

@@ -68,6 +68,7 @@ class Showing:
         """Those that it has added to some record."""
 
     def call(self, function: Callable[[Any], Any], _: object) -> Any:
+        self._twins.clear()  # the first value is tried twice
         try:
             return function(over_records(_copied(self._value), self._last, self._show))
         except Exception:

@@ -161,6 +161,8 @@ class Catalog:
         held.set_limits(NO_LIMITS)
         if "clear" in held.schema.commands:
             held.schema.commands["clear"][1].function(target)
+        for rows in filter(None, (getattr(target, table) for table in held.schema.tables)):
+            rows.clear()  # the shapes of a queue's results
         for table in held.tables:
             getattr(target, table)._keep(None)
         if held.own is not None:

@@ -70,6 +70,6 @@ _takes = functools.lru_cache(256)(takes_arguments)
 
 async def finish_in(t: Transaction, job: HeldJob, result: object) -> None:
     if job.is_kept:  # this reads nothing, and fails the transaction if the lease is over
-        await t.write(job.queue._finish_lease, job.lease, job.encode_result(result), True)
+        await t.write(job.queue._finish_lease, job.lease, await job.encode_result(result, t.write), True)
     elif not await t.on(job.queue).done(job.lease):
         raise NotCommittedError("the lease of the job has ended; nothing was written")

@@ -14,6 +14,7 @@ from .._errors import AppliedWithoutResultError, ConfigError, UnreadableValueErr
 from .._runtime import runtime
 from .._wire._catalog import STAMP_MIN
 from ._brake import Brake
+from ._job_results import ResultWriter
 from ._jobs import Job
 from ._queue_state import SUSPECT, new_lease
 from ._running_job import HeldJob
@@ -40,6 +41,7 @@ class Intake:
 
     def __init__(self, queue: Any, lease_s: float) -> None:
         self._queue = queue  # a `Queue`, whose module imports this one
+        self._results = ResultWriter(queue)
         self.lease_s = lease_s
         self.jobs: dict[int, HeldJob] = {}
         """By their leases, from `next` until `release`."""
@@ -186,7 +188,9 @@ class Intake:
         except AppliedWithoutResultError:
             await self._refuse([*range(first, first + count)], None)
             return []
-        return [HeldJob(queue, Job(it, at), terms[at], asked_at, is_kept=True) for at, it in items.items()]
+        return [
+            HeldJob(queue, Job(it, at), terms[at], asked_at, self._results, is_kept=True) for at, it in items.items()
+        ]
 
     async def _refuse(self, leases: list[int], stamp: int | None) -> None:
         for at in range(0, len(leases), _REFUSED_MAX):
@@ -206,8 +210,10 @@ class Intake:
             terms, self._backlog, self._is_kept = await queue._describe_lease(taken[0].lease, stale=True, timeout=None)
         except ConfigError:  # the host runs a former release: guess that more jobs follow
             self._backlog = min(self._backlog + 2, _BATCH_MAX)
-            return HeldJob(queue, taken[0], None, asked_at, is_kept=False)
-        return None if terms is None else HeldJob(queue, taken[0], terms, asked_at, is_kept=self._is_kept)
+            return HeldJob(queue, taken[0], None, asked_at, self._results, is_kept=False)
+        return (
+            None if terms is None else HeldJob(queue, taken[0], terms, asked_at, self._results, is_kept=self._is_kept)
+        )
 
     def _note_unreadable(self, error: UnreadableValueError) -> None:
         if error.field not in self._unreadable:

@@ -1,17 +1,56 @@
-"""`wait_for_result`: what `Queue.result` does."""
+"""How a consumer keeps the results of jobs, and what `Queue.result` does."""
 
 from __future__ import annotations
 
 import asyncio
-from typing import Any
+from collections.abc import Awaitable, Callable
+from typing import Any, TypeAlias
 
-from .._codec._results import result_decoder
-from .._errors import JobError, ReadTimeoutError, safe_repr
+from .._codec._results import STAMP_BYTES, Stamped, bare, marked, result_decoder
+from .._errors import ConfigError, JobError, ReadTimeoutError, safe_repr
 from .._wire._transactions import RESULT_BYTES_MAX
 from ._jobs import JobStatus
 from ._query_watch import wait_until
 
-__all__ = ["wait_for_result"]
+__all__ = ["ResultWriter", "Send", "wait_for_result"]
+
+Send: TypeAlias = Callable[[Any, bytes], Awaitable[object]]
+"""Calls a command with one argument, by itself or in a transaction."""
+
+
+class ResultWriter:
+    """That of one consumer."""
+
+    def __init__(self, queue: Any) -> None:
+        self._queue = queue
+        self._stored: set[Stamped] = set()
+
+    async def encode(self, result: object, send: Send) -> bytes | None:
+        """Return None if it cannot be kept. Sends the shapes that the queue lacks."""
+        try:
+            data, shapes = marked(result)
+        except Exception:  # a result may be any object
+            return None
+        room_bytes = self._queue._home.log.config.max_entry_bytes // 2
+        if len(data) > (most := min(RESULT_BYTES_MAX, room_bytes)) and len(bare(data)) > most:  # stamps do not count
+            return None
+        unseen = sorted(shapes - self._stored)
+        fits = len(data) + sum(map(len, unseen)) <= 3 * room_bytes // 2
+        return data if fits and await self._store(unseen, send) else bare(data)
+
+    async def _store(self, shapes: list[Stamped], send: Send) -> bool:
+        try:
+            for shape in shapes:
+                is_stored = await self._queue._has_result_shape(shape[:STAMP_BYTES], stale=True, timeout=None)
+                if is_stored is None:
+                    return False
+                if is_stored:  # only now: the transaction that sends it may fail
+                    self._stored.add(shape)
+                else:
+                    await send(self._queue._add_result_shape, shape)
+        except ConfigError:  # the host runs a former release
+            return False
+        return True
 
 
 async def wait_for_result(queue: Any, id: str, kind: Any, seconds: float | None) -> Any:
@@ -19,7 +58,10 @@ async def wait_for_result(queue: Any, id: str, kind: Any, seconds: float | None)
     limit, ending = asyncio.timeout(seconds or None), None
     try:
         async with limit:
-            ending = await (queue._ending_of_job(id) if seconds == 0 else _wait_for_ending(queue, id))
+            try:
+                ending = await _ending(queue._outcome_of_job, id, waits=seconds != 0)
+            except ConfigError:  # the host runs a former release
+                ending = await _ending(queue._ending_of_job, id, waits=seconds != 0)
     except TimeoutError:
         if not limit.expired():
             raise
@@ -34,10 +76,12 @@ async def wait_for_result(queue: Any, id: str, kind: Any, seconds: float | None)
         raise TypeError(f"the result of {what} has another type: {error}") from None
 
 
-async def _wait_for_ending(queue: Any, id: str) -> Any:
+async def _ending(query: Any, id: str, *, waits: bool) -> Any:
     """A wait reads a copy that may lag, and lack the job or its retry. So the leader confirms that it has no result."""
-    while (ending := await queue._ending_of_job(id, timeout=None)) is None:
-        if (ending := await wait_until(queue._ending_of_job, id))[1] is not None:
+    if not waits:
+        return await query(id)
+    while (ending := await query(id, timeout=None)) is None:
+        if (ending := await wait_until(query, id))[1] is not None:
             break
     return ending
 

@@ -8,6 +8,7 @@ from collections.abc import Awaitable, Callable, Coroutine
 from typing import Any, ClassVar, Final, TypeVar, Unpack, overload
 
 from .._codec._lineage import NIL
+from .._codec._results import STAMP_BYTES, bare, parcel_of
 from .._config import DEFAULT_TIMEOUT, Timeout, check_timeout
 from .._core import ReadyItems
 from .._errors import RaftError, ReadTimeoutError, UnreadableValueError
@@ -15,7 +16,7 @@ from .._memory import ROW_BYTES
 from .._runtime import runtime
 from .._runtime._pacing import Deadline
 from .._runtime._tracing import trace_context
-from .._wire._levels import since_level
+from .._wire._levels import MENDS_LEVEL, since_level
 from .._wire._outcomes import DeclinedError
 from .._wire._status import NO_LEADER
 from ._caller_steps import removes
@@ -90,6 +91,7 @@ class Queue(QueueState[V]):
     _unlisted: ClassVar[tuple[str, ...]] = (
         *QueueState._unlisted,
         *QueueState._job_tables,
+        *("_result_shapes", "_add_result_shape"),
         *("submit", "cancel", "retry", "delete", "_submit_exported"),
         *("_take_without", "_finish_lease", "_finish_leases", "_fail_lease", "_refuse_leases"),
     )
@@ -408,10 +410,29 @@ class Queue(QueueState[V]):
 
     @query
     def _ending_of_job(self, id: str, **_: Unpack[Reads]) -> tuple[JobStatus | None, bytes | None] | None:
+        """As `_outcome_of_job`, for callers of former releases."""
+        return self._show_ending(id, bare)
+
+    @query
+    def _outcome_of_job(self, id: str, **_: Unpack[Reads]) -> tuple[JobStatus | None, bytes | None] | None:
+        return self._show_ending(id, lambda kept: parcel_of(kept, lambda stamp: self._result_shapes.get(stamp.hex())))
+
+    def _show_ending(self, id: str, show: Callable[[bytes], bytes]) -> tuple[JobStatus | None, bytes | None] | None:
         if (number := self._job_numbers.get(id)) is None:
             return None, None
         record = self._job_records[number]
-        return None if record.ending is None else (self._status_of_job(number), record.result)
+        return None if record.ending is None else (self._status_of_job(number), record.result and show(record.result))
+
+    @query
+    def _has_result_shape(self, stamp: bytes) -> bool | None:
+        """Return None while results must be bare: a former release may have to serve them."""
+        return stamp.hex() in self._result_shapes if self._home.has_mends else None
+
+    @command
+    @since_level(MENDS_LEVEL)
+    def _add_result_shape(self, shape: bytes) -> None:
+        """It is taken at the memory limit too: there is one for each class that handlers return."""
+        self._result_shapes.setdefault(shape[:STAMP_BYTES].hex(), shape)
 
     # The calls of `consume`
 

@@ -142,6 +142,8 @@ class QueueState(Collection[V]):
     on, a delayed item has its negated number in `_ends`, because a lease may have the same number."""
     _job_records: Table[int, JobRecord]
     """That of a job which is done or cancelled stays until the time under its negated number in `_ends`."""
+    _result_shapes: Table[str, bytes]
+    """By their stamps. `clear` leaves them, because consumers remember which are here."""
     _job_numbers: Table[str, int]
     """By id. A job's end writes its row again, which wakes the waits for that key."""
     _job_lines: Table[str, int]

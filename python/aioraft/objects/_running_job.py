@@ -6,8 +6,6 @@ from __future__ import annotations
 
 import asyncio
 import contextlib
-import dataclasses
-import functools
 import itertools
 import traceback
 from collections.abc import Callable
@@ -15,11 +13,9 @@ from contextvars import ContextVar
 from typing import Any, Final, cast
 
 from .._background._loops import is_passing, retry_delay_s
-from .._codec._hints import is_model
 from .._codec._lineage import NIL
-from .._codec._values import writer
 from .._errors import ConfigError, MemoryLimitError, ProposalTooLargeError, RaftError
-from .._wire._transactions import RESULT_BYTES_MAX
+from ._job_results import ResultWriter, Send
 from ._jobs import Job, Terms
 from ._queue_state import log_set_aside
 
@@ -28,7 +24,7 @@ __all__ = ["HELD_JOB", "SHORT_RESULT_BYTES", "Finishing", "HeldJob", "RunningJob
 _ERROR_BYTES_MAX: Final = 500
 """It fits into an entry, whatever `Config.max_entry_bytes` is."""
 
-SHORT_RESULT_BYTES: Final = 64
+SHORT_RESULT_BYTES: Final = 72
 """Such a result takes less memory than the end of its job frees."""
 
 
@@ -62,9 +58,12 @@ class Finishing:
 class HeldJob:
     """Its calls have no deadline. Those of the catalog raise `ConfigError` if the queue has just left it."""
 
-    def __init__(self, queue: Any, job: Job[Any], terms: Terms | None, asked_at: float, *, is_kept: bool) -> None:
+    def __init__(
+        self, queue: Any, job: Job[Any], terms: Terms | None, asked_at: float, results: ResultWriter, *, is_kept: bool
+    ) -> None:
         self.queue = queue  # a `Queue`, whose module imports this one
         self.item, self.lease = job
+        self._results = results
         self.terms = terms
         """None at a host of a former release."""
         self.asked_at = asked_at
@@ -73,17 +72,11 @@ class HeldJob:
         self.is_handled = self.is_cancelled = self.is_lost = self.is_finished = False
         self.interrupt: Callable[[str], None] = lambda reason: None
 
-    def encode_result(self, result: object) -> bytes | None:
+    async def encode_result(self, result: object, send: Send) -> bytes | None:
         """Return None for a result that is not kept. The job is done all the same."""
         if self.terms is None or not self.terms.keeps_result:
             return None
-        if result is None:
-            return NIL
-        with contextlib.suppress(Exception):  # a result may be any object
-            data = _result_writer(cast("Any", result).__class__)(result)
-            if len(data) <= min(RESULT_BYTES_MAX, self.queue._home.log.config.max_entry_bytes // 2):
-                return data
-        return None
+        return NIL if result is None else await self._results.encode(result, send)
 
     def give_back_later(self) -> None:
         """It uses no attempt. The caller may be cancelled meanwhile."""
@@ -93,11 +86,12 @@ class HeldJob:
 
     async def finish(self, result: object, together: Finishing) -> None:
         """Repeat the call until it has an answer, so that the job does not run again."""
-        data = self.encode_result(result)
-        if self.is_kept and len(data or b"") <= SHORT_RESULT_BYTES and await together.add(self.lease, data):
-            return
+        has_room = True
         for failures in itertools.count(1):
             try:
+                data = await self.encode_result(result, lambda add, it: add(it, timeout=None)) if has_room else None
+                if self.is_kept and len(data or b"") <= SHORT_RESULT_BYTES and await together.add(self.lease, data):
+                    return
                 if self.is_kept:
                     with contextlib.suppress(ConfigError):
                         await self.queue._finish_lease(self.lease, data, timeout=None)
@@ -106,7 +100,7 @@ class HeldJob:
             except RaftError as error:
                 if not is_passing(error):
                     raise
-                data = None if isinstance(error, MemoryLimitError | ProposalTooLargeError) else data
+                has_room &= not isinstance(error, MemoryLimitError | ProposalTooLargeError)
                 await asyncio.sleep(retry_delay_s(failures))
             else:
                 return
@@ -121,12 +115,6 @@ class HeldJob:
                 return
         if attempt := await queue.attempts(self.lease, timeout=None):
             await queue.give_back(self.lease, delay_s(attempt), timeout=None)
-
-
-@functools.lru_cache(256)
-def _result_writer(kind: Any) -> Callable[[object], bytes]:
-    """A model needs its type for secrets, offsets and unions."""
-    return writer(kind if is_model(kind) or dataclasses.is_dataclass(kind) else Any)
 
 
 def _describe(error: BaseException) -> str:

@@ -184,8 +184,9 @@ async def test_a_consumer_leaves_unreadable_items_to_another_build():
 async def test_a_wrong_migration_loses_nothing_and_is_rolled_back(tmp_path):
     wrong = migrated(record(name=str, amount=int), lambda old: old["amount"])
     async with Deployment(tmp_path, 2, it=Dict[Item]) as cluster:
-        await cluster[1].put("a", BOLT)
+        await cluster[1].clear()
         new = await cluster.deploy(1, it=Dict[wrong])
+        await cluster[2].put("a", BOLT)  # too late for the trial
         with pytest.raises(UnreadableValueError, match="failed with KeyError"):
             await new.pop("a")
         with pytest.raises(aioraft.ProposalTimeoutError, match="node 2"):

@@ -1,0 +1,85 @@
+# mypy: ignore-errors
+"""The results of jobs, as another build reads them."""
+
+import datetime
+import enum
+from typing import Any, Generic, NamedTuple, TypeVar
+
+import pydantic
+import pytest
+
+from aioraft._codec._results import STAMP_BYTES, bare, marked, parcel_of, result_decoder
+from aioraft._codec._values import encoder
+from records import BOLT, Item, doubled, migrated, record, renamed
+
+T = TypeVar("T")
+Doubled = migrated(record(name=str, amount=int), doubled)
+Renamed = renamed(record(name=str, n=(int, 0)), count="n")
+Start, Stop, View = record("Start", job=int), record("Stop", job=int), record("View", name=str)
+Size, NewSize = enum.Enum("Size", "S L"), migrated(enum.Enum("Size", "S M L"), {1: 1, 2: 3}.get)
+Row, NewRow = NamedTuple("Row", [("a", int), ("b", int)]), NamedTuple("Row", [("b", int), ("a", int)])
+TWICE = Doubled("bolt", 14)
+
+
+class Booking(pydantic.BaseModel):
+    at: datetime.datetime
+    code: pydantic.SecretStr
+
+
+class Page(pydantic.BaseModel, Generic[T]):
+    items: list[T]
+
+
+BOOKING = Booking(at="2027-01-01T08:00+09:00", code="1234")
+
+
+def read(result, hint):
+    data, shapes = marked(result)
+    return result_decoder(hint)(parcel_of(data, {it[:STAMP_BYTES]: it for it in shapes}.get))
+
+
+@pytest.mark.parametrize(
+    ("result", "hint", "expected"),
+    [
+        ([BOOKING], list[Booking], [BOOKING]),
+        ({"a": (1, BOOKING)}, dict[str, tuple[int, Booking]], {"a": (1, BOOKING)}),
+        ({"a": [BOLT, None]}, dict[str, list[Doubled | None]], {"a": [TWICE, None]}),
+        ([BOLT], tuple[Doubled, ...] | None, (TWICE,)),
+        ([BOLT, BOLT], tuple[Doubled, Doubled], (TWICE, TWICE)),
+        ({BOLT}, set[Doubled], {TWICE}),
+        ([Start(1), Stop(1)], list[Start | Stop], [Start(1), Stop(1)]),
+        (Size.L, NewSize, NewSize.L),
+        (Row(1, 2), NewRow, NewRow(a=1, b=2)),
+        (TWICE, Doubled, TWICE),
+        (TWICE, View, View("bolt")),
+        ([TWICE], Any, [vars(TWICE)]),
+        (TWICE, dict[str, Any], vars(TWICE)),
+        (vars(TWICE), Doubled, TWICE),
+        (Page(items=[TWICE]), Page[Doubled], Page[Doubled](items=[TWICE])),
+        (Page[Item](items=[BOLT]), Page[Doubled], Page[Doubled](items=[TWICE])),
+    ],
+)
+def test_a_result_is_read_by_the_classes_that_it_had(result, hint, expected):
+    assert (found := read(result, hint)) == expected
+    assert repr(found).count("8, 0") == repr(expected).count("8, 0")  # the hour of a booking
+
+
+@pytest.mark.parametrize(
+    ("result", "hint", "says"),
+    [(TWICE, Item, "newer build"), (record("Bill", name=str, count=int)("a", 1), Doubled, "other migrations")],
+)
+def test_no_result_is_read_in_a_wrong_version(result, hint, says):
+    with pytest.raises(ValueError, match=says):
+        read(result, hint)
+
+
+def test_a_bare_result_follows_renames_and_gets_no_default_in_their_place():
+    assert result_decoder(list[Renamed | None])(encoder()([BOLT])) == [Renamed("bolt", 7)]
+    with pytest.raises(ValueError, match="rename"):
+        result_decoder(record(name=str, count=(int, 0)))(encoder()(Renamed("bolt", 7)))
+
+
+@pytest.mark.parametrize("result", [7, BOLT, [BOLT] * 100, {"a": BOLT, "b": [1]}])
+def test_a_result_grows_by_a_few_bytes_which_former_releases_do_not_get(result):
+    assert bare(data := marked(result)[0]) == encoder()(result)
+    assert len(data) - len(bare(data)) <= 9
