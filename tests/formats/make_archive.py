@@ -18,6 +18,7 @@
     python tests/formats/make_archive.py topics-6
     python tests/formats/make_archive.py jobs-6
     python tests/formats/make_archive.py lists-7
+    python tests/formats/make_archive.py results-7
     python tests/formats/make_archive.py shapes-export-3
 
 Run it before a release whose files differ in any way from the last archive's, with a name that identifies the format.
@@ -366,7 +367,7 @@ def main() -> None:
             import catalog_archive  # former releases cannot import it
 
             content, expected = "all", asyncio.run(catalog_archive.fill(pathlib.Path(home), node_with))
-        elif (kind := sys.argv[1].partition("-")[0]) in ("caches", "topics", "jobs", "lists"):
+        elif (kind := sys.argv[1].partition("-")[0]) in ("caches", "topics", "jobs", "lists", "results"):
             maker = importlib.import_module(f"{kind}_archive")  # former releases cannot import it
             content, expected = "data", asyncio.run(maker.fill(pathlib.Path(home), node_with))
         elif sys.argv[1].startswith("placed"):

@@ -92,6 +92,33 @@ async def watch_until(watch, key, count):
     raise AssertionError("the watch has ended")
 
 
+async def restock(transaction, amount) -> Stock:
+    await transaction.write(objects["hits"].add)
+    return Stock(amount, 1.0)
+
+
+async def weigh(transaction, amount) -> float:
+    await transaction.write(objects["hits"].add)
+    return amount / 10
+
+
+async def kept_results(calls, key, amount=0):
+    return [
+        (await calls.transact(restock, amount, key=key)).amount,
+        await calls.transact(weigh, amount, key=f"weigh {key}"),
+        (await objects["jobs"].result(key, list[Stock]))[0].amount,
+        await objects["jobs"].result(key),
+    ]
+
+
+async def keep_results(calls, key):
+    await objects["jobs"].submit(Order(count=5), id=key)
+    consumer = asyncio.create_task(objects["jobs"].consume(lambda order: [Stock(order.count, 1.0)]))
+    await kept_results(calls, key, 5)
+    consumer.cancel()
+    await asyncio.wait([consumer])
+
+
 async def main(addresses, number=None, data_dir=None, address=None):
     members = {int(id): at for id, at in json.loads(addresses).items()}
     if number is None:

@@ -16,7 +16,7 @@ from .._memory import ROW_BYTES
 from .._runtime import runtime
 from .._runtime._pacing import Deadline
 from .._runtime._tracing import trace_context
-from .._wire._levels import MENDS_LEVEL, since_level
+from .._wire._levels import MENDS_LEVEL, mended, since_level
 from .._wire._outcomes import DeclinedError
 from .._wire._status import NO_LEADER
 from ._caller_steps import removes
@@ -111,6 +111,7 @@ class Queue(QueueState[V]):
         self._admit_job(self._new_number(), item, priority, 0.0, NO_RECORD)
 
     @command
+    @mended
     @grows(8, unless=_is_repeat)
     @fills("id", _new_id, is_result=True)
     @fills("context", trace_context)

@@ -16,10 +16,11 @@ import catalog_archive
 import jobs_archive
 import lists_archive
 import make_archive
+import results_archive
 import topics_archive
 import typed_archive
 from aioraft import _cli, _core
-from aioraft.objects import Counter, Dict, List
+from aioraft.objects import Counter, Dict, List, Queue
 from make_archive import Gift, Item
 from records import doubled, migrated, record
 
@@ -349,6 +350,15 @@ async def test_stored_jobs_open_whole(tmp_path: pathlib.Path) -> None:
         assert await jobs_archive.describe(jobs) == expected
         for place in jobs_archive.PLACES:
             assert (await jobs.take(), await jobs.cancel(f"{place} 2"), (await jobs.take()).item) == (None, True, 4)
+
+
+@pytest.mark.asyncio
+async def test_stored_results_open_with_their_shapes(tmp_path: pathlib.Path) -> None:
+    data_dir, _ = unpacked(make_archive.HERE / "results-7.tar.gz", tmp_path, "data")
+    kind = migrated(record(name=str, amount=int), doubled)
+    async with make_archive.node_with(data_dir, jobs=Queue[str]()) as node:
+        for place in results_archive.PLACES:
+            assert await results_archive.results(node, place, kind) == [kind(place, 14)] * 3
 
 
 @pytest.mark.asyncio
