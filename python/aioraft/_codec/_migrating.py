@@ -105,6 +105,11 @@ class Migrating(Translation):
         given = _with_stray_fields(last.get(old.version, old), old, new)
         prepare = self._plan(old, self._with_present_parts(given, new if new.kind == given.kind else None, {}), place)
 
+        is_outermost = not any(
+            new in part.walk() for it in self._declared if it.version > 1 for part in it.parts.values()
+        )
+        has_renames = any(_former_names(it, key) for it in new.walk() for key in it.origins)
+        is_strict = any(it.is_tagged or "unknown" in it.traits for it in new.walk())
         bases = {version: base_with_migration(own.cls, version + 1) for version in versions}
 
         def step(value: Any) -> Any:
@@ -113,25 +118,27 @@ class Migrating(Translation):
                 if is_record := is_map(value) and last.get(version, old).kind == "record":
                     replaced |= (value := without(value, TAG, UNSET_KEY))
                 showing = Showing(value, last.get(version, old if version == old.version else Shape("Any", new.name)))
-                result = self._run(showing, own, version)
+                result = self._run(showing, own, version, is_last=is_outermost and version == versions[-1])
                 if is_record and is_map(result) and (base := bases[version]) is not None:
                     result = _as_subclass(result, value, shape_of(base), last.get(version + 1, new))
                 value = _completed(result, last.get(version + 1))
                 shown |= showing.keys
-            value = over_records(value, new, functools.partial(_without_shown, shown), shown)
+            if has_renames or (shown and (is_strict or not is_outermost)):
+                value = over_records(value, new, functools.partial(_without_shown, shown), shown)
+            if is_outermost:  # no further function gets it
+                return value
             replaced = without(replaced, *new.parts)
             return with_beyond(value, replaced, dict.fromkeys(replaced)) if new.kind == "record" else value
 
         return step
 
-    def _run(self, showing: Showing, own: Shape, version: int) -> Any:
+    def _run(self, showing: Showing, own: Shape, version: int, *, is_last: bool) -> Any:
         try:
             one = range(version, version + 1)
-            return showing.settled(
-                migrate(
-                    None, own.name, own.migrations, one, self._checked, is_secret=own.has_secrets, call=showing.call
-                )
+            result = migrate(
+                None, own.name, own.migrations, one, self._checked, is_secret=own.has_secrets, call=showing.call
             )
+            return showing.settled(result, is_last=is_last)
         except TypeChanged as error:
             raise Misfit(str(error), own.name) from error.__cause__
 
@@ -177,6 +184,8 @@ def _with_stray_fields(last: Shape, stored: Shape, new: Shape) -> Shape:
 def _completed(value: Any, record: Shape | None) -> Any:
     """Add to a function's result what its version of the record has gained or renamed since it was written."""
     if record is None or not is_map(value) or value.get(TAG, record.name) != record.name:
+        return value
+    if value.keys() >= record.origins.keys():
         return value
     listed = with_present_keys(value, record).keys()
     for key, origin in record.origins.items():

@@ -95,9 +95,9 @@ class Showing:
             self._twins.append([])
         self._twins[fields[_PLACE]].append((key, successor, _copied(fields[key])))
 
-    def settled(self, result: Any) -> Any:
+    def settled(self, result: Any, *, is_last: bool) -> Any:
         """Return the function's result, with all that the next migration must see. Raises `TypeChanged`."""
-        return self._settle(result, self._value)
+        return result if is_last and not self._twins else self._settle(result, self._value)
 
     def _settle(self, after: Any, before: Any) -> Any:
         if after.__class__ is list:
@@ -133,7 +133,7 @@ class Showing:
             return bool((before.keys() ^ after.keys()) - {*self.keys, _PLACE}) or not self._agree(before, after)
         if before.__class__ is after.__class__ is list:
             return len(before) != len(after) or any(map(self._is_changed, before, after))
-        return encoder()(before) != encoder()(after)
+        return bool(before != after) and encoder()(before) != encoder()(after)  # NaN is unequal to itself
 
 
 def _copied(value: Any) -> Any:
@@ -141,5 +141,5 @@ def _copied(value: Any) -> Any:
         return [*map(_copied, value)]
     if not is_map(value):
         return value
-    copy = {key: _copied(it) for key, it in value.items()}
+    copy = {key: _copied(it) if isinstance(it, (dict, list)) else it for key, it in value.items()}
     return with_beyond(copy, _copied(value.beyond), value.successors) if value.__class__ is Fields else copy
