@@ -178,6 +178,8 @@ class Catalog:
         vars(target).pop("_catalog_uses", None)
         if "clear" in held.schema.commands:
             held.schema.commands["clear"][1].function(target)
+        for rows in filter(None, (getattr(target, table) for table in held.schema.tables)):
+            rows.clear()  # the shapes of a queue's results
         for table in held.tables:
             getattr(target, table)._keep(None)
         if held.own is not None:
