@@ -297,7 +297,7 @@ def migrate(
     checked: set[Any],
     *,
     is_secret: bool,
-    call: Callable[[Any, Any], Any] = operator.call,
+    call: Callable[..., Any] = operator.call,
 ) -> Any:
     """Run the migrations from each of `versions` to the next. A function that is not in `checked` runs twice, to find
     one that would give each node another result, and is added. If `is_secret`, errors have no cause.

@@ -68,7 +68,7 @@ class Migrating(Translation):
 
         def step(value: Any) -> Any:
             stored, result = fields_in(old, value), translate(value)
-            beyond = without(stored, *old.parts, TAG, UNSET_KEY) if has_extra else {}
+            beyond: dict[str, Any] = without(stored, *old.parts, TAG, UNSET_KEY) if has_extra else {}
             for key in lost.keys() & stored:
                 beyond[key] = beyond[old.origins[key].key] = lost[key](stored[key])
             present = {name: key for name, key in renamed.items() if key in result}

@@ -93,7 +93,7 @@ class Showing:
     def _note_twin(self, fields: Any, key: str, successor: str | None) -> None:
         if fields.setdefault(_PLACE, len(self._twins)) == len(self._twins):
             self._twins.append([])
-        self._twins[fields[_PLACE]].append((key, successor, _copied(fields[key])))
+        self._twins[int(fields[_PLACE])].append((key, successor, _copied(fields[key])))
 
     def settled(self, result: Any, *, is_last: bool) -> Any:
         """Return the function's result, with all that the next migration must see. Raises `TypeChanged`."""
@@ -109,7 +109,7 @@ class Showing:
             before = {}
         after = {key: self._settle(it, before.get(key)) for key, it in after.items()}
         beyond, successors = getattr(before, "beyond", {}), getattr(before, "successors", {})
-        for key, successor, shown in self._twins[after.pop(_PLACE)] if self._twins and _PLACE in after else ():
+        for key, successor, shown in self._twins[int(after.pop(_PLACE))] if self._twins and _PLACE in after else ():
             if key in after and self._is_changed(shown, after[key]):
                 if successor is not None:
                     after[successor] = after[key]

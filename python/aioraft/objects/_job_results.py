@@ -14,7 +14,7 @@ from ._query_watch import wait_until
 
 __all__ = ["ResultWriter", "Send", "wait_for_result"]
 
-Send: TypeAlias = Callable[[Any, bytes], Awaitable[object]]
+Send: TypeAlias = Callable[..., Awaitable[object]]
 """Calls a command with one argument, by itself or in a transaction."""
 
 

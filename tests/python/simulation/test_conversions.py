@@ -160,6 +160,29 @@ def test_e8_a_new_shape_must_read_what_the_other_members_write():
     site.world.play(script)
 
 
+def test_e8_a_group_refuses_a_new_shape_only_while_another_member_writes_the_former():
+    site, shops = Site(2, it=Dict[int]), {}
+
+    async def clear(kind, *numbers):
+        async def call(worker, it):
+            if worker not in shops:
+                shops[worker] = worker.groups("shops", Queue[kind])
+            await (await shops[worker].open("a")).state.clear()
+
+        await asyncio.gather(*(site.at(number, call) for number in numbers))
+
+    async def script():
+        await clear(Mail, 0, 1)
+        await site.deploy(0, it=Dict[int])
+        with pytest.raises(aioraft.FatalError, match="node 2 writes"):
+            await clear(WithId, 0)
+        await site.deploy(1, it=Dict[int])
+        await clear(WithId, 1)
+        await clear(WithId, 0)
+
+    site.world.play(script)
+
+
 def test_e8_the_former_build_of_the_only_member_writes_nothing():
     site = Site(it=Queue[Mail])
 
